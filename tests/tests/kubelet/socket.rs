@@ -63,7 +63,8 @@ pub fn websocket(cluster: &TestCluster, address: &str, path: &str) -> Vec<Vec<u8
             match opcode {
                 8 => return payloads,
                 1 | 2 => payloads.push(payload),
-                _ => {} // Pings can be ignored in such a short session.
+                9 => stream.write_all(&[0x8a, 0x80, 0, 0, 0, 0]).await.unwrap(), // An empty, masked pong.
+                _ => {}
             }
         }
     };

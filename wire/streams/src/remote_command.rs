@@ -3,6 +3,8 @@
 //! References: k8s.io/apimachinery pkg/util/remotecommand (versions), k8s.io/kubelet streaming (SPDY streams named by
 //! `streamType`), k8s.io/apiserver wsstream and KEP-4006 (WebSocket channels, CLOSE in v5).
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -85,6 +87,8 @@ pub fn choose_websocket(
 pub enum CommandEvent {
     /// All streams are open, so output can be sent.
     Ready,
+    /// Output can be sent after this delay. A later `Ready` or `ReadyAfter` replaces it.
+    ReadyAfter(Duration),
     Stdin(Bytes),
     StdinClosed,
     Resize(TerminalSize),
@@ -109,6 +113,8 @@ pub trait CommandSession: Send {
     /// Processes bytes from the client.
     fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError>;
     fn next_event(&mut self) -> Option<CommandEvent>;
+    /// Called once, when the client is ready for output.
+    fn begin_output(&mut self) {}
     /// Returns false while the output buffer is full because the client is slow.
     fn can_write(&self) -> bool;
     /// Writes container output. Output for a stream that was not requested is dropped.

@@ -69,6 +69,8 @@ pub struct WebSocket {
     partial: Option<PartialMessage>,
     /// The data frame whose payload is being received.
     payload: Option<PartialPayload>,
+    /// A pong has arrived since the last `take_pong`.
+    has_pong: bool,
     closed: bool,
 }
 
@@ -166,6 +168,15 @@ impl WebSocket {
             MessageKind::Binary => 2,
         };
         self.write(opcode, parts);
+    }
+
+    pub fn ping(&mut self) {
+        self.write(9, &[]);
+    }
+
+    /// Returns whether a pong has arrived since the last call.
+    pub fn take_pong(&mut self) -> bool {
+        std::mem::take(&mut self.has_pong)
     }
 
     /// Sends a close frame. `code` is 1000 for a normal closure.
@@ -270,7 +281,8 @@ impl WebSocket {
                 self.messages.push_back(WebSocketMessage::Close);
             }
             9 if self.output.len() < PONG_BACKLOG_BYTES_MAX => self.write(10, &[payload]),
-            9 | 10 => {}
+            9 => {}
+            10 => self.has_pong = true,
             _ => return Err(WebSocketError::Protocol("unknown opcode")),
         }
         Ok(())

@@ -32,6 +32,9 @@ fn protocols_are_chosen_in_the_clients_order() {
 fn websocket_session_carries_stdin_resizes_output_and_exit_code() {
     let mut session =
         WebSocketCommand::new(CommandProtocolVersion::V5, ChannelEncoding::Binary, TTY);
+    assert_eq!(&session.take_bytes()[..], [0x89, 0], "a ping");
+    assert!(matches!(events(&mut session)[..], [CommandEvent::ReadyAfter(_)]));
+    session.begin_output();
     assert_eq!(
         &session.take_bytes()[..],
         [0x82, 1, STDOUT],
@@ -54,7 +57,6 @@ fn websocket_session_carries_stdin_resizes_output_and_exit_code() {
     );
     let mut session =
         WebSocketCommand::new(CommandProtocolVersion::V4, ChannelEncoding::Binary, ALL);
-    session.take_bytes();
     session.write(ContainerOutput::Stderr(Bytes::from("no")));
     session.finish(&CommandOutcome::Exited(3));
     let out = session.take_bytes();
@@ -72,6 +74,7 @@ const STDOUT: u8 = 1;
 fn base64_channels_carry_stdin_and_output() {
     let mut session =
         WebSocketCommand::new(CommandProtocolVersion::V4, ChannelEncoding::Base64, ALL);
+    session.begin_output();
     assert_eq!(&session.take_bytes()[..], b"\x81\x011");
     session.receive(&masked_frame(true, 1, b"0bHM=")).unwrap();
     assert_eq!(events(&mut session)[1], CommandEvent::Stdin(Bytes::from("ls")));

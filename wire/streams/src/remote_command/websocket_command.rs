@@ -1,6 +1,12 @@
 //! Exec and attach over a WebSocket: the first byte of a message is its channel.
+//!
+//! client-go 1.30 to 1.33, and so kubectl, starts reading before it has created its streams, and discards what arrives
+//! in between, including the exit code (kubernetes/kubernetes#131189). kactor often has the output before the client
+//! has seen the upgrade. So in version 5, which these clients use, output waits until the client has sent data, or
+//! until shortly after it has answered a ping.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -20,35 +26,42 @@ const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 const NORMAL_CLOSURE: u16 = 1000;
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
+/// How long output waits for a client that does not answer pings.
+const PONG_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a client gets to create its streams once it is reading.
+const DELAY_AFTER_PONG: Duration = Duration::from_millis(100);
 
 pub struct WebSocketCommand {
     channels: ChannelSocket,
     version: CommandProtocolVersion,
     requested: StdStreams,
     events: VecDeque<CommandEvent>,
+    readiness: ClientReadiness,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClientReadiness {
+    Unknown,
+    /// The client has answered the ping.
+    Reading,
+    Ready,
 }
 
 impl WebSocketCommand {
-    /// Queues an empty first message, which signals to the client that it is connected.
     pub fn new(
         version: CommandProtocolVersion,
         encoding: ChannelEncoding,
         requested: StdStreams,
     ) -> Self {
+        let mut channels = ChannelSocket::new(encoding);
+        let (readiness, event) = if version >= CommandProtocolVersion::V5 {
+            channels.socket.ping();
+            (ClientReadiness::Unknown, CommandEvent::ReadyAfter(PONG_TIMEOUT))
+        } else {
+            (ClientReadiness::Ready, CommandEvent::Ready)
+        };
         let requested = effective_streams(requested);
-        let mut session = Self {
-            channels: ChannelSocket::new(encoding),
-            version,
-            requested,
-            events: VecDeque::from([CommandEvent::Ready]),
-        };
-        let first = match requested {
-            StdStreams { stdout: true, .. } => STDOUT,
-            StdStreams { stderr: true, .. } => STDERR,
-            _ => ERROR,
-        };
-        session.channels.send(first, &[]);
-        session
+        Self { channels, version, requested, events: VecDeque::from([event]), readiness }
     }
 
     fn handle_message(&mut self, message: ChannelMessage) -> Result<(), StreamSessionError> {
@@ -56,6 +69,10 @@ impl WebSocketCommand {
             self.events.push_back(CommandEvent::Closed);
             return Ok(());
         };
+        if self.readiness != ClientReadiness::Ready {
+            self.readiness = ClientReadiness::Ready;
+            self.events.push_back(CommandEvent::Ready);
+        }
         match channel {
             STDIN if self.requested.stdin => {
                 if !bytes.is_empty() {
@@ -79,6 +96,10 @@ impl WebSocketCommand {
 impl CommandSession for WebSocketCommand {
     fn receive(&mut self, bytes: &[u8]) -> Result<(), StreamSessionError> {
         self.channels.socket.receive(bytes)?;
+        if self.channels.socket.take_pong() && self.readiness == ClientReadiness::Unknown {
+            self.readiness = ClientReadiness::Reading;
+            self.events.push_back(CommandEvent::ReadyAfter(DELAY_AFTER_PONG));
+        }
         while let Some(message) = self.channels.next_message()? {
             self.handle_message(message)?;
         }
@@ -87,6 +108,16 @@ impl CommandSession for WebSocketCommand {
 
     fn next_event(&mut self) -> Option<CommandEvent> {
         self.events.pop_front()
+    }
+
+    /// Sends an empty message, which signals to the client that it is connected.
+    fn begin_output(&mut self) {
+        let channel = match self.requested {
+            StdStreams { stdout: true, .. } => STDOUT,
+            StdStreams { stderr: true, .. } => STDERR,
+            _ => ERROR,
+        };
+        self.channels.send(channel, &[]);
     }
 
     fn can_write(&self) -> bool {

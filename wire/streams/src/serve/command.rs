@@ -10,7 +10,7 @@ use futures::channel::mpsc;
 use futures::io::{AsyncRead, AsyncWrite};
 
 use super::{BufferedSocket, Progress, STREAM_CREATION_TIMEOUT, ServeError, Sleep};
-use crate::node_streams::{CommandOutcome, ContainerStreams, TerminalSize};
+use crate::node_streams::{BoxFuture, CommandOutcome, ContainerStreams, TerminalSize};
 use crate::remote_command::{CommandEvent, CommandSession};
 
 /// Serves until the process exits or the client disconnects.
@@ -31,6 +31,8 @@ where
         output: streams.output,
         outcome: streams.outcome,
         blocked_stdin: None,
+        sleep,
+        ready_timer: None,
         ready: false,
         output_ended: false,
         state: PumpState::Running,
@@ -60,7 +62,7 @@ enum PumpState {
     Disconnected,
 }
 
-struct CommandPump<IO> {
+struct CommandPump<'a, IO> {
     conn: BufferedSocket<IO>,
     session: Box<dyn CommandSession>,
     stdin: Option<mpsc::Sender<Bytes>>,
@@ -69,12 +71,15 @@ struct CommandPump<IO> {
     outcome: futures::channel::oneshot::Receiver<CommandOutcome>,
     /// Stdin that the container has not accepted yet.
     blocked_stdin: Option<Bytes>,
+    sleep: Sleep<'a>,
+    /// Expires when the client counts as ready without having signaled it.
+    ready_timer: Option<BoxFuture<'static, ()>>,
     ready: bool,
     output_ended: bool,
     state: PumpState,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<'_, IO> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ServeError>> {
         loop {
             let session = &mut self.session;
@@ -84,7 +89,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<IO> {
             {
                 return Poll::Ready(Ok(()));
             }
-            let steps = [written, self.poll_input(cx)?, self.poll_output(cx)];
+            let steps =
+                [written, self.poll_input(cx)?, self.poll_ready_timer(cx), self.poll_output(cx)];
             if steps.iter().all(|it| *it == Progress::Idle) {
                 return Poll::Pending;
             }
@@ -128,7 +134,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<IO> {
 
     fn handle_event(&mut self, cx: &mut Context<'_>, event: CommandEvent) {
         match event {
-            CommandEvent::Ready => self.ready = true,
+            CommandEvent::Ready => self.set_ready(),
+            CommandEvent::ReadyAfter(delay) => self.ready_timer = Some((self.sleep)(delay)),
             CommandEvent::Stdin(bytes) => {
                 self.write_stdin(cx, bytes);
             }
@@ -137,6 +144,22 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<IO> {
             // corrects it.
             CommandEvent::Resize(size) => drop(self.resize.try_send(size)),
             CommandEvent::Closed => self.state = PumpState::Disconnected,
+        }
+    }
+
+    fn poll_ready_timer(&mut self, cx: &mut Context<'_>) -> Progress {
+        if self.ready_timer.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
+            self.set_ready();
+            return Progress::Made;
+        }
+        Progress::Idle
+    }
+
+    fn set_ready(&mut self) {
+        self.ready_timer = None;
+        if !self.ready {
+            self.ready = true;
+            self.session.begin_output();
         }
     }
 

@@ -1,13 +1,13 @@
 //! Tests of the serve loops over an in-memory pipe, with a hand-written client.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
-use futures::channel::mpsc;
+use futures::channel::{mpsc, oneshot};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
-use futures::{AsyncReadExt, AsyncWriteExt, SinkExt, StreamExt};
+use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, SinkExt, StreamExt};
 
 use super::*;
 use crate::node_streams::{
@@ -158,6 +158,38 @@ fn forwards_stdin_and_sends_all_output_before_exit_code() {
     let text = String::from_utf8_lossy(&received);
     let last = text.rfind('A').unwrap();
     assert!(text[last..].contains(r#""message":"7""#), "the exit code comes after all output");
+}
+
+#[test]
+fn version_5_output_waits_until_after_the_pong() {
+    let mut pool = LocalPool::new();
+    let (mut client, server) = pipe();
+    let (streams, mut container_side) = ContainerStreams::pair();
+    container_side.output.try_send(ContainerOutput::Stdout(Bytes::from("early"))).unwrap();
+    drop(container_side);
+    let timers = Arc::new(Mutex::new(Vec::new()));
+    let started_timers = Arc::clone(&timers);
+    let sleep = move |_: Duration| -> BoxFuture<'static, ()> {
+        let (expire, expired) = oneshot::channel::<()>();
+        started_timers.lock().unwrap().push(expire);
+        Box::pin(expired.map(drop))
+    };
+    let serving = async move {
+        serve_command(server, websocket_session(), streams, &sleep).await.unwrap();
+    };
+    pool.spawner().spawn_local(serving).unwrap();
+    let mut buffer = [0; 64];
+    let n = pool.run_until(client.read(&mut buffer)).unwrap();
+    assert_eq!(buffer[..n], [0x89, 0], "only a ping");
+
+    pool.run_until(client.write_all(&masked_frame(true, 10, &[]))).unwrap();
+    pool.run_until_stalled();
+    assert!(client.read(&mut buffer).now_or_never().is_none(), "the client is creating streams");
+
+    timers.lock().unwrap().pop().unwrap().send(()).unwrap();
+    let mut received = Vec::new();
+    pool.run_until(client.read_to_end(&mut received)).unwrap();
+    assert!(String::from_utf8_lossy(&received).contains("early"));
 }
 
 trait AsyncReadWrite: AsyncRead + AsyncWrite {}
