@@ -3,8 +3,8 @@
 use std::net::{TcpStream, UdpSocket};
 use std::time::Duration;
 
+use kactor_tests::harness::TestHosts;
 use kactor_tests::harness::hosts::{LinkProfile, LinkStats};
-use kactor_tests::harness::{TestHosts, wait_until};
 
 /// Whether one host can connect to another's API port.
 fn can_connect(hosts: &TestHosts, from: usize, to: usize) -> bool {
@@ -81,19 +81,15 @@ fn loop_disk_fills_and_hangs() {
 
 #[test]
 fn clock_jump_affects_only_that_host() {
-    let Some(mut hosts) = TestHosts::new(1) else { return };
+    // Far less than the lifetime of the certificates, which must stay valid on both clocks.
+    const JUMP_SECONDS: u32 = 2 * 24 * 3600;
+    let Some(mut hosts) = TestHosts::new(2) else { return };
     hosts.host(0).attach_clock();
     hosts.host(0).start();
-    let year = |hosts: &TestHosts| {
-        let result = hosts.all()[0].year();
-        result.trim().parse::<i32>().map_err(|it| format!("{it}: {result}"))
-    };
-    let before = year(&hosts).unwrap();
-    hosts.host(0).clock().set_offset(2 * 366 * 24 * 3600);
-    let after = wait_until("the clock jumps", || {
-        year(&hosts).and_then(|it| if it > before { Ok(it) } else { Err(format!("{it}")) })
-    });
-    assert!(after - before >= 2);
+    let after_jump = hosts.host(0).unix_time() + u64::from(JUMP_SECONDS);
+    hosts.host(0).clock().set_offset(JUMP_SECONDS.into());
+    assert!(hosts.host(0).unix_time() >= after_jump);
+    assert!(hosts.host(1).unix_time() < after_jump);
     let result = hosts.host(0).kactor(&["status"]);
     assert!(result.is_ok(), "the host keeps serving: {}", result.combined());
 }

@@ -201,11 +201,12 @@ impl TestHost {
         to.recv(&mut [0; 8]).is_ok()
     }
 
-    /// Returns the year as seen by processes with this host's environment.
-    pub fn year(&self) -> String {
+    /// Returns the seconds since 1970 on this host's clock.
+    pub fn unix_time(&self) -> u64 {
         let mut command = Command::new("date");
-        command.arg("+%Y").envs(self.env_vars.iter().map(|(name, value)| (name, value)));
-        process::run(&mut command, "").combined()
+        command.arg("+%s").envs(self.env_vars.iter().map(|(name, value)| (name, value)));
+        let output = process::run(&mut command, "");
+        output.stdout.trim().parse().unwrap_or_else(|_| panic!("date printed {output:?}"))
     }
 
     /// Starts kactor, bootstrapping a cluster if the data directory is empty, and waits until it is ready.
