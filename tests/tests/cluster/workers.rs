@@ -40,7 +40,9 @@ const SERVER_DNS_NAME: &str = "server.default.svc.cluster.local";
 /// Fetches the server's page from the client pod.
 fn fetch_from_client(kubectl: &Kubectl, target: &str) -> Result<(), String> {
     let url = format!("http://{target}/");
-    match kubectl.run(&["exec", "client", "--", "wget", "-q", "-O", "-", &url]) {
+    // A connection that starts before its route or rule exists can hang for longer than the harness waits.
+    let wget = ["exec", "client", "--", "busybox", "timeout", "15", "wget", "-q", "-O", "-", &url];
+    match kubectl.run(&wget) {
         it if it.is_ok() && it.stdout.trim() == "from-host-2" => Ok(()),
         other => Err(other.combined()),
     }
