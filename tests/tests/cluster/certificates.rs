@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_tests::harness::health::check_healthy;
+use kactor_tests::harness::wait::WAIT_TIMEOUT;
 use kactor_tests::harness::{TestHosts, wait_until};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -14,11 +15,16 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 
 use crate::cluster::scenarios::{CLIENTS, repetitions};
-use crate::cluster::workload::Workload;
+use crate::cluster::slow_network::leader_epoch;
+use crate::cluster::workload::{FailedWrite, Workload};
 
 const LIFETIME_ENV_VAR: &str = "KACTOR_TEST_CERTIFICATE_SECONDS";
-/// Renewal happens after about 13 seconds.
-const LIFETIME_SECONDS: u64 = 20;
+/// Renewal starts after 20 seconds, so a host can stall for 10 seconds before its certificate expires.
+const LIFETIME_SECONDS: u64 = 30;
+/// The lifetime in the test that waits for certificates to expire.
+const SHORT_LIFETIME_SECONDS: u64 = 20;
+/// A leader that gets no response from its followers for this long stops accepting writes.
+const LEADER_LEASE: Duration = Duration::from_millis(500);
 const CONTROL_HOSTS: [usize; 3] = [0, 1, 2];
 const WORKER: usize = 3;
 const KUBELET_PORT: u16 = 10250;
@@ -66,10 +72,10 @@ fn find_number(value: &Value, name: &str) -> Option<u64> {
 }
 
 /// Starts three control hosts and a worker with short-lived certificates.
-fn cluster() -> Option<TestHosts> {
+fn cluster(lifetime_seconds: u64) -> Option<TestHosts> {
     let mut hosts = TestHosts::new(4)?;
     for index in 0..hosts.len() {
-        hosts.host(index).set_env(LIFETIME_ENV_VAR, &LIFETIME_SECONDS.to_string());
+        hosts.host(index).set_env(LIFETIME_ENV_VAR, &lifetime_seconds.to_string());
     }
     hosts.host(0).start();
     hosts.join(1, "any");
@@ -81,15 +87,20 @@ fn cluster() -> Option<TestHosts> {
 
 #[test]
 fn renews_all_certificates_repeatedly_under_load() {
-    let Some(hosts) = cluster() else { return };
+    let Some(hosts) = cluster(LIFETIME_SECONDS) else { return };
     let ca = std::fs::read(hosts.all()[0].data_dir().join("pki/ca.crt")).unwrap();
-    let load = Workload::start(&hosts, CLIENTS);
+    let epoch_before = leader_epoch(&hosts);
+    // The clients wait for every response, so that a slow write does not count as a failed one.
+    let load = Workload::start_with_timeout(&hosts, &[0, 1, 2, WORKER], CLIENTS, WAIT_TIMEOUT);
     let restarts = || {
         let counts = (0..hosts.len()).map(|it| {
-            let result = hosts.all()[it].kactor(&["top", "--by", "restarts", "-o", "json"]);
-            serde_json::from_str::<Value>(&result.stdout).map(|it| find_number(&it, "restarts"))
+            wait_until("the host reports its actors", || {
+                let result = hosts.all()[it].kactor(&["top", "--by", "restarts", "-o", "json"]);
+                let report = serde_json::from_str::<Value>(&result.stdout);
+                report.map(|it| find_number(&it, "restarts")).map_err(|_| result.combined())
+            })
         });
-        counts.filter_map(Result::ok).collect::<Vec<_>>()
+        counts.collect::<Vec<_>>()
     };
     let before = restarts();
     for round in 1..=repetitions(10) as u64 {
@@ -118,7 +129,7 @@ fn renews_all_certificates_repeatedly_under_load() {
             }
         }
     }
-    // With this lifetime a renewal counts as overdue after less than two seconds, and one may be in progress.
+    // With this lifetime a renewal counts as overdue after less than three seconds, and one may be in progress.
     for index in 0..hosts.len() {
         wait_until("the status reports no problem", || check_healthy(&hosts.status(index)?));
     }
@@ -136,15 +147,23 @@ fn renews_all_certificates_repeatedly_under_load() {
     });
     let outcome = load.finish();
     println!("certificates renewed: {outcome}");
-    assert_eq!(outcome.unknown, 0, "every write got a response");
+    // A stalled machine can cost the leader its lease or its leadership. Only that may fail a write, with a 503 or 504.
+    let had_election = leader_epoch(&hosts) != epoch_before;
+    for FailedWrite { code, duration, error } in &outcome.failed_writes {
+        assert!(matches!(code, Some(503 | 504)), "a write failed after {duration:?}: {error}");
+        assert!(
+            had_election || *duration >= LEADER_LEASE,
+            "a write failed under a stable leader: {error}"
+        );
+    }
 }
 
 #[test]
 fn expired_certificate_is_reissued_or_requires_a_token() {
-    let Some(mut hosts) = cluster() else { return };
+    let Some(mut hosts) = cluster(SHORT_LIFETIME_SECONDS) else { return };
     assert!(hosts.host(WORKER).stop().success());
     assert!(hosts.host(2).stop().success());
-    hosts.run_for(Duration::from_secs(LIFETIME_SECONDS + 1));
+    hosts.run_for(Duration::from_secs(SHORT_LIFETIME_SECONDS + 1));
     // A control host holds the CA key, so it can reissue its own certificate.
     hosts.host(2).start();
     for index in CONTROL_HOSTS {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kactor_tests::harness::hosts::LinkProfile;
+use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 use kactor_tests::harness::{TestHosts, wait_until};
 
 use crate::cluster::scenarios::{CLIENTS, repetitions, verify};
@@ -21,18 +22,24 @@ const SLOW_LOSSY_LINK: LinkProfile = LinkProfile {
 };
 
 /// Returns the leader epoch according to the first host's store. Its JSON field is named `reign`.
-fn leader_epoch(hosts: &TestHosts) -> u64 {
+pub fn leader_epoch(hosts: &TestHosts) -> u64 {
     wait_until("the status has a leader epoch (`reign`)", || {
         let status = hosts.status(0)?;
         status["store"]["reign"].as_u64().ok_or_else(|| format!("{status:#}"))
     })
 }
 
-/// Asserts that the impairments were actually applied.
-fn assert_impaired(hosts: &mut TestHosts) {
+/// Waits until the impairments were actually applied. Two followers exchange few packets, so that can take a while.
+fn wait_impaired(hosts: &mut TestHosts) {
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
-        let stats = hosts.link_stats(from, to);
-        assert!(stats.reordered > 0 && stats.duplicated > 0, "{from} to {to}: {stats:?}");
+        wait_until(&format!("packets from {from} to {to} are reordered and duplicated"), || {
+            let stats = hosts.link_stats(from, to);
+            if stats.reordered > 0 && stats.duplicated > 0 {
+                Ok(())
+            } else {
+                Err(format!("{stats:?}"))
+            }
+        });
     }
 }
 
@@ -41,14 +48,21 @@ fn slow_lossy_network_keeps_leader_and_loses_no_write() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     hosts.set_link_profiles(SLOW_LOSSY_LINK);
     let load = Workload::start(&hosts, CLIENTS);
-    // A loaded machine can stall the leader for longer than the election timeout, so a run may be repeated.
-    let keeps_leader = (0..4).any(|_| {
-        let before = leader_epoch(&hosts);
-        load.wait_for_writes(100 * repetitions(20));
-        leader_epoch(&hosts) == before
-    });
-    assert_impaired(&mut hosts);
-    assert!(keeps_leader, "the leader changed in every run");
+    // A loaded machine can stall the leader for longer than the election timeout, so each election restarts the count.
+    let timeout = PollTimeout::new(3 * WAIT_TIMEOUT);
+    let n_writes = 100 * repetitions(20);
+    let (mut epoch, mut count_from) = (leader_epoch(&hosts), load.acknowledged());
+    loop {
+        load.wait_for_writes(50);
+        let (acknowledged, current_epoch) = (load.acknowledged(), leader_epoch(&hosts));
+        if current_epoch != epoch {
+            assert!(!timeout.is_expired(), "no leader lasted for {n_writes} writes");
+            (epoch, count_from) = (current_epoch, load.acknowledged());
+        } else if acknowledged >= count_from + n_writes {
+            break;
+        }
+    }
+    wait_impaired(&mut hosts);
     verify("slow network", load);
 }
 
@@ -65,7 +79,7 @@ fn killed_leader_on_slow_network_is_replaced_and_catches_up() {
         hosts.host(leader).start();
         hosts.wait_voters(3);
     }
-    assert_impaired(&mut hosts);
+    wait_impaired(&mut hosts);
     verify("leader killed on a slow network", load);
 }
 

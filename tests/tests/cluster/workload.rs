@@ -24,12 +24,15 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 const KEYS: usize = 4;
-/// The request timeout. After it, the outcome of a write is unknown.
+/// The request timeout during faults. After it, the outcome of a write is unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause between two requests of a client. Without it, the clients would take all CPU time from the hosts.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The history recorded by all clients.
 struct History {
     start: Instant,
+    request_timeout: Duration,
     next_value: AtomicU64,
     stop: AtomicBool,
     calls: Vec<Mutex<Vec<RegisterCall>>>,
@@ -37,6 +40,16 @@ struct History {
     acknowledged: Mutex<BTreeMap<u64, u64>>,
     /// The watch events as (revision, value), in the order received.
     watched: Mutex<Vec<(u64, u64)>>,
+    failed_writes: Mutex<Vec<FailedWrite>>,
+}
+
+/// A write of unknown outcome.
+#[derive(Debug, Clone)]
+pub struct FailedWrite {
+    /// The HTTP status code, if there was a response.
+    pub code: Option<u16>,
+    pub duration: Duration,
+    pub error: String,
 }
 
 /// A set of running clients.
@@ -51,20 +64,21 @@ pub struct Workload {
 /// A summary of a finished workload.
 pub struct WorkloadSummary {
     pub acknowledged: usize,
-    pub unknown: usize,
+    pub failed_writes: Vec<FailedWrite>,
     /// The longest time between two acknowledgments.
     pub longest_pause: Duration,
 }
 
 impl fmt::Display for WorkloadSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { acknowledged, unknown, longest_pause } = self;
+        let Self { acknowledged, failed_writes, longest_pause } = self;
+        let unknown = failed_writes.len();
         write!(f, "{acknowledged} writes acknowledged, {unknown} of unknown outcome, ")?;
         write!(f, "longest pause {} ms", longest_pause.as_millis())
     }
 }
 
-fn client(hosts: &TestHosts, index: usize) -> Client {
+fn client(hosts: &TestHosts, index: usize, request_timeout: Duration) -> Client {
     let _ = rustls::crypto::ring::default_provider().install_default();
     // All hosts serve one cluster, so the first host's admin credentials work on each.
     let mut kubeconfig = Kubeconfig::read_from(hosts.all()[0].kubeconfig()).unwrap();
@@ -77,7 +91,7 @@ fn client(hosts: &TestHosts, index: usize) -> Client {
         Config::from_custom_kubeconfig(kubeconfig, &options).await.unwrap()
     };
     let mut config = futures::executor::block_on(config);
-    config.connect_timeout = Some(Duration::from_secs(1));
+    config.connect_timeout = Some(request_timeout / 3);
     config.read_timeout = None; // Watches can be idle for a long time.
     // A patch that got a 504 may have been applied, and kube's retry would overwrite later writes.
     config.default_retry = false;
@@ -105,20 +119,33 @@ impl Workload {
 
     /// Like `start`, using only these hosts.
     pub fn start_on(hosts: &TestHosts, indexes: &[usize], n: usize) -> Self {
+        Self::start_with_timeout(hosts, indexes, n, REQUEST_TIMEOUT)
+    }
+
+    /// Like `start_on`, with another request timeout.
+    pub fn start_with_timeout(
+        hosts: &TestHosts,
+        indexes: &[usize],
+        n: usize,
+        request_timeout: Duration,
+    ) -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(2).enable_all().build().unwrap();
         let entered = runtime.enter();
-        let clients: Vec<Client> = indexes.iter().map(|it| client(hosts, *it)).collect();
+        let clients: Vec<Client> =
+            indexes.iter().map(|it| client(hosts, *it, request_timeout)).collect();
         drop(entered);
         #[expect(clippy::disallowed_methods, reason = "clients run outside the cluster")]
         let start = Instant::now();
         let history = Arc::new(History {
             start,
+            request_timeout,
             next_value: AtomicU64::new(1),
             stop: AtomicBool::new(false),
             calls: (0..KEYS).map(|_| Mutex::default()).collect(),
             acknowledged: Mutex::default(),
             watched: Mutex::default(),
+            failed_writes: Mutex::default(),
         });
         let start_revision = runtime.block_on(create_registers(&clients[0]));
         let watcher = runtime.spawn(history.clone().watch(clients.clone(), start_revision));
@@ -215,6 +242,23 @@ fn is_related(it: &RegisterCall, failing: &RegisterCall) -> bool {
     is_close || value(it) == value(failing)
 }
 
+/// Returns an equivalent history without writes of unknown outcome, each of which can double the checker's search.
+///
+/// Values are unique. So a write that nobody read may as well not have happened, and one that was read took effect
+/// before the first such read returned.
+fn resolve_unknown_writes(calls: &[RegisterCall]) -> Vec<RegisterCall> {
+    let resolve = |call: &RegisterCall| match call.op {
+        RegisterOp::Write(value) if call.returned_at.is_none() => {
+            let reads = calls.iter().filter(|it| it.op == RegisterOp::Read(Some(value)));
+            let first_read_at = reads.filter_map(|it| it.returned_at).min()?;
+            let returned_at = Some(first_read_at.max(call.called_at));
+            Some(RegisterCall { returned_at, ..call.clone() })
+        }
+        _ => Some(call.clone()),
+    };
+    calls.iter().filter_map(resolve).collect()
+}
+
 impl History {
     fn now(&self) -> Duration {
         self.start.elapsed()
@@ -235,8 +279,8 @@ impl History {
             };
             if !succeeded {
                 host_index += 1;
-                tokio::time::sleep(Duration::from_millis(20)).await;
             }
+            tokio::time::sleep(REQUEST_INTERVAL).await;
         }
     }
 
@@ -245,7 +289,8 @@ impl History {
         let body = Patch::Merge(json!({"data": {"value": value.to_string()}}));
         let (name, params) = (name(key), PatchParams::default());
         let called_at = self.now();
-        let result = tokio::time::timeout(REQUEST_TIMEOUT, api.patch(&name, &params, &body)).await;
+        let result =
+            tokio::time::timeout(self.request_timeout, api.patch(&name, &params, &body)).await;
         let returned_at = match &result {
             Ok(Ok(written)) => {
                 self.acknowledged.lock().unwrap().insert(revision_of(written), value);
@@ -253,7 +298,15 @@ impl History {
             }
             // The server rejected the write (or, for 429, never started it).
             Ok(Err(kube::Error::Api(it))) if (400..500).contains(&it.code) => return false,
-            _ => None,
+            failure => {
+                let code = match failure {
+                    Ok(Err(kube::Error::Api(it))) => Some(it.code),
+                    _ => None,
+                };
+                let (duration, error) = (self.now() - called_at, format!("{failure:?}"));
+                self.failed_writes.lock().unwrap().push(FailedWrite { code, duration, error });
+                None
+            }
         };
         self.calls[key].lock().unwrap().push(RegisterCall {
             op: RegisterOp::Write(value),
@@ -266,7 +319,8 @@ impl History {
     async fn read(&self, api: &Api<ConfigMap>, key: usize) -> bool {
         let name = name(key);
         let called_at = self.now();
-        let Ok(Ok(config_map)) = tokio::time::timeout(REQUEST_TIMEOUT, api.get(&name)).await else {
+        let Ok(Ok(config_map)) = tokio::time::timeout(self.request_timeout, api.get(&name)).await
+        else {
             return false;
         };
         let value = Some(value_of(&config_map)).filter(|it| *it != 0);
@@ -344,14 +398,12 @@ impl History {
                 "revision {revision} is not in the watch"
             );
         }
-        let mut unknown = 0;
         let mut ack_times = Vec::new();
         for (key, calls) in self.calls.iter().enumerate() {
             let calls = calls.lock().unwrap();
-            unknown += calls.iter().filter(|it| it.returned_at.is_none()).count();
             let writes = calls.iter().filter(|it| matches!(it.op, RegisterOp::Write(_)));
             ack_times.extend(writes.filter_map(|it| it.returned_at));
-            let result = check(&calls);
+            let result = check(&resolve_unknown_writes(&calls));
             if let LinearizabilityResult::NotLinearizable { furthest_call: failing_call } = &result
             {
                 let related = calls.iter().filter(|it| is_related(it, failing_call));
@@ -371,6 +423,7 @@ impl History {
         ack_times.sort();
         let pauses = ack_times.windows(2).map(|it| it[1] - it[0]);
         let longest_pause = pauses.max().unwrap_or_default();
-        WorkloadSummary { acknowledged: acknowledged.len(), unknown, longest_pause }
+        let failed_writes = self.failed_writes.lock().unwrap().clone();
+        WorkloadSummary { acknowledged: acknowledged.len(), failed_writes, longest_pause }
     }
 }
