@@ -14,7 +14,7 @@ use kactor_drivers::DriverError;
 use kactor_drivers::driver::Driver;
 use kactor_drivers::session::{AttachSpec, ExecSession, ExecSpec, OnDrop};
 use kactor_drivers::spec::{ContainerId, Stdin, Terminal};
-use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxStatus};
+use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
 use kactor_pod::spec::Metadata;
 use kactor_ports::{LogStream, PodDialer, PodStreams, StreamSource};
 use kactor_protocol::node::{Channels, LogOptions, OpenStream, OpenStreamError, StreamPurpose};
@@ -202,6 +202,13 @@ fn open_logs(
         // The container has not started yet, or is already being removed.
         return open_retained_logs(ctx, request, container, options);
     };
+    // A sandbox that is being removed loses its attempts in any order, so the last one left may not be the newest.
+    if sandbox.state == SandboxState::Lost && request.uid.is_some() && !is_active(&newest.state) {
+        let last_logged = ctx.logs.attempts(&pod_metadata(sandbox), container).pop();
+        if last_logged.is_some_and(|it| it > newest.id().attempt) {
+            return open_retained_logs(ctx, request, container, options);
+        }
+    }
     if !options.previous {
         return read_log(ctx, &newest.spec.log_path, options, Some(newest.id().clone()));
     }
@@ -215,6 +222,15 @@ fn open_logs(
     read_log(ctx, &previous, options, None)
 }
 
+fn pod_metadata(sandbox: &SandboxStatus) -> Metadata {
+    Metadata {
+        namespace: sandbox.spec.namespace.clone(),
+        name: sandbox.spec.name.clone(),
+        uid: sandbox.spec.id.0.clone(),
+        ..Metadata::default()
+    }
+}
+
 /// Returns the container's newest log file from before this attempt.
 fn previous_log_path(
     ctx: &StreamOpener,
@@ -222,12 +238,7 @@ fn previous_log_path(
     attempt: &ContainerId,
 ) -> Option<PathBuf> {
     let logs = &ctx.logs;
-    let pod = Metadata {
-        namespace: sandbox.spec.namespace.clone(),
-        name: sandbox.spec.name.clone(),
-        uid: sandbox.spec.id.0.clone(),
-        ..Metadata::default()
-    };
+    let pod = pod_metadata(sandbox);
     let previous_attempt =
         logs.attempts(&pod, &attempt.name).into_iter().rfind(|it| *it < attempt.attempt)?;
     Some(logs.file(&pod, &attempt.name, previous_attempt))
