@@ -1,5 +1,6 @@
 //! Node disks that pods use as block devices or with a file system. Each disk is a loop device backed by a file.
 
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -74,7 +75,13 @@ fn block_volume_is_writable_or_read_only() {
     } else {
         kubectl.wait_for(&["logs", "reader"], |it| it == "hello disk read-only\n");
     }
-    assert!(std::fs::read(&image).unwrap().starts_with(CONTENT.as_bytes()));
+    // Readers see the content in the device's page cache before the writer's fsync has finished.
+    wait_until("the content reaches the backing file", || {
+        let mut start = [0; CONTENT.len()];
+        std::fs::File::open(&image).unwrap().read_exact(&mut start).unwrap();
+        let text = String::from_utf8_lossy(&start);
+        if text == CONTENT { Ok(()) } else { Err(format!("the file starts with {text:?}")) }
+    });
 
     let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
     kubectl.apply(&pod_manifest("mode-mismatch", "exec sleep 100000", mounts, &volumes("raw", "")));

@@ -9,7 +9,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: order}
 spec:
-  terminationGracePeriodSeconds: 5
+  terminationGracePeriodSeconds: 60
   restartPolicy: Never
   volumes: [{name: v, emptyDir: {}}]
   initContainers:
@@ -19,7 +19,7 @@ spec:
     imagePullPolicy: Never
     restartPolicy: Always
     command: [sh, -c, "trap 'echo sidecar stopped; exit 0' TERM; echo side >> /v/order; touch /v/up; while true; do sleep 0.1; done"]
-    startupProbe: {exec: {command: [test, -e, /v/up]}, periodSeconds: 1}
+    startupProbe: {exec: {command: [test, -e, /v/up]}, periodSeconds: 2, timeoutSeconds: 60, failureThreshold: 600}
     volumeMounts: [{name: v, mountPath: /v}]
   - {name: two, image: busybox:latest, imagePullPolicy: Never, command: [sh, -c, "echo two >> /v/order"], volumeMounts: [{name: v, mountPath: /v}]}
   containers:
@@ -104,12 +104,12 @@ fn liveness_probe_restarts_and_startup_probe_delays_it() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let count = ".status.containerStatuses[0].restartCount";
-    let liveness =
-        "livenessProbe: {tcpSocket: {port: 7000}, periodSeconds: 1, failureThreshold: 2}";
+    let liveness = "livenessProbe: {tcpSocket: {port: 7000}, periodSeconds: 1, timeoutSeconds: 60, failureThreshold: 2}";
     // Succeeds once port 7000 (0x1B58), which the liveness probe checks, is open.
     let startup = "startupProbe: {exec: {command: [grep, -q, ':1B58 ', /proc/net/tcp, /proc/net/tcp6]}, \
-                   periodSeconds: 1, timeoutSeconds: 60, failureThreshold: 600}";
-    let http = "readinessProbe: {httpGet: {path: /state, port: 80}, periodSeconds: 1}";
+                   periodSeconds: 2, timeoutSeconds: 60, failureThreshold: 600}";
+    let http =
+        "readinessProbe: {httpGet: {path: /state, port: 80}, periodSeconds: 1, timeoutSeconds: 60}";
     kubectl.apply(&pod_manifest("unhealthy", "exec sleep 100000", liveness, ""));
     kubectl.apply(&pod_manifest(
         "slow-start",
@@ -157,7 +157,7 @@ fn termination_runs_hook_then_signal_within_grace_period() {
     assert_eq!(read_file("graceful"), "hook\nsignal\n");
 
     // A container that ignores SIGTERM is killed after the grace period, or immediately on a forced deletion.
-    let ignore_term = "trap '' TERM; while true; do sleep 0.1; done";
+    let ignore_term = "trap '' TERM; while true; do sleep 1; done";
     kubectl.apply(&pod_manifest("ignores-sigterm", ignore_term, "", ""));
     wait_pod_ready(&kubectl, "ignores-sigterm");
     kubectl.ok(&["delete", "pod", "ignores-sigterm"]);
@@ -183,7 +183,7 @@ apiVersion: v1
 kind: Pod
 metadata: {name: hooks}
 spec:
-  terminationGracePeriodSeconds: 30
+  terminationGracePeriodSeconds: 60
   volumes: [{name: v, hostPath: {path: 'SHARED_DIR'}}]
   initContainers:
   - name: side
@@ -196,8 +196,8 @@ spec:
     - |
       mkdir -p /w/cgi-bin
       printf '#!/bin/sh\necho "$QUERY_STRING" >> /v/requests; printf "Content-Type: text/plain\\r\\n\\r\\n"\n' > /w/cgi-bin/note
-      chmod +x /w/cgi-bin/note; exec httpd -f -p 8080 -h /w
-    startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}
+      chmod +x /w/cgi-bin/note; trap 'exit 0' TERM; httpd -f -p 8080 -h /w & wait
+    startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, timeoutSeconds: 60, failureThreshold: 600}
     volumeMounts: [{name: v, mountPath: /v}]
   containers:
   - name: main

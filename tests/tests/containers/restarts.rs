@@ -135,7 +135,11 @@ fn pods_survive_fifty_kills_and_purge_leaves_nothing() {
     cluster.stop_with(Signal::SIGTERM);
     let purged = cluster.kactor(&["down", "--purge"]);
     assert!(purged.is_ok(), "{}", purged.combined());
-    assert_eq!(leftovers::list(&cluster.data_dir()), Vec::<String>::new());
+    // Nothing of kactor runs now, but init may still have to reap the killed processes.
+    wait_until("the purge has left nothing", || {
+        let left = leftovers::list(&cluster.data_dir());
+        if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
+    });
 }
 
 /// Starts containers that exit when a file appears, each with its own exit code, and one that is restarted.
@@ -179,7 +183,9 @@ fn sigint_and_down_leave_pods_running() {
     assert!(down.is_ok(), "{}", down.combined());
     assert!(cluster.wait_exit().success());
     let address = format!("{}:80", pod_address(&before));
-    assert!(get(&address).is_some(), "a pod responds while kactor is down");
+    wait_until("a pod responds while kactor is down", || {
+        get(&address).ok_or_else(|| format!("no response from {address}"))
+    });
     cluster.restart();
     assert_undisturbed(&kubectl, &before);
 }
@@ -189,10 +195,10 @@ fn sigint_and_down_leave_pods_running() {
 fn log_before_reboot_is_the_previous_log() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    assert!(
-        cluster.stdout().contains("pods cannot reach the API"),
-        "the API listens only on loopback"
-    );
+    wait_until("kactor reports that the API listens only on loopback", || {
+        let stdout = cluster.stdout();
+        if stdout.contains("pods cannot reach the API") { Ok(()) } else { Err(stdout) }
+    });
     // SELinux options have no effect on a host without SELinux.
     let labeled = "securityContext: {seLinuxOptions: {level: 's0:c1,c2'}}";
     kubectl.apply(&pod_manifest(

@@ -1,12 +1,13 @@
 //! Reaching pods through a Service's ClusterIP, DNS name and NodePort, and only while they are ready.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::{TcpStream, UdpSocket};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use kactor_tests::harness::kubectl::{Kubectl, with_each_kubectl};
-use kactor_tests::harness::wait::PollTimeout;
+use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
+use kactor_tests::harness::wait_until;
 
 use super::{container_cluster, pod_manifest, wait_pod_ready};
 
@@ -47,10 +48,13 @@ pub fn get(address: &str) -> Option<String> {
 
 #[track_caller]
 pub fn collect_three_responders(mut fetch: impl FnMut() -> Option<String>) -> BTreeSet<String> {
-    let timeout = PollTimeout::new(Duration::from_secs(60));
+    let timeout = PollTimeout::new(WAIT_TIMEOUT);
     let mut responders = BTreeSet::new();
     while responders.len() < 3 {
-        responders.extend(fetch().filter(|it| !it.is_empty()));
+        match fetch().filter(|it| !it.is_empty()) {
+            Some(name) => responders.extend([name]),
+            None => timeout.pause(),
+        }
         assert!(!timeout.is_expired(), "only {responders:?} responded");
     }
     responders
@@ -94,7 +98,7 @@ fn service_reaches_all_pods_by_cluster_ip_name_and_node_port() {
 fn only_ready_pods_are_endpoints() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
-    let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 1, failureThreshold: 1}";
+    let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 2, timeoutSeconds: 60, failureThreshold: 1}";
     kubectl.apply(&pod_manifest("probed", "exec sleep 100000", probe, ""));
     kubectl.ok(&["expose", "pod", "probed", "--port=80"]);
     let endpoints = ["get", "endpoints", "probed", "-o", "jsonpath={.subsets[0].addresses[*].ip}"];
@@ -120,7 +124,7 @@ fn only_ready_pods_are_endpoints() {
 fn forwards_stub_domain_to_its_nameserver() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
-    let (stub, client) = (udp_socket("127.0.0.1:0"), udp_socket("0.0.0.0:0"));
+    let stub = udp_socket("127.0.0.1:0");
     let stub_address = stub.local_addr().unwrap();
     let system = kubectl.with_namespace("kube-system");
     let domains = format!(r#"--from-literal=stubDomains={{"corp.example": ["{stub_address}"]}}"#);
@@ -130,30 +134,49 @@ fn forwards_stub_domain_to_its_nameserver() {
     // Nodes receive Service changes in order, so a node that resolves this Service also has the stub domain.
     kubectl.ok(&["create", "service", "clusterip", "later", "--tcp=80"]);
     let nameserver = system.field("service/kube-dns", ".spec.clusterIP");
-    client.connect((nameserver.as_str(), 53)).unwrap();
+    // Each query has its own socket, so that a late response is not taken for the next one.
+    let send_query = |name: &str| -> io::Result<UdpSocket> {
+        let client = udp_socket("0.0.0.0:0");
+        client.connect((nameserver.as_str(), 53))?;
+        client.send(&dns_query(name))?;
+        Ok(client)
+    };
+    let marker = format!("later.{}.svc.cluster.local", kubectl.namespace);
+    wait_until("the node resolves the Service", || {
+        let response = send_query(&marker).and_then(|it| receive(&it));
+        let (response, _) = response.map_err(|it| it.to_string())?;
+        if response[7] == 1 { Ok(()) } else { Err(format!("{response:?}")) }
+    });
+    let resolve_through_stub = || -> io::Result<Vec<u8>> {
+        // Discard the queries that the node has given up on.
+        stub.set_nonblocking(true)?;
+        while receive(&stub).is_ok() {}
+        stub.set_nonblocking(false)?;
+        let client = send_query("db.corp.example")?;
+        let (mut message, from) = receive(&stub)?;
+        // A response with one record: the query's name, type A, class IN, TTL 60 s.
+        message[2] |= 0x80;
+        message[7] = 1;
+        message.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 7]);
+        stub.send_to(&message, from)?;
+        Ok(receive(&client)?.0)
+    };
+    // The node waits only 1.5 s for a nameserver, so ask again as a resolver does.
+    wait_until("the node returns the nameserver's answer", || {
+        let response = resolve_through_stub().map_err(|it| it.to_string())?;
+        if response.ends_with(&[192, 0, 2, 7]) { Ok(()) } else { Err(format!("{response:?}")) }
+    });
+}
+
+fn receive(socket: &UdpSocket) -> io::Result<(Vec<u8>, SocketAddr)> {
     let mut buffer = [0; 512];
-    let marker_query = dns_query(&format!("later.{}.svc.cluster.local", kubectl.namespace));
-    let timeout = PollTimeout::new(Duration::from_secs(60));
-    let has_answer = |it: &[u8]| it[7] == 1;
-    while !(client.send(&marker_query).is_ok()
-        && client.recv(&mut buffer).is_ok()
-        && has_answer(&buffer))
-    {
-        assert!(!timeout.is_expired(), "the node does not resolve the Service");
-    }
-    client.send(&dns_query("db.corp.example")).unwrap();
-    let (len, from) = stub.recv_from(&mut buffer).unwrap();
-    // A response with one record: the query's name, type A, class IN, TTL 60 s.
-    (buffer[2], buffer[7]) = (buffer[2] | 0x80, 1);
-    let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, 7];
-    stub.send_to(&[&buffer[..len], &record[..]].concat(), from).unwrap();
-    let len = client.recv(&mut buffer).unwrap();
-    assert!(buffer[..len].ends_with(&[192, 0, 2, 7]), "{:?}", &buffer[..len]);
+    let (len, from) = socket.recv_from(&mut buffer)?;
+    Ok((buffer[..len].to_vec(), from))
 }
 
 fn udp_socket(address: &str) -> UdpSocket {
     let socket = UdpSocket::bind(address).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     socket
 }
 

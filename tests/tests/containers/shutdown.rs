@@ -11,7 +11,7 @@ use nix::sys::signal::Signal;
 use super::{container_cluster_with, pod_manifest, start_idle_pod, wait_pod_field, wait_pod_ready};
 
 const FLAGS: [&str; 4] =
-    ["--shutdown-grace-period", "40s", "--shutdown-grace-period-critical-pods", "20s"];
+    ["--shutdown-grace-period", "120s", "--shutdown-grace-period-critical-pods", "60s"];
 
 /// Gives kactor a fake `systemctl` that prints the file `state`, and a notify socket owned by the test.
 fn fake_systemd(cluster: &mut TestCluster) {

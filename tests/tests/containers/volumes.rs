@@ -108,6 +108,7 @@ fn local_pv_reports_size_enforcement_and_expands_online() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let merge = |object, patch| kubectl.ok(&["patch", object, "--type=merge", "-p", patch]);
+    kubectl.wait_for(&["get", "storageclass/local"], |_| true);
     merge("storageclass/local", r#"{"allowVolumeExpansion":true}"#);
     kubectl.apply(
         "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\nspec: \

@@ -69,6 +69,8 @@ fn debug_container_runs_once_next_to_the_others() {
     // Mount one of the pod's volumes, using the subresource directly.
     kubectl.ok(&["exec", "ephemeral", "--", "sh", "-c", "echo shared > /v/file"]);
     let mut pod = kubectl.json(&["get", "pod", "ephemeral"]);
+    // The node may still report the shell's exit, which would make a conditional update conflict.
+    pod["metadata"].as_object_mut().unwrap().remove("resourceVersion");
     pod["spec"]["ephemeralContainers"].as_array_mut().unwrap().push(json!({
         "name": "reader", "image": "busybox:latest", "imagePullPolicy": "IfNotPresent",
         "command": ["cat", "/v/file"], "volumeMounts": [{ "name": "v", "mountPath": "/v" }],

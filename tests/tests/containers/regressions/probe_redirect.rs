@@ -28,6 +28,7 @@ spec:
     readinessProbe:
       httpGet: {path: PATH, port: 8080}
       periodSeconds: 1
+      timeoutSeconds: 60
 "#;
 
 #[test]

@@ -29,7 +29,8 @@ fn token_secret_authenticates_while_account_exists() {
     assert!(get("ca.crt").starts_with("-----BEGIN CERTIFICATE-----"));
     let robot = kubectl.with_token("robot", &get("token"));
     let user = format!("system:serviceaccount:{}:robot", kubectl.namespace);
-    let username = robot.ok(&["auth", "whoami", "-o", "jsonpath={.status.userInfo.username}"]);
+    let whoami = ["auth", "whoami", "-o", "jsonpath={.status.userInfo.username}"];
+    let username = robot.wait_for(&whoami, |_| true);
     assert_eq!(username, user);
     // A removed token is restored.
     let cleared = r#"{"data": {"token": null}}"#;

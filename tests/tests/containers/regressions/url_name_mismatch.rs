@@ -39,6 +39,7 @@ async fn permission_for_one_name_cannot_write_another() {
     let absent = format!("{CONFIGMAPS}/absent");
     let user = "--as=system:serviceaccount:test:one-name";
     kubectl.ok(&["create", "configmap", "mine"]);
+    kubectl.wait_for(&[user, "get", "--raw", &mine], |_| true); // The RoleBinding is in effect.
     let error = kubectl.fails(&[user, "create", "--raw", CONFIGMAPS, "-f", &other]);
     assert!(error.contains("cannot create resource"), "{error}");
     let error = kubectl.fails(&[user, "create", "--raw", &mine, "-f", &other]);

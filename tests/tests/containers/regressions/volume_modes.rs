@@ -10,7 +10,9 @@ fn modes_and_owners_survive_container_and_kactor_restarts() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     // Like the PostgreSQL image: the first start restricts its directory's mode, and later starts rely on that.
     let script = "stat -c '%a %u' /data /memory; \
-                  if [ -e /data/made ]; then until [ -e /data/again ]; do sleep 0.1; done; rm /data/again; exit 1; fi; \
+                  if [ -e /data/ended ]; then exec sleep 1d; fi; \
+                  if [ -e /data/made ]; then until [ -e /data/again ]; do sleep 0.5; done; \
+                  touch /data/ended; exit 1; fi; \
                   touch /data/made; chown 999 /data /memory; busybox chmod 700 /data /memory; exit 1";
     let mounts =
         "volumeMounts: [{name: data, mountPath: /data}, {name: memory, mountPath: /memory}]";
@@ -24,6 +26,7 @@ fn modes_and_owners_survive_container_and_kactor_restarts() {
 
     cluster.kill();
     cluster.restart();
+    // The container's exit can kill `touch`, which is then repeated in the third attempt. That one ignores the file.
     kubectl.wait_for(&["exec", "volume-mode", "--", "touch", "/data/again"], |_| true);
     wait_pod_field(&kubectl, "volume-mode", restarts, |it| it == "2");
     kubectl.wait_for(&["logs", "volume-mode"], |it| it == "700 999\n700 999\n");
