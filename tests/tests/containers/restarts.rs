@@ -146,7 +146,7 @@ fn pods_survive_fifty_kills_and_purge_leaves_nothing() {
 fn start_exiting_pods(kubectl: &Kubectl, shared_dir: &Path) {
     let mount = "volumeMounts: [{name: v, mountPath: /v}]";
     let volume = format!("volumes: [{{name: v, hostPath: {{path: '{}'}}}}]", shared_dir.display());
-    let wait = |file: &str| format!("until test -e /v/{file}; do sleep 0.05; done");
+    let wait = |file: &str| format!("until test -e /v/{file}; do sleep 0.3; done");
     for round in EXIT_ROUNDS {
         let script = format!(
             "{}; echo exiting; touch /v/ended-{round}; exit {round}",

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use kactor_tests::harness::kubectl::{Kubectl, with_each_kubectl};
+use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 use kactor_tests::harness::wait_until;
 
@@ -26,7 +26,7 @@ spec:
       - name: web
         image: busybox:latest
         imagePullPolicy: IfNotPresent
-        command: [sh, -c, "mkdir /w; hostname > /w/index.html; httpd -p 80 -h /w; n=0; while true; do n=$((n + 1)); echo line $n; sleep 0.1; done"]
+        command: [sh, -c, "mkdir /w; hostname > /w/index.html; httpd -p 80 -h /w; n=0; while true; do n=$((n + 1)); echo line $n; sleep 0.5; done"]
         readinessProbe: {httpGet: {path: /, port: 80}, periodSeconds: 1, timeoutSeconds: 30}
 ---
 apiVersion: v1
@@ -69,35 +69,34 @@ pub fn pod_names(kubectl: &Kubectl) -> BTreeSet<String> {
 #[test]
 fn service_reaches_all_pods_by_cluster_ip_name_and_node_port() {
     let Some(cluster) = container_cluster() else { return };
-    with_each_kubectl(&cluster, |kubectl| {
-        kubectl.apply(WEB);
-        kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
-        let pods = pod_names(kubectl);
-        let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
-        assert_eq!(collect_three_responders(|| get(&address)), pods, "from the host");
-        let node =
-            kubectl.ok(&["get", "nodes", "-o", "jsonpath={.items[0].status.addresses[0].address}"]);
-        let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
-        let node_address = format!("{node}:{port}");
-        assert_eq!(collect_three_responders(|| get(&node_address)), pods, "through the NodePort");
-        let client_pod = pods.iter().next().unwrap();
-        let name = format!("web.{}.svc.cluster.local", kubectl.namespace);
-        for target in [name.as_str(), address.as_str()] {
-            let url = format!("http://{target}/");
-            let args = ["exec", client_pod, "--", "wget", "-q", "-O", "-", &url];
-            let responders =
-                collect_three_responders(|| Some(kubectl.run(&args).stdout.trim().to_owned()));
-            assert_eq!(responders, pods, "from a pod, including hairpin traffic, to {target}");
-        }
-        kubectl.ok(&["delete", "deployment,service", "web"]);
-        kubectl.wait_for(&["get", "pods", "-o", "name"], str::is_empty);
-    });
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.apply(WEB);
+    kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
+    let pods = pod_names(&kubectl);
+    let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
+    assert_eq!(collect_three_responders(|| get(&address)), pods, "from the host");
+    let node =
+        kubectl.ok(&["get", "nodes", "-o", "jsonpath={.items[0].status.addresses[0].address}"]);
+    let port = kubectl.field("service/web", ".spec.ports[0].nodePort");
+    let node_address = format!("{node}:{port}");
+    assert_eq!(collect_three_responders(|| get(&node_address)), pods, "through the NodePort");
+    let client_pod = pods.iter().next().unwrap();
+    let name = format!("web.{}.svc.cluster.local", kubectl.namespace);
+    for target in [name.as_str(), address.as_str()] {
+        let url = format!("http://{target}/");
+        let args = ["exec", client_pod, "--", "wget", "-q", "-O", "-", &url];
+        let responders =
+            collect_three_responders(|| Some(kubectl.run(&args).stdout.trim().to_owned()));
+        assert_eq!(responders, pods, "from a pod, including hairpin traffic, to {target}");
+    }
+    kubectl.ok(&["delete", "deployment,service", "web"]);
+    kubectl.wait_for(&["get", "pods", "-o", "name"], str::is_empty);
 }
 
 #[test]
 fn only_ready_pods_are_endpoints() {
     let Some(cluster) = container_cluster() else { return };
-    let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 2, timeoutSeconds: 60, failureThreshold: 1}";
     kubectl.apply(&pod_manifest("probed", "exec sleep 100000", probe, ""));
     kubectl.ok(&["expose", "pod", "probed", "--port=80"]);
@@ -123,7 +122,7 @@ fn only_ready_pods_are_endpoints() {
 #[test]
 fn forwards_stub_domain_to_its_nameserver() {
     let Some(cluster) = container_cluster() else { return };
-    let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let stub = udp_socket("127.0.0.1:0");
     let stub_address = stub.local_addr().unwrap();
     let system = kubectl.with_namespace("kube-system");

@@ -1,8 +1,7 @@
 //! An unsupported `fieldPath` is rejected by validation.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
-
-use super::super::container_cluster;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 
 const POD: &str = r#"
 apiVersion: v1
@@ -37,7 +36,7 @@ spec:
 
 #[test]
 fn rejects_unsupported_field_paths() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let error = kubectl.fails_with_stdin(&["apply", "-f", "-"], POD);
     for expected in [

@@ -1,8 +1,9 @@
 //! `matchLabelKeys` are merged into the selectors when a pod is created.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 
-use super::super::{container_cluster, wait_pod_ready};
+use super::super::wait_pod_ready;
 
 /// These pods only have anti-affinity to `app: keys` pods of their own version, so two versions can share a node.
 const POD: &str = r#"
@@ -23,7 +24,7 @@ spec:
 
 #[test]
 fn match_label_keys_narrow_affinity() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     kubectl.apply(&["1", "2"].map(|it| POD.replace("VERSION", it)).concat());
     wait_pod_ready(&kubectl, "keys-1");

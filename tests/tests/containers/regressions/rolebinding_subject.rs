@@ -1,8 +1,7 @@
 //! A ServiceAccount subject without a namespace defaults to the RoleBinding's namespace.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
-
-use super::super::container_cluster;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 
 const MANIFESTS: &str = r#"
 apiVersion: v1
@@ -26,7 +25,7 @@ subjects: [{kind: ServiceAccount, name: reader}]
 
 #[test]
 fn subject_without_namespace_uses_binding_namespace() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     kubectl.apply(MANIFESTS);
     let subjects = kubectl.field("rolebinding/reader", ".subjects");

@@ -1,14 +1,13 @@
 //! A null in a map of scalars is stored as the empty value.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
-
-use super::super::container_cluster;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 
 const SECRET: &str = r#"{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "secret-null"}, "data": {"a": null, "b": "Yg=="}}"#;
 
 #[test]
 fn null_secret_value_is_stored_as_empty() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let data = |name: &str| kubectl.field(&format!("secret/{name}"), ".data");
     kubectl.ok_with_stdin(&["create", "-f", "-"], SECRET);

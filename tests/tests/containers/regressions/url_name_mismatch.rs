@@ -1,9 +1,9 @@
 //! The name in the URL, which is authorized, must match the name in the body, which is written.
 
 use http::Method;
-use kactor_tests::harness::ClientAccess;
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::rest::{RestConnection, RestRequest};
+use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster};
 
 use crate::containers::container_cluster;
 
@@ -31,7 +31,7 @@ const NAME_MISMATCH: &str = "the name of the object (other) does not match the n
 
 #[tokio::test]
 async fn permission_for_one_name_cannot_write_another() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     kubectl.apply(MANIFESTS);
     let other = kubectl.write_file("other.json", OTHER);

@@ -1,8 +1,7 @@
 //! Valid but misleading fields produce API warnings.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
-
-use super::super::container_cluster;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 
 const POD: &str = r#"
 apiVersion: v1
@@ -35,7 +34,7 @@ const WARNINGS: &[&str] = &[
 
 #[test]
 fn misleading_fields_produce_warnings() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     for args in [&["create", "--dry-run=server", "-f", "-"][..], &["create", "-f", "-"]] {
         let result = kubectl.run_with_stdin(args, POD);

@@ -1,8 +1,7 @@
 //! The zero values that typed clients send do not change an object.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
-
-use super::super::container_cluster;
+use kactor_tests::harness::{NodeRuntime, TestCluster};
 
 const DEPLOYMENT: &str = r#"
 {"kind":"Deployment","apiVersion":"apps/v1",
@@ -29,7 +28,7 @@ const CHANGING_PATCH: &str = r#"{"spec":{"template":{"spec":{"affinity":{}}}}}"#
 
 #[test]
 fn unset_fields_cause_no_change() {
-    let Some(cluster) = container_cluster() else { return };
+    let cluster = TestCluster::start(NodeRuntime::Hollow);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     kubectl.ok_with_stdin(&["create", "-f", "-"], DEPLOYMENT);
     kubectl.ok(&["wait", "--for=condition=Available", "deployment/zero-values", "--timeout=120s"]);
