@@ -97,7 +97,8 @@ fn service_reaches_all_pods_by_cluster_ip_name_and_node_port() {
 fn only_ready_pods_are_endpoints() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 2, timeoutSeconds: 60, failureThreshold: 1}";
+    let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 2, \
+                 timeoutSeconds: 60, failureThreshold: 1}";
     kubectl.apply(&pod_manifest("probed", "exec sleep 100000", probe, ""));
     kubectl.ok(&["expose", "pod", "probed", "--port=80"]);
     let endpoints = ["get", "endpoints", "probed", "-o", "jsonpath={.subsets[0].addresses[*].ip}"];
