@@ -34,6 +34,9 @@ const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for confirming this host's own quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same timeout once a recovered host is known. This host then gives up its store if it finds no quorum, so a stall
+/// or an election must not be mistaken for that. Writes are fenced meanwhile.
+const FENCED_QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of requests handled concurrently.
 const IN_FLIGHT_MAX: usize = 16;
 
@@ -171,8 +174,11 @@ async fn poll_once(
     if let PollOutcome::Assigned(..) = replaced {
         return replaced;
     }
+    // If the recovered host is the only connected one, there is no quorum to wait for.
+    let may_lose_store = records.split_brain().is_fenced() && others.len() > 1;
+    let timeout = if may_lose_store { FENCED_QUORUM_TIMEOUT } else { QUORUM_TIMEOUT };
     let has_quorum = records.split_brain().is_waiting_for_admin()
-        || records.store().read_index(system.deadline(QUORUM_TIMEOUT)).await.is_ok();
+        || records.store().read_index(system.deadline(timeout)).await.is_ok();
     match request_rejoin(system, records, hooks, &others, Some(has_quorum)).await {
         PollOutcome::NoChange => replaced,
         outcome => outcome,
