@@ -18,6 +18,9 @@ use crate::dial;
 const SUPERSEDED_REASON: &[u8] = b"superseded by a new incarnation of the host";
 /// How long a process may take to acknowledge a probe, in addition to a few round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same timeout if the new process has another address. Only then can both be running, and replacing a process that
+/// merely stalled would lock it out.
+const OTHER_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: u32 = 4;
 /// Maximum number of connections tracked per process: one per priority, plus their replacements.
 const CONNECTIONS_MAX: usize = 4;
@@ -63,7 +66,11 @@ impl HostProcesses {
             }
             Some(current) => current.connections.clone(),
         };
-        let responsive = existing.iter().map(|it| Box::pin(probe(it, runtime)));
+        let responsive = existing.iter().map(|it| {
+            let is_same_address = it.remote_address() == connection.remote_address();
+            let timeout = if is_same_address { PROBE_TIMEOUT } else { OTHER_ADDRESS_PROBE_TIMEOUT };
+            Box::pin(probe(it, timeout, runtime))
+        });
         let responsive = futures::future::join_all(responsive).await.contains(&true);
         let mut processes = self.locked();
         let current = processes.entry(host.clone()).or_insert_with(|| HostProcess {
@@ -111,7 +118,7 @@ fn duplicate_message(host: &HostId) -> String {
 }
 
 /// Probes whether the peer still holds the connection, by waiting for it to acknowledge an empty stream.
-async fn probe(connection: &Connection, runtime: &Arc<dyn Runtime>) -> bool {
+async fn probe(connection: &Connection, timeout: Duration, runtime: &Arc<dyn Runtime>) -> bool {
     if connection.close_reason().is_some() {
         return false;
     }
@@ -122,6 +129,6 @@ async fn probe(connection: &Connection, runtime: &Arc<dyn Runtime>) -> bool {
     tokio::select! {
         biased;
         is_acknowledged = acknowledged => is_acknowledged,
-        () = dial::sleep(runtime, PROBE_TIMEOUT + connection.rtt() * ROUND_TRIPS) => false,
+        () = dial::sleep(runtime, timeout + connection.rtt() * ROUND_TRIPS) => false,
     }
 }
