@@ -92,9 +92,12 @@ impl HostsSnapshot<'_> {
     }
 
     fn role(&self, record: &HostRecord) -> MemberRole {
+        // During joint consensus, show the old voters: a quorum of them is still required, so three new voters do not
+        // yet tolerate the loss of a host.
+        let voters = self.members.voters.first();
         match record.replica {
             _ if record.is_former(self.cluster) => MemberRole::Former,
-            Some(id) if self.members.is_voter(id) => MemberRole::Voter,
+            Some(id) if voters.is_some_and(|it| it.contains(&id)) => MemberRole::Voter,
             Some(_) => MemberRole::Learner,
             None => MemberRole::Worker,
         }
