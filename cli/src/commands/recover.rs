@@ -37,8 +37,9 @@ use crate::prompt::confirm;
 mod rebuild_store;
 mod reject_entry;
 
-/// How long another control host has to respond before it is considered down.
-const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long another control host has to respond before it is considered down. Mistaking a busy host for a
+/// dead one causes a split brain.
+const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;

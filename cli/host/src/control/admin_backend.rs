@@ -32,7 +32,7 @@ use crate::replica::snapshot::encode_snapshot;
 
 /// How long a snapshot request waits for the leader to confirm that the store is current. The snapshot is sent even
 /// without confirmation.
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The data sources behind the admin endpoints.
 pub(super) struct ControlAdminBackend {
