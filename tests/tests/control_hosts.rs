@@ -11,6 +11,7 @@ mod rejected_entries;
 
 use kactor_tests::harness::cluster::TestCluster;
 use kactor_tests::harness::health::check_healthy;
+use kactor_tests::harness::process::ProcessOutput;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, RestRequest, wait_until};
 use serde_json::{Value, json};
 
@@ -19,10 +20,23 @@ fn status(host: &TestCluster) -> Result<Value, String> {
     serde_json::from_str(&result.stdout).map_err(|_| result.combined())
 }
 
+/// Runs a command that changes the cluster, such as `token create` or `leave`, until the cluster accepts it. A request
+/// can fail during an election, or before a new host has written its own record.
+#[track_caller]
+pub(crate) fn run_cluster_command(host: &TestCluster, args: &[&str]) -> ProcessOutput {
+    wait_until(&format!("`kactor {}` succeeds", args.join(" ")), || {
+        let result = host.kactor(args);
+        // These errors mean that `leave` itself waited in vain.
+        let has_given_up =
+            ["remains cordoned", "has not been removed yet", "deleting its Node failed"];
+        assert!(!has_given_up.iter().any(|it| result.stderr.contains(it)), "{}", result.combined());
+        if result.is_ok() { Ok(result) } else { Err(result.combined()) }
+    })
+}
+
 /// Returns the `kactor up` arguments that `kactor token create` prints.
 fn create_join_args(host: &TestCluster, flags: &[&str]) -> Vec<String> {
-    let result = host.kactor(&[&["token", "create", "-o", "json"], flags].concat());
-    assert!(result.is_ok(), "{}", result.combined());
+    let result = run_cluster_command(host, &[&["token", "create", "-o", "json"], flags].concat());
     let token: Value = serde_json::from_str(&result.stdout).unwrap();
     let line = token["line"].as_str().unwrap();
     line.strip_prefix("kactor up ").unwrap().split(' ').map(str::to_owned).collect()
@@ -196,11 +210,15 @@ fn join_requires_valid_token_of_this_cluster() {
     );
 
     let valid_token = create_join_args(&a, &[]);
-    let name_taken_error = failed_join("host-b", &valid_token);
-    assert!(
-        name_taken_error.contains("host-b belongs to a host with a different key"),
-        "{name_taken_error}"
-    );
+    // The error is a different one until host-b has recorded its start.
+    wait_until("the name is reported as taken", || {
+        let error = failed_join("host-b", &valid_token);
+        if error.contains("host-b belongs to a host with a different key") {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    });
     let id = valid_token[3].split('.').next().unwrap().to_owned();
     assert!(a.kactor(&["token", "revoke", &id]).is_ok());
     let revoked_error = failed_join("host-c", &valid_token);
@@ -239,8 +257,7 @@ fn hosts_leave_one_by_one_until_the_last() {
         "{}",
         unconfirmed.combined()
     );
-    let result = first[0].kactor(&["leave", "--yes"]);
-    assert!(result.is_ok(), "{}", result.combined());
+    run_cluster_command(first[0], &["leave", "--yes"]);
     // Two voters would be an even number, so one votes and the other is a learner.
     for host in &rest {
         wait_for_voters(host, 1);
@@ -256,11 +273,13 @@ fn hosts_leave_one_by_one_until_the_last() {
         restart.combined()
     );
     // Remove the leader, so that it must transfer leadership.
-    let leader = wait_for_leader(rest[0]);
+    let leader = wait_until("a remaining host is the leader", || match wait_for_leader(rest[0]) {
+        leader if leader == first[0].node() => Err(leader),
+        leader => Ok(leader),
+    });
     let (second, last): (Vec<&TestCluster>, Vec<&TestCluster>) =
         rest.iter().partition(|it| it.node() == leader);
-    let result = second[0].kactor(&["leave", "--yes"]);
-    assert!(result.is_ok(), "{}", result.combined());
+    run_cluster_command(second[0], &["leave", "--yes"]);
     wait_for_voters(last[0], 1);
     wait_until("the last host writes alone", || block_on(write(last[0], "alone")));
     assert!(is_stored(last[0], "before-leave"));

@@ -65,7 +65,7 @@ impl Ledger {
         self.objects.lock().unwrap().insert(name.to_owned(), state);
     }
 
-    /// Writes until the connection fails.
+    /// Writes until the connection fails or the server is overloaded.
     async fn write_until_failure(&self, access: &ClientAccess, writer: usize, round: u64) {
         let Ok(mut connection) = RestConnection::open(access).await else {
             return;
@@ -85,6 +85,9 @@ impl Ledger {
             let Ok(reply) = connection.send(&request).await else {
                 return; // The outcome of this write is unknown.
             };
+            if matches!(reply.code, 429 | 503 | 504) {
+                return; // The write may still be committed, so it stays in flight until the restart.
+            }
             let object = reply.object();
             self.record(&name, ExpectedState { acknowledged: new_value, in_flight: None });
             if new_value.is_some() {

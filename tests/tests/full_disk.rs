@@ -19,6 +19,8 @@ const DISK_MIB: u64 = 300;
 /// The initial size of the filler file, which stands for another program's data and brings free space close to kactor's
 /// reserve.
 const FILLER_MIB: u64 = 90;
+/// Free space that is well below kactor's reserve of 128 MiB, but enough for a checkpoint.
+const LOW_FREE_MIB: u64 = 96;
 const BODY_BYTES: usize = 700_000;
 /// More writes than can possibly fit.
 const WRITES_MAX: usize = 400;
@@ -133,8 +135,8 @@ async fn create_until_rejected(
 async fn writes_stop_before_disk_is_full_and_nothing_is_lost() {
     let Some(mut host) = SmallDiskHost::start() else { return };
     let access = ClientAccess::admin(&host.cluster);
-    let mut connection = RestConnection::open(&access).await.unwrap();
     host.fill(FILLER_MIB);
+    let mut connection = RestConnection::open(&access).await.unwrap();
     let mut acknowledged = Vec::new();
     let rejection = create_until_rejected(&mut connection, &mut acknowledged).await;
     assert!(!acknowledged.is_empty(), "the disk was full from the start");
@@ -142,6 +144,8 @@ async fn writes_stop_before_disk_is_full_and_nothing_is_lost() {
     assert_eq!(reason, "ServiceUnavailable", "{message}");
     assert!(message.contains("disk is almost full"), "{message}");
     assert!(host.free_bytes() > 32 << 20, "writes stopped too late: {}", host.free_bytes());
+    // A checkpoint that is still running frees journal segments, which could end the shortage.
+    host.fill((host.free_bytes() >> 20).saturating_sub(LOW_FREE_MIB));
     host.wait_for_disk_warning();
     assert_intact(&mut connection, &acknowledged).await;
     // Deletes are still accepted; otherwise no space could be freed through the API.

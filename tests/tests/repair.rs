@@ -21,6 +21,8 @@ use kactor_tests::harness::{
 };
 use serde_json::{Value, json};
 
+use crate::control_hosts::run_cluster_command;
+
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -57,14 +59,16 @@ fn write(host: &TestCluster, name: &str) {
     create(host, CONFIG_MAPS, &json!({ "metadata": { "name": name } }));
 }
 
-fn read(host: &TestCluster, name: &str) -> Result<Value, String> {
-    send(host, &RestRequest::get(&format!("{CONFIG_MAPS}/{name}")))
-}
-
 /// Whether a ConfigMap exists, according to the first read that gets a definite response.
 #[track_caller]
 fn is_stored(host: &TestCluster, name: &str) -> bool {
-    wait_until("the host responds to a read", || match read(host, name) {
+    exists(host, &format!("{CONFIG_MAPS}/{name}"))
+}
+
+/// Whether an object exists, according to the first read that gets a definite response.
+#[track_caller]
+fn exists(host: &TestCluster, path: &str) -> bool {
+    wait_until("the host responds to a read", || match send(host, &RestRequest::get(path)) {
         Ok(_) => Ok(true),
         Err(error) if error.starts_with("404") => Ok(false),
         Err(error) => Err(error),
@@ -99,19 +103,23 @@ fn wait_problem(host: &TestCluster, text: &str) -> String {
     })
 }
 
-/// Waits until no host reports a problem and the first one sees `n_voters` voters.
+/// Waits until no host reports a problem and every control host sees `n_voters` voters.
 #[track_caller]
 fn wait_healthy<'a>(hosts: impl IntoIterator<Item = &'a TestCluster>, n_voters: usize) {
     let hosts: Vec<&TestCluster> = hosts.into_iter().collect();
     wait_until("the cluster is healthy", || {
-        let first = status(hosts[0])?;
-        let records = first["hosts"].as_array().into_iter().flatten();
-        if records.filter(|it| it["role"] == "voter").count() != n_voters {
-            return Err(first.to_string());
-        }
-        hosts.iter().try_for_each(|host| match status(host)? {
-            it if it["serves"] == true && problems(&it).next().is_none() => Ok(()),
-            it => Err(format!("{}: {}", host.node(), it["wrong"])),
+        hosts.iter().try_for_each(|host| {
+            let status = status(host)?;
+            let records = status["hosts"].as_array().into_iter().flatten();
+            let n_seen = records.filter(|it| it["role"] == "voter").count();
+            if status["role"] != "worker" && n_seen != n_voters {
+                return Err(status.to_string());
+            }
+            if status["serves"] == true && problems(&status).next().is_none() {
+                Ok(())
+            } else {
+                Err(format!("{}: {}", host.node(), status["wrong"]))
+            }
         })
     });
 }
@@ -134,7 +142,10 @@ fn follow_advice(host: &mut TestCluster, advice: &str) -> ProcessOutput {
         if matches!(args[..], ["leave" | "recover", ..] | ["snapshot", "restore", ..]) {
             args.push("--yes");
         }
-        let result = host.kactor(&args);
+        let result = match args[0] {
+            "leave" | "token" => run_cluster_command(host, &args),
+            _ => host.kactor(&args),
+        };
         assert!(result.is_ok(), "{command}: {}", result.combined());
         if args[0] == "down" {
             host.kill_if_started();
@@ -152,6 +163,11 @@ fn failed_up(host: &TestCluster, arguments: &[&str]) -> String {
     result.stderr
 }
 
+#[track_caller]
+fn create_token(control: &TestCluster, role: &str) -> ProcessOutput {
+    run_cluster_command(control, &["token", "create", "--role", role])
+}
+
 /// The arguments of `kactor up` that `kactor token create` prints.
 fn join_arguments(token: &ProcessOutput) -> Vec<&str> {
     let line = token.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
@@ -167,7 +183,7 @@ fn join_with(host: &mut TestCluster, token: &ProcessOutput) {
 #[track_caller]
 fn join(control: &TestCluster, name: &str, role: &str, runtime: NodeRuntime) -> TestCluster {
     let mut host = TestCluster::new_stopped(runtime).with_node_name(name);
-    join_with(&mut host, &control.kactor(&["token", "create", "--role", role]));
+    join_with(&mut host, &create_token(control, role));
     host
 }
 

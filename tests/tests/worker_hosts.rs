@@ -10,10 +10,11 @@ use kactor_tests::harness::kubectl::{self, Kubectl};
 use kactor_tests::harness::{NodeRuntime, wait_until};
 use serde_json::Value;
 
+use crate::control_hosts::run_cluster_command;
+
 /// Returns the `kactor up` arguments that `kactor token create` prints.
 fn create_join_args(host: &TestCluster, role: &str) -> Vec<String> {
-    let result = host.kactor(&["token", "create", "-o", "json", "--role", role]);
-    assert!(result.is_ok(), "{}", result.combined());
+    let result = run_cluster_command(host, &["token", "create", "-o", "json", "--role", role]);
     let token: Value = serde_json::from_str(&result.stdout).unwrap();
     let line = token["line"].as_str().unwrap();
     line.strip_prefix("kactor up ").unwrap().split(' ').map(str::to_owned).collect()
@@ -28,6 +29,15 @@ fn join(runtime: NodeRuntime, name: &str, join_args: &[String]) -> TestCluster {
 fn status(host: &TestCluster) -> Value {
     let result = host.kactor(&["status", "-o", "json"]);
     serde_json::from_str(&result.stdout).unwrap_or_else(|_| panic!("{}", result.combined()))
+}
+
+/// Waits until a command succeeds and prints `text`. A stalled host loses its connections for a moment.
+#[track_caller]
+fn wait_for_output(host: &TestCluster, args: &[&str], text: &str) {
+    wait_until(&format!("{args:?} prints {text:?}"), || match host.kactor(args) {
+        it if it.is_ok() && it.stdout.contains(text) => Ok(()),
+        other => Err(other.combined()),
+    });
 }
 
 /// Starts a control host without a node, and two hollow workers.
@@ -98,7 +108,10 @@ fn pods_spread_over_workers_and_survive_a_worker_kill() {
     b.kill();
     // The other worker keeps serving in the meantime.
     for (name, ..) in before.iter().filter(|it| it.1 == "host-c") {
-        kubectl.ok(&["logs", name]);
+        wait_until("logs are read", || match kubectl.run(&["logs", name]) {
+            it if it.is_ok() => Ok(()),
+            other => Err(other.combined()),
+        });
     }
     // Restart without the join flags.
     b.spawn();
@@ -135,17 +148,12 @@ fn worker_proxies_api_and_survives_control_host_restart() {
     kubectl.ok(&["create", "configmap", "by-worker"]);
     let before = deploy(&kubectl, 2);
     a.kill();
-    let disconnected = wait_until("the worker reports the lost session", || match status(&b) {
-        it if it["session"].is_null() => Ok(it),
-        other => Err(other.to_string()),
+    wait_until("the worker reports the lost session", || {
+        let status = status(&b);
+        let is_reported =
+            status["wrong"].to_string().contains("this node has no session with a control host");
+        if status["session"].is_null() && is_reported { Ok(()) } else { Err(status.to_string()) }
     });
-    assert!(
-        disconnected["wrong"]
-            .as_str()
-            .unwrap()
-            .contains("this node has no session with a control host"),
-        "{disconnected}"
-    );
     a.spawn();
     a.wait_ready();
     wait_until("the worker's API proxy reconnects", || {
@@ -166,21 +174,10 @@ fn worker_proxies_api_and_survives_control_host_restart() {
 #[test]
 fn worker_serves_local_commands_and_redirects_cluster_commands() {
     let [a, mut b, c] = start_three_hosts();
-    let status_output = b.kactor(&["status"]);
-    assert!(
-        status_output.is_ok() && status_output.stdout.contains("session  with host-a"),
-        "{}",
-        status_output.combined()
-    );
-    let actors = b.kactor(&["actors"]);
+    wait_for_output(&b, &["status"], "session  with host-a");
     let session_client_actor = "uplink";
-    assert!(
-        actors.is_ok() && actors.stdout.contains(session_client_actor),
-        "{}",
-        actors.combined()
-    );
-    let links = b.kactor(&["links"]);
-    assert!(links.is_ok() && links.stdout.contains("host-a"), "{}", links.combined());
+    wait_for_output(&b, &["actors"], session_client_actor);
+    wait_for_output(&b, &["links"], "host-a");
     for args in [&["token", "create"][..], &["leave", "--yes"], &["kubeconfig"], &["raft"]] {
         let rejected = b.kactor(args);
         assert!(!rejected.is_ok(), "{args:?}: {}", rejected.combined());
@@ -197,12 +194,7 @@ fn worker_serves_local_commands_and_redirects_cluster_commands() {
         "{}",
         other_host.combined()
     );
-    let via_control_host = a.kactor(&["inspect", "uplink@host-b"]);
-    assert!(
-        via_control_host.is_ok() && via_control_host.stdout.contains("host-a"),
-        "{}",
-        via_control_host.combined()
-    );
+    wait_for_output(&a, &["inspect", "uplink@host-b"], "host-a");
 
     let down = b.kactor(&["down", "--purge"]);
     assert!(down.is_ok() && !b.data_dir().exists(), "{}", down.combined());
@@ -217,12 +209,14 @@ fn worker_serves_local_commands_and_redirects_cluster_commands() {
             "the Node of the removed host is deleted, but not that of the purged host"
         );
     }
-    let problem = wait_until("the worker learns that it was removed", || match status(&c) {
-        it if it["serves"] == false => Ok(it["wrong"].to_string()),
-        other => Err(other.to_string()),
-    });
+    // The worker may lose its session before it learns the reason.
     let expected = ["is no longer a member of the cluster", "is not a member of the cluster"];
-    assert!(expected.iter().any(|it| problem.contains(it)), "{problem}");
+    wait_until("the worker learns that it was removed", || {
+        let status = status(&c);
+        let problem = status["wrong"].to_string();
+        let is_reported = expected.iter().any(|it| problem.contains(it));
+        if status["serves"] == false && is_reported { Ok(()) } else { Err(status.to_string()) }
+    });
 }
 
 #[test]
@@ -242,16 +236,22 @@ fn any_token_adds_workers_after_three_control_hosts() {
     let mut worker = join(NodeRuntime::Hollow, "host-e", &join_args);
     worker.wait_ready();
     assert_eq!(status(&worker)["role"], "worker");
-    let session = status(&worker)["session"].as_str().unwrap().to_owned();
     // The worker switches to another control host when its session's host dies.
     let mut control = vec![a];
     control.extend(other_control_hosts);
-    let session_index = control.iter().position(|it| it.node() == session).unwrap();
-    wait_until("there are three voters", || {
-        let hosts = status(&control[0])["hosts"].clone();
-        let n = hosts.as_array().unwrap().iter().filter(|it| it["role"] == "voter").count();
-        if n == 3 { Ok(()) } else { Err(hosts.to_string()) }
+    // Any two hosts are a quorum only once all three have received the new membership.
+    for host in &control {
+        wait_until("there are three voters", || {
+            let hosts = status(host)["hosts"].clone();
+            let n = hosts.as_array().unwrap().iter().filter(|it| it["role"] == "voter").count();
+            if n == 3 { Ok(()) } else { Err(hosts.to_string()) }
+        });
+    }
+    let session = wait_until("the worker has a session", || {
+        let status = status(&worker);
+        status["session"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
     });
+    let session_index = control.iter().position(|it| it.node() == session).unwrap();
     control[session_index].kill();
     wait_until("the worker has a session with another host", || match status(&worker) {
         it if it["session"].is_string() && it["session"] != session && it["serves"] == true => {

@@ -160,8 +160,7 @@ fn recovers_from_one_host_after_losing_two() {
     let join_args = create_join_args(&c, &[]);
     let mut d = join("host-d", &join_args);
     d.wait_ready();
-    let leave = c.kactor(&["leave", "--host", a.node(), "--yes"]);
-    assert!(leave.is_ok(), "{}", leave.combined());
+    run_cluster_command(&c, &["leave", "--host", a.node(), "--yes"]);
     wait_healthy(&[&b, &c, &d], 3);
     for host in [&b, &d] {
         wait_until("the acknowledged write is readable", || block_on(read(host, "alone")));

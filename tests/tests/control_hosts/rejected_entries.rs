@@ -28,7 +28,7 @@ fn put(name: &str) -> Write {
 /// Opens the store, retrying while it is locked: a child that another test has forked holds this process's locks until
 /// it execs.
 async fn open(env: &Env, dir: &Path) -> SledStateDb {
-    for _ in 0..100 {
+    for _ in 0..2400 {
         match SledStateDb::open(&dir.join("applied")) {
             Err(StateDbError::Io { source, .. }) if source.to_string().contains("lock") => {
                 env.sleep(Duration::from_millis(50)).await;
@@ -37,6 +37,15 @@ async fn open(env: &Env, dir: &Path) -> SledStateDb {
         }
     }
     panic!("the state machine database is still locked");
+}
+
+/// Waits until no forked child holds the database's lock. The explicit unlock also applies to a child forked just now.
+fn wait_unlocked(dir: &Path) {
+    let current = std::fs::read_to_string(dir.join("applied/current")).unwrap();
+    let path = dir.join(format!("applied/generation-{}/db", current.trim()));
+    let file = std::fs::File::open(path).unwrap();
+    wait_until("the store is unlocked", || file.try_lock().map_err(|it| it.to_string()));
+    file.unlock().unwrap();
 }
 
 async fn start(env: &Env, dir: &Path) -> Replica {
@@ -78,6 +87,7 @@ fn only_an_unappliable_entry_can_be_rejected() {
     let (env, dir) = (runtime.env().clone(), host.data_dir().join("store"));
     let index =
         runtime.block_on(async move { append_unappliable_entry(&env, &dir).await }).unwrap();
+    wait_unlocked(&host.data_dir().join("store"));
     let reject = |host: &TestCluster, index: u64, extra_args: &[&str]| {
         host.kactor(&[&["recover", "--reject-entry", &index.to_string()], extra_args].concat())
     };

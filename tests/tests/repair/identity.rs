@@ -12,7 +12,7 @@ use super::*;
 fn replace_host(control: &mut TestCluster, host: &mut TestCluster, advice: &str) {
     follow_advice(host, suggested_command(advice, "kactor down --purge"));
     follow_advice(control, &suggested_command(advice, "kactor leave").replace("NAME", host.node()));
-    join_with(host, &control.kactor(&["token", "create", "--role", "control"]));
+    join_with(host, &create_token(control, "control"));
     wait_healthy([&*control, &*host], 1);
     assert!(is_stored(host, "kept"));
 }

@@ -6,7 +6,7 @@ use std::fs;
 use super::*;
 
 fn failed_join(host: &TestCluster, control: &TestCluster, role: &str) -> String {
-    failed_up(host, &join_arguments(&control.kactor(&["token", "create", "--role", role])))
+    failed_up(host, &join_arguments(&create_token(control, role)))
 }
 
 /// A host whose join fails at the last step, after the cluster has admitted it: it cannot write `hosts.json`.
@@ -39,7 +39,7 @@ fn joins_blocked_by_hosts_that_never_started_succeed_by_following_the_advice() {
     let error = failed_join(&reinstalled, &a, "control");
     assert!(error.contains("joined as host-d but has not started yet"), "{error}");
     follow_advice(&mut a, suggested_command(&error, "kactor leave"));
-    join_with(&mut reinstalled, &a.kactor(&["token", "create", "--role", "control"]));
+    join_with(&mut reinstalled, &create_token(&a, "control"));
 
     // The second attempt of host-b uses a token for a different role than its first attempt.
     fs::remove_dir(b.data_dir().join("hosts.new")).unwrap();

@@ -32,16 +32,17 @@ fn removing_dead_host_deletes_its_pods_and_frees_its_name() {
     a.kill();
 
     let mut replacement = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-a");
-    let token = wait_until("a join token is created", || match b.kactor(&["token", "create"]) {
-        it if it.is_ok() => Ok(it),
-        it => Err(it.combined()),
+    let token = run_cluster_command(&b, &["token", "create"]);
+    // During an election, the join fails for another reason.
+    let rejection = wait_until("the name is reported as taken", || {
+        let error = failed_up(&replacement, &join_arguments(&token));
+        if error.contains("`kactor leave") { Ok(error) } else { Err(error) }
     });
-    let rejected = process::run(replacement.up_command().args(join_arguments(&token)), "");
     follow_advice(
         &mut b,
-        &format!("{} --timeout 60", suggested_command(&rejected.stderr, "kactor leave")),
+        &format!("{} --timeout 60", suggested_command(&rejection, "kactor leave")),
     );
-    assert!(send(&b, &RestRequest::get("/api/v1/nodes/host-a")).unwrap_err().starts_with("404"));
+    assert!(!exists(&b, "/api/v1/nodes/host-a"));
     assert_eq!(pods_on(&b, "host-a"), Vec::<Value>::new());
 
     join_with(&mut replacement, &token);
@@ -71,7 +72,9 @@ fn leave_honors_pdbs_and_keeps_daemon_set_pods_until_done() {
     });
     let before = daemon(&a);
 
-    let blocked = a.kactor(&["leave", "--host", "host-w", "--yes", "--timeout", "5"]);
+    // The command tries every eviction once before it checks the timeout. A short timeout also ends it before a stalled
+    // worker could count as unreachable.
+    let blocked = a.kactor(&["leave", "--host", "host-w", "--yes", "--timeout", "2"]);
     assert!(
         !blocked.is_ok() && blocked.stderr.contains("default/protected"),
         "{}",
@@ -86,8 +89,8 @@ fn leave_honors_pdbs_and_keeps_daemon_set_pods_until_done() {
     )
     .unwrap();
     let left = follow_advice(&mut a, "kactor leave --host host-w --timeout 60");
-    assert!(send(&a, &RestRequest::get("/api/v1/nodes/host-w")).unwrap_err().starts_with("404"));
+    assert!(!exists(&a, "/api/v1/nodes/host-w"));
     follow_advice(&mut worker, suggested_command(&left.stdout, "kactor down"));
-    join_with(&mut worker, &a.kactor(&["token", "create", "--role", "worker"]));
+    join_with(&mut worker, &create_token(&a, "worker"));
     wait_healthy([&a, &worker], 1);
 }

@@ -23,6 +23,13 @@ fn split_and_keep(keep_index: usize) -> [TestCluster; 3] {
     });
     let advice: Vec<String> = advice.collect();
     assert!(advice.iter().all(|it| *it == advice[0]), "{advice:?}");
+    // A host also shows its leader's problems, with a prefix, so it may not have noticed the split brain itself yet.
+    for host in &hosts[1..] {
+        wait_until("the host itself reports the split brain", || {
+            let problem = status(host)?["wrong"].as_str().unwrap_or_default().to_owned();
+            if problem.starts_with("split brain") { Ok(()) } else { Err(problem) }
+        });
+    }
     for host in &hosts[1..] {
         let result = send(
             host,

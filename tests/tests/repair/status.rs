@@ -60,16 +60,20 @@ fn no_host_is_ready_without_quorum_and_advice_restores_it() {
     };
     // An isolated leader still believes that it is the leader, and an isolated follower remembers its leader.
     for keeps_leader in [true, false] {
-        let leader = status(&hosts[0]).unwrap()["leader"].clone();
+        let leader = wait_until("a leader is known", || {
+            let status = status(&hosts[0])?;
+            status["leader"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
+        });
         let survivor = hosts.iter().position(|it| (leader == it.node()) == keeps_leader).unwrap();
         let killed = [(survivor + 1) % 3, (survivor + 2) % 3];
         killed.iter().for_each(|it| hosts[*it].kill());
+        // Wait for the advice first: before it appears, "not serving" may be the brief result of an election.
+        let problem = wait_problem(&hosts[survivor], "start the other control hosts");
         assert_not_serving(&hosts[survivor]);
         assert!(
             send(&hosts[survivor], &RestRequest::get("/readyz")).unwrap_err().starts_with("500")
         );
         send(&hosts[survivor], &RestRequest::get("/livez")).unwrap();
-        let problem = wait_problem(&hosts[survivor], "start the other control hosts");
         if keeps_leader {
             assert_not_serving(&worker);
             killed.iter().for_each(|it| hosts[*it].spawn());

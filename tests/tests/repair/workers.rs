@@ -20,7 +20,7 @@ fn overdue_certificate_is_renewed_by_following_the_advice() {
         clock
     });
     a.restart();
-    join_with(&mut worker, &a.kactor(&["token", "create", "--role", "worker"]));
+    join_with(&mut worker, &create_token(&a, "worker"));
 
     // Time passes only for the control host, so the worker does not know that its renewal is due.
     a.kill();

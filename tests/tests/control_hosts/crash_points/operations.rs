@@ -196,8 +196,8 @@ impl CatchUp {
         lagging_host.save();
         // Write enough entries that the log is compacted past the other host, and just enough bytes for a checkpoint:
         // each large object adds more, equivalent crash points.
-        writes.write(&leader.cluster, 1600, 100).unwrap();
-        writes.write(&leader.cluster, 10, LARGE_OBJECT_BYTES).unwrap();
+        writes.write_all(&leader.cluster, 1600, 100).unwrap();
+        writes.write_all(&leader.cluster, 10, LARGE_OBJECT_BYTES).unwrap();
         let is_checkpointed = |it: &TestCluster| store_stat(it, "checkpoint/index") >= Some(1500);
         leader.wait_until("the checkpoint covers most entries", is_checkpointed).unwrap();
         leader.save();
