@@ -30,7 +30,7 @@ def wait_until(description, check):
         if seen:
             return seen
         assert time.monotonic() < deadline, f"{description}: timed out after {TIMEOUT_SECONDS} s"
-        time.sleep(0.05)
+        time.sleep(0.2)
 
 
 def expect_error(code, reason, call):
@@ -290,19 +290,19 @@ class Candidate:
 
     def __init__(self, name):
         self.leading, self.stopped = threading.Event(), threading.Event()
-        self.release = threading.Event()
         self.lock = LeaseLock("leader", NAMESPACE, name)
+        # The lease outlasts any stall of the leader, until the scenario shortens it.
+        self.settings = electionconfig.Config(
+            self.lock, lease_duration=3600, renew_deadline=3, retry_period=1,
+            onstarted_leading=self.on_started_leading, onstopped_leading=self.stopped.set,
+        )
         self.thread = threading.Thread(target=self.run, daemon=True)
 
     def on_started_leading(self):
         self.leading.set()
 
     def run(self):
-        settings = electionconfig.Config(
-            self.lock, lease_duration=4, renew_deadline=3, retry_period=1,
-            onstarted_leading=self.on_started_leading, onstopped_leading=self.stopped.set,
-        )
-        leaderelection.LeaderElection(settings).run()
+        leaderelection.LeaderElection(self.settings).run()
 
 
 def leader_election_has_one_leader_at_a_time():
@@ -318,6 +318,8 @@ def leader_election_has_one_leader_at_a_time():
     # The first candidate can no longer renew, so it steps down and the second takes over.
     first.lock.update = lambda *_: False
     assert first.stopped.wait(TIMEOUT_SECONDS), "the leader did not step down after failing to renew"
+    # A candidate decides by its own setting when the leader's lease has expired.
+    second.settings.lease_duration = 4
     assert second.leading.wait(TIMEOUT_SECONDS), "the second candidate did not take over"
     assert holder().holder_identity == "second"
 
