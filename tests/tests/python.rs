@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use kactor_tests::harness::{NodeRuntime, TestCluster, process, skip};
 use kactor_tests::tidy::root;
@@ -17,9 +18,12 @@ fn python() -> Option<PathBuf> {
     has_client.then_some(interpreter)
 }
 
+/// Importing the client takes as long as most scenarios, so it is probed only once.
+static PYTHON: LazyLock<Option<PathBuf>> = LazyLock::new(python);
+
 #[track_caller]
 fn scenario(name: &str) {
-    let Some(python) = python() else {
+    let Some(python) = PYTHON.as_ref() else {
         return skip::skip(
             "no Python with the kubernetes client: run tests/run, which installs it, or set KACTOR_PYTHON",
         );
