@@ -2,6 +2,7 @@
 
 use kactor_tests::harness::cluster::NODE;
 use kactor_tests::harness::kubectl::with_each_kubectl;
+use kactor_tests::harness::wait_until;
 use kactor_tests::{harness::Kubectl, harness::NodeRuntime, harness::TestCluster};
 
 use crate::kubectl::discovery::assert_matches_kubernetes;
@@ -68,8 +69,13 @@ fn object_is_edited_and_replaced_in_place_or_by_force() {
         let deployment = deployment.to_string();
         let replace = ["replace", "-f", "-"];
         let newer = deployment.replace("demo:2", "demo:3");
-        let replaced = kubectl.ok_with_stdin(&replace, &newer);
-        assert_eq!(replaced.trim(), "deployment.apps/web replaced");
+        // kubectl fills in the current resourceVersion, so a status write between its two requests is a conflict.
+        let replaced = wait_until("the replacement does not conflict", || {
+            let result = kubectl.run_with_stdin(&replace, &newer);
+            if result.stderr.contains("(Conflict)") { Err(result.stderr) } else { Ok(result) }
+        });
+        assert!(replaced.is_ok(), "{replaced:?}");
+        assert_eq!(replaced.stdout.trim(), "deployment.apps/web replaced");
         assert_eq!(
             (image(kubectl), kubectl.field("deployment/web", ".metadata.uid")),
             ("demo:3".into(), uid.clone())
