@@ -37,16 +37,24 @@ fn every_kind_can_be_explained_listed_and_described() {
             n_kinds += 1;
         }
         assert!(n_kinds > 20, "{resources}");
-        for name in kubectl.ok(&["api-resources", "--verbs=list,get", "-o", "name"]).lines() {
-            let listed = kubectl.run(&["get", name, "-A", "-o", "wide"]);
-            assert!(listed.is_ok(), "get {name}: {}", listed.combined());
-            let described = kubectl.run(&["describe", name, "-A"]);
-            // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes 1.36 does not serve either.
-            let is_alpha = name.starts_with("ipaddresses.")
-                && described.stderr.contains("could not find the requested resource");
-            assert!(described.is_ok() || is_alpha, "describe {name}: {}", described.combined());
+        let listable = kubectl.ok(&["api-resources", "--verbs=list,get", "-o", "name"]);
+        let mut names: Vec<&str> = listable.lines().collect();
+        // Starting kubectl costs more than most of these requests, so each call takes several kinds.
+        for chunk in names.chunks(8) {
+            kubectl.ok(&["get", &chunk.join(","), "-A", "-o", "wide"]);
         }
+        names.retain(|it| !it.starts_with("ipaddresses."));
+        for chunk in names.chunks(8) {
+            kubectl.ok(&["describe", &chunk.join(","), "-A"]);
+        }
+        // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes 1.36 does not serve either.
+        let described = kubectl.run(&["describe", "ipaddresses.networking.k8s.io", "-A"]);
+        let is_alpha = described.stderr.contains("could not find the requested resource");
+        assert!(described.is_ok() || is_alpha, "{described:?}");
         kubectl.ok(&["delete", "pdb,service,deployment", "web"]);
+        // The next kubectl's `describe` fails if an object disappears after it was listed.
+        let dependents = ["get", "replicasets,pods,endpoints,endpointslices", "-o", "name"];
+        kubectl.wait_for(&dependents, str::is_empty);
     });
 }
 
