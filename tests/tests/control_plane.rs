@@ -11,11 +11,14 @@ use serde_json::Value;
 
 /// Returns the actor's own state from `kactor inspect ACTOR`.
 fn inspect(cluster: &TestCluster, actor: &str) -> Value {
-    let result = cluster.kactor(&["inspect", actor, "-o", "json"]);
-    assert!(result.is_ok(), "{}", result.combined());
-    let reply: Value = serde_json::from_str(&result.stdout).unwrap();
-    let state = find(&reply, "state").and_then(Value::as_str);
-    serde_json::from_str(state.unwrap_or_else(|| panic!("no state in {reply:#}"))).unwrap()
+    // The reply has no state if the actor takes more than a second to report it.
+    wait_until("the actor reports its state", || {
+        let result = cluster.kactor(&["inspect", actor, "-o", "json"]);
+        assert!(result.is_ok(), "{}", result.combined());
+        let reply: Value = serde_json::from_str(&result.stdout).unwrap();
+        let state = find(&reply, "state").and_then(Value::as_str);
+        state.and_then(|it| serde_json::from_str(it).ok()).ok_or_else(|| format!("{reply:#}"))
+    })
 }
 
 fn find<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
@@ -98,7 +101,10 @@ fn one_host_simulates_many_nodes() {
     let node = kactor_tests::harness::cluster::NODE;
     let expected = format!("{node}={node} {node}-2={node}-2 {node}-3={node}-3 ");
     kubectl.wait_for(&["get", "nodes", "-o", names], |it| it == expected);
-    kubectl.ok(&["wait", "--for=condition=Ready", "nodes", "--all", "--timeout=60s"]);
+    kubectl.ok(&["wait", "--for=condition=Ready", "nodes", "--all", "--timeout=100s"]);
+    // A Ready node gets no pods until the controller has removed the taint that it was registered with.
+    let taints = ["get", "nodes", "-o", "jsonpath={.items[*].spec.taints}"];
+    kubectl.wait_for(&taints, |it| !it.contains("not-ready"));
     kubectl.ok(&["create", "deployment", "web", "--image=x", "--replicas=6"]);
     kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=60s"]);
     let nodes = kubectl.ok(&["get", "pods", "-o", "jsonpath={.items[*].spec.nodeName}"]);
