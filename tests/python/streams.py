@@ -119,7 +119,7 @@ def self_signed_webhook():
         "metadata": {"name": "self-signed"},
         "webhooks": [{
             "name": "self-signed.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
-            "objectSelector": {"matchLabels": {"for": "hook"}},
+            "objectSelector": {"matchLabels": {"for": "hook"}}, "timeoutSeconds": 30,
             "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}],
             "clientConfig": {"url": f"https://127.0.0.1:{server.server_port}/", "caBundle": bundle},
         }],

@@ -32,6 +32,7 @@ fn configuration(kind: &str, name: &str, client_config: &Value) -> String {
         "rules": [rule],
         "objectSelector": {"matchLabels": {"kind": "selected"}},
         "failurePolicy": "Fail",
+        "timeoutSeconds": 30,
         "sideEffects": "None",
         "admissionReviewVersions": ["v1"],
     });

@@ -12,5 +12,6 @@ webhooks:
     operations: [CREATE, UPDATE]
     resources: [databases]
   failurePolicy: Fail
+  timeoutSeconds: 30
   sideEffects: None
   admissionReviewVersions: [v1]
