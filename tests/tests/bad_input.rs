@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use kactor_tests::harness::process::{self, ProcessOutput};
 use kactor_tests::harness::rest::{RestConnection, RestRequest, RestResponse};
-use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
+use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT, wait_until};
 use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, kubectl};
 use serde_json::json;
 
@@ -258,10 +258,18 @@ fn assert_fails(result: &ProcessOutput, expected: &[&str]) {
 #[test]
 fn port_in_use_is_reported_and_data_directory_is_released() {
     let mut cluster = TestCluster::new_stopped(NodeRuntime::None);
-    let occupying_listener = std::net::TcpListener::bind(("127.0.0.1", cluster.port())).unwrap();
+    let address = ("127.0.0.1", cluster.port());
+    // A process that another test has forked holds a copy of each of our sockets until it calls exec.
+    let occupying_listener = wait_until("the port is free", || {
+        std::net::TcpListener::bind(address).map_err(|it| it.to_string())
+    });
     let result = process::run(&mut cluster.up_command(), "");
     assert_fails(&result, &["127.0.0.1", &cluster.port().to_string(), "in use", "--listen"]);
     drop(occupying_listener);
+    wait_until("the listener is closed", || match std::net::TcpStream::connect(address) {
+        Ok(_) => Err("it accepts connections".to_owned()),
+        Err(_) => Ok(()),
+    });
     cluster.restart();
 }
 
@@ -286,6 +294,7 @@ fn reports_unwritable_data_directory() {
         // Root ignores permissions, but cannot create directories in /proc.
         let mut command =
             read_only.command(&["up", "--runtime", "none", "--data-dir", "/proc/kactor"]);
+        command.arg("--listen").arg(format!("127.0.0.1:{}", read_only.port()));
         assert_fails(&process::run(&mut command, ""), &["/proc/kactor"]);
         return;
     }
@@ -320,6 +329,7 @@ fn wrong_flags_are_usage_errors_that_name_the_flag() {
         if flag == "--node-name" {
             command = cluster.command(&["up", "--runtime", "hollow"]);
             command.arg("--data-dir").arg(cluster.data_dir());
+            command.arg("--listen").arg(format!("127.0.0.1:{}", cluster.port()));
         }
         let result = process::run(command.args([flag, value]), "");
         assert_fails(&result, &[value]);

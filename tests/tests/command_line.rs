@@ -31,6 +31,13 @@ fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
+/// Copies a program in a child process. If this process wrote it, a fork in another test could inherit the open file,
+/// and running the copy would fail with ETXTBSY.
+fn install_executable(from: &Path, to: &Path) {
+    let result = process::run(Command::new("install").args(["-m", "755"]).arg(from).arg(to), "");
+    assert!(result.is_ok(), "{result:?}");
+}
+
 #[test]
 fn rejects_invalid_cidrs_before_creating_anything() {
     let cluster = TestCluster::new_stopped(NodeRuntime::None);
@@ -129,9 +136,8 @@ fn as_nobody(cluster: &TestCluster, args: &[&str]) -> Command {
     // The build directory may not be readable by other users.
     let executable = dir.join("kactor");
     if !executable.exists() {
-        std::fs::hard_link(binary::kactor(), &executable)
-            .or_else(|_| std::fs::copy(binary::kactor(), &executable).map(drop))
-            .unwrap();
+        let linked = std::fs::hard_link(binary::kactor(), &executable);
+        linked.unwrap_or_else(|_| install_executable(binary::kactor(), &executable));
     }
     let mut command = Command::new(executable);
     command.args(args).env("HOME", dir.join("home")).env_remove("KUBECONFIG");
@@ -155,7 +161,8 @@ fn non_root_user_can_run_hollow_pods_but_not_containers() {
     running.wait_for("is Ready");
     let kubeconfig = cluster.dir().join("home/.kube/config");
     assert_eq!(kubeconfig.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    let status = process::run(&mut as_nobody(&cluster, &["status"]), "");
+    let status =
+        process::run(&mut as_nobody(&cluster, &["status", "--wait", "--timeout", "100"]), "");
     assert!(status.is_ok(), "{status:?}");
     let purged = process::run(&mut as_nobody(&cluster, &["down", "--purge"]), "");
     assert!(purged.is_ok(), "{purged:?}");
@@ -200,15 +207,14 @@ fn leaves_unreadable_kubeconfig_untouched_and_still_serves() {
     let cluster = TestCluster::new_stopped(NodeRuntime::None);
     let file = cluster.dir().join("config");
     std::fs::write(&file, "clusters: [\n").unwrap();
-    let result = process::run(
-        cluster.command(&["up", "--runtime", "none"]).arg("--kubeconfig").arg(&file),
-        "",
-    );
+    let listen = format!("127.0.0.1:{}", cluster.port());
+    let mut up = cluster.command(&["up", "--runtime", "none", "--listen", &listen]);
+    let result = process::run(up.arg("--kubeconfig").arg(&file), "");
     assert_fails(&result, &[file.to_str().unwrap(), "left unchanged"]);
 
     let mut running = BackgroundProcess::start(&mut up_merging(&cluster, file.to_str().unwrap()));
     running.wait_for("left unchanged");
-    assert!(cluster.kactor(&["status", "--wait"]).is_ok());
+    assert!(cluster.kactor(&["status", "--wait", "--timeout", "100"]).is_ok());
     assert_eq!(read(&file), "clusters: [\n");
     assert!(cluster.kactor(&["kubeconfig"]).stdout.contains("client-key-data"));
     assert!(cluster.kactor(&["down"]).is_ok());

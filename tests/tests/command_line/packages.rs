@@ -3,14 +3,14 @@
 //! dpkg runs in a chroot directory. There, `kactor` and `systemctl` are scripts that record their calls. While the file
 //! `/start-error` exists, the fake kactor exits immediately after starting.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::fs;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kactor_tests::harness::{busybox, skip};
 
-use super::is_root;
+use super::{install_executable, is_root};
 
 /// A fake kactor for the packaging scripts. It contains a glibc version string, as a real binary does.
 const FAKE_KACTOR: &str = r#"#!/bin/sh
@@ -33,8 +33,9 @@ const JOURNALCTL: &str = "#!/bin/sh\ncase $* in *_ID=7) cat /start-error ;; esac
 const STATUS_CHECK: &str = "kactor status --wait --timeout 1";
 
 fn write_script(path: &Path, text: &str) {
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, Permissions::from_mode(0o755)).unwrap();
+    let source = tempfile::NamedTempFile::new().unwrap();
+    fs::write(source.path(), text).unwrap();
+    install_executable(source.path(), path);
 }
 
 /// Runs the command, asserts success and returns stderr.
@@ -78,7 +79,7 @@ impl FakeRoot {
         }
         fs::write(root.path("dev/null"), "").unwrap();
         fs::write(root.path("var/lib/dpkg/status"), "").unwrap();
-        fs::copy(busybox::BINARY, root.path("bin/busybox")).unwrap();
+        install_executable(Path::new(busybox::BINARY), &root.path("bin/busybox"));
         for name in ["sh", "rm", "rmdir", "cat", "find", "sed", "tail"] {
             symlink("busybox", root.path("bin").join(name)).unwrap();
         }
