@@ -171,10 +171,11 @@ async fn rejects_expensive_cel_at_definition_or_run_time() {
     let cluster = memory_limited_cluster();
     let access = ClientAccess::admin(&cluster);
     let assert_rejected = async |request: RestRequest, expected: &str| {
+        let poll = PollTimeout::new(WAIT_TIMEOUT);
         let response = async {
             loop {
                 match send(&access, &request).await {
-                    reply if reply.code == 404 => {} // The custom resource is not served yet.
+                    reply if reply.code == 404 => poll.pause(), // The custom resource is not served yet.
                     reply => break reply,
                 }
             }

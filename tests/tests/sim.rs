@@ -147,7 +147,7 @@ fn soak_runs_until_interrupted_and_prints_summary() {
     // The two jobs finish in any order, so later seeds can be reported before the first one.
     let is_first_seed = |line: &String| line.ends_with("scenario.yaml --hosts 1+0 --seed 7");
     let mut failed = Vec::new();
-    for line in lines.by_ref().filter(|it| it.contains("replay: ")).take(100) {
+    for line in lines.by_ref().filter(|it| it.contains("replay: ")).take(2000) {
         failed.push(line);
         if failed.len() >= 3 && failed.iter().any(is_first_seed) {
             break;
