@@ -161,8 +161,7 @@ fn non_root_user_can_run_hollow_pods_but_not_containers() {
     running.wait_for("is Ready");
     let kubeconfig = cluster.dir().join("home/.kube/config");
     assert_eq!(kubeconfig.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    let status =
-        process::run(&mut as_nobody(&cluster, &["status", "--wait", "--timeout", "100"]), "");
+    let status = process::run(&mut as_nobody(&cluster, &["status", "--wait"]), "");
     assert!(status.is_ok(), "{status:?}");
     let purged = process::run(&mut as_nobody(&cluster, &["down", "--purge"]), "");
     assert!(purged.is_ok(), "{purged:?}");
@@ -214,7 +213,7 @@ fn leaves_unreadable_kubeconfig_untouched_and_still_serves() {
 
     let mut running = BackgroundProcess::start(&mut up_merging(&cluster, file.to_str().unwrap()));
     running.wait_for("left unchanged");
-    assert!(cluster.kactor(&["status", "--wait", "--timeout", "100"]).is_ok());
+    assert!(cluster.kactor(&["status", "--wait"]).is_ok());
     assert_eq!(read(&file), "clusters: [\n");
     assert!(cluster.kactor(&["kubeconfig"]).stdout.contains("client-key-data"));
     assert!(cluster.kactor(&["down"]).is_ok());
