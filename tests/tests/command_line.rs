@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kactor_tests::harness::process::{self, BackgroundProcess, ProcessOutput};
-use kactor_tests::harness::{NodeRuntime, TestCluster, binary, skip};
+use kactor_tests::harness::{NodeRuntime, TestCluster, binary, skip, wait_until};
 use nix::sys::signal::Signal;
 
 /// The UID of the unprivileged user `nobody`.
@@ -268,7 +268,11 @@ fn commands_support_json_output() {
         vec!["image", "list"],
     ] {
         let args: Vec<&str> = args.into_iter().chain(["-o", "json"]).collect();
-        let result = cluster.kactor(&args);
+        // The node and the scheduler may start after the API is ready; until then there is only an error on stderr.
+        let result = wait_until(&format!("{args:?} prints something"), || {
+            let result = cluster.kactor(&args);
+            if result.stdout.is_empty() { Err(result.stderr) } else { Ok(result) }
+        });
         let parsed: Result<serde_json::Value, _> = serde_json::from_str(&result.stdout);
         assert!(parsed.is_ok(), "{args:?}: {result:?}");
     }

@@ -211,6 +211,10 @@ fn set_changes_the_template_and_undo_goes_back_to_any_revision() {
 fn taint_blocks_scheduling_until_removed() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     with_each_kubectl(&cluster, |kubectl| {
+        // The node registers after the API is ready, and `taint` overwrites the list that the controller also edits.
+        kubectl.wait_for(&["get", "node", NODE, "-o", "jsonpath={.spec.taints}"], |it| {
+            !it.contains("not-ready")
+        });
         let taint = ["taint", "nodes", NODE, "only=others:NoSchedule"];
         assert_eq!(kubectl.ok(&taint).trim(), format!("node/{NODE} tainted"));
         assert!(kubectl.fails(&taint).contains("taint(s) with same effect(s)"));
