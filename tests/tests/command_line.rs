@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 
 use kactor_tests::harness::process::{self, BackgroundProcess, ProcessOutput};
-use kactor_tests::harness::{NodeRuntime, TestCluster, binary, skip};
+use kactor_tests::harness::{NodeRuntime, TestCluster, binary, skip, wait_until};
 use nix::sys::signal::Signal;
 
 /// The UID of the unprivileged user `nobody`.
@@ -29,6 +29,13 @@ fn assert_fails(result: &ProcessOutput, expected: &[&str]) {
 
 fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
+}
+
+/// Copies a program in a child process. If this process wrote it, a fork in another test could inherit the open file,
+/// and running the copy would fail with ETXTBSY.
+fn install_executable(from: &Path, to: &Path) {
+    let result = process::run(Command::new("install").args(["-m", "755"]).arg(from).arg(to), "");
+    assert!(result.is_ok(), "{result:?}");
 }
 
 #[test]
@@ -129,9 +136,8 @@ fn as_nobody(cluster: &TestCluster, args: &[&str]) -> Command {
     // The build directory may not be readable by other users.
     let executable = dir.join("kactor");
     if !executable.exists() {
-        std::fs::hard_link(binary::kactor(), &executable)
-            .or_else(|_| std::fs::copy(binary::kactor(), &executable).map(drop))
-            .unwrap();
+        let linked = std::fs::hard_link(binary::kactor(), &executable);
+        linked.unwrap_or_else(|_| install_executable(binary::kactor(), &executable));
     }
     let mut command = Command::new(executable);
     command.args(args).env("HOME", dir.join("home")).env_remove("KUBECONFIG");
@@ -155,7 +161,7 @@ fn non_root_user_can_run_hollow_pods_but_not_containers() {
     running.wait_for("is Ready");
     let kubeconfig = cluster.dir().join("home/.kube/config");
     assert_eq!(kubeconfig.metadata().unwrap().permissions().mode() & 0o777, 0o600);
-    let status = process::run(&mut as_nobody(&cluster, &["status"]), "");
+    let status = process::run(&mut as_nobody(&cluster, &["status", "--wait"]), "");
     assert!(status.is_ok(), "{status:?}");
     let purged = process::run(&mut as_nobody(&cluster, &["down", "--purge"]), "");
     assert!(purged.is_ok(), "{purged:?}");
@@ -200,10 +206,9 @@ fn leaves_unreadable_kubeconfig_untouched_and_still_serves() {
     let cluster = TestCluster::new_stopped(NodeRuntime::None);
     let file = cluster.dir().join("config");
     std::fs::write(&file, "clusters: [\n").unwrap();
-    let result = process::run(
-        cluster.command(&["up", "--runtime", "none"]).arg("--kubeconfig").arg(&file),
-        "",
-    );
+    let listen = format!("127.0.0.1:{}", cluster.port());
+    let mut up = cluster.command(&["up", "--runtime", "none", "--listen", &listen]);
+    let result = process::run(up.arg("--kubeconfig").arg(&file), "");
     assert_fails(&result, &[file.to_str().unwrap(), "left unchanged"]);
 
     let mut running = BackgroundProcess::start(&mut up_merging(&cluster, file.to_str().unwrap()));
@@ -263,7 +268,11 @@ fn commands_support_json_output() {
         vec!["image", "list"],
     ] {
         let args: Vec<&str> = args.into_iter().chain(["-o", "json"]).collect();
-        let result = cluster.kactor(&args);
+        // The node and the scheduler may start after the API is ready; until then there is only an error on stderr.
+        let result = wait_until(&format!("{args:?} prints something"), || {
+            let result = cluster.kactor(&args);
+            if result.stdout.is_empty() { Err(result.stderr) } else { Ok(result) }
+        });
         let parsed: Result<serde_json::Value, _> = serde_json::from_str(&result.stdout);
         assert!(parsed.is_ok(), "{args:?}: {result:?}");
     }

@@ -2,6 +2,7 @@
 
 use kactor_tests::harness::cluster::NODE;
 use kactor_tests::harness::kubectl::with_each_kubectl;
+use kactor_tests::harness::wait_until;
 use kactor_tests::{harness::Kubectl, harness::NodeRuntime, harness::TestCluster};
 
 use crate::kubectl::discovery::assert_matches_kubernetes;
@@ -36,16 +37,24 @@ fn every_kind_can_be_explained_listed_and_described() {
             n_kinds += 1;
         }
         assert!(n_kinds > 20, "{resources}");
-        for name in kubectl.ok(&["api-resources", "--verbs=list,get", "-o", "name"]).lines() {
-            let listed = kubectl.run(&["get", name, "-A", "-o", "wide"]);
-            assert!(listed.is_ok(), "get {name}: {}", listed.combined());
-            let described = kubectl.run(&["describe", name, "-A"]);
-            // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes 1.36 does not serve either.
-            let is_alpha = name.starts_with("ipaddresses.")
-                && described.stderr.contains("could not find the requested resource");
-            assert!(described.is_ok() || is_alpha, "describe {name}: {}", described.combined());
+        let listable = kubectl.ok(&["api-resources", "--verbs=list,get", "-o", "name"]);
+        let mut names: Vec<&str> = listable.lines().collect();
+        // Starting kubectl costs more than most of these requests, so each call takes several kinds.
+        for chunk in names.chunks(8) {
+            kubectl.ok(&["get", &chunk.join(","), "-A", "-o", "wide"]);
         }
+        names.retain(|it| !it.starts_with("ipaddresses."));
+        for chunk in names.chunks(8) {
+            kubectl.ok(&["describe", &chunk.join(","), "-A"]);
+        }
+        // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes 1.36 does not serve either.
+        let described = kubectl.run(&["describe", "ipaddresses.networking.k8s.io", "-A"]);
+        let is_alpha = described.stderr.contains("could not find the requested resource");
+        assert!(described.is_ok() || is_alpha, "{described:?}");
         kubectl.ok(&["delete", "pdb,service,deployment", "web"]);
+        // The next kubectl's `describe` fails if an object disappears after it was listed.
+        let dependents = ["get", "replicasets,pods,endpoints,endpointslices", "-o", "name"];
+        kubectl.wait_for(&dependents, str::is_empty);
     });
 }
 
@@ -68,8 +77,13 @@ fn object_is_edited_and_replaced_in_place_or_by_force() {
         let deployment = deployment.to_string();
         let replace = ["replace", "-f", "-"];
         let newer = deployment.replace("demo:2", "demo:3");
-        let replaced = kubectl.ok_with_stdin(&replace, &newer);
-        assert_eq!(replaced.trim(), "deployment.apps/web replaced");
+        // kubectl fills in the current resourceVersion, so a status write between its two requests is a conflict.
+        let replaced = wait_until("the replacement does not conflict", || {
+            let result = kubectl.run_with_stdin(&replace, &newer);
+            if result.stderr.contains("(Conflict)") { Err(result.stderr) } else { Ok(result) }
+        });
+        assert!(replaced.is_ok(), "{replaced:?}");
+        assert_eq!(replaced.stdout.trim(), "deployment.apps/web replaced");
         assert_eq!(
             (image(kubectl), kubectl.field("deployment/web", ".metadata.uid")),
             ("demo:3".into(), uid.clone())
@@ -197,6 +211,10 @@ fn set_changes_the_template_and_undo_goes_back_to_any_revision() {
 fn taint_blocks_scheduling_until_removed() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     with_each_kubectl(&cluster, |kubectl| {
+        // The node registers after the API is ready, and `taint` overwrites the list that the controller also edits.
+        kubectl.wait_for(&["get", "node", NODE, "-o", "jsonpath={.spec.taints}"], |it| {
+            !it.contains("not-ready")
+        });
         let taint = ["taint", "nodes", NODE, "only=others:NoSchedule"];
         assert_eq!(kubectl.ok(&taint).trim(), format!("node/{NODE} tainted"));
         assert!(kubectl.fails(&taint).contains("taint(s) with same effect(s)"));
