@@ -23,6 +23,12 @@ fn shell_command(script: &str) -> Vec<String> {
     ["/bin/sh", "-c", script].map(str::to_owned).to_vec()
 }
 
+/// Returns a script that prints the terminal's size once it is `size`. CRI sends a resize on a separate stream without
+/// an acknowledgement, so input that is sent later can arrive first.
+fn print_size_when(size: &str) -> String {
+    format!("until [ \"$(stty size)\" = '{size}' ]; do sleep 0.05; done; stty size")
+}
+
 /// Reads until `text` appears or the stream ends.
 async fn read_until(
     ctx: &CaseContext<'_>,
@@ -137,8 +143,10 @@ pub(super) async fn exec_dropped(ctx: &CaseContext<'_>) -> CaseResult {
 
 pub(super) async fn exec_terminal(ctx: &CaseContext<'_>) -> CaseResult {
     let spec = start_sleeper(ctx).await?;
+    let print_size = print_size_when("45 123");
+    let script = format!("tty; echo TERM=$TERM; echo ready; read go; {print_size}; exit 5");
     let request = ExecSpec {
-        command: shell_command("tty; echo TERM=$TERM; echo ready; read go; stty size; exit 5"),
+        command: shell_command(&script),
         stdin: Stdin::Open,
         terminal: Terminal::Tty,
         size: Some(WindowSize { columns: 80, rows: 24 }),
@@ -182,7 +190,8 @@ pub(super) async fn attach(ctx: &CaseContext<'_>) -> CaseResult {
 }
 
 pub(super) async fn container_terminal(ctx: &CaseContext<'_>) -> CaseResult {
-    let mut spec = ctx.shell_container("main", "tty; read go; stty size; exit 2");
+    let script = format!("tty; read go; {}; exit 2", print_size_when("33 99"));
+    let mut spec = ctx.shell_container("main", &script);
     spec.stdin = Stdin::Open;
     spec.terminal = Terminal::Tty;
     ctx.create_pod(&ctx.sandbox_spec()).await?;
