@@ -154,8 +154,10 @@ pub(super) async fn image_volume(ctx: &CaseContext<'_>) -> CaseResult {
 
 /// New limits are visible both in the running container and in the driver's status.
 pub(super) async fn resize_in_place(ctx: &CaseContext<'_>) -> CaseResult {
+    // The container keeps running, because a runtime fails an update if the container exits in the middle of it.
     let script = "cd /sys/fs/cgroup; \
-                  until cat memory/memory.limit_in_bytes memory.max 2>/dev/null | grep -qx 134217728; do sleep 1; done";
+                  until cat memory/memory.limit_in_bytes memory.max 2>/dev/null | grep -qx 134217728; \
+                  do sleep 0.2; done; echo resized; exec sleep 100000";
     let mut spec = ctx.shell_container("main", script);
     spec.resources.memory_limit_bytes = Some(64 << 20);
     spec.resources.cpu_quota_us = Some(50_000);
@@ -164,6 +166,8 @@ pub(super) async fn resize_in_place(ctx: &CaseContext<'_>) -> CaseResult {
     spec.resources.memory_limit_bytes = Some(128 << 20);
     spec.resources.cpu_quota_us = Some(70_000);
     ctx.driver().resize_container(&spec.id, &spec.resources).await.map_err(error_message)?;
+    ctx.wait_for_log(&spec, "resized").await?;
+    ctx.driver().stop_container(&spec.id, Duration::ZERO).await.map_err(error_message)?;
     ctx.wait_for_exit(&spec.id).await?;
     let reported = ctx.status(&spec.id).await?.spec.resources;
     let limits = (reported.memory_limit_bytes, reported.cpu_quota_us);
