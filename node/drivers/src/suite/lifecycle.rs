@@ -134,11 +134,17 @@ pub(super) async fn out_of_memory(ctx: &CaseContext<'_>) -> CaseResult {
     let mut spec = ctx.shell_container("main", "sleep 2; exec tail /dev/zero");
     spec.resources.memory_limit_bytes = Some(16 << 20);
     let (state, _) = ctx.run(&spec).await?;
-    let is_oom = matches!(
-        state,
-        ContainerState::Exited { exit_code: 137, reason: ExitReason::OomKilled, .. }
-    );
-    ensure(is_oom, || format!("unexpected final state: {state:?}"))
+    let is_oom = |it: &ContainerState| {
+        matches!(it, ContainerState::Exited { exit_code: 137, reason: ExitReason::OomKilled, .. })
+    };
+    if ctx.driver().name() == "embedded" {
+        return ensure(is_oom(&state), || format!("unexpected final state: {state:?}"));
+    }
+    // containerd reports the OOM kill and the exit as separate events, in either order.
+    ctx.wait_until(&format!("the OOM kill is reported; the exit was {state:?}"), async || {
+        Ok(is_oom(&ctx.status(&spec.id).await?.state).then_some(()))
+    })
+    .await
 }
 
 pub(super) async fn repeated_requests(ctx: &CaseContext<'_>) -> CaseResult {
