@@ -61,8 +61,22 @@ fn put(name: &str, body: Vec<u8>) -> Write {
 }
 
 async fn write(env: &Env, store: &Store, name: &str, body: Vec<u8>) {
-    let deadline = Deadline::after(env.monotonic(), Duration::from_secs(60));
-    store.propose(Propose::single_write(put(name, body)), deadline).await.unwrap();
+    let proposal = Propose::single_write(put(name, body));
+    with_backpressure(env, |deadline| store.propose(proposal.clone(), deadline)).await;
+}
+
+/// Repeats a proposal that was rejected because a checkpoint is slow. A rejected proposal has no effect.
+async fn with_backpressure<T, F>(env: &Env, propose: impl Fn(Deadline) -> F)
+where
+    F: Future<Output = Result<T, ProposeError>>,
+{
+    for _ in 0..12 {
+        match propose(Deadline::after(env.monotonic(), Duration::from_secs(60))).await {
+            Ok(_) => return,
+            Err(error) => assert_eq!(error, ProposeError::Overloaded),
+        }
+    }
+    panic!("no checkpoint freed space in the journal");
 }
 
 async fn wait_until(env: &Env, mut condition: impl FnMut() -> bool) {
@@ -83,9 +97,8 @@ async fn reopen(env: &Env, dir: &Path) -> SledStateDb {
 
 async fn compact(env: &Env, replica: &Replica) {
     let store = replica.store();
-    let deadline = Deadline::after(env.monotonic(), Duration::from_secs(60));
     let command = Command::Compact { now: env.wall(), revision: store.revision() };
-    store.submit(command, deadline).await.unwrap();
+    with_backpressure(env, |deadline| store.submit(command.clone(), deadline)).await;
 }
 
 /// Compacts everything and waits for a checkpoint to be on disk.
@@ -204,6 +217,8 @@ fn disk_use_shrinks_after_many_updates_of_few_objects() {
     let env = runtime.env().clone();
     let temp = tempfile::tempdir().unwrap();
     let policy = CompactionPolicy::default();
+    // The journal keeps a sealed segment for lagging followers, the active one, and a spare.
+    let bytes_max = |live_bytes: u64| 3 * live_bytes + (8 << 20) + 4 * SEGMENT_BYTES;
     let live_bytes = runtime
         .block_on(async {
             let state_db = Box::new(SledStateDb::open(&temp.path().join("state-db")).unwrap());
@@ -216,9 +231,9 @@ fn disk_use_shrinks_after_many_updates_of_few_objects() {
                 let compact_revision =
                     store.shared_state().read().plan_compaction(&policy, env.wall());
                 if let Some(revision) = compact_revision {
-                    let deadline = Deadline::after(env.monotonic(), Duration::from_secs(60));
                     let command = Command::Compact { now: env.wall(), revision };
-                    store.submit(command, deadline).await.unwrap();
+                    with_backpressure(&env, |deadline| store.submit(command.clone(), deadline))
+                        .await;
                 }
             }
             let live_bytes = store.shared_state().read().live_bytes();
@@ -226,15 +241,18 @@ fn disk_use_shrinks_after_many_updates_of_few_objects() {
             compact(&env, &replica).await;
             let is_small = || dir_size(&temp.path().join("state-db")) <= 3 * live_bytes + (8 << 20);
             wait_until(&env, is_small).await;
+            // The journal shrinks only after a checkpoint, which may still be running.
+            let deadline = env.monotonic() + Duration::from_secs(120);
+            let has_shrunk = || dir_size(temp.path()) <= bytes_max(live_bytes);
+            wait_until(&env, || has_shrunk() || env.monotonic() > deadline).await;
             replica.stop().await;
             live_bytes
         })
         .unwrap();
     let final_bytes = dir_size(temp.path());
     println!("live {live_bytes} bytes, {final_bytes} bytes on disk in the end");
-    // The journal keeps a sealed segment for lagging followers, the active one, and a spare.
     assert!(
-        final_bytes <= 3 * live_bytes + (8 << 20) + 4 * SEGMENT_BYTES,
+        final_bytes <= bytes_max(live_bytes),
         "{final_bytes} bytes for {live_bytes} live bytes"
     );
 }
