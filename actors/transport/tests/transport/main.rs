@@ -40,6 +40,8 @@ fn messages_use_the_priority_from_the_message_table() {
                     .map(|it| it.sent_frames)
                     .sum::<u64>()
             };
+            // The sender may count a frame after the receiver has handled it.
+            wait_until("all frames are counted", async || sent(Priority::Bulk) >= 5_000).await;
             assert_eq!((sent(Priority::Latency), sent(Priority::Bulk)), (1, 5_000));
         })
         .unwrap();

@@ -251,6 +251,7 @@ async fn rejects_duplicate_of_live_host_but_accepts_its_restart() {
     // The original dials, as the copy will: of two connections from one host, the newer would normally win.
     original.dial("a", a.address);
     a.wait_for_live("b", true).await;
+    original.wait_for_live("a", true).await;
     assert_eq!(a.ask("b", Priority::Bulk, 1, b"there").await.1, "there");
     let copy = start_b(2);
     copy.dial("a", a.address);
@@ -268,6 +269,7 @@ async fn rejects_duplicate_of_live_host_but_accepts_its_restart() {
     let restarted = start_b(3);
     restarted.dial("a", a.address);
     a.wait_for_live("b", true).await;
+    restarted.wait_for_live("a", true).await;
     assert_eq!(restarted.ask("a", Priority::Bulk, 3, b"back").await.1, "back");
     copy.wait_for_error(REJECTION).await;
 }
