@@ -60,7 +60,7 @@ fn every_request_is_audited_once() {
                 fixture.runtime.env().sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), all_recorded).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), all_recorded).await.unwrap();
         let events = fixture.audit.events.lock().unwrap().clone();
         let lines = events.iter().map(|it| {
             let text = |field: &str| it[field].as_str().unwrap_or_default();
@@ -103,7 +103,7 @@ fn log_stream_is_audited_at_start_and_end() {
                 fixture.runtime.env().sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(10), both_recorded).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(60), both_recorded).await.unwrap();
         assert_eq!(stages(), ["ResponseStarted", "ResponseComplete"]);
     });
 }

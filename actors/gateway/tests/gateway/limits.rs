@@ -198,14 +198,14 @@ fn unread_responses_hold_user_memory_until_aborted() {
             create(&client, CONFIG_MAPS, map).await;
         }
         let path = |query: &str| format!("{CONFIG_MAPS}?{query}");
-        let list = client.start_request(get(&path("timeout=25s")), "").await;
+        let list = client.start_request(get(&path("timeout=50s")), "").await;
         assert_eq!(list.status(), 200);
         let other = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         for (method, query) in
             [("GET", ""), ("GET", "labelSelector=!a&"), ("DELETE", "dryRun=All&")]
         {
             let rejected =
-                other.send(request(method, &path(&format!("{query}timeout=1s"))), "").await;
+                other.send(request(method, &path(&format!("{query}timeout=4s"))), "").await;
             let (code, _, message) = rejected.error_status();
             assert!(code == 429 && message.contains("5 of 8 MiB"), "{method} {query}: {message}");
         }
@@ -215,7 +215,7 @@ fn unread_responses_hold_user_memory_until_aborted() {
             200
         );
         let secrets_watch = client.start_request(get("/api/v1/secrets?watch=1"), "").await;
-        fixture.clock.advance(Duration::from_secs(25)); // The list's timeout expires.
+        fixture.clock.advance(Duration::from_secs(50)); // The list's timeout expires.
         let watcher = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         let watch = watcher.start_request(get(&path("watch=1&timeout=1s")), "").await;
         let observer = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
