@@ -14,6 +14,7 @@ pub mod intercept;
 pub mod kubectl;
 pub mod kubernetes;
 pub mod leftovers;
+mod lifecycle;
 pub mod network;
 pub mod port;
 pub mod postgresql;

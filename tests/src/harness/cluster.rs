@@ -17,10 +17,11 @@ use tempfile::TempDir;
 
 use super::binary;
 use super::intercept::{self, InterceptHook, Interceptor};
+use super::lifecycle::{StartupLog, wait_until_unlocked};
 use super::network::NetworkSlot;
 use super::port::ReservedPort;
 use super::process::{self, ProcessOutput};
-use super::wait::{PollTimeout, WAIT_TIMEOUT};
+use super::wait::{PollTimeout, WAIT_TIMEOUT, wait_until};
 
 /// The container runtime of the host's node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,15 +69,21 @@ pub struct TestCluster {
     /// Only needed for real containers.
     network: Option<NetworkSlot>,
     child: Option<Child>,
+    /// The output of the latest run.
+    startup_log: Option<StartupLog>,
 }
 
 impl TestCluster {
-    /// Starts a new cluster and waits until it is ready.
+    /// Starts a new cluster and waits until its API and its node are ready.
     #[track_caller]
     pub fn start(runtime: NodeRuntime) -> Self {
         let mut cluster = Self::new_stopped(runtime);
         cluster.spawn();
         cluster.wait_ready();
+        wait_until("`kactor up` reports that it is ready", || {
+            let is_ready = cluster.startup_log.as_ref().is_some_and(StartupLog::has_reported_ready);
+            if is_ready { Ok(()) } else { Err(cluster.stdout()) }
+        });
         cluster
     }
 
@@ -89,7 +96,7 @@ impl TestCluster {
         }
         let network = runtime.is_real().then(NetworkSlot::reserve);
         let (port, node, env_vars) = (ReservedPort::reserve(), NODE.to_owned(), Vec::new());
-        Self { dir, port, runtime, node, env_vars, network, child: None }
+        Self { dir, port, runtime, node, env_vars, network, child: None, startup_log: None }
     }
 
     /// Sets the host name.
@@ -220,6 +227,7 @@ impl TestCluster {
         prepare: impl Fn() -> std::io::Result<()> + Send + Sync + 'static,
     ) {
         assert!(self.child.is_none(), "kactor is already running");
+        self.startup_log = Some(StartupLog::new(self.log_path("stdout")));
         let log = |name: &str| {
             let mut options = File::options();
             let opened = options.create(true).append(true).open(self.log_path(name));
@@ -241,7 +249,7 @@ impl TestCluster {
         self.child = Some(command.spawn().expect("kactor can be started"));
     }
 
-    /// Waits with `kactor status --wait` until the cluster is ready.
+    /// Waits with `kactor status --wait` until the cluster is ready and its kubeconfig is written.
     ///
     /// # Panics
     /// If kactor exits or is not ready within [`WAIT_TIMEOUT`].
@@ -257,15 +265,21 @@ impl TestCluster {
     pub fn try_wait_ready(&mut self, time_limit: Duration) -> Result<(), String> {
         let timeout = PollTimeout::new(time_limit);
         loop {
-            let result = self.kactor(&["status", "--wait", "--timeout", "2"]);
-            if result.is_ok() {
-                return Ok(());
-            }
+            let state = if self.startup_log.as_ref().is_none_or(StartupLog::has_handled_kubeconfig)
+            {
+                let result = self.kactor(&["status", "--wait", "--timeout", "2"]);
+                if result.is_ok() {
+                    return Ok(());
+                }
+                result.combined()
+            } else {
+                "it has not written its kubeconfig".to_owned()
+            };
             if let Some(status) = self.try_wait() {
                 return Err(format!("`kactor up` exited with {status}"));
             }
             if timeout.is_expired() {
-                return Err(format!("kactor is not ready: {}", result.combined()));
+                return Err(format!("kactor is not ready: {state}"));
             }
             timeout.pause();
         }
@@ -293,6 +307,7 @@ impl TestCluster {
         let mut child = self.child.take().expect("the cluster is running");
         child.kill().expect("a child can be killed");
         child.wait().expect("a child can be waited for");
+        wait_until_unlocked(&self.data_dir());
     }
 
     /// Sends a signal and waits for kactor to exit.
@@ -306,7 +321,7 @@ impl TestCluster {
     /// Waits until kactor exits by itself.
     #[track_caller]
     pub fn wait_exit(&mut self) -> ExitStatus {
-        let timeout = PollTimeout::new(Duration::from_secs(60));
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
             if let Some(status) = self.try_wait() {
                 self.child = None;

@@ -28,7 +28,7 @@ use self::netns::TestNetns;
 use self::relay::PacketRelay;
 use super::process::ProcessOutput;
 use super::skip::skip;
-use super::wait::{PollTimeout, WAIT_TIMEOUT};
+use super::wait::{PollTimeout, WAIT_TIMEOUT, wait_until};
 
 /// The address of the client namespace.
 const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 203, 0, 254);
@@ -82,6 +82,9 @@ impl TestHosts {
                     chain input { type filter hook input priority -400; ip saddr @blocked drop; }
                 }",
             );
+            namespace.wait_link_up("eth0");
+            client_namespace.wait_link_up(&format!("h{index}"));
+            client_namespace.wait_link_up("hosts");
             TestHost::new(format!("host-{index}"), address, namespace, dir.path())
         });
         Some(Self { hosts: hosts.collect(), relay: None, _dir: dir })
@@ -100,6 +103,7 @@ impl TestHosts {
             hosts.join(index, "any");
         }
         hosts.wait_voters(if n >= 3 { 3 } else { 1 });
+        hosts.all().iter().for_each(TestHost::wait_node_ready);
         Some(hosts)
     }
 
@@ -132,8 +136,11 @@ impl TestHosts {
     /// Returns the `kactor up` arguments that `kactor token create` prints.
     #[track_caller]
     pub fn join_args(&mut self, role: &str) -> Vec<String> {
-        let result = self.any_running().kactor(&["token", "create", "--role", role]);
-        assert!(result.is_ok(), "failed to create a join token: {}", result.combined());
+        // The request fails during an election, which a stalled host can cause at any time.
+        let result = wait_until("a join token is created", || {
+            let result = self.any_running().kactor(&["token", "create", "--role", role]);
+            if result.is_ok() { Ok(result) } else { Err(result.combined()) }
+        });
         let line = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
         let line =
             line.unwrap_or_else(|| panic!("no join command in the output: {}", result.combined()));

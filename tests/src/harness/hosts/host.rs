@@ -12,8 +12,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::super::binary;
+use super::super::lifecycle::{StartupLog, wait_until_unlocked};
 use super::super::process::{self, ProcessOutput};
-use super::super::wait::{PollTimeout, WAIT_TIMEOUT};
+use super::super::wait::{PollTimeout, WAIT_TIMEOUT, wait_until};
 use super::clock::FakeClock;
 use super::disk::LoopDisk;
 use super::netns::TestNetns;
@@ -32,6 +33,8 @@ pub struct TestHost {
     runtime: &'static str,
     listens_on_all_addresses: bool,
     child: Option<Child>,
+    /// The output of the latest run.
+    startup_log: Option<StartupLog>,
     is_frozen: bool,
     disk: Option<LoopDisk>,
     clock: Option<FakeClock>,
@@ -57,6 +60,7 @@ impl TestHost {
             runtime: "hollow",
             listens_on_all_addresses: false,
             child: None,
+            startup_log: None,
             is_frozen: false,
             disk: None,
             clock: None,
@@ -190,7 +194,8 @@ impl TestHost {
     pub fn can_reach(&self, other: &TestHost) -> bool {
         let open = || {
             let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port is free");
-            let timeout = Some(Duration::from_secs(1));
+            // Long enough for the kernel to repeat an ARP request.
+            let timeout = Some(Duration::from_secs(4));
             socket.set_read_timeout(timeout).expect("a timeout can be set");
             socket
         };
@@ -219,6 +224,7 @@ impl TestHost {
     #[track_caller]
     pub fn spawn_with(&mut self, args: &[&str]) {
         assert!(self.child.is_none(), "{} is already running", self.name);
+        self.startup_log = Some(StartupLog::new(self.log_path("stdout")));
         let log = |name: &str| {
             let mut options = File::options();
             let opened = options.create(true).append(true).open(self.log_path(name));
@@ -237,7 +243,7 @@ impl TestHost {
         self.child = Some(command.spawn().expect("kactor can be started"));
     }
 
-    /// Waits with `kactor status --wait` until this host is ready.
+    /// Waits with `kactor status --wait` until this host is ready and, on a control host, its kubeconfig is written.
     ///
     /// # Panics
     /// If kactor exits or is not ready within [`WAIT_TIMEOUT`].
@@ -245,17 +251,31 @@ impl TestHost {
     pub fn wait_ready(&mut self) {
         let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
-            let result = self.kactor(&["status", "--wait", "--timeout", "10"]);
-            if result.is_ok() {
-                return;
-            }
+            let state = if self.startup_log.as_ref().is_none_or(StartupLog::has_handled_kubeconfig)
+            {
+                let result = self.kactor(&["status", "--wait", "--timeout", "10"]);
+                if result.is_ok() {
+                    return;
+                }
+                result.combined()
+            } else {
+                "it has not finished starting".to_owned()
+            };
             if let Some(status) = self.try_wait() {
                 panic!("`kactor up` of {} exited with {status}\n{}", self.name, self.output());
             }
-            let output = result.combined();
-            assert!(!timeout.is_expired(), "{} is not ready: {output}", self.name);
+            assert!(!timeout.is_expired(), "{} is not ready: {state}", self.name);
             timeout.pause();
         }
+    }
+
+    /// Waits until the latest run reports that its Node is Ready.
+    #[track_caller]
+    pub(super) fn wait_node_ready(&self) {
+        wait_until(&format!("the node {} is Ready", self.name), || {
+            let is_ready = self.startup_log.as_ref().is_some_and(StartupLog::has_reported_ready);
+            if is_ready { Ok(()) } else { Err(self.output()) }
+        });
     }
 
     fn try_wait(&mut self) -> Option<ExitStatus> {
@@ -273,6 +293,7 @@ impl TestHost {
         let mut child = self.child.take().expect("kactor is running");
         child.kill().expect("a child can be killed");
         child.wait().expect("a child can be waited for");
+        wait_until_unlocked(&self.data_dir());
         self.is_frozen = false;
     }
 
@@ -303,7 +324,7 @@ impl TestHost {
     /// Waits until kactor exits by itself.
     #[track_caller]
     pub fn wait_exit(&mut self) -> ExitStatus {
-        let timeout = PollTimeout::new(Duration::from_secs(60));
+        let timeout = PollTimeout::new(WAIT_TIMEOUT);
         loop {
             if let Some(status) = self.try_wait() {
                 self.child = None;

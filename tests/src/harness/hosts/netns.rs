@@ -9,6 +9,9 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use nix::sched::{CloneFlags, setns, unshare};
 
+use super::super::process;
+use super::super::wait::wait_until;
+
 /// A network namespace. A parked thread keeps it alive until drop, so it needs no name in the file system.
 pub struct TestNetns {
     path: PathBuf,
@@ -74,6 +77,17 @@ impl TestNetns {
     #[track_caller]
     pub fn ip(&self, args: &str) {
         self.run(Command::new("ip").args(args.split_whitespace()), "");
+    }
+
+    /// Waits until a link passes packets. A kernel worker activates it some time after `ip link set up` has returned.
+    #[track_caller]
+    pub(super) fn wait_link_up(&self, link: &str) {
+        wait_until(&format!("the link {link} is up"), || {
+            let mut command = Command::new("ip");
+            command.args(["link", "show", "dev", link]);
+            let result = process::run(self.enter(&mut command), "");
+            if result.stdout.contains(" state UP ") { Ok(()) } else { Err(result.combined()) }
+        });
     }
 
     /// Runs `nft -f -` inside.
