@@ -4,12 +4,17 @@
 //! ephemeral range. A lock file per port separates concurrent tests.
 
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::fcntl::{Flock, FlockArg};
+use tokio::net::TcpSocket;
 
 const FIRST_PORT: u16 = 20_000;
 const PORT_COUNT: u16 = 9_000;
+
+/// Counts the ports tried, so that a test does not get a port that clients of the previous test may still dial.
+static PORTS_TRIED: AtomicU32 = AtomicU32::new(0);
 
 /// The port is reserved until drop.
 pub struct ReservedPort {
@@ -23,20 +28,28 @@ impl ReservedPort {
     pub fn reserve() -> Self {
         let dir = std::env::temp_dir().join("kactor-test-ports");
         std::fs::create_dir_all(&dir).expect("failed to create the port lock directory");
-        let start = u16::try_from(std::process::id() % u32::from(PORT_COUNT))
-            .expect("the remainder is less than PORT_COUNT");
-        for step in 0..PORT_COUNT {
-            let number = FIRST_PORT + (start + step) % PORT_COUNT;
+        for _ in 0..PORT_COUNT {
+            let position = std::process::id() + PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
+            let offset = u16::try_from(position % u32::from(PORT_COUNT));
+            let number = FIRST_PORT + offset.expect("the remainder is less than PORT_COUNT");
             let Ok(file) = File::create(dir.join(number.to_string())) else {
                 continue; // The lock file belongs to another user.
             };
             let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
                 continue;
             };
-            if TcpListener::bind(("127.0.0.1", number)).is_ok() {
+            if is_free(number) {
                 return Self { number, _lock: lock };
             }
         }
         panic!("no port of {FIRST_PORT}..{} is free on 127.0.0.1", FIRST_PORT + PORT_COUNT);
     }
+}
+
+/// Binds the port without listening. A process that another test forks meanwhile keeps a copy of the socket until it
+/// calls exec, and a listening copy would make the real server's bind fail.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("failed to create a socket");
+    socket.set_reuseaddr(true).expect("failed to set SO_REUSEADDR");
+    socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok()
 }
