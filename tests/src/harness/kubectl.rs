@@ -126,7 +126,10 @@ impl Kubectl {
         let version = binary.file_name().map(|it| it.to_string_lossy().into_owned());
         let name = format!("{}-{user}-{namespace}", version.unwrap_or_default());
         let kubeconfig = dir.join(format!("{name}.json"));
-        std::fs::write(&kubeconfig, config.to_string()).expect("the kubeconfig can be written");
+        // Replace the file atomically: a kubectl of an equal client may be reading it.
+        let file = tempfile::NamedTempFile::new_in(dir).expect("failed to create a temporary file");
+        std::fs::write(file.path(), config.to_string()).expect("the kubeconfig can be written");
+        file.persist(&kubeconfig).expect("the kubeconfig can be replaced");
         Self { binary, kubeconfig, dir: dir.to_owned(), namespace: namespace.to_owned() }
     }
 
@@ -160,6 +163,8 @@ impl Kubectl {
         command
             .args(args)
             .env("HOME", self.dir.join("home"))
+            // kubectl is short-lived, so collecting its garbage less often saves CPU time.
+            .env("GOGC", "800")
             .env("KUBECONFIG", &self.kubeconfig)
             .env("KUBECACHEDIR", self.kubeconfig.with_extension("cache"));
         command
