@@ -49,8 +49,14 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
     let pid = nix::unistd::Pid::from_raw(
         i32::try_from(holder.pid).context("invalid PID in the lock file")?,
     );
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM)
-        .with_context(|| format!("failed to send SIGTERM to kactor with pid {pid}"))?;
+    match nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM) {
+        // The process has just exited. A child that it forked may hold the lock until it calls exec.
+        Ok(()) | Err(nix::errno::Errno::ESRCH) => {}
+        Err(error) => {
+            return Err(error)
+                .with_context(|| format!("failed to send SIGTERM to kactor with pid {pid}"));
+        }
+    }
     let env = Env::host();
     let deadline = env.monotonic() + STOP_TIMEOUT;
     let mut progress = Progress::new(&env);
