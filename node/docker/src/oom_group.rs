@@ -1,16 +1,20 @@
-//! Sets `memory.oom.group` in a container's cgroup (v2 only), for which Docker's API has no field.
+//! Sets `memory.oom.group` in a container's cgroup (v2 only), for which Docker's API has no field, and detects OOM
+//! kills that dockerd misses.
 
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kactor_drivers::SandboxId;
 use kactor_drivers::cgroups::{Hierarchy, parse_keyed_value};
 use kactor_drivers::spec::OOM_GROUP_FILE;
+use kactor_drivers::{ContainerState, ExitReason, SandboxId, SandboxStatus};
 
 use crate::config::pod_cgroup;
 use crate::driver::{DockerDriverInner, QOS_CLASSES};
 use crate::engine::CgroupDriver;
+
+/// The exit code of a process that SIGKILL has killed.
+const SIGKILL_EXIT_CODE: i32 = 137;
 
 impl DockerDriverInner {
     /// Creates the container's cgroup and sets `memory.oom.group`. Call this before the container starts. runc accepts
@@ -34,6 +38,30 @@ impl DockerDriverInner {
                 tracing::warn!(%error, cgroup = %cgroup.display(), "failed to set memory.oom.group");
             }
             _ => {}
+        }
+    }
+
+    /// Corrects the exit reason of a container whose OOM kill dockerd has missed, which happens if containerd reports
+    /// the exit or removes the container's cgroup first. The pod's cgroup still counts the kill, but does not name the
+    /// container. So this only applies if no container has restarted and exactly one has died of SIGKILL.
+    pub fn detect_missed_oom_kill(&self, sandbox: &mut SandboxStatus) {
+        let Hierarchy::V2(_) = self.hierarchy else { return };
+        if sandbox.containers.iter().any(|it| it.spec.id.attempt > 0) {
+            return;
+        }
+        let mut killed = sandbox.containers.iter_mut().filter_map(|it| match &mut it.state {
+            ContainerState::Exited { exit_code: SIGKILL_EXIT_CODE, reason, .. } => Some(reason),
+            _ => None,
+        });
+        let (Some(reason), None) = (killed.next(), killed.next()) else { return };
+        let pod = &sandbox.spec;
+        let path = pod_cgroup(self.engine.cgroup_driver, &self.node_id, pod.qos, &pod.id).path;
+        let Some(cgroup) = self.hierarchy.dir("memory", &path) else { return };
+        let events = fs::read_to_string(cgroup.join("memory.events")).unwrap_or_default();
+        if *reason == ExitReason::Error
+            && matches!(parse_keyed_value(&events, "oom_kill"), Some(1..))
+        {
+            *reason = ExitReason::OomKilled;
         }
     }
 

@@ -226,6 +226,7 @@ impl DockerDriverInner {
         let mut sandboxes: Vec<SandboxStatus> = sandboxes.into_values().collect();
         for it in &mut sandboxes {
             it.containers.sort_by(|a, b| a.spec.id.cmp(&b.spec.id));
+            self.detect_missed_oom_kill(it);
         }
         Ok(sandboxes)
     }
