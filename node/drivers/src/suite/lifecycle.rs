@@ -130,8 +130,10 @@ pub(super) async fn kill_after_grace(ctx: &CaseContext<'_>) -> CaseResult {
 
 pub(super) async fn out_of_memory(ctx: &CaseContext<'_>) -> CaseResult {
     // Docker can miss an OOM kill right after the container starts, and does not report when its OOM monitoring is
-    // ready, so the script sleeps first.
-    let mut spec = ctx.shell_container("main", "sleep 2; exec tail /dev/zero");
+    // ready, so the script sleeps first. It also misses a kill whose event arrives after the exit event. Under cgroup
+    // v1 the shell survives the kills of its children, whose events therefore come well before the exit.
+    let script = "sleep 2; for it in 1 2 3 4 5 6 7 8; do tail /dev/zero; done; exec tail /dev/zero";
+    let mut spec = ctx.shell_container("main", script);
     spec.resources.memory_limit_bytes = Some(16 << 20);
     let (state, _) = ctx.run(&spec).await?;
     let is_oom = matches!(
