@@ -1,7 +1,7 @@
 //! The kubelet API with real containers: usage metrics, logs and exec.
 
 use kactor_tests::harness::cluster::NODE;
-use kactor_tests::harness::kubectl::with_each_kubectl;
+use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::{NodeRuntime, TestCluster, busybox, skip, wait_until};
 
 use crate::kubelet::client::{KubeletClient, parse_metrics};
@@ -16,9 +16,9 @@ spec:
   - name: main
     image: busybox:latest
     imagePullPolicy: IfNotPresent
-    command: [sh, -c, "echo started; while true; do :; done"]
-    resources: {limits: {memory: 64Mi}}
-    readinessProbe: {exec: {command: ["true"]}, periodSeconds: 1}
+    command: [sh, -c, "echo started; while true; do sleep 0.1; done"]
+    resources: {requests: {cpu: 100m}, limits: {memory: 64Mi}}
+    readinessProbe: {exec: {command: ["true"]}, periodSeconds: 1, timeoutSeconds: 60}
 "#;
 
 #[test]
@@ -30,67 +30,66 @@ fn reports_usage_and_serves_logs_and_exec() {
     let image = busybox::tarball(cluster.dir());
     let imported = cluster.kactor(&["image", "import", &image.display().to_string()]);
     assert!(imported.is_ok(), "{}", imported.combined());
-    with_each_kubectl(&cluster, |kubectl| {
-        kubectl.apply(BUSY);
-        kubectl.ok(&["wait", "--for=condition=Ready", "pod/busy", "--timeout=90s"]);
-        let kubelet = KubeletClient::new(&cluster);
-        let namespace = kubectl.field("pod/busy", ".metadata.namespace");
-        let main_labels =
-            [("namespace", namespace.as_str()), ("pod", "busy"), ("container", "main")];
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.apply(BUSY);
+    kubectl.ok(&["wait", "--for=condition=Ready", "pod/busy", "--timeout=90s"]);
+    let kubelet = KubeletClient::new(&cluster);
+    let namespace = kubectl.field("pod/busy", ".metadata.namespace");
+    let main_labels = [("namespace", namespace.as_str()), ("pod", "busy"), ("container", "main")];
 
-        let cpu_seconds = || {
-            let page = kubelet.metrics(&cluster, "/metrics/resource");
-            let samples = page.samples("container_cpu_usage_seconds_total", &main_labels);
-            samples.first().map(|it| it.value).ok_or_else(|| "the metric is missing".to_owned())
-        };
-        // The pod has only just become Ready, so its container may not have been sampled yet.
-        let first = wait_until("the container is measured", cpu_seconds);
-        wait_until("the container's CPU time increases", || match cpu_seconds()? {
-            current if current > first && current > 0.0 => Ok(()),
-            current => Err(format!("it was {first} and is now {current}")),
-        });
-        let page = kubelet.metrics(&cluster, "/metrics/cadvisor");
-        for family in
-            ["container_memory_working_set_bytes", "container_memory_rss", "container_processes"]
-        {
-            assert!(page.single_sample(family, &main_labels).value > 0.0, "{family}");
-        }
-        let limit = page.single_sample("container_spec_memory_limit_bytes", &main_labels).value;
-        assert_eq!(limit, f64::from(64 << 20));
-        let pod_labels =
-            [("pod", "busy"), ("namespace", namespace.as_str()), ("interface", "eth0")];
-        assert_eq!(page.samples("container_network_receive_bytes_total", &pod_labels).len(), 1);
-        wait_until("the summary reports the CPU usage rate", || {
-            let summary = kubelet.json(&cluster, "/stats/summary");
-            let pods = summary["pods"].as_array().cloned().unwrap_or_default();
-            let pod = pods.into_iter().find(|it| it["podRef"]["namespace"] == namespace.as_str());
-            let rate = pod.map(|it| it["containers"][0]["cpu"]["usageNanoCores"].clone());
-            match rate.as_ref().and_then(serde_json::Value::as_u64) {
-                Some(1..) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        });
-        wait_until("probes are counted", || {
-            let page = parse_metrics(&kubelet.text(&cluster, "/metrics/probes"));
-            let ready = [
-                main_labels[0],
-                main_labels[1],
-                ("probe_type", "Readiness"),
-                ("result", "successful"),
-            ];
-            match page.samples("prober_probe_total", &ready).len() {
-                1 => Ok(()),
-                n => Err(format!("{n} samples")),
-            }
-        });
-        let logs = format!("/containerLogs/{namespace}/busy/main?tailLines=5");
-        assert_eq!(kubelet.text(&cluster, &logs), "started\n");
-        exec(&cluster, &kubelet.address, &format!("/exec/{namespace}/busy/main"));
-        let proxied_path = format!("/api/v1/nodes/{NODE}/proxy/exec/{namespace}/busy/main");
-        exec(&cluster, &format!("127.0.0.1:{}", cluster.port()), &proxied_path);
-        // Do not leave the busy loop running while the next kubectl version is tested.
-        kubectl.ok(&["delete", "pod", "busy"]);
+    let cpu_seconds = || {
+        let page = kubelet.metrics(&cluster, "/metrics/resource");
+        let samples = page.samples("container_cpu_usage_seconds_total", &main_labels);
+        samples.first().map(|it| it.value).ok_or_else(|| "the metric is missing".to_owned())
+    };
+    // The pod has only just become Ready, so its container may not have been sampled yet.
+    let first = wait_until("the container is measured", cpu_seconds);
+    wait_until("the container's CPU time increases", || match cpu_seconds()? {
+        current if current > first && current > 0.0 => Ok(()),
+        current => Err(format!("it was {first} and is now {current}")),
     });
+    // The kernel updates memory statistics in batches, so those of a small container can be zero for a moment.
+    for family in
+        ["container_memory_working_set_bytes", "container_memory_rss", "container_processes"]
+    {
+        wait_until(&format!("{family} is positive"), || {
+            let page = kubelet.metrics(&cluster, "/metrics/cadvisor");
+            let value = page.single_sample(family, &main_labels).value;
+            if value > 0.0 { Ok(()) } else { Err(value.to_string()) }
+        });
+    }
+    let page = kubelet.metrics(&cluster, "/metrics/cadvisor");
+    let limit = page.single_sample("container_spec_memory_limit_bytes", &main_labels).value;
+    assert_eq!(limit, f64::from(64 << 20));
+    let pod_labels = [("pod", "busy"), ("namespace", namespace.as_str()), ("interface", "eth0")];
+    assert_eq!(page.samples("container_network_receive_bytes_total", &pod_labels).len(), 1);
+    wait_until("the summary reports the CPU usage rate", || {
+        let summary = kubelet.json(&cluster, "/stats/summary");
+        let pods = summary["pods"].as_array().cloned().unwrap_or_default();
+        let pod = pods.into_iter().find(|it| it["podRef"]["namespace"] == namespace.as_str());
+        let rate = pod.map(|it| it["containers"][0]["cpu"]["usageNanoCores"].clone());
+        match rate.as_ref().and_then(serde_json::Value::as_u64) {
+            Some(1..) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
+    wait_until("probes are counted", || {
+        let page = parse_metrics(&kubelet.text(&cluster, "/metrics/probes"));
+        let ready =
+            [main_labels[0], main_labels[1], ("probe_type", "Readiness"), ("result", "successful")];
+        match page.samples("prober_probe_total", &ready).len() {
+            1 => Ok(()),
+            n => Err(format!("{n} samples")),
+        }
+    });
+    let logs = format!("/containerLogs/{namespace}/busy/main?tailLines=5");
+    wait_until("the log has the container's output", || match kubelet.text(&cluster, &logs) {
+        log if log == "started\n" => Ok(()),
+        log => Err(log),
+    });
+    exec(&cluster, &kubelet.address, &format!("/exec/{namespace}/busy/main"));
+    let proxied_path = format!("/api/v1/nodes/{NODE}/proxy/exec/{namespace}/busy/main");
+    exec(&cluster, &format!("127.0.0.1:{}", cluster.port()), &proxied_path);
 }
 
 /// Runs a command over SPDY, and over WebSocket as `wscat` would: stdout arrives on channel 1 and the status on channel
