@@ -146,7 +146,7 @@ fn docker_pods_serve_survive_kill_and_are_purged() {
     assert_eq!(pod_fields(&kubectl, ".status.containerStatuses[0].containerID"), ids);
     assert_eq!(pod_fields(&kubectl, state), started);
     // Output from while kactor was down is in the log too, exactly once and in order.
-    let before = numbers(&kubectl.ok(&["logs", &pods[0]])).len();
+    let before = numbers(&kubectl.wait_for(&["logs", &pods[0]], |_| true)).len();
     let log = kubectl.wait_for(&["logs", &pods[0]], |it| numbers(it).len() > before + 20);
     let printed = numbers(&log);
     assert_eq!(printed, (1..=printed.len() as u64).collect::<Vec<_>>());

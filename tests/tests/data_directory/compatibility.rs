@@ -177,6 +177,12 @@ impl TwoHosts {
         std::fs::write(dir.join("kept.yaml"), "hosts: 1+0\n").unwrap();
         let failing_scenario = "hosts: 1+0\nexpect: [deployment/web is Available within 1s]\n";
         std::fs::write(dir.join("missed.yaml"), failing_scenario).unwrap();
+        // A controller creates the ServiceAccount, and a Pod created before that is rejected.
+        let account = RestRequest::get("/api/v1/namespaces/default/serviceaccounts/default");
+        wait_until("the default ServiceAccount exists", || match self.send(&account) {
+            response if response.is_ok() => Ok(()),
+            response => Err(response.text()),
+        });
         self.create_pod("web", "10m");
         let web = json!({"app": "web"});
         let template = json!({"metadata": {"labels": web}, "spec": spec("9999")});
@@ -281,8 +287,12 @@ fn unprivileged_status(hosts: &TwoHosts) -> ProcessOutput {
         std::fs::set_permissions(dir, PermissionsExt::from_mode(0o755)).unwrap();
         // The build directory may not be readable by other users.
         let executable = dir.join("kactor");
-        let linked = std::fs::hard_link(binary::kactor(), &executable);
-        linked.or_else(|_| std::fs::copy(binary::kactor(), &executable).map(drop)).unwrap();
+        if std::fs::hard_link(binary::kactor(), &executable).is_err() {
+            // If this process wrote the file, another test's child could inherit the descriptor and cause ETXTBSY.
+            let mut copy = Command::new("cp");
+            let copied = process::run(copy.arg("-p").arg(binary::kactor()).arg(&executable), "");
+            assert!(copied.is_ok(), "{}", copied.combined());
+        }
         command = Command::new(executable);
         command.arg("status").env("HOME", dir.join("home")).uid(NOBODY).gid(NOBODY);
     }

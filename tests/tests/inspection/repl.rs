@@ -26,6 +26,22 @@ pub fn send(cluster: &TestCluster, request: &RestRequest) -> Value {
     })
 }
 
+/// Waits for the objects that controllers create in the default namespace and that every Pod needs.
+fn wait_for_default_objects(cluster: &TestCluster) {
+    for (resource, name) in [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")] {
+        let request = RestRequest::get(&format!("/api/v1/namespaces/default/{resource}"));
+        wait_until(&format!("{resource}/{name} exists"), || {
+            let list = send(cluster, &request);
+            let mut items = list["items"].as_array().into_iter().flatten();
+            if items.any(|it| it["metadata"]["name"] == name) {
+                Ok(())
+            } else {
+                Err(list.to_string())
+            }
+        });
+    }
+}
+
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 fn pod(name: &str, extra_fields: &Value) -> Value {
@@ -68,6 +84,7 @@ fn prepare(cluster: &TestCluster) {
             false => Err(classes.to_string()),
         }
     });
+    wait_for_default_objects(cluster);
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     send(cluster, &RestRequest::post(deployments, &deployment));
     let mut large = pod("large", &json!({}));
@@ -132,10 +149,12 @@ fn run_script(cluster: &TestCluster, script: &str, names: &[(String, String)]) -
     normalize(&output, names)
 }
 
-/// Sorts table rows and drops Leases. The order of concurrent trace events, which kind has the most bytes, and whether
-/// the node's Lease exists yet are nondeterministic.
+/// Sorts table rows and drops Leases and write conflicts. The order of concurrent trace events, which kind has the most
+/// bytes, whether the node's Lease exists yet, and whether a controller has to retry a write are nondeterministic.
 fn sort_rows(output: &str) -> String {
-    let mut lines: Vec<&str> = output.lines().filter(|it| !it.contains("leases.")).collect();
+    let is_stable =
+        |it: &&str| !it.contains("leases.") && !it.contains("the object has been modified");
+    let mut lines: Vec<&str> = output.lines().filter(is_stable).collect();
     let first_row =
         match lines.iter().position(|it| it.starts_with("AT ") || it.starts_with("KIND ")) {
             Some(header) => header + 1,

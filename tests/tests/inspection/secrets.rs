@@ -120,7 +120,15 @@ fn wait_for_session_tap(cluster: &TestCluster, tap: &mut BackgroundProcess) {
 #[test]
 fn inspection_never_exposes_secrets_or_tokens() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
-    let mut taps: Vec<BackgroundProcess> = ["session/host-a", "agent", "scheduler", "store"]
+    let actors = ["session/host-a", "agent", "scheduler", "store"];
+    // Most actors start after the API is ready, and a tap exits if its actor does not exist.
+    wait_until("the tapped actors exist", || {
+        let listed = cluster.kactor(&["actors"]).combined();
+        let names: Vec<&str> =
+            listed.lines().filter_map(|it| it.split_whitespace().next()).collect();
+        if actors.iter().all(|it| names.contains(it)) { Ok(()) } else { Err(names.join(" ")) }
+    });
+    let mut taps: Vec<BackgroundProcess> = actors
         .into_iter()
         .flat_map(|actor| ["text", "json"].map(|format| (actor, format)))
         .map(|(actor, format)| {

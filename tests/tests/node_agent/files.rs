@@ -57,8 +57,9 @@ fn other_host_users_cannot_read_pod_data() {
     }
     assert_ne!(found_by(NOBODY), "");
     cluster.restart();
+    // The node starts after the API is ready. A successful exec proves that it has adopted the pod.
+    kubectl.wait_for(&["exec", "app", "--", "cat", "/work/copy"], |it| it == "only-for-pods");
     assert_eq!(found_by(NOBODY), "");
-    assert_eq!(kubectl.ok(&["exec", "app", "--", "cat", "/work/copy"]), "only-for-pods");
 }
 
 #[test]
@@ -120,6 +121,12 @@ fn collector_that_mounts_only_the_log_directory_reads_all_logs() {
     // Fluent Bit's default parser requires a container ID of 64 hex digits.
     assert!(id.len() == 64 && id.bytes().all(|it| it.is_ascii_hexdigit()), "{id}");
     let link = format!("containers/app_test_main-{id}.log");
+    wait_until("the link leads to the pod's output", || {
+        match fs::read_to_string(var_log.join(&link)) {
+            Ok(log) if log.contains("hello") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    });
     let script =
         format!("cd /var/log; cat pods/test_app_{}/main/0.log {link}", uid(&kubectl, "app"));
     let mount = "volumeMounts: [{name: logs, mountPath: /var/log, readOnly: true}]";
