@@ -91,7 +91,10 @@ fn postgresql_data_survives_update_and_kill_and_is_backed_up() {
     wait_rollout();
     kubectl.ok(&["create", "job", "tonight", "--from=cronjob/nightly"]);
     kubectl.ok(&["wait", "--for=condition=Complete", "job/tonight", "--timeout=100s"]);
-    let backup_log = kubectl.ok(&["logs", "job/tonight"]);
+    // The first attempt fails if the database's DNS record does not exist yet, and the Job keeps failed pods.
+    let succeeded =
+        kubectl.ok(&["get", "pods", "--field-selector=status.phase=Succeeded", "-o", "name"]);
+    let backup_log = kubectl.ok(&["logs", succeeded.lines().next().unwrap()]);
     assert!(backup_log.contains("TABLE DATA public fruit"), "{backup_log}");
 }
 
@@ -155,9 +158,12 @@ fn web_service_scales_up_under_load() {
     kubectl.ok(&["apply", "-f", &example("autoscaled-web.yaml")]);
     let ready = ["get", "deployment", "web", "-o", "jsonpath={.status.readyReplicas}"];
     kubectl.wait_for(&ready, |it| it == "2");
-    let image = format!("--image={BUSYBOX}");
-    let load = "while true; do wget -q -O /dev/null http://web; done";
-    kubectl.ok(&["run", "load", &image, "--", "sh", "-c", load]);
+    // The request keeps the load from starving, and the limit keeps it from slowing down other tests.
+    kubectl.apply(&format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: load}}\nspec: {{containers: [{{name: load, image: '{BUSYBOX}', \
+         command: [sh, -c, 'while true; do wget -q -O /dev/null http://web; done'], \
+         resources: {{requests: {{cpu: 250m}}, limits: {{cpu: 500m}}}}}}]}}\n"
+    ));
     kubectl.wait_for(&ready, |it| it.parse::<u32>().is_ok_and(|it| it > 2));
     kubectl.wait_for(&["describe", "hpa", "web"], |it| {
         it.contains("cpu resource utilization (percentage of request) above target")

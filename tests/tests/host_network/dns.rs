@@ -43,7 +43,8 @@ fn cluster_dns_leaves_port_53_free_follows_resolv_conf_and_obeys_policies() {
     wait_for_failure(&kubectl, "an isolated pod gets no DNS response", RESOLVE_API);
     kubectl.apply(&policy("default", &format!("policyTypes: [Egress], egress: [{{{to_dns}}}]")));
     wait_for_success(&kubectl, "an egress rule to kube-dns allows DNS", RESOLVE_API);
-    assert!(!in_client(&kubectl, "nc -w 1 10.96.0.10 53 -e true").is_ok(), "TCP is not allowed");
+    // A query can also fail by timing out, so the waits above do not prove that a policy is enforced yet.
+    wait_for_failure(&kubectl, "TCP is not allowed", "nc -w 1 10.96.0.10 53 -e true");
     let system = kubectl.with_namespace("kube-system");
     system.apply(&policy("kube-system", "policyTypes: [Ingress]"));
     wait_for_failure(&kubectl, "isolated cluster DNS does not respond", RESOLVE_API);
