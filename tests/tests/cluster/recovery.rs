@@ -37,7 +37,9 @@ async fn write_until_stopped(
         let name = format!("w{writer}-{step}");
         let body = json!({"metadata": {"name": name}});
         let Ok(reply) = connection.send(&RestRequest::post(CONFIGMAPS, &body)).await else { break };
-        if reply.code == 201 {
+        // A follower responds once it has applied the write, or else at the request's deadline. In the second case only
+        // the other hosts may have the write. That response comes long after they were killed and the clients stopped.
+        if reply.code == 201 && !is_stopped.load(Ordering::SeqCst) {
             acknowledged.insert(name, revision(&reply.object()));
         }
     }
@@ -56,7 +58,7 @@ impl Writers {
         Self { runtime, tasks, is_stopped }
     }
 
-    /// Stops the clients, and returns the revision of each acknowledged write.
+    /// Stops the clients, and returns the revision of each write that was acknowledged until now.
     fn stop(self) -> BTreeMap<String, u64> {
         self.is_stopped.store(true, Ordering::SeqCst);
         let results = futures::future::join_all(self.tasks);
