@@ -90,6 +90,23 @@ fn run(host: &TestHost, kubectl: &Path, line: &str) -> ProcessOutput {
     host.in_netns(|| process::run(&mut shell, ""))
 }
 
+/// Runs a command that changes the cluster.
+///
+/// If the leader changes during a write, the response is a 504 with Retry-After. kubectl then sends the request again,
+/// and may find the object that its first request created. The command must then work once that object is deleted.
+fn run_write(host: &TestHost, kubectl: &Path, step: &TutorialStep, line: &str) -> ProcessOutput {
+    let result = run(host, kubectl, line);
+    if !line.starts_with("kubectl ") || !result.stderr.contains("already exists") {
+        return result;
+    }
+    // The page shows a line such as `service/web exposed`.
+    let object = step.expected_lines.first().and_then(|it| it.split(' ').next());
+    let object = object.expect("the page names the new object");
+    let deleted = run(host, kubectl, &format!("kubectl delete --ignore-not-found {object}"));
+    assert!(deleted.is_ok(), "{}{}", result.combined(), deleted.combined());
+    run(host, kubectl, line)
+}
+
 /// Repeats a request to the Ingress until each of the three pods has responded.
 fn wait_for_all_pods(mut request: impl FnMut() -> ProcessOutput) {
     let mut responses = BTreeSet::new();
@@ -123,10 +140,12 @@ fn tutorial_commands_work_as_shown() {
             wait_until(step.command, || step.check_output(&host.output()));
             continue;
         }
-        let attempt = || step.check_result(&run(host, &kubectl, &line));
         let output = match READ_ONLY.iter().any(|it| line.starts_with(it)) {
-            true => wait_until(step.command, attempt),
-            false => attempt().unwrap_or_else(|it| panic!("{line}: {it}")),
+            true => wait_until(step.command, || step.check_result(&run(host, &kubectl, &line))),
+            false => {
+                let result = run_write(host, &kubectl, step, &line);
+                step.check_result(&result).unwrap_or_else(|it| panic!("{line}: {it}"))
+            }
         };
         if let Some((_, rest)) = output.split_once("--token ") {
             token = rest.lines().next().unwrap_or_default().trim().to_owned();
