@@ -11,6 +11,16 @@ fn failed_join(hosts: &mut TestHosts, index: usize, args: &[String]) -> String {
     hosts.all()[index].output()
 }
 
+/// Starts the first host and waits for its host record. `token create` needs it, and `/readyz` does not wait for it.
+#[track_caller]
+fn start_first_host(hosts: &mut TestHosts) {
+    hosts.host(0).start();
+    wait_until("the first host is registered", || {
+        let status = hosts.status(0)?;
+        if status["hosts"][0]["name"] == "host-1" { Ok(()) } else { Err(status.to_string()) }
+    });
+}
+
 /// The token in `--join HOST --token TOKEN`.
 fn token(join_args: &mut [String]) -> &mut String {
     join_args.last_mut().unwrap()
@@ -19,7 +29,7 @@ fn token(join_args: &mut [String]) -> &mut String {
 #[test]
 fn token_respects_use_limit_and_revocation() {
     let Some(mut hosts) = TestHosts::new(3) else { return };
-    hosts.host(0).start();
+    start_first_host(&mut hosts);
     let result = hosts.host(0).kactor(&["token", "create", "--uses", "1"]);
     let join_args = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
     let join_args: Vec<String> = join_args.unwrap().split_whitespace().map(str::to_owned).collect();
@@ -71,7 +81,7 @@ fn member_of_one_cluster_cannot_join_another() {
 #[test]
 fn rejects_expired_token_with_its_expiry_time() {
     let Some(mut hosts) = TestHosts::new(2) else { return };
-    hosts.host(0).start();
+    start_first_host(&mut hosts);
     let result = hosts.host(0).kactor(&["token", "create", "--ttl", "1s"]);
     let join_args = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
     let join_args: Vec<String> = join_args.unwrap().split_whitespace().map(str::to_owned).collect();
@@ -88,7 +98,7 @@ fn rejects_expired_token_with_its_expiry_time() {
 #[test]
 fn used_up_token_only_readmits_the_same_host() {
     let Some(mut hosts) = TestHosts::new(3) else { return };
-    hosts.host(0).start();
+    start_first_host(&mut hosts);
     let result = hosts.host(0).kactor(&["token", "create", "--uses", "1", "--role", "worker"]);
     let join_args = result.stdout.lines().find_map(|it| it.trim().strip_prefix("kactor up "));
     let join_args: Vec<String> = join_args.unwrap().split_whitespace().map(str::to_owned).collect();

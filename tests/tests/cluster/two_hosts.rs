@@ -145,6 +145,8 @@ fn encryption_policy_and_failover_of_load_balancer_and_pvc() {
     let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
+    // The API is ready before the Node is registered.
+    kubectl.wait_for(&["get", "node", "host-1", "-o", "name"], |it| it.contains("host-1"));
     kubectl.ok(&["label", "node", "host-1", &format!("{EXCLUDE_LABEL}=")]);
     let dir = hosts.all()[0].dir().join("pages");
     kubectl.apply(&OBJECTS.replace("SHARED_DIR", dir.to_str().unwrap()));
