@@ -43,8 +43,12 @@ struct RecordedEvent {
 #[derive(Debug, Clone, PartialEq)]
 pub enum EventRequest {
     Create(Value),
-    /// A merge patch for the named Event.
-    Patch(String, Value),
+    /// A merge patch for the named Event, and the whole Event in case it does not exist.
+    Patch {
+        name: String,
+        patch: Value,
+        event: Value,
+    },
     /// The event was sent recently and is only counted.
     Suppressed,
 }
@@ -68,7 +72,10 @@ impl EventCorrelator {
             }
             recorded.last_sent = now;
             let patch = json!({ "count": recorded.count, "lastTimestamp": now.to_string() });
-            return EventRequest::Patch(recorded.name.clone(), patch);
+            let mut event = build_event(pod, node, event, now, &recorded.name);
+            event["count"] = json!(recorded.count);
+            event["firstTimestamp"] = json!(recorded.first_seen.to_string());
+            return EventRequest::Patch { name: recorded.name.clone(), patch, event };
         }
         if self.recorded.len() >= RECORDED_EVENTS_MAX {
             let oldest = self
@@ -209,8 +216,14 @@ mod tests {
         assert_eq!(event["involvedObject"]["fieldPath"], "spec.containers{a}");
         assert_eq!(event["type"], "Warning");
         assert_eq!(record(5_000), EventRequest::Suppressed);
-        let EventRequest::Patch(name, patch) = record(10_000) else { panic!("not patched") };
+        let EventRequest::Patch { name, patch, event: repeated } = record(10_000) else {
+            panic!("not patched")
+        };
         assert_eq!((name.as_str(), &patch["count"]), ("web.00007", &json!(3)));
+        let mut patched = event;
+        patched["count"] = patch["count"].clone();
+        patched["lastTimestamp"] = patch["lastTimestamp"].clone();
+        assert_eq!(repeated, patched);
     }
 
     #[test]

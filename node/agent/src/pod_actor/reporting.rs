@@ -58,15 +58,29 @@ impl PodActor {
             namespace: Some(pod.metadata.namespace.clone()),
             name,
         };
-        let (verb, target, body) = match request {
-            EventRequest::Create(body) => (ApiVerb::Create, target(None), body),
-            EventRequest::Patch(name, body) => (ApiVerb::MergePatch, target(Some(name)), body),
+        let build_call = |verb: ApiVerb, name: Option<String>, body: Value| CallApi {
+            verb,
+            target: target(name),
+            options: vec![],
+            body: body.to_string().into(),
+        };
+        let (call, if_missing) = match request {
+            EventRequest::Create(event) => (build_call(ApiVerb::Create, None, event), None),
+            EventRequest::Patch { name, patch, event } => (
+                build_call(ApiVerb::MergePatch, Some(name), patch),
+                Some(build_call(ApiVerb::Create, None, event)),
+            ),
             EventRequest::Suppressed => return,
         };
-        let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
         let control_plane = self.deps.control_plane.clone();
-        // Events are best effort, so a failed request is not retried.
-        let sent = async move { control_plane.call(call).await };
+        // Events are best effort, so a failed request is not retried. As in client-go, a repeat creates the Event again
+        // if it has expired or was never stored.
+        let sent = async move {
+            let is_missing = control_plane.call(call).await.is_ok_and(|it| it.code == 404);
+            if is_missing && let Some(create) = if_missing {
+                let _ = control_plane.call(create).await; // The next repeat tries again.
+            }
+        };
         ctx.spawn(sent.into_actor(self).map(|_, _, _| ()));
     }
 
