@@ -21,7 +21,7 @@ mod workloads;
 
 use kactor_tests::harness::kubectl::Kubectl;
 use kactor_tests::harness::skip::skip;
-use kactor_tests::harness::{NodeRuntime, TestCluster, busybox};
+use kactor_tests::harness::{NodeRuntime, TestCluster, busybox, wait_until};
 
 /// Starts a cluster and imports the image. If that is not possible here, reports a skip and returns `None`.
 pub(crate) fn container_cluster() -> Option<TestCluster> {
@@ -41,10 +41,24 @@ pub(crate) fn container_cluster_with(
     prepare(&mut cluster);
     cluster.spawn_with(flags);
     cluster.wait_ready();
+    wait_node_started(&cluster);
     let tarball = busybox::tarball(cluster.dir());
     let imported = cluster.kactor(&["image", "import", tarball.to_str().unwrap()]);
     assert!(imported.is_ok(), "{}", imported.combined());
     Some(cluster)
+}
+
+/// Waits until the current run of kactor reports that its node is ready. `wait_ready` and `restart` return before the
+/// node is registered or serves logs and exec. Call this after one of them.
+#[track_caller]
+pub(crate) fn wait_node_started(cluster: &TestCluster) {
+    wait_until("kactor reports that its node is ready", || {
+        let stdout = cluster.stdout();
+        // All runs append to the same output, and the current one has printed its kubeconfig line.
+        let current_run = stdout.rsplit_once("\n  kubeconfig ");
+        let is_ready = current_run.is_some_and(|(_, rest)| rest.contains("\n  ready "));
+        if is_ready { Ok(()) } else { Err(stdout) }
+    });
 }
 
 /// Returns a pod manifest with one container, `main`, that runs `script`, plus extra container and pod spec fields.
@@ -72,6 +86,16 @@ pub(crate) fn wait_pod_ready(kubectl: &Kubectl, pod: &str) {
     wait_pod_field(kubectl, pod, ".status.conditions[?(@.type==\"Ready\")].status", |it| {
         it == "True"
     });
+}
+
+/// Waits until the container state at `path` has this reason, and returns its message. Both come from one read, because
+/// a retry can change the state.
+#[track_caller]
+pub(crate) fn wait_state_reason(kubectl: &Kubectl, pod: &str, path: &str, reason: &str) -> String {
+    let fields = format!("jsonpath={{{path}.reason}}|{{{path}.message}}");
+    let prefix = format!("{reason}|");
+    let state = kubectl.wait_for(&["get", "pod", pod, "-o", &fields], |it| it.starts_with(&prefix));
+    state[prefix.len()..].to_owned()
 }
 
 /// Waits until a field of the pod satisfies `condition`.

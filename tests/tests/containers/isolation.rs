@@ -2,7 +2,7 @@
 
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 
-use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
+use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready, wait_state_reason};
 
 fn run_to_completion(
     kubectl: &Kubectl,
@@ -82,9 +82,6 @@ fn applies_security_context() {
     let not_root = "securityContext: {runAsNonRoot: true}";
     kubectl.apply(&pod_manifest("root", "id -u", not_root, "restartPolicy: Never"));
     let path = ".status.containerStatuses[0].state.waiting";
-    wait_pod_field(&kubectl, "root", &format!("{path}.reason"), |it| {
-        it == "CreateContainerConfigError"
-    });
-    let message = kubectl.field("pod/root", &format!("{path}.message"));
+    let message = wait_state_reason(&kubectl, "root", path, "CreateContainerConfigError");
     assert!(message.contains("root"), "{message}");
 }

@@ -2,7 +2,7 @@
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 
-use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
+use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready, wait_state_reason};
 
 const SIDECAR: &str = r#"
 apiVersion: v1
@@ -240,9 +240,7 @@ fn reports_start_failures_in_status_and_events() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let wait_for_waiting_reason = |pod: &str, reason: &str| {
-        let path = ".status.containerStatuses[0].state.waiting";
-        wait_pod_field(&kubectl, pod, &format!("{path}.reason"), |it| it == reason);
-        kubectl.field(&format!("pod/{pod}"), &format!("{path}.message"))
+        wait_state_reason(&kubectl, pod, ".status.containerStatuses[0].state.waiting", reason)
     };
     let pod_with_image = |name: &str, image: &str, policy: &str| {
         let manifest = pod_manifest(name, "true", "", "");

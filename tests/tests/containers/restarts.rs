@@ -8,7 +8,7 @@ use kactor_tests::harness::{TestCluster, leftovers, wait_until};
 use nix::sys::signal::Signal;
 
 use super::services::{WEB, collect_three_responders, get, pod_names};
-use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
+use super::{container_cluster, pod_manifest, wait_node_started, wait_pod_field, wait_pod_ready};
 
 const KILLS: u32 = 50;
 /// The rounds in which a container exits while kactor is down.
@@ -43,7 +43,7 @@ fn start_workloads(cluster: &TestCluster) -> Option<Kubectl> {
     kubectl.apply(WEB);
     kubectl.apply(&pod_manifest(
         "steady",
-        "n=0; while true; do n=$((n + 1)); echo line $n; sleep 0.1; done",
+        "n=0; while true; do n=$((n + 1)); echo line $n; sleep 0.5; done",
         "",
         "",
     ));
@@ -100,6 +100,7 @@ fn pods_survive_fifty_kills_and_purge_leaves_nothing() {
     }
     cluster.kill();
     cluster.restart();
+    wait_node_started(&cluster);
     for round in EXIT_ROUNDS {
         let name = format!("end-{round}");
         wait_pod_field(&kubectl, &name, ".status.phase", |it| it == "Failed");
@@ -178,6 +179,7 @@ fn sigint_and_down_leave_pods_running() {
     let before = pod_snapshot(&kubectl);
     assert!(cluster.stop_with(Signal::SIGINT).success());
     cluster.restart();
+    wait_node_started(&cluster);
     assert_undisturbed(&kubectl, &before);
     let down = cluster.kactor(&["down"]);
     assert!(down.is_ok(), "{}", down.combined());
@@ -187,6 +189,7 @@ fn sigint_and_down_leave_pods_running() {
         get(&address).ok_or_else(|| format!("no response from {address}"))
     });
     cluster.restart();
+    wait_node_started(&cluster);
     assert_undisturbed(&kubectl, &before);
 }
 

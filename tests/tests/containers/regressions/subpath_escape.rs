@@ -2,7 +2,7 @@
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 
-use super::super::{container_cluster, wait_pod_field};
+use super::super::{container_cluster, wait_state_reason};
 
 /// An init container creates symlinks in the volume; the other containers mount them as subPaths.
 fn manifest(outside: &str) -> String {
@@ -41,11 +41,8 @@ fn rejects_escaping_symlinks_without_leaking_host_paths() {
     kubectl.wait_for(&["logs", "subpath-escape", "-c", "inside"], |it| it == "kept\n");
     for name in ["absolute", "relative", "middle"] {
         let waiting = format!(".status.containerStatuses[?(@.name==\"{name}\")].state.waiting");
-        wait_pod_field(&kubectl, "subpath-escape", &format!("{waiting}.reason"), |it| {
-            it == "CreateContainerConfigError"
-        });
         assert_eq!(
-            kubectl.field("pod/subpath-escape", &format!("{waiting}.message")),
+            wait_state_reason(&kubectl, "subpath-escape", &waiting, "CreateContainerConfigError"),
             format!(
                 "failed to prepare subPath for volumeMount \"scratch\" of container \"{name}\""
             )
