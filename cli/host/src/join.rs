@@ -6,6 +6,7 @@
 //! never becomes a separate cluster. For an older control host, the request falls back to a format that it supports.
 
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use base64::Engine;
@@ -26,6 +27,10 @@ use crate::data_dir::stored_file::write_private;
 use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY, KUBELET_CERTIFICATE};
 use crate::runtime_kind::RuntimeKind;
 use crate::{host_facts, release};
+
+/// How often the join request is sent if the control host cannot decide on it.
+const ATTEMPTS_MAX: u32 = 5;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The values of `--join` and `--token`.
 pub struct JoinTarget {
@@ -130,7 +135,7 @@ pub async fn join(
         kubelet_csr: Some(key.csr(&options.node, RequestedUsage::Kubelet)?),
     };
     let send = async |request: JoinRequest| {
-        client.post("/kactor/v1/join", &serde_json::to_value(&request)?).await
+        post_join_request(env, &client, &serde_json::to_value(&request)?).await
     };
     let response = send_with_fallback(&request, send).await?;
     let response =
@@ -176,6 +181,24 @@ pub fn remove_marker(dir: &DataDir) -> anyhow::Result<()> {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error)
             .with_context(|| format!("failed to remove {}", dir.joining_marker().display())),
         _ => Ok(()),
+    }
+}
+
+/// Repeats the request after a 503, which a leader change can cause. That is safe even if the first attempt was
+/// committed: a host that asks again with the same key does not consume another use of the token.
+async fn post_join_request(
+    env: &Env,
+    client: &ApiClient,
+    body: &serde_json::Value,
+) -> anyhow::Result<ApiResponse> {
+    let mut n_attempts = 0;
+    loop {
+        let response = client.post("/kactor/v1/join", body).await?;
+        n_attempts += 1;
+        if response.code != 503 || n_attempts == ATTEMPTS_MAX {
+            return Ok(response);
+        }
+        env.sleep(RETRY_INTERVAL).await;
     }
 }
 
