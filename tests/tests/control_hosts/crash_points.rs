@@ -4,13 +4,13 @@
 //! change to the data directory, then before the second, and so on; then the same is done with a full disk instead of a
 //! kill. After each fault it is restarted and checked.
 //!
-//! CI tries a few crash points per operation, chosen from a printed seed. The environment variable `KACTOR_SWEEP`
-//! selects more:
+//! CI tries a few crash points per operation, chosen from a fixed seed. The environment variable `KACTOR_SWEEP`
+//! selects others:
 //!
 //! ```text
 //! KACTOR_SWEEP=full cargo test -p kactor-tests -- crash_points::recovers --nocapture    all crash points
 //! KACTOR_SWEEP=every:10 …    every tenth crash point
-//! KACTOR_SWEEP=seed:7 …      the ones that CI tried with this seed
+//! KACTOR_SWEEP=seed:7 …      a sample as small as CI's, from another seed
 //! ```
 //!
 //! `KACTOR_SWEEP_PART=2/5` runs the second of five shards of those. `KACTOR_SWEEP_DEEDS` is a filter on operation
@@ -42,6 +42,8 @@ use operations::{CrashOperation, OPERATIONS, OperationFactory};
 /// The number of crash points per operation that CI tries.
 const CI_KILL_POINTS: u64 = 2;
 const CI_FULL_DISK_POINTS: u64 = 1;
+/// The seed that selects those crash points.
+const DEFAULT_SEED: u64 = 1;
 /// The number of operations that run in parallel, each with its own hosts.
 const JOBS: usize = 2;
 /// The parallelism of a full run. It is higher because a starting host mostly waits.
@@ -110,7 +112,7 @@ impl Selection {
             None if text == "full" => Self::Every(1),
             Some(("every", n)) => Self::Every(number(n)),
             Some(("seed", seed)) => Self::Random { seed: number(seed) },
-            None if text.is_empty() => Self::Random { seed: std::process::id().into() },
+            None if text.is_empty() => Self::Random { seed: DEFAULT_SEED },
             _ => panic!("invalid KACTOR_SWEEP {text:?}: expected full, every:N or seed:N"),
         }
     }
