@@ -57,7 +57,7 @@ fn control_host(name: &str) -> CrashHost {
 pub fn host_with_objects(name: &str, writes: &mut AcknowledgedWrites) -> CrashHost {
     let mut host = control_host(name);
     host.up(&[]).unwrap();
-    writes.write(&host.cluster, 5, 100).unwrap();
+    writes.write_all(&host.cluster, 5, 100).unwrap();
     host
 }
 
@@ -76,7 +76,7 @@ fn is_ready(host: &TestCluster) -> bool {
 }
 
 /// Reads a number from the store's status.
-fn store_stat(host: &TestCluster, pointer: &str) -> Option<u64> {
+pub fn store_stat(host: &TestCluster, pointer: &str) -> Option<u64> {
     status(host).ok()?.pointer(&format!("/store/{pointer}")).and_then(Value::as_u64)
 }
 
