@@ -128,6 +128,22 @@ fn is_stored(host: &TestCluster, name: &str) -> bool {
     })
 }
 
+/// Waits until a Node is Ready and has lost its `not-ready` taint. `/readyz` does not wait for the Node.
+#[track_caller]
+pub(crate) fn wait_node_schedulable(control: &TestCluster, node: &str) {
+    let request = RestRequest::get(&format!("/api/v1/nodes/{node}"));
+    wait_until(&format!("the Node {node} is schedulable"), || {
+        let reply = block_on(async {
+            RestConnection::open(&ClientAccess::admin(control)).await?.send(&request).await
+        });
+        let object = reply.map_err(|it| format!("{it:#}"))?.json();
+        let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+        let is_ready = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
+        let is_tainted = object["spec"]["taints"].to_string().contains("not-ready");
+        if is_ready && !is_tainted { Ok(()) } else { Err(object.to_string()) }
+    });
+}
+
 /// Waits until `host` knows a leader, and returns the leader's name.
 #[track_caller]
 fn wait_for_leader(host: &TestCluster) -> String {

@@ -10,7 +10,7 @@ use kactor_tests::harness::kubectl::{self, Kubectl};
 use kactor_tests::harness::{NodeRuntime, wait_until};
 use serde_json::Value;
 
-use crate::control_hosts::run_cluster_command;
+use crate::control_hosts::{run_cluster_command, wait_node_schedulable};
 
 /// Returns the `kactor up` arguments that `kactor token create` prints.
 fn create_join_args(host: &TestCluster, role: &str) -> Vec<String> {
@@ -46,6 +46,9 @@ fn start_three_hosts() -> [TestCluster; 3] {
     let join_args = create_join_args(&a, "worker");
     let mut workers = ["host-b", "host-c"].map(|it| join(NodeRuntime::Hollow, it, &join_args));
     workers.iter_mut().for_each(TestCluster::wait_ready);
+    for worker in &workers {
+        wait_node_schedulable(&a, worker.node());
+    }
     let [b, c] = workers;
     [a, b, c]
 }
@@ -58,7 +61,14 @@ fn wait_both_ready(kubectl: &Kubectl) {
 
 /// Returns the name, node and UID of every running pod.
 fn pods(kubectl: &Kubectl) -> Vec<(String, String, String)> {
-    let list = kubectl.json(&["get", "pods"]);
+    // A worker's API proxy fails while it reconnects to a control host.
+    let list: Value = wait_until("the pods are listed", || {
+        let result = kubectl.run(&["get", "pods", "-o", "json"]);
+        serde_json::from_str(&result.stdout)
+            .ok()
+            .filter(|_| result.is_ok())
+            .ok_or_else(|| result.combined())
+    });
     let text = |it: &Value| it.as_str().unwrap_or_default().to_owned();
     let running = list["items"].as_array().unwrap().iter();
     let running = running.filter(|it| it["status"]["phase"] == "Running");
@@ -75,7 +85,9 @@ fn deploy(kubectl: &Kubectl, replicas: usize) -> Vec<(String, String, String)> {
 }
 
 fn scale(kubectl: &Kubectl, replicas: usize) -> Vec<(String, String, String)> {
-    kubectl.ok(&["scale", "deployment/web", "--replicas", &replicas.to_string()]);
+    kubectl.wait_for(&["scale", "deployment/web", "--replicas", &replicas.to_string()], |it| {
+        it.contains("scaled")
+    });
     wait_until("all pods run", || match pods(kubectl) {
         it if it.len() == replicas => Ok(it),
         other => Err(format!("{other:?}")),
@@ -199,8 +211,7 @@ fn worker_serves_local_commands_and_redirects_cluster_commands() {
     let down = b.kactor(&["down", "--purge"]);
     assert!(down.is_ok() && !b.data_dir().exists(), "{}", down.combined());
     assert!(b.wait_exit().success());
-    let leave = a.kactor(&["leave", "--host", "host-c", "--yes"]);
-    assert!(leave.is_ok(), "{}", leave.combined());
+    run_cluster_command(&a, &["leave", "--host", "host-c", "--yes"]);
     if let Some(kubectl) = kubectl::newest_kubectl(&a) {
         let nodes = kubectl.ok(&["get", "nodes", "-o", "name"]);
         assert_eq!(

@@ -9,7 +9,7 @@ use kactor_tests::harness::{
 };
 use serde_json::{Value, json};
 
-use crate::control_hosts::{block_on, create_join_args};
+use crate::control_hosts::{block_on, create_join_args, wait_node_schedulable};
 
 fn worker(name: &str, join_args: &[String]) -> TestCluster {
     let mut host = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name(name);
@@ -36,6 +36,7 @@ fn as_host(control: &TestCluster, host: &TestCluster) -> ClientAccess {
 fn worker_certificate_is_revoked_on_leave_even_for_open_connections() {
     let a = TestCluster::start(NodeRuntime::None);
     let b = worker("host-b", &create_join_args(&a, &["--role", "worker"]));
+    wait_node_schedulable(&a, b.node());
     let access = as_host(&a, &b);
     block_on(async {
         let mut open_connection = RestConnection::open(&access).await.unwrap();

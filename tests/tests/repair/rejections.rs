@@ -29,7 +29,7 @@ fn rejected_host_joins_by_following_the_advice() {
     c.kill_if_started();
     let error = failed_up(&c, &join_arguments(&token));
     follow_advice(&mut c, suggested_command(&error, "kactor down"));
-    join_with(&mut c, &a.kactor(&["token", "create"]));
+    join_with(&mut c, &create_token(&a, "any"));
 
     // A worker cannot remove itself.
     let error = b.kactor(&["leave", "--yes"]).stderr;

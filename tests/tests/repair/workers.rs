@@ -6,6 +6,7 @@ use kactor_tests::harness::hosts::FakeClock;
 use kactor_tests::harness::kubectl::newest_kubectl;
 
 use super::*;
+use crate::control_hosts::wait_node_schedulable;
 
 #[test]
 fn overdue_certificate_is_renewed_by_following_the_advice() {
@@ -56,6 +57,7 @@ fn quarantined_pod_and_leftover_node_are_resolved_by_following_the_advice() {
     let a = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&a) else { return };
     let mut worker = join(&a, "host-w", "worker", NodeRuntime::Hollow);
+    wait_node_schedulable(&a, worker.node());
 
     // Only the worker knows about its own crashes.
     worker.kill();
