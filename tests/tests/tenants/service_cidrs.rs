@@ -53,7 +53,9 @@ fn additional_service_cidr_works_and_is_kept_while_in_use() {
     kubectl.apply(&service("later", "web", ""));
     let fetch = |host: &str| {
         let url = format!("http://{host}:8080/");
-        kubectl.run(&["exec", "web", "--", "wget", "-q", "-O", "-", &url]).combined()
+        // A connection that starts before its rule exists can hang for longer than the harness waits.
+        let wget = ["exec", "web", "--", "busybox", "timeout", "15", "wget", "-q", "-O", "-", &url];
+        kubectl.run(&wget).combined()
     };
     let later = kubectl.field("service/later", ".spec.clusterIP");
     let wait_for_response = |host: &str, expected: &str| {
