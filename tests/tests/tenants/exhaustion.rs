@@ -2,6 +2,7 @@
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
+use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 use kactor_tests::harness::{NodeRuntime, TestCluster};
 use serde_json::{Value, json};
 
@@ -24,6 +25,14 @@ fn memory_mib(cluster: &TestCluster, field: &str) -> u64 {
 #[tokio::test]
 async fn rejected_long_names_are_not_retained() {
     let cluster = memory_limited_cluster();
+    // The controllers start after `/readyz` passes, and their memory must not count as growth.
+    let mut admin = RestConnection::open(&ClientAccess::admin(&cluster)).await.unwrap();
+    let account = RestRequest::get("/api/v1/namespaces/default/serviceaccounts/default");
+    let timeout = PollTimeout::new(WAIT_TIMEOUT);
+    while admin.send(&account).await.unwrap().code != 200 {
+        assert!(!timeout.is_expired(), "the default ServiceAccount was not created");
+        timeout.pause();
+    }
     let anonymous = ClientAccess::anonymous(&cluster.kubeconfig()).unwrap();
     let mut connection = RestConnection::open(&anonymous).await.unwrap();
     let before = memory_mib(&cluster, "RssAnon:");
