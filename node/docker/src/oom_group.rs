@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kactor_drivers::cgroups::{Hierarchy, parse_keyed_value};
 use kactor_drivers::spec::OOM_GROUP_FILE;
-use kactor_drivers::{ContainerState, ExitReason, SandboxId, SandboxStatus};
+use kactor_drivers::{ContainerState, ContainerStatus, ExitReason, SandboxId, SandboxStatus};
 
 use crate::config::pod_cgroup;
 use crate::driver::{DockerDriverInner, QOS_CLASSES};
@@ -41,28 +41,16 @@ impl DockerDriverInner {
         }
     }
 
-    /// Corrects the exit reason of a container whose OOM kill dockerd has missed, which happens if containerd reports
-    /// the exit or removes the container's cgroup first. The pod's cgroup still counts the kill, but does not name the
-    /// container. So this only applies if no container has restarted and exactly one has died of SIGKILL.
+    /// Corrects the exit reason of a container whose OOM kill dockerd has missed. dockerd only learns of the kill from
+    /// containerd's OOM event, which can come after the exit or not at all (containerd issue 8180).
     pub fn detect_missed_oom_kill(&self, sandbox: &mut SandboxStatus) {
         let Hierarchy::V2(_) = self.hierarchy else { return };
-        if sandbox.containers.iter().any(|it| it.spec.id.attempt > 0) {
-            return;
-        }
-        let mut killed = sandbox.containers.iter_mut().filter_map(|it| match &mut it.state {
-            ContainerState::Exited { exit_code: SIGKILL_EXIT_CODE, reason, .. } => Some(reason),
-            _ => None,
-        });
-        let (Some(reason), None) = (killed.next(), killed.next()) else { return };
         let pod = &sandbox.spec;
-        let path = pod_cgroup(self.engine.cgroup_driver, &self.node_id, pod.qos, &pod.id).path;
-        let Some(cgroup) = self.hierarchy.dir("memory", &path) else { return };
-        let events = fs::read_to_string(cgroup.join("memory.events")).unwrap_or_default();
-        if *reason == ExitReason::Error
-            && matches!(parse_keyed_value(&events, "oom_kill"), Some(1..))
-        {
-            *reason = ExitReason::OomKilled;
-        }
+        attribute_oom_kill(&mut sandbox.containers, || {
+            let path = pod_cgroup(self.engine.cgroup_driver, &self.node_id, pod.qos, &pod.id).path;
+            let cgroup = self.hierarchy.dir("memory", &path)?;
+            fs::read_to_string(cgroup.join("memory.events")).ok()
+        });
     }
 
     fn container_cgroup(&self, pod: &SandboxId, docker_id: &str) -> Option<PathBuf> {
@@ -75,6 +63,28 @@ impl DockerDriverInner {
             CgroupDriver::Cgroupfs => docker_id.to_owned(),
             CgroupDriver::Systemd => format!("docker-{docker_id}.scope"),
         }))
+    }
+}
+
+/// Marks a container as OOM-killed if the `memory.events` of its pod count a kill. That file does not name the
+/// container, so this only applies if no container has restarted and exactly one has died of SIGKILL.
+fn attribute_oom_kill(
+    containers: &mut [ContainerStatus],
+    read_pod_events: impl FnOnce() -> Option<String>,
+) {
+    if containers.iter().any(|it| it.spec.id.attempt > 0) {
+        return;
+    }
+    let mut killed = containers.iter_mut().filter_map(|it| match &mut it.state {
+        ContainerState::Exited { exit_code: SIGKILL_EXIT_CODE, reason, .. } => Some(reason),
+        _ => None,
+    });
+    let (Some(reason), None) = (killed.next(), killed.next()) else { return };
+    if *reason == ExitReason::Error
+        && let Some(events) = read_pod_events()
+        && matches!(parse_keyed_value(&events, "oom_kill"), Some(1..))
+    {
+        *reason = ExitReason::OomKilled;
     }
 }
 
@@ -91,7 +101,64 @@ fn enable_oom_group(cgroup: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use kactor_drivers::{ContainerId, ContainerSpec, SandboxSpec};
+    use kactor_protocol::Timestamp;
+
     use super::*;
+
+    fn exited(attempt: u32, exit_code: i32, reason: ExitReason) -> ContainerStatus {
+        let sandbox = SandboxSpec::new("u-1", "default", "web").id;
+        let id = ContainerId { sandbox, name: "main".to_owned(), attempt };
+        ContainerStatus {
+            spec: ContainerSpec::new(id, "r.io/app:1", "/log"),
+            runtime_id: String::new(),
+            image_id: String::new(),
+            created: Timestamp::EPOCH,
+            state: ContainerState::Exited {
+                started: Some(Timestamp::EPOCH),
+                finished: Timestamp::EPOCH,
+                exit_code,
+                signal: None,
+                reason,
+                message: String::new(),
+            },
+            warnings: Vec::new(),
+            user: None,
+        }
+    }
+
+    #[test]
+    fn attributes_oom_kill_only_to_the_single_killed_container() {
+        use ExitReason::{Completed, Error, OomKilled};
+        let (one_kill, no_kill) = (Some("oom 1\noom_kill 1\n"), Some("oom 1\noom_kill 0\n"));
+        // Each container has an attempt, an exit code, the reason from dockerd and the expected reason.
+        for (case, events, exits) in [
+            ("missed kill", one_kill, vec![(0, 137, Error, OomKilled)]),
+            ("reported kill", one_kill, vec![(0, 137, OomKilled, OomKilled)]),
+            ("other SIGKILL", no_kill, vec![(0, 137, Error, Error)]),
+            ("no cgroup", None, vec![(0, 137, Error, Error)]),
+            ("other exit code", one_kill, vec![(0, 1, Error, Error)]),
+            ("restarted", one_kill, vec![(1, 137, Error, Error)]),
+            (
+                "other completed",
+                one_kill,
+                vec![(0, 0, Completed, Completed), (0, 137, Error, OomKilled)],
+            ),
+            ("other restarted", one_kill, vec![(1, 1, Error, Error), (0, 137, Error, Error)]),
+            ("other killed", one_kill, vec![(0, 137, Error, Error), (0, 137, Error, Error)]),
+            (
+                "other OOM-killed",
+                one_kill,
+                vec![(0, 137, OomKilled, OomKilled), (0, 137, Error, Error)],
+            ),
+        ] {
+            let mut containers: Vec<_> = exits.iter().map(|it| exited(it.0, it.1, it.2)).collect();
+            attribute_oom_kill(&mut containers, || events.map(str::to_owned));
+            for (container, (attempt, exit_code, _, expected)) in containers.iter().zip(exits) {
+                assert_eq!(container.state, exited(attempt, exit_code, expected).state, "{case}");
+            }
+        }
+    }
 
     #[test]
     fn kills_container_that_already_had_an_oom_kill() {
