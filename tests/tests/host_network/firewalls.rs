@@ -72,7 +72,10 @@ impl FirewallFixture {
     /// Waits until `doctor` and the Node's condition report a problem, and returns the command that they suggest.
     fn suggested_command(&self) -> String {
         self.wait_for_condition("True");
-        let message = self.kubectl.field("node/host-1", &format!("{CONDITION}.message"));
+        // If the firewall is replaced while kactor adds its rules, the first problem is that write, without a command.
+        let path = format!("jsonpath={{{CONDITION}.message}}");
+        let get_message = ["get", "node", "host-1", "-o", &path];
+        let message = self.kubectl.wait_for(&get_message, |it| it.contains("; run `"));
         assert_eq!(self.wait_for_verdict("fail")["found"], message);
         wait_until("the status reports the firewall", || {
             let status = self.hosts.all()[0].kactor(&["status"]).combined();
