@@ -160,8 +160,10 @@ impl TwoHosts {
         worker.set_env("KACTOR_LOG", "info");
         worker.spawn_with(&join_args);
         worker.wait_ready();
-        let access = ClientAccess::from_kubeconfig(&control.kubeconfig())
-            .expect("kactor merged into KUBECONFIG");
+        // `status --wait` does not wait for the kubeconfig.
+        let access = wait_until("kactor has merged into KUBECONFIG", || {
+            ClientAccess::from_kubeconfig(&control.kubeconfig()).map_err(|it| it.to_string())
+        });
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let token = token["id"].as_str().unwrap().to_owned();
         let hosts = Self { control, _up: up, worker, access, runtime, token };
