@@ -23,9 +23,13 @@ fn shell_command(script: &str) -> Vec<String> {
     ["/bin/sh", "-c", script].map(str::to_owned).to_vec()
 }
 
-/// Returns a script that prints the terminal's size once it is `size`. CRI sends a resize on a separate stream without
-/// an acknowledgement, so input that is sent later can arrive first.
-fn print_size_when(size: &str) -> String {
+/// Returns a script that prints the terminal's size after a resize to `size`. The embedded runtime resizes before the
+/// call returns, so later input must find the new size. With other runtimes the script waits for it: CRI sends a resize
+/// on a separate stream without an acknowledgement, so later input can arrive first.
+fn print_size_script(ctx: &CaseContext<'_>, size: &str) -> String {
+    if ctx.driver().name() == "embedded" {
+        return "stty size".to_owned();
+    }
     format!("until [ \"$(stty size)\" = '{size}' ]; do sleep 0.05; done; stty size")
 }
 
@@ -143,7 +147,7 @@ pub(super) async fn exec_dropped(ctx: &CaseContext<'_>) -> CaseResult {
 
 pub(super) async fn exec_terminal(ctx: &CaseContext<'_>) -> CaseResult {
     let spec = start_sleeper(ctx).await?;
-    let print_size = print_size_when("45 123");
+    let print_size = print_size_script(ctx, "45 123");
     let script = format!("tty; echo TERM=$TERM; echo ready; read go; {print_size}; exit 5");
     let request = ExecSpec {
         command: shell_command(&script),
@@ -190,7 +194,7 @@ pub(super) async fn attach(ctx: &CaseContext<'_>) -> CaseResult {
 }
 
 pub(super) async fn container_terminal(ctx: &CaseContext<'_>) -> CaseResult {
-    let script = format!("tty; read go; {}; exit 2", print_size_when("33 99"));
+    let script = format!("tty; read go; {}; exit 2", print_size_script(ctx, "33 99"));
     let mut spec = ctx.shell_container("main", &script);
     spec.stdin = Stdin::Open;
     spec.terminal = Terminal::Tty;
