@@ -16,7 +16,7 @@ use kactor_devices::messages::{
 };
 use kactor_plugins::{GrpcCode, GrpcResponse, GrpcStreamSender, PluginClient, serve};
 use kactor_runtime::env::{Env, Executor};
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 
 pub const GPU: &str = "example.com/gpu";
 pub const DRIVER: &str = "dra.example.com";
@@ -129,13 +129,14 @@ pub struct GpuPlugin {
 }
 
 impl GpuPlugin {
-    /// Starts listening, and registers as soon as the node's socket exists.
+    /// Starts listening, and registers as soon as the node accepts connections.
     pub async fn start(env: &Env, root: &Path, devices: &str) -> Self {
         let dir = root.join("device-plugins");
         let kubelet = PluginClient::new(env.clone(), dir.join("kubelet.sock"));
         let devices = devices.split(' ').map(|it| (it.to_owned(), true)).collect();
         let state = Arc::new(Mutex::new(FakePluginState { devices, ..FakePluginState::default() }));
-        while !dir.join("kubelet.sock").exists() {
+        // The socket file exists from `bind` on, but connections are refused until `listen`.
+        while UnixStream::connect(dir.join("kubelet.sock")).await.is_err() {
             env.sleep(Duration::from_millis(10)).await;
         }
         let shared = state.clone();
