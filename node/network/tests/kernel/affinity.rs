@@ -35,7 +35,7 @@ impl RunningNetwork {
         self.network.complete_relist(NodeWatchKind::Services);
         self.network.complete_relist(NodeWatchKind::EndpointSlices);
         self.runtime.block_on(self.network.wait_until_applied()).unwrap();
-        assert_eq!(self.network.problem(), None);
+        assert_eq!(crate::hosts::problem_once_ports_are_free(&self.network), None);
     }
 
     fn set_service(&self, server: IpAddr, seconds: u32, serving: &[&str]) {

@@ -42,6 +42,18 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
+/// Returns the network's problem once its ports are free. A process that another test is spawning keeps the sockets of
+/// a stopped network open until it calls `exec`, so a restarted DNS server may need a second attempt to listen.
+pub(super) fn problem_once_ports_are_free(network: &NodeNetwork) -> Option<String> {
+    let address_in_use = std::io::Error::from_raw_os_error(libc::EADDRINUSE).to_string();
+    let mut problem = None;
+    wait_until("the ports of the previous run are free", || {
+        problem = network.problem();
+        problem.as_ref().is_none_or(|it| !it.contains(&address_in_use))
+    });
+    problem
+}
+
 /// Connects a host to one of the router's bridges and makes the router its default gateway.
 fn connect_to_router(
     router: &PodNamespace,
@@ -158,7 +170,7 @@ fn wait_for_sync(host: &TestHost) {
     on_host(host, || {
         host.runtime.block_on(async move { network.wait_until_applied().await }).unwrap()
     });
-    assert_eq!(host.network.problem(), None, "on host {}", host.name);
+    assert_eq!(problem_once_ports_are_free(&host.network), None, "on host {}", host.name);
 }
 
 /// Sends all nodes, and one Service that selects all pods, to every host.

@@ -127,7 +127,7 @@ fn send_plaintext(from: &PodNamespace, to: SocketAddr) {
 }
 
 /// Captures all frames on the router's links. Between namespaces, an unencrypted packet arrives before its send
-/// returns.
+/// returns, unless a busy kernel defers it to ksoftirqd.
 struct Sniffer(OwnedFd);
 
 impl Sniffer {
@@ -205,7 +205,7 @@ fn traffic_works_and_no_plaintext_is_visible() {
     ip(&hosts[0].namespace, "route del 10.244.9.0/24");
     assert!(!sniffer.saw_plaintext());
     send_plaintext(&hosts[0].pod, "192.0.2.254:9".parse().unwrap());
-    assert!(sniffer.saw_plaintext(), "traffic that leaves the cluster is not encrypted");
+    wait_until("traffic leaves the cluster unencrypted", || sniffer.saw_plaintext());
     assert_full_mesh(&hosts);
     let all_hosts: BTreeSet<String> = hosts.iter().map(|it| it.name.to_owned()).collect();
     let reached = netns::run_in(&router.netns, || responders((Ipv4Addr::new(192, 0, 2, 1), 30080)));
@@ -266,7 +266,7 @@ fn unencrypted_host_is_isolated_and_both_sides_warn() {
     assert!(!sniffer.saw_plaintext());
     send_plaintext(&b.pod, receivers[0].local_addr().unwrap());
     send_plaintext(&b.namespace, receivers[0].local_addr().unwrap());
-    assert!(sniffer.saw_plaintext(), "`b` sends plaintext");
+    wait_until("`b` sends plaintext", || sniffer.saw_plaintext());
     api.wait_for_warning("a: pods on a and b cannot reach each other: a encrypts and b does not");
     api.wait_for_warning("b: pods on b and a cannot reach each other: a encrypts and b does not");
     assert!(receivers.iter().all(|it| it.recv(&mut [0; 64]).is_err()));
