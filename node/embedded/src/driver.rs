@@ -143,7 +143,9 @@ impl EmbeddedDriver {
         })?;
         let layout = NodeLayout { state_dir: config.state_dir, run_dir: config.run_dir };
         for dir in [layout.pods(), layout.run_dir.join("pods")] {
+            // Try twice: the purge of another node on this host removes the shared parent while it is still empty.
             std::fs::create_dir_all(&dir)
+                .or_else(|_| std::fs::create_dir_all(&dir))
                 .map_err(|it| io_error(&format!("creating {}", dir.display()), it))?;
         }
         let shim_executable = SealedExecutable::open(&config.shim.program)
