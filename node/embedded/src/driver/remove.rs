@@ -68,13 +68,7 @@ fn remove_pod(
     for class in QOS_CLASSES {
         destroy_cgroup(hierarchy, &pod_path(node_id, class, id))?;
     }
-    for _ in 0..POLLS_MAX {
-        if !is_shim_alive(pod) {
-            break;
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    if is_shim_alive(pod) {
+    if !wait_for_shim_exit(pod) {
         let limit_ms = (POLL_INTERVAL * POLLS_MAX).as_millis() as u64;
         return Err(DriverError::Timeout {
             operation: format!("stopping the shim of pod {id}"),
@@ -107,6 +101,18 @@ fn remove_pod(
         }
         _ => remove_dir(&pod.state_dir),
     }
+}
+
+/// Returns `false` on timeout. A shim that was still starting may take its lock afterwards, but it exits without
+/// creating any namespace or mount, because its cgroup is gone.
+fn wait_for_shim_exit(pod: &PodLayout) -> bool {
+    for _ in 0..POLLS_MAX {
+        if !is_shim_alive(pod) {
+            return true;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    false
 }
 
 /// Kills all processes in a cgroup until it is empty, then removes it.
