@@ -11,9 +11,12 @@ use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::load_balancer_pool;
 use kactor_host::{rejoin, replica};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
+use nix::errno::Errno;
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
 
 use self::checks::{check_ip_families, check_networks, check_port, preflight};
-use self::report::print_line;
+use self::report::{POLL_INTERVAL, print_line};
 use self::settings::{cluster_cidrs, host_config, join_options, with_peers};
 use crate::flags::UpArgs;
 use crate::heap;
@@ -27,9 +30,12 @@ mod worker;
 
 /// How long in-flight requests may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for the children of the previous kactor process to release the data directory's lock.
+const INHERITED_LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
+    wait_for_inherited_lock(&dir);
     dir.check_not_interrupted()?;
     rejoin::complete_pending(&dir)?;
     let identity = with_peers(HostIdentity::read(&dir)?, args)?;
@@ -96,6 +102,23 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     match action {
         ExitAction::Exit(code) => Ok(code),
         ExitAction::Restart => rejoin::restart_process(),
+    }
+}
+
+/// Waits while the data directory is locked in the name of a kactor process that has ended. A child that it had just
+/// forked shares its lock and its sockets until it calls exec. Errors are reported later, when the lock is taken.
+fn wait_for_inherited_lock(dir: &DataDir) {
+    let has_ended = |holder: LockHolder| {
+        // A kactor that restarts itself keeps its PID.
+        holder.pid == std::process::id()
+            || i32::try_from(holder.pid)
+                .is_ok_and(|it| kill(Pid::from_raw(it), None) == Err(Errno::ESRCH))
+    };
+    let mut waited = Duration::ZERO;
+    while waited < INHERITED_LOCK_TIMEOUT && dir.lock_holder().ok().flatten().is_some_and(has_ended)
+    {
+        std::thread::sleep(POLL_INTERVAL);
+        waited += POLL_INTERVAL;
     }
 }
 
