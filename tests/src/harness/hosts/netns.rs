@@ -86,7 +86,10 @@ impl TestNetns {
             let mut command = Command::new("ip");
             command.args(["link", "show", "dev", link]);
             let result = process::run(self.enter(&mut command), "");
-            if result.stdout.contains(" state UP ") { Ok(()) } else { Err(result.combined()) }
+            // On some kernels, a bridge that has had a carrier since its creation stays in the state UNKNOWN.
+            let is_up =
+                [" state UP ", " state UNKNOWN "].iter().any(|it| result.stdout.contains(it));
+            if is_up { Ok(()) } else { Err(result.combined()) }
         });
     }
 
