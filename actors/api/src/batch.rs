@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_protocol::store::{ProposeError, Retry, WRITES_PER_TRANSACTION_MAX};
@@ -44,16 +44,21 @@ impl BatchEntry {
 impl Api {
     /// Applies merge patches to distinct objects, with one proposal per `WRITES_PER_TRANSACTION_MAX` requests. Returns
     /// the responses in order.
-    pub async fn merge_patch_batch(&self, requests: &[Request]) -> Vec<Result<Response, Status>> {
-        let started_at = self.env().wall();
-        let mut responses = Vec::with_capacity(requests.len());
-        for chunk in requests.chunks(WRITES_PER_TRANSACTION_MAX) {
-            responses.extend(self.commit_batch(chunk).await);
-        }
-        for (request, response) in requests.iter().zip(&responses) {
-            self.record_outcome(started_at, request, None, response);
-        }
-        responses
+    pub fn merge_patch_batch<'a>(
+        &'a self,
+        requests: &'a [Request],
+    ) -> BoxFuture<'a, Vec<Result<Response, Status>>> {
+        Box::pin(async move {
+            let started_at = self.env().wall();
+            let mut responses = Vec::with_capacity(requests.len());
+            for chunk in requests.chunks(WRITES_PER_TRANSACTION_MAX) {
+                responses.extend(self.commit_batch(chunk).await);
+            }
+            for (request, response) in requests.iter().zip(&responses) {
+                self.record_outcome(started_at, request, None, response);
+            }
+            responses
+        })
     }
 
     async fn commit_batch(&self, requests: &[Request]) -> Vec<Result<Response, Status>> {

@@ -4,6 +4,7 @@
 //! A rejection at any step is a `Status` and is recorded (`outcome.rs`), so that `kactor why` can show which request
 //! was rejected and who sent it.
 
+use futures::future::BoxFuture;
 use kactor_objects::registry::{Kind, Storage, Subresource, SubresourceAccess, Verb};
 use kactor_objects::status::{Status, StatusReason};
 use tracing::Instrument;
@@ -62,7 +63,12 @@ impl Operation {
 
 impl Api {
     /// Handles one request. If it fails, nothing was stored, unless the `Status` reports that the outcome is unknown.
-    pub async fn handle(&self, mut request: Request) -> Result<Response, Status> {
+    pub fn handle(&self, request: Request) -> BoxFuture<'_, Result<Response, Status>> {
+        // An `async fn` is compiled in each crate that awaits it. Boxing keeps one copy of the whole pipeline.
+        Box::pin(self.authorize_and_dispatch(request))
+    }
+
+    async fn authorize_and_dispatch(&self, mut request: Request) -> Result<Response, Status> {
         // Use the start time, so that the record sorts before anything that the request caused.
         let started_at = self.env().wall();
         let verb = request.operation.verb();

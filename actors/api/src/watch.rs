@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{Either, select};
+use futures::future::{BoxFuture, Either, select};
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_objects::registry::Verb;
 use kactor_objects::status::Status;
@@ -110,7 +110,11 @@ struct InitialState {
 
 impl Api {
     /// Starts a watch. Errors at the start are returned here; later errors are sent as events.
-    pub async fn watch(&self, mut request: WatchRequest) -> Result<ObjectWatch, Status> {
+    pub fn watch(&self, request: WatchRequest) -> BoxFuture<'_, Result<ObjectWatch, Status>> {
+        Box::pin(self.authorize_and_watch(request))
+    }
+
+    async fn authorize_and_watch(&self, mut request: WatchRequest) -> Result<ObjectWatch, Status> {
         let started_at = self.env().wall();
         self.auditor().record_received(started_at, &mut request.caller, "watch", &request.resource);
         let attributes = Attributes::new(&request.caller.user, "watch", &request.resource)

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use futures::future::{BoxFuture, Either, select};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::StateComparison;
 use kactor_protocol::store::{CommitResult, Propose, ProposeError};
@@ -147,7 +147,17 @@ pub struct Replica {
 
 impl Replica {
     /// Recovers the directory's data and joins the cluster. Must be polled on an executor that may block.
-    pub async fn start(
+    pub fn start(
+        env: Env,
+        config: ReplicaConfig,
+        state_db: Box<dyn StateDb>,
+        transport: Arc<dyn RaftTransport>,
+    ) -> BoxFuture<'static, Result<Self, ReplicaStartError>> {
+        // An `async fn` is compiled in each crate that awaits it. Boxing keeps one copy of openraft.
+        Box::pin(Self::recover_and_start(env, config, state_db, transport))
+    }
+
+    async fn recover_and_start(
         env: Env,
         config: ReplicaConfig,
         mut state_db: Box<dyn StateDb>,
