@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use futures::StreamExt;
 use kactor_gateway::ALL_HOSTS;
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
@@ -20,12 +21,15 @@ use kactor_runtime::env::Env;
 use kactor_why::Verdict;
 use serde_json::Value;
 
-use super::{checksum, peer_connections, raft, why};
+use super::{checksum, peer_connections, raft, related_traces, why};
 use crate::flags::{InspectCommand, OutputFormat, TopOrder};
 use crate::print::{self, table};
 
 /// The row limit for commands that have none of their own.
 const DEFAULT_ROW_LIMIT: u32 = 1000;
+/// How many of an object's traces `kactor trace` queries on all hosts, and how many of them at a time.
+const FOLLOWED_TRACES_MAX: usize = 64;
+const CONCURRENT_QUERIES_MAX: usize = 16;
 const TAP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn run(command: &InspectCommand) -> anyhow::Result<ExitCode> {
@@ -54,7 +58,10 @@ pub async fn execute(
     {
         return why::check_traffic(client, key, destination, output).await;
     }
-    let response = send(client, &request).await?;
+    let mut response = send(client, &request).await?;
+    if request.host.as_deref() == Some(ALL_HOSTS) {
+        follow_traces(client, &mut response).await?;
+    }
     for it in &response.unresponsive_hosts {
         eprintln!(
             "no response from host {}: {}",
@@ -109,6 +116,29 @@ pub async fn execute(
     } else {
         ExitCode::SUCCESS
     })
+}
+
+/// Adds what all hosts recorded for an object's traces. Replies to other queries stay unchanged.
+async fn follow_traces(client: &ApiClient, response: &mut InspectResponse) -> anyhow::Result<()> {
+    let traces = related_traces::trace_ids(&response.json);
+    if traces.len() > FOLLOWED_TRACES_MAX {
+        eprintln!("only the newest {FOLLOWED_TRACES_MAX} traces are followed across hosts");
+    }
+    let queries = traces.into_iter().take(FOLLOWED_TRACES_MAX).map(|trace| async move {
+        let query = InspectionQuery::Trace { trace, limit: DEFAULT_ROW_LIMIT };
+        send(client, &InspectRequest { query, host: Some(ALL_HOSTS.to_owned()) }).await
+    });
+    let mut results = futures::stream::iter(queries).buffered(CONCURRENT_QUERIES_MAX);
+    while let Some(result) = results.next().await {
+        let InspectResponse { json, unresponsive_hosts } = result?;
+        related_traces::merge(&mut response.json, &json, DEFAULT_ROW_LIMIT as usize);
+        for failure in unresponsive_hosts {
+            if response.unresponsive_hosts.iter().all(|it| it["host"] != failure["host"]) {
+                response.unresponsive_hosts.push(failure);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Prints the cause of an object's state, followed by its history if the user asked for that or there is nothing else.

@@ -136,4 +136,10 @@ fn trace_follows_a_rollout_from_the_request_to_a_node_on_another_host() {
         }
         Ok(())
     });
+
+    // host-b has no trace event about the Deployment itself.
+    let by_object = query(&control, &["trace", "deployment/web"]);
+    let records = by_object["TraceOf"]["records"].as_array().unwrap();
+    let is_on_worker = |it: &Value| it["host"] == "host-b" && it["trace"] == create["trace"];
+    assert!(records.iter().any(is_on_worker), "{by_object:#}");
 }
