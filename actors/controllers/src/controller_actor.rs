@@ -81,6 +81,17 @@ impl ReporterAccounts {
     }
 }
 
+/// When `kactor whatif` runs a controller. Earlier stages take precedence.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WhatIfStage {
+    /// The admission of other objects depends on the controller's writes.
+    Admission,
+    /// The controller creates pods, directly or through another one.
+    Workloads,
+    /// The scheduling or eviction of pods depends on the controller's writes.
+    Placement,
+}
+
 /// A registered controller: one entry in the list of controllers.
 #[derive(Clone)]
 pub(crate) struct ControllerEntry {
@@ -90,6 +101,8 @@ pub(crate) struct ControllerEntry {
     reporter: &'static str,
     watches: Watches,
     pub(crate) controller: Arc<dyn DynController>,
+    /// `None` if `kactor whatif` does not run the controller.
+    pub(crate) what_if_stage: Option<WhatIfStage>,
 }
 
 impl ControllerEntry {
@@ -100,7 +113,12 @@ impl ControllerEntry {
             reporter: C::REPORTER,
             watches: C::WATCHES,
             controller: Arc::new(controller),
+            what_if_stage: None,
         }
+    }
+
+    pub(crate) fn in_what_if(self, stage: WhatIfStage) -> Self {
+        Self { what_if_stage: Some(stage), ..self }
     }
 }
 

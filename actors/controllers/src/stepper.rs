@@ -9,24 +9,10 @@ use kactor_protocol::store::Key;
 use kactor_view::{ClusterCache, ObjectChange};
 
 use crate::api_client::{ControllerClient, PlanResults};
-use crate::clusterrole_aggregation::ClusterRoleAggregation;
 use crate::controller::ReconcileContext;
-use crate::controller_actor::ControllerEntry;
-use crate::crd::CrdController;
-use crate::daemonset::DaemonSetController;
-use crate::deployment::DeploymentController;
-use crate::disruption::DisruptionController;
-use crate::ephemeral_volume::EphemeralVolumeController;
-use crate::job::JobController;
-use crate::local_path_provisioner::LocalPathProvisioner;
-use crate::persistent_volume_binder::PersistentVolumeBinder;
+use crate::controller_actor::{ControllerEntry, WhatIfStage};
 use crate::plan::{ObjectEvent, Observations, Plan, RequestVerb};
-use crate::replicaset::ReplicaSetController;
-use crate::replication_controller::ReplicationManager;
-use crate::resource_claim::ResourceClaimController;
-use crate::resource_quota::ResourceQuotaController;
-use crate::service_account::ServiceAccountController;
-use crate::statefulset::StatefulSetController;
+use crate::table;
 
 /// A controller's index and one of its keys.
 type WorkItem = (usize, Key);
@@ -60,34 +46,16 @@ pub enum ControllerStep {
 impl ControllerStepper {
     /// The controllers whose writes the admission of other objects depends on.
     pub fn for_admission(api: &Api) -> Self {
-        let controllers = vec![
-            ControllerEntry::new("service-account", ServiceAccountController),
-            ControllerEntry::new("definitions", CrdController),
-            ControllerEntry::new("resource-quota", ResourceQuotaController),
-            ControllerEntry::new("clusterrole-aggregation", ClusterRoleAggregation),
-        ];
-        Self::new(api, controllers)
+        Self::new(api, &[WhatIfStage::Admission])
     }
 
     /// The controllers that create pods, and those that the scheduling and eviction of pods depend on.
     pub fn for_workloads(api: &Api) -> Self {
-        let controllers = vec![
-            ControllerEntry::new("deployment", DeploymentController),
-            ControllerEntry::new("replicaset", ReplicaSetController),
-            ControllerEntry::new("replication-controller", ReplicationManager),
-            ControllerEntry::new("statefulset", StatefulSetController),
-            ControllerEntry::new("daemonset", DaemonSetController),
-            ControllerEntry::new("job", JobController),
-            ControllerEntry::new("ephemeral-volume", EphemeralVolumeController),
-            ControllerEntry::new("resource-claim", ResourceClaimController),
-            ControllerEntry::new("persistent-volume-binder", PersistentVolumeBinder),
-            ControllerEntry::new("folder-provisioner", LocalPathProvisioner),
-            ControllerEntry::new("disruption", DisruptionController),
-        ];
-        Self::new(api, controllers)
+        Self::new(api, &[WhatIfStage::Workloads, WhatIfStage::Placement])
     }
 
-    fn new(api: &Api, controllers: Vec<ControllerEntry>) -> Self {
+    fn new(api: &Api, stages: &[WhatIfStage]) -> Self {
+        let controllers = table::what_if_controllers(api, stages);
         let (queue, failures, observed) = Default::default();
         Self { api: api.clone(), controllers, queue, in_flight: None, failures, observed }
     }

@@ -10,7 +10,7 @@ use crate::attributes_class_protection::AttributesClassProtection;
 use crate::certificate_requests::{CertificateController, SignFn};
 use crate::cluster_dns::ClusterDnsController;
 use crate::clusterrole_aggregation::ClusterRoleAggregation;
-use crate::controller_actor::{ControllerEntry, NodeLiveness, ReconcileHook};
+use crate::controller_actor::{ControllerEntry, NodeLiveness, ReconcileHook, WhatIfStage};
 use crate::crd::CrdController;
 use crate::cronjob::CronJobController;
 use crate::daemonset::DaemonSetController;
@@ -71,31 +71,34 @@ pub struct ControllersConfig {
 /// supplies the service account and the watched resources.
 pub(crate) fn controllers(api: &Api, config: &ControllersConfig) -> Vec<ControllerEntry> {
     use ControllerEntry as Entry;
+    use WhatIfStage::{Admission, Placement, Workloads};
     let mut entries = vec![
         Entry::new("controller/namespace", NamespaceController),
-        Entry::new("controller/definitions", CrdController),
-        Entry::new("controller/deployment", DeploymentController),
-        Entry::new("controller/replicaset", ReplicaSetController),
-        Entry::new("controller/statefulset", StatefulSetController),
-        Entry::new("controller/daemonset", DaemonSetController),
-        Entry::new("controller/persistent-volume-binder", PersistentVolumeBinder),
-        Entry::new("controller/folder-provisioner", LocalPathProvisioner),
+        Entry::new("controller/definitions", CrdController).in_what_if(Admission),
+        Entry::new("controller/deployment", DeploymentController).in_what_if(Workloads),
+        Entry::new("controller/replicaset", ReplicaSetController).in_what_if(Workloads),
+        Entry::new("controller/statefulset", StatefulSetController).in_what_if(Workloads),
+        Entry::new("controller/daemonset", DaemonSetController).in_what_if(Workloads),
+        Entry::new("controller/persistent-volume-binder", PersistentVolumeBinder)
+            .in_what_if(Placement),
+        Entry::new("controller/folder-provisioner", LocalPathProvisioner).in_what_if(Placement),
         Entry::new("controller/pvc-protection", PvcProtectionController),
         Entry::new("controller/pv-protection", PvProtectionController),
         Entry::new("controller/vac-protection", AttributesClassProtection),
-        Entry::new("controller/ephemeral-volume", EphemeralVolumeController),
+        Entry::new("controller/ephemeral-volume", EphemeralVolumeController).in_what_if(Placement),
         Entry::new("controller/attach-detach", AttachDetachController),
         Entry::new("controller/endpointslice", EndpointSliceController),
         Entry::new("controller/endpoints", EndpointsController),
         Entry::new("controller/endpoint-mirroring", EndpointMirroring),
         Entry::new("controller/load-balancer", LoadBalancerController),
-        Entry::new("controller/disruption", DisruptionController),
-        Entry::new("controller/clusterrole-aggregation", ClusterRoleAggregation),
-        Entry::new("controller/resource-claim", ResourceClaimController),
-        Entry::new("controller/resource-quota", ResourceQuotaController),
+        Entry::new("controller/disruption", DisruptionController).in_what_if(Placement),
+        Entry::new("controller/clusterrole-aggregation", ClusterRoleAggregation)
+            .in_what_if(Admission),
+        Entry::new("controller/resource-claim", ResourceClaimController).in_what_if(Placement),
+        Entry::new("controller/resource-quota", ResourceQuotaController).in_what_if(Admission),
         Entry::new("controller/token-secrets", TokenSecretController),
-        Entry::new("controller/replication-controller", ReplicationManager),
-        Entry::new("controller/job", JobController),
+        Entry::new("controller/replication-controller", ReplicationManager).in_what_if(Workloads),
+        Entry::new("controller/job", JobController).in_what_if(Workloads),
         Entry::new("controller/cronjob", CronJobController),
         Entry::new("controller/ttl-after-finished", TtlAfterFinishedController),
         Entry::new("controller/horizontal-pod-autoscaler", HpaController),
@@ -107,7 +110,7 @@ pub(crate) fn controllers(api: &Api, config: &ControllersConfig) -> Vec<Controll
         Entry::new("controller/flow-schemas", FlowSchemaController),
         Entry::new("controller/service-cidrs", ServiceCidrController),
         Entry::new("controller/garbage-collector", GarbageCollector),
-        Entry::new("controller/service-account", ServiceAccountController),
+        Entry::new("controller/service-account", ServiceAccountController).in_what_if(Admission),
         Entry::new("controller/root-ca", RootCaPublisher { bundle: config.root_ca.clone() }),
         Entry::new(
             "controller/node-lifecycle",
@@ -133,5 +136,24 @@ pub(crate) fn controllers(api: &Api, config: &ControllersConfig) -> Vec<Controll
             },
         )
     }));
+    entries
+}
+
+/// Returns the controllers that `kactor whatif` runs in these stages, ordered by stage.
+pub(crate) fn what_if_controllers(api: &Api, stages: &[WhatIfStage]) -> Vec<ControllerEntry> {
+    // None of these controllers reads the configuration.
+    let config = ControllersConfig {
+        pod_cidr: None,
+        pod_cidr6: None,
+        node_prefix_len: 0,
+        root_ca: RootCaBundle::from(""),
+        liveness: None,
+        cluster_dns: None,
+        before_reconcile: None,
+        sign: None,
+    };
+    let mut entries = controllers(api, &config);
+    entries.retain(|it| it.what_if_stage.is_some_and(|stage| stages.contains(&stage)));
+    entries.sort_by_key(|it| it.what_if_stage);
     entries
 }
