@@ -1,4 +1,4 @@
-//! Parses the durations and timestamps of flags such as `--at` and `--since`.
+//! Parses the durations and timestamps of flags such as `--ttl`, `--at` and `--since`.
 
 use std::time::Duration;
 
@@ -27,6 +27,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, TimeError> {
     duration.ok_or(TimeError::InvalidDuration)
 }
 
+/// Like [`parse_duration`], but a number without a unit means seconds.
+pub fn parse_duration_or_seconds(text: &str) -> Result<Duration, TimeError> {
+    parse_go_duration(text).map_or_else(|| parse_duration(text), Ok)
+}
+
 /// Parses an age or an RFC 3339 time.
 pub fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
     let from_age = parse_duration(text).ok().map(|age| now.minus(age));
@@ -36,6 +41,18 @@ pub fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, TimeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn duration_requires_number_and_unit() {
+        for (text, seconds) in [("90s", 90), ("+30m", 1800), ("1h30m", 5400), ("7d", 604_800)] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+            assert_eq!(parse_duration_or_seconds(text), parse_duration(text), "{text}");
+        }
+        for invalid in ["", "1", "h", "1w", "-1h", "99999999999999999999d", "9999999999999999d"] {
+            assert!(parse_duration(invalid).is_err(), "{invalid}");
+        }
+        assert_eq!(parse_duration_or_seconds("1"), Ok(Duration::from_secs(1)));
+    }
 
     #[test]
     fn parses_ages_and_times() {

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+use kactor_api::ReviewVersion;
 use kactor_api::audit::AuditBatchConfig;
-use kactor_api::{ReviewVersion, parse_go_duration};
+use kactor_history::time::parse_duration_or_seconds;
 use kactor_host::access::{AccessConfig, TokenWebhookConfig, audit_log, store_limit};
 
 const TOKEN_WEBHOOK_FLAG: &str = "--authentication-token-webhook-config-file";
@@ -20,7 +21,7 @@ pub struct AccessFlags {
     #[arg(long, value_name = "FILE")]
     authentication_token_webhook_config_file: Option<PathBuf>,
     /// How long responses from the token webhook are cached.
-    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_duration_or_seconds)]
     authentication_token_webhook_cache_ttl: Duration,
     /// API version of the TokenReview sent to the token webhook.
     #[arg(long, value_name = "v1|v1beta1", default_value = "v1beta1", value_parser = parse_review_version)]
@@ -47,20 +48,16 @@ pub struct AccessFlags {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     audit_webhook_batch_max_size: u32,
     /// How long to wait before sending a batch that is not full.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration_or_seconds)]
     audit_webhook_batch_max_wait: Duration,
     /// Initial backoff before a failed batch is retried.
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration_or_seconds)]
     audit_webhook_initial_backoff: Duration,
     /// Maximum total size of stored objects, such as 2Gi. Above it, only deletions and writes that keep the cluster
     /// running are accepted. Default: a quarter of this host's memory (or of kactor's cgroup limit), at most 4Gi.
     #[arg(long, alias = "quota-backend-bytes", value_name = "SIZE", value_parser = store_limit::parse)]
     #[arg(help_heading = "Control plane (the same on each control host)")]
     store_size_limit: Option<u64>,
-}
-
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    parse_go_duration(text).ok_or_else(|| "expected a duration such as 500ms, 30s or 2m".to_owned())
 }
 
 fn parse_review_version(text: &str) -> Result<ReviewVersion, String> {

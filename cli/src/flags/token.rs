@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, bail};
 use clap::{Subcommand, ValueEnum};
+use kactor_history::time::parse_duration;
 
 use super::ConnectArgs;
 
@@ -28,7 +28,7 @@ pub enum TokenCommand {
         #[arg(long, value_enum, default_value = "any")]
         role: TokenRole,
         /// How long the token is valid, such as 90s, 30m or 12h; at most 7d.
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_ttl)]
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
         ttl: Duration,
         /// How many hosts can join with the token.
         #[arg(long, value_name = "N", default_value = "100")]
@@ -50,39 +50,4 @@ pub enum TokenCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-}
-
-/// Parses a duration such as `90s`, `30m`, `12h` or `7d`.
-fn parse_ttl(text: &str) -> anyhow::Result<Duration> {
-    let digits = text.trim_end_matches(|it: char| it.is_ascii_alphabetic());
-    let number: u64 = digits
-        .parse()
-        .with_context(|| format!("invalid duration {text:?}: expected a value such as 1h"))?;
-    let unit_seconds = match &text[digits.len()..] {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3600,
-        "d" => 86_400,
-        _ => bail!("invalid duration {text:?}: expected a value such as 90s, 30m, 12h or 7d"),
-    };
-    let total_seconds =
-        number.checked_mul(unit_seconds).with_context(|| format!("{text:?} is too long"))?;
-    Ok(Duration::from_secs(total_seconds))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ttl_requires_number_and_unit() {
-        for (text, seconds) in [("90s", 90), ("30m", 1800), ("12h", 43_200), ("7d", 604_800)] {
-            assert_eq!(parse_ttl(text).unwrap(), Duration::from_secs(seconds), "{text}");
-        }
-        for invalid in
-            ["", "1", "h", "1w", "-1h", "1h30m", "99999999999999999999d", "9999999999999999d"]
-        {
-            assert!(parse_ttl(invalid).is_err(), "{invalid}");
-        }
-    }
 }
