@@ -18,6 +18,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kactor_api::{Resource, Status, StatusReason};
 use kactor_objects::status::GroupResource;
+use kactor_protocol::ErrorChain;
 use kactor_streams::DialRequest;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -187,7 +188,8 @@ pub(crate) async fn forward(
     *request.headers_mut() = http_request.headers;
     strip_headers(request.headers_mut(), is_upgrade);
     request.headers_mut().insert(HOST, host);
-    let mut response = sender.send_request(request).await.map_err(unreachable)?;
+    let mut response =
+        sender.send_request(request).await.map_err(|it| unreachable(ErrorChain(&it)))?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let (client_io, backend_io) =
             (hyper::upgrade::on(&mut client), hyper::upgrade::on(&mut response));

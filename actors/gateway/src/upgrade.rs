@@ -10,6 +10,7 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kactor_api::{Resource, Status, StatusReason};
+use kactor_protocol::ErrorChain;
 use kactor_streams::handshake::{
     UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
     requested_protocol,
@@ -109,7 +110,7 @@ pub(crate) fn spawn_session(
         };
         let sleep = move |time| env.sleep(time);
         if let Err(error) = session.serve(io, &nodes, &sleep).await {
-            tracing::debug!(%audit_id, %address, %error, "stream closed with an error");
+            tracing::debug!(%audit_id, %address, error = %ErrorChain(&error), "stream closed with an error");
         }
         drop(held); // This records the end of the request in the audit log.
     });

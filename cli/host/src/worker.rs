@@ -473,7 +473,9 @@ fn kubelet_renewal(
     let (dir, serving, key_pem) = (dir.clone(), serving.clone(), key.pem());
     let save = move |renewed: &RenewedCertificate| {
         let (cert_pem, key_pem) = (renewed.certificate.clone(), key_pem.clone());
-        serving.set(&TlsIdentity { cert_pem, key_pem }).map_err(|it| it.to_string())?;
+        serving
+            .set(&TlsIdentity { cert_pem, key_pem })
+            .map_err(|it| ErrorChain(&it).to_string())?;
         save_kubelet_certificate(&dir, &renewed.certificate, &renewed.ca)
             .map_err(|it| error_chain(&it))
     };

@@ -49,7 +49,7 @@ pub enum CsiError {
     Unpublished,
     #[error(transparent)]
     Call(#[from] GrpcCallError),
-    #[error("failed to {operation}")]
+    #[error("failed to {operation}: {source}")]
     Io { operation: &'static str, source: io::Error },
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kactor_drivers::{Image, RegistryAuth};
+use kactor_protocol::ErrorChain;
 
 use crate::digest::Digest;
 use crate::error::ImageError;
@@ -54,7 +55,9 @@ pub async fn pull(
     let mut mirror_failures = Vec::new();
     for endpoint in &endpoints {
         let error = match pull_from_endpoint(store, endpoint, reference, IDLE_TIMEOUT).await {
-            Err(error) if !matches!(error, ImageError::DiskFull { .. }) => error.to_string(),
+            Err(error) if !matches!(error, ImageError::DiskFull { .. }) => {
+                ErrorChain(&error).to_string()
+            }
             result => return result,
         };
         let cause = error.strip_prefix(&format!("{reference}: ")).unwrap_or(&error);

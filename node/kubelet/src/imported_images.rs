@@ -7,6 +7,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use kactor_ports::KubeletBackends;
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use kactor_streams::query::Query;
 
@@ -23,7 +24,7 @@ pub async fn serve(
     let failed =
         |cause: String| KubeletApiError::Failed(format!("failed to read {image}: {cause}"));
     let file = backends.driver.open_imported_content(image, query.get("digest")).await;
-    let file = file.map_err(|it| failed(it.to_string()))?.ok_or_else(|| {
+    let file = file.map_err(|it| failed(ErrorChain(&it).to_string()))?.ok_or_else(|| {
         KubeletApiError::NotFound(format!("{image} was not imported on this node"))
     })?;
     let chunks = futures::stream::unfold((backends.env.clone(), file), read_chunk);

@@ -12,6 +12,7 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kactor_ports::{Duplex, KubeletBackends, KubeletConnector};
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
 use kactor_streams::query::Query;
 use kactor_streams::{ContainerTarget, NodeStreams, PodTarget};
@@ -262,7 +263,9 @@ impl Kubelet {
 
     async fn sandboxes(&self) -> Result<Vec<kactor_drivers::SandboxStatus>, KubeletApiError> {
         let result = self.shared.backends.driver.list().await;
-        result.map_err(|it| KubeletApiError::Failed(format!("failed to list pods: {it}")))
+        result.map_err(|it| {
+            KubeletApiError::Failed(format!("failed to list pods: {}", ErrorChain(&it)))
+        })
     }
 
     async fn probe_metrics(&self) -> Result<Vec<ProbeMetric>, KubeletApiError> {

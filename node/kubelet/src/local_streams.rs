@@ -12,11 +12,11 @@ use futures::future::{Either, join, select};
 use futures::{SinkExt, StreamExt};
 use kactor_drivers::session::{ExecSession, WindowSize};
 use kactor_ports::{Duplex, LogStream, PodStreams, StreamSource};
-use kactor_protocol::Timestamp;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
     Channels, LogOptions, OpenStream, OpenStreamError, StreamId, StreamPurpose,
 };
+use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::node_streams::{CHANNEL_CHUNKS_MAX, CHUNK_BYTES_MAX};
 use kactor_streams::{
@@ -128,7 +128,7 @@ async fn copy_session(mut session: ExecSession, container_side: ContainerSideStr
     };
     let result = match exit {
         Ok(exit) => CommandOutcome::Exited(exit.code),
-        Err(error) => CommandOutcome::Failed(error.to_string()),
+        Err(error) => CommandOutcome::Failed(ErrorChain(&error).to_string()),
     };
     let _ = outcome.send(result); // Fails only if the client has just disconnected.
 }

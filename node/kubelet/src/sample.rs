@@ -12,7 +12,7 @@ use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{ContainerId, NetworkMode, QosClass, Resources};
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus, SandboxStatus};
 use kactor_ports::{KubeletBackends, PodVolumeStats};
-use kactor_protocol::Timestamp;
+use kactor_protocol::{ErrorChain, Timestamp};
 use tokio::sync::Mutex;
 
 use crate::host_stats::{FileSystemStats, HostStatsSource, HostUsage, InterfaceStats};
@@ -124,7 +124,9 @@ impl StatsSampler {
         }
         match self.backends.driver.list().await {
             Ok(sandboxes) => self.sample_pods(&sandboxes, &mut sample).await,
-            Err(error) => sample.failures.push(format!("failed to list pods: {error}")),
+            Err(error) => {
+                sample.failures.push(format!("failed to list pods: {}", ErrorChain(&error)))
+            }
         }
         sample
     }
@@ -151,7 +153,9 @@ impl StatsSampler {
                             self.backends.env.wall(),
                         ));
                     }
-                    Some(Err(error)) => sample.failures.push(format!("{}: {error}", status.id())),
+                    Some(Err(error)) => {
+                        sample.failures.push(format!("{}: {}", status.id(), ErrorChain(&error)))
+                    }
                     None => break,
                 }
             }

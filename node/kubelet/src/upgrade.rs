@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::handshake::{
     UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
@@ -105,7 +106,7 @@ fn spawn_session(
         };
         let sleep = move |duration| sleep_env.sleep(duration);
         if let Err(error) = session.serve(io, &node_streams, &sleep).await {
-            tracing::debug!(%error, "kubelet API stream failed");
+            tracing::debug!(error = %ErrorChain(&error), "kubelet API stream failed");
         }
     });
 }

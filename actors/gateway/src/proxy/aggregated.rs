@@ -10,6 +10,7 @@ use http::HeaderMap;
 use http::header::{CONNECTION, HeaderName, HeaderValue, LOCATION, UPGRADE};
 use kactor_api::egress::ExtensionServer;
 use kactor_api::{AggregatedApi, Attributes, Resource, Status, User};
+use kactor_protocol::ErrorChain;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{forward, open_service, target_uri, unreachable};
@@ -115,7 +116,7 @@ pub(crate) async fn connect(
     let service = (server.namespace.as_str(), server.name.as_str(), server.port);
     let stream = open_service(api_server, context, service).await?;
     let identity = api_server.front_proxy().map(|it| it.identity(&api_server.env)).transpose();
-    let identity = identity.map_err(|it| Status::internal(&it.to_string()))?;
+    let identity = identity.map_err(|it| Status::internal(&ErrorChain(&it).to_string()))?;
     let ca_bundle = (!server.skip_tls_verify).then_some(server.ca_bundle.as_slice());
     let host = server.host();
     let tls = tls_outgoing::connect_as(stream, &host, ca_bundle, identity.as_ref());

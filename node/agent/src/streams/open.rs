@@ -17,6 +17,7 @@ use kactor_drivers::spec::{ContainerId, Stdin, Terminal};
 use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
 use kactor_pod::spec::Metadata;
 use kactor_ports::{LogStream, PodDialer, PodStreams, StreamSource};
+use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{Channels, LogOptions, OpenStream, OpenStreamError, StreamPurpose};
 use kactor_runtime::env::Env;
 
@@ -149,8 +150,11 @@ async fn find_sandbox(
         namespace: request.namespace.clone(),
         pod: request.pod.clone(),
     };
-    let sandboxes =
-        ctx.driver.list().await.map_err(|it| OpenStreamError::Failed(it.to_string()))?;
+    let sandboxes = ctx
+        .driver
+        .list()
+        .await
+        .map_err(|it| OpenStreamError::Failed(ErrorChain(&it).to_string()))?;
     let matches_request = |it: &SandboxStatus| {
         let has_name = it.spec.namespace == request.namespace && it.spec.name == request.pod;
         has_name && request.uid.as_ref().is_none_or(|uid| uid.as_str() == it.spec.id.0)

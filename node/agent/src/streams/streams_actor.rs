@@ -17,7 +17,7 @@ use kactor_protocol::node::{
     OpenStream, OpenStreamError, STREAM_CHUNK_BYTES_MAX, StreamChannel, StreamCredit, StreamData,
     StreamEnd, StreamEnded, StreamId, StreamPurpose, StreamResize,
 };
-use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
+use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
 use kactor_runtime::prelude::*;
 use kactor_runtime::window::{CHUNKS_MAX, SendWindow, chunk_cost};
 use kactor_runtime::{MessageOrigin, PeerDown};
@@ -201,7 +201,7 @@ impl StreamCopier {
         };
         match exit {
             Ok(exit) => StreamEnd::Exit(exit.code),
-            Err(error) => StreamEnd::Failed(error.to_string()),
+            Err(error) => StreamEnd::Failed(ErrorChain(&error).to_string()),
         }
     }
 

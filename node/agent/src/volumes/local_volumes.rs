@@ -115,7 +115,7 @@ async fn expand_with_retry(ctx: &VolumeContext, volume: &Value) {
         if let Some(system) = &ctx.system {
             system.record_trace_event(
                 format!("//persistentvolumes//{name}"),
-                format!("failed to expand: {error}"),
+                format!("failed to expand: {}", ErrorChain(&error)),
             );
         }
         ctx.env.sleep(backoff).await;
