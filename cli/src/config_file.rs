@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, anyhow, ensure};
 use kactor_host::text_file;
 
-pub use self::document::{Entry, EntryValue};
+pub use self::document::{DocumentEntry, EntryValue};
 
 mod document;
 
@@ -21,7 +21,7 @@ const DROP_INS_MAX: usize = 100;
 
 pub struct ConfigFile {
     pub path: PathBuf,
-    pub entries: Vec<Entry>,
+    pub entries: Vec<DocumentEntry>,
 }
 
 impl ConfigFile {

@@ -89,7 +89,7 @@ struct ModelState {
     leader: Option<ModelLeader>,
     /// The earliest time of the next election.
     election_at: Option<Duration>,
-    replicas: BTreeMap<ReplicaId, ReplicaState>,
+    replicas: BTreeMap<ReplicaId, ModelReplicaState>,
     voters: BTreeSet<ReplicaId>,
     next_tick: Duration,
     n_boots: u64,
@@ -120,7 +120,7 @@ enum ModelPayload {
     Remove(ReplicaId),
 }
 
-struct ReplicaState {
+struct ModelReplicaState {
     host: HostId,
     /// Set while the replica's process is running.
     running: Option<RunningReplica>,
@@ -150,7 +150,7 @@ impl ModelLog {
         (voters, is_reachable): (BTreeMap<ReplicaId, HostId>, ReachabilityFn),
     ) -> Self {
         let replicas =
-            voters.iter().map(|(id, host)| (*id, ReplicaState::new(host.clone()))).collect();
+            voters.iter().map(|(id, host)| (*id, ModelReplicaState::new(host.clone()))).collect();
         let model = ModelState {
             rng,
             timings,
@@ -184,7 +184,8 @@ impl ModelLog {
         model.n_boots += 1;
         let boot_id = model.n_boots;
         model.stop(id);
-        let replica = model.replicas.entry(id).or_insert_with(|| ReplicaState::new(host.clone()));
+        let replica =
+            model.replicas.entry(id).or_insert_with(|| ModelReplicaState::new(host.clone()));
         let shared_state =
             SharedState::with_observer(std::mem::take(&mut replica.saved_state), observer);
         let running = RunningReplica {
@@ -226,7 +227,7 @@ impl ModelLog {
     }
 }
 
-impl ReplicaState {
+impl ModelReplicaState {
     fn new(host: HostId) -> Self {
         Self { host, running: None, saved_state: ClusterState::new(), applied_index: 0 }
     }
@@ -281,7 +282,7 @@ impl ModelState {
     }
 
     fn can_reach(&self, from: ReplicaId, to: ReplicaId) -> bool {
-        let host = |id| self.replicas.get(&id).map(|it: &ReplicaState| &it.host);
+        let host = |id| self.replicas.get(&id).map(|it: &ModelReplicaState| &it.host);
         from == to
             || host(from).zip(host(to)).is_some_and(|(from, to)| (self.is_reachable)(from, to))
     }
@@ -456,7 +457,7 @@ impl ModelState {
                 None
             }
             ModelPayload::AddLearner(id, host) => {
-                self.replicas.entry(id).or_insert_with(|| ReplicaState::new(host));
+                self.replicas.entry(id).or_insert_with(|| ModelReplicaState::new(host));
                 None
             }
             ModelPayload::Remove(id) => {

@@ -57,7 +57,7 @@ pub(crate) use topology::copy_topology_labels;
 
 /// The plugins, in the same order as in kube-apiserver.
 static PLUGINS: &[&dyn AdmissionPlugin] = &[
-    &undeletable::Undeletable,
+    &undeletable::SystemObjectProtection,
     &limit_ranger::LimitRanger,
     &service_account::ServiceAccountAdmission,
     &mountable_secrets::MountableSecrets,
@@ -81,7 +81,7 @@ static PLUGINS: &[&dyn AdmissionPlugin] = &[
     &policy_params::PolicyParams,
     &device_admin_access::DeviceAdminAccess,
     &resource_claim_status::ResourceClaimStatus,
-    &resource_quota::ResourceQuota,
+    &resource_quota::ResourceQuotaAdmission,
 ];
 
 impl AdmissionContext<'_> {

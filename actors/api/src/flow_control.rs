@@ -103,10 +103,10 @@ impl StoredFlowConfig {
 /// A cache of all FlowSchemas and priority levels.
 pub(crate) struct FlowControlCache {
     store: StoreReader,
-    state: Mutex<CacheState>,
+    state: Mutex<FlowControlCacheState>,
 }
 
-struct CacheState {
+struct FlowControlCacheState {
     mirror: MirrorWatch,
     config: StoredFlowConfig,
     generation: u64,
@@ -117,7 +117,7 @@ struct CacheState {
 impl FlowControlCache {
     pub fn new(store: StoreReader) -> Self {
         let mirror = MirrorWatch::new(PREFIX);
-        let state = Mutex::new(CacheState {
+        let state = Mutex::new(FlowControlCacheState {
             mirror,
             config: StoredFlowConfig::default(),
             generation: 0,
@@ -128,7 +128,7 @@ impl FlowControlCache {
 
     pub fn current(&self) -> Arc<FlowControlConfig> {
         let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let CacheState { mirror, config, generation, snapshot } = &mut *guard;
+        let FlowControlCacheState { mirror, config, generation, snapshot } = &mut *guard;
         self.store.drain(mirror, |event| {
             *snapshot = None;
             match event {

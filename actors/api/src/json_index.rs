@@ -14,12 +14,12 @@ use crate::json_text::{closing_quote, literal_end, next_quote_or_backslash};
 pub struct JsonIndex {
     text: Bytes,
     /// The values and member names, in the order in which they start.
-    tokens: Vec<Token>,
+    tokens: Vec<JsonToken>,
     /// While loading, the tokens of the arrays and objects that have not ended yet.
     open: Vec<usize>,
 }
 
-struct Token {
+struct JsonToken {
     start: usize,
     end: usize,
     /// The first token after this value and all that it contains.
@@ -90,7 +90,7 @@ impl JsonIndex {
                 _ => literal_end(text, start),
             };
             let next = self.tokens.len() + 1;
-            self.tokens.push(Token { start, end: offset, next, json_type, has_escapes });
+            self.tokens.push(JsonToken { start, end: offset, next, json_type, has_escapes });
             if self.open.is_empty() {
                 return Some(offset);
             }
@@ -112,7 +112,7 @@ pub struct JsonNode<'a> {
 
 impl<'a> JsonNode<'a> {
     #[inline]
-    fn token(self) -> &'a Token {
+    fn token(self) -> &'a JsonToken {
         &self.index.tokens[self.position]
     }
 

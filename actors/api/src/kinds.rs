@@ -34,10 +34,10 @@ const TERMINATING_VERBS: &[Verb] = &[
 /// A cache of the served kinds.
 pub(crate) struct KindCache {
     store: StoreReader,
-    inner: Mutex<CacheState>,
+    inner: Mutex<KindCacheState>,
 }
 
-struct CacheState {
+struct KindCacheState {
     mirror: MirrorWatch,
     /// The CRDs by name.
     crds: BTreeMap<String, Arc<CachedCrd>>,
@@ -96,7 +96,7 @@ impl KindSnapshot {
 impl KindCache {
     pub fn new(store: StoreReader) -> Self {
         let mirror = MirrorWatch::new(CRD_PREFIX);
-        let state = CacheState {
+        let state = KindCacheState {
             mirror,
             crds: BTreeMap::new(),
             fallback_kinds: Vec::new(),
@@ -121,7 +121,7 @@ impl KindCache {
 
     fn snapshot(&self) -> Arc<KindSnapshot> {
         let mut guard = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let CacheState {
+        let KindCacheState {
             mirror,
             crds: crds_by_name,
             fallback_kinds,

@@ -44,14 +44,14 @@ pub(crate) struct AdmissionConfig {
 /// A cache of all webhook configurations and policies.
 pub(crate) struct AdmissionConfigCache {
     store: StoreReader,
-    inner: Mutex<CacheState>,
+    inner: Mutex<AdmissionCacheState>,
 }
 
-struct CacheState {
+struct AdmissionCacheState {
     mirror: MirrorWatch,
     configurations: BTreeMap<Key, Vec<Arc<AdmissionWebhook>>>,
     are_webhooks_frozen: bool,
-    policies: policies::PolicyCache,
+    policies: policies::AdmissionPolicyCache,
     /// `None` after a change, until the snapshot is rebuilt.
     snapshot: Option<Arc<AdmissionConfig>>,
 }
@@ -59,8 +59,9 @@ struct CacheState {
 impl AdmissionConfigCache {
     pub fn new(store: StoreReader) -> Self {
         let mirror = MirrorWatch::new(&format!("/{GROUP}/"));
-        let (configurations, policies) = (BTreeMap::new(), policies::PolicyCache::default());
-        let state = CacheState {
+        let (configurations, policies) =
+            (BTreeMap::new(), policies::AdmissionPolicyCache::default());
+        let state = AdmissionCacheState {
             mirror,
             configurations,
             are_webhooks_frozen: false,
@@ -80,7 +81,7 @@ impl AdmissionConfigCache {
     /// Returns the current webhooks and policies.
     pub fn current(&self) -> Arc<AdmissionConfig> {
         let mut guard = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
-        let CacheState { mirror, configurations, are_webhooks_frozen, policies, snapshot } =
+        let AdmissionCacheState { mirror, configurations, are_webhooks_frozen, policies, snapshot } =
             &mut *guard;
         let mut ignored = BTreeMap::new();
         let updated = if *are_webhooks_frozen { &mut ignored } else { &mut *configurations };
@@ -89,7 +90,7 @@ impl AdmissionConfigCache {
             match event {
                 MirrorEvent::Reset => {
                     updated.clear();
-                    *policies = policies::PolicyCache::default();
+                    *policies = policies::AdmissionPolicyCache::default();
                 }
                 MirrorEvent::Put(it) => match phase_of(&it.key) {
                     Some(phase) => {
@@ -117,7 +118,7 @@ impl AdmissionConfig {
 
     fn new(
         configurations: &BTreeMap<Key, Vec<Arc<AdmissionWebhook>>>,
-        policies: &policies::PolicyCache,
+        policies: &policies::AdmissionPolicyCache,
     ) -> Self {
         let webhooks = configurations.values().flatten().cloned();
         let (mutating, validating) = webhooks.partition(|it| it.phase == AdmissionPhase::Mutating);

@@ -35,7 +35,7 @@ pub struct Token {
 /// A string that is not a valid join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid join token (expected the output of `kactor token create`): {reason}")]
-pub struct TokenError {
+pub struct JoinTokenError {
     pub reason: &'static str,
 }
 
@@ -74,28 +74,28 @@ impl fmt::Debug for Token {
 }
 
 /// Splits a credential into `id` and `secret`.
-pub fn split_credential(credential: &str) -> Result<(&str, &str), TokenError> {
+pub fn split_credential(credential: &str) -> Result<(&str, &str), JoinTokenError> {
     let (id, secret) = credential
         .split_once('.')
-        .ok_or(TokenError { reason: "no dot between the ID and the secret" })?;
+        .ok_or(JoinTokenError { reason: "no dot between the ID and the secret" })?;
     let is_hex = |text: &str, n_bytes: usize| {
         text.len() == 2 * n_bytes && text.bytes().all(|it| it.is_ascii_hexdigit())
     };
     if !is_hex(id, ID_BYTES) || !is_hex(secret, SECRET_BYTES) {
-        return Err(TokenError { reason: "the ID or secret is truncated or malformed" });
+        return Err(JoinTokenError { reason: "the ID or secret is truncated or malformed" });
     }
     Ok((id, secret))
 }
 
 impl FromStr for Token {
-    type Err = TokenError;
+    type Err = JoinTokenError;
 
-    fn from_str(text: &str) -> Result<Self, TokenError> {
+    fn from_str(text: &str) -> Result<Self, JoinTokenError> {
         let (credential, ca) =
-            text.rsplit_once('.').ok_or(TokenError { reason: "no dots between its parts" })?;
+            text.rsplit_once('.').ok_or(JoinTokenError { reason: "no dots between its parts" })?;
         let ca = ca
             .parse()
-            .map_err(|_| TokenError { reason: "the CA hash is truncated or malformed" })?;
+            .map_err(|_| JoinTokenError { reason: "the CA hash is truncated or malformed" })?;
         let (id, secret) = split_credential(credential)?;
         Ok(Self { id: id.to_owned(), secret: secret.to_owned(), ca })
     }

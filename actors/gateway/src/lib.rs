@@ -70,5 +70,5 @@ pub use pki::{CertificateSubject, FrontProxy, Pki, PkiError, ServingNames, TlsId
 pub use read_body::BODY_BYTES_MAX;
 pub use reply::ReplyBody;
 pub use tls_outgoing::{SkipVerification, client_config as tls_client_config, system_roots_pem};
-pub use ui::{SessionClient, UiFile, WebUi};
+pub use ui::{UiFile, UiSessionClient, WebUi};
 pub use user_limiter::UserLimits;

@@ -12,7 +12,7 @@ use http::{HeaderMap, Response, StatusCode};
 use kactor_api::{Resource, Status};
 use kactor_protocol::time::Timestamp;
 use kactor_streams::handshake::{
-    UpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_log,
+    HttpUpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_log,
     requested_protocol,
 };
 use kactor_streams::remote_command::ChannelEncoding;
@@ -82,7 +82,7 @@ pub(crate) async fn serve(
 /// For a WebSocket client, returns the 101 response and the negotiated encoding.
 fn websocket_handshake(
     headers: &HeaderMap,
-) -> Result<Option<(Reply, ChannelEncoding)>, UpgradeError> {
+) -> Result<Option<(Reply, ChannelEncoding)>, HttpUpgradeError> {
     let Ok(UpgradeProtocol::WebSocket) = requested_protocol(headers) else { return Ok(None) };
     let mut response = Response::new(ReplyBody::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

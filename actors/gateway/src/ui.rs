@@ -30,7 +30,7 @@ mod tokens;
 
 pub(crate) use scope::check_session_scope;
 use scope::{Subrequest, is_sign_in};
-use tokens::{Credential, TokenKind};
+use tokens::{Credential, UiTokenKind};
 pub(crate) use tokens::{UiToken, UiTokens};
 
 /// How often the credential behind a session's watch or log stream is authenticated again.
@@ -68,17 +68,17 @@ pub trait WebUi: Send + Sync {
     fn file(&self, path: &str) -> Option<UiFile>;
 
     /// Explains the state of the object with this store key.
-    fn explain<'a>(&self, client: &'a SessionClient, key: &'a str) -> BoxFuture<'a, Value>;
+    fn explain<'a>(&self, client: &'a UiSessionClient, key: &'a str) -> BoxFuture<'a, Value>;
 }
 
 /// Sends requests through the whole pipeline, as the user of a session.
-pub struct SessionClient {
+pub struct UiSessionClient {
     api_server: Arc<ApiServer>,
     connection: Arc<ConnectionInfo>,
     token: UiToken,
 }
 
-impl SessionClient {
+impl UiSessionClient {
     /// Returns the response's status code and JSON body.
     pub async fn get(&self, path: &str) -> Result<(u16, Value), Status> {
         let request = Request::get(path)
@@ -146,11 +146,14 @@ impl ApiServer {
         route: &Route,
     ) -> Result<User, Status> {
         let is_link = is_sign_in(http.method(), route);
-        self.authenticate_token(token, if is_link { TokenKind::Link } else { TokenKind::Session })
-            .await
+        self.authenticate_token(
+            token,
+            if is_link { UiTokenKind::Link } else { UiTokenKind::Session },
+        )
+        .await
     }
 
-    async fn authenticate_token(&self, token: &UiToken, kind: TokenKind) -> Result<User, Status> {
+    async fn authenticate_token(&self, token: &UiToken, kind: UiTokenKind) -> Result<User, Status> {
         let credential = self.ui_tokens.credential(token, kind, self.env.wall());
         let Credential { mut peer, authorization } = credential.ok_or_else(Status::unauthorized)?;
         if let ClientIdentity::Verified { chain, .. } = &peer {
@@ -171,7 +174,7 @@ impl ApiServer {
         let session_ended = async move {
             loop {
                 api_server.env.sleep(STREAM_CHECK_INTERVAL).await;
-                if api_server.authenticate_token(&token, TokenKind::Session).await.is_err() {
+                if api_server.authenticate_token(&token, UiTokenKind::Session).await.is_err() {
                     return;
                 }
             }
@@ -211,7 +214,7 @@ impl ApiServer {
                 let key = request.query.get_non_empty("key");
                 let key = key.ok_or_else(|| Status::bad_request("the key parameter is missing"))?;
                 let connection = request.connection.clone();
-                let client = SessionClient { api_server: Arc::clone(self), connection, token };
+                let client = UiSessionClient { api_server: Arc::clone(self), connection, token };
                 let explain = async { Ok(web_ui.explain(&client, &key).await) };
                 Ok(reply::json(200, &self.with_deadline(request.deadline, explain).await?))
             }

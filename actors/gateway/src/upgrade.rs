@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use kactor_api::{Resource, Status, StatusReason};
 use kactor_protocol::ErrorChain;
 use kactor_streams::handshake::{
-    UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
+    HttpUpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
     requested_protocol,
 };
 use kactor_streams::{AttachRequest, ExecRequest, StdStreams, StreamError};
@@ -128,10 +128,10 @@ fn open_error_status(error: StreamError) -> Status {
     }
 }
 
-pub(crate) fn handshake_error_status(error: UpgradeError) -> Status {
+pub(crate) fn handshake_error_status(error: HttpUpgradeError) -> Status {
     match error {
-        UpgradeError::BadRequest(message) => Status::bad_request(message),
-        UpgradeError::Forbidden(message) => Status::new(StatusReason::Forbidden, message),
+        HttpUpgradeError::BadRequest(message) => Status::bad_request(message),
+        HttpUpgradeError::Forbidden(message) => Status::new(StatusReason::Forbidden, message),
     }
 }
 
@@ -184,8 +184,8 @@ mod tests {
 
     #[test]
     fn upgrade_errors_map_to_status() {
-        assert_eq!(handshake_error_status(UpgradeError::BadRequest("no".to_owned())).code, 400);
-        assert_eq!(handshake_error_status(UpgradeError::Forbidden("no".to_owned())).code, 403);
+        assert_eq!(handshake_error_status(HttpUpgradeError::BadRequest("no".to_owned())).code, 400);
+        assert_eq!(handshake_error_status(HttpUpgradeError::Forbidden("no".to_owned())).code, 403);
         let status =
             open_error_status(StreamError::Failed("container not found (\"app\")".to_owned()));
         let expected = "unable to upgrade connection: container not found (\"app\")";

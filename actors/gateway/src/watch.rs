@@ -7,10 +7,10 @@ use futures::{Stream, StreamExt, stream};
 use http::{HeaderMap, StatusCode};
 use kactor_api::{ObjectWatch, Resource, Status, WatchEvent, WatchRequest};
 use kactor_streams::handshake::{
-    UpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_watch,
+    HttpUpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_watch,
     requested_protocol,
 };
-use kactor_streams::websocket::MessageKind;
+use kactor_streams::websocket::WebSocketMessageKind;
 
 use crate::api_server::ApiServer;
 use crate::http_request::HttpRequest;
@@ -61,9 +61,9 @@ pub(crate) async fn serve(
     }
     let (kind, events) = match negotiated.encoding {
         Encoding::Protobuf => {
-            (MessageKind::Binary, frames.map(|it| it.slice(LENGTH_PREFIX_BYTES..)).boxed())
+            (WebSocketMessageKind::Binary, frames.map(|it| it.slice(LENGTH_PREFIX_BYTES..)).boxed())
         }
-        _ => (MessageKind::Text, frames),
+        _ => (WebSocketMessageKind::Text, frames),
     };
     let stall_max = http_request.deadline.remaining(api_server.env.monotonic());
     spawn_session(
@@ -75,7 +75,7 @@ pub(crate) async fn serve(
 }
 
 /// Turns `reply` into a 101 if the client requests a WebSocket.
-fn accept_websocket(headers: &HeaderMap, reply: &mut Reply) -> Result<bool, UpgradeError> {
+fn accept_websocket(headers: &HeaderMap, reply: &mut Reply) -> Result<bool, HttpUpgradeError> {
     let Ok(UpgradeProtocol::WebSocket) = requested_protocol(headers) else { return Ok(false) };
     accept_upgrade(UpgradeProtocol::WebSocket, headers, reply.headers_mut())?;
     negotiate_watch(headers, reply.headers_mut());

@@ -31,10 +31,10 @@ pub const TELL_WAIT_MAX: Duration = Duration::from_secs(30);
 /// A handle for sending messages to an actor. Cheap to clone; does not keep the actor alive.
 pub struct ActorRef<A: Actor> {
     system: ActorSystem,
-    location: Location<A>,
+    location: ActorLocation<A>,
 }
 
-enum Location<A: Actor> {
+enum ActorLocation<A: Actor> {
     Local(Arc<ActorCell<A>>),
     Remote(Arc<ActorAddress>, PhantomData<fn(A)>),
 }
@@ -42,8 +42,10 @@ enum Location<A: Actor> {
 impl<A: Actor> Clone for ActorRef<A> {
     fn clone(&self) -> Self {
         let location = match &self.location {
-            Location::Local(cell) => Location::Local(cell.clone()),
-            Location::Remote(address, _) => Location::Remote(address.clone(), PhantomData),
+            ActorLocation::Local(cell) => ActorLocation::Local(cell.clone()),
+            ActorLocation::Remote(address, _) => {
+                ActorLocation::Remote(address.clone(), PhantomData)
+            }
         };
         Self { system: self.system.clone(), location }
     }
@@ -58,17 +60,17 @@ pub struct UndeliveredMessage<M> {
 
 impl<A: Inspect> ActorRef<A> {
     pub(crate) fn local(system: ActorSystem, cell: Arc<ActorCell<A>>) -> Self {
-        Self { system, location: Location::Local(cell) }
+        Self { system, location: ActorLocation::Local(cell) }
     }
 
     pub(crate) fn remote(system: ActorSystem, address: ActorAddress) -> Self {
-        Self { system, location: Location::Remote(Arc::new(address), PhantomData) }
+        Self { system, location: ActorLocation::Remote(Arc::new(address), PhantomData) }
     }
 
     pub fn address(&self) -> &ActorAddress {
         match &self.location {
-            Location::Local(cell) => &cell.info.address,
-            Location::Remote(address, _) => address,
+            ActorLocation::Local(cell) => &cell.info.address,
+            ActorLocation::Remote(address, _) => address,
         }
     }
 
@@ -89,8 +91,10 @@ impl<A: Inspect> ActorRef<A> {
         let (this, trace_context) = (self.clone(), self.system.trace_context());
         async move {
             match &this.location {
-                Location::Local(cell) => tell_local(&this.system, cell, body, trace_context).await,
-                Location::Remote(address, _) => {
+                ActorLocation::Local(cell) => {
+                    tell_local(&this.system, cell, body, trace_context).await
+                }
+                ActorLocation::Remote(address, _) => {
                     remote::tell(&this.system, address, body, trace_context).await
                 }
             }
@@ -102,7 +106,7 @@ impl<A: Inspect> ActorRef<A> {
     where
         A: Handler<Tell<M>>,
     {
-        let Location::Local(cell) = &self.location else {
+        let ActorLocation::Local(cell) = &self.location else {
             let reason =
                 Rejection::Malformed { reason: "try_tell cannot send to a remote actor".into() };
             return Err(UndeliveredMessage { body, reason });
@@ -134,11 +138,11 @@ impl<A: Inspect> ActorRef<A> {
         B: Actor<Context = Context<B>>,
     {
         let undelivered = match self.location {
-            Location::Local(_) => match self.try_tell(body) {
+            ActorLocation::Local(_) => match self.try_tell(body) {
                 Ok(()) => return,
                 Err(undelivered) => undelivered.body,
             },
-            Location::Remote(..) => body,
+            ActorLocation::Remote(..) => body,
         };
         ctx.wait(self.tell(undelivered).into_actor(sender).map(|_, _, _| ()));
     }
@@ -155,10 +159,10 @@ impl<A: Inspect> ActorRef<A> {
         let (this, trace_context) = (self.clone(), self.system.trace_context());
         async move {
             match &this.location {
-                Location::Local(cell) => {
+                ActorLocation::Local(cell) => {
                     ask_local(&this.system, cell, body, trace_context, deadline).await
                 }
-                Location::Remote(address, _) => {
+                ActorLocation::Remote(address, _) => {
                     remote::ask(&this.system, address, body, trace_context, deadline).await
                 }
             }
@@ -229,7 +233,7 @@ impl<A: Inspect> ActorRef<A> {
         &self,
         route: impl FnOnce(Arc<ActorCell<A>>, MessageCodec<M>) -> RemoteRoute,
     ) -> &Self {
-        let (Location::Local(cell), Some(codec)) = (&self.location, M::codec()) else {
+        let (ActorLocation::Local(cell), Some(codec)) = (&self.location, M::codec()) else {
             panic!("remote routes require a local actor and a message from the message table");
         };
         let id = codec.id;

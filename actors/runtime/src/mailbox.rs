@@ -124,12 +124,12 @@ pub(crate) struct MailboxPermit(
 );
 
 pub(crate) struct Mailbox<A: Actor> {
-    queue: Mutex<Queue<A>>,
+    queue: Mutex<MailboxQueue<A>>,
     capacity: Arc<Semaphore>,
     len_max: u32,
 }
 
-struct Queue<A: Actor> {
+struct MailboxQueue<A: Actor> {
     messages: VecDeque<(Envelope<A>, Option<MailboxPermit>)>,
     /// Number of messages dequeued so far: message n is at index `n - dequeued`.
     dequeued: u64,
@@ -156,7 +156,7 @@ pub(crate) struct QueuedMessage {
 impl<A: Actor> Mailbox<A> {
     pub(crate) fn new(len_max: u32) -> Self {
         assert!(len_max > 0, "mailbox capacity must be at least 1");
-        let queue = Queue {
+        let queue = MailboxQueue {
             messages: VecDeque::new(),
             dequeued: 0,
             position_by_key: BTreeMap::new(),
@@ -168,7 +168,7 @@ impl<A: Actor> Mailbox<A> {
         Self { queue: Mutex::new(queue), capacity, len_max }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue<A>> {
+    fn lock(&self) -> MutexGuard<'_, MailboxQueue<A>> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

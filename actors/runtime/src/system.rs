@@ -50,7 +50,7 @@ struct ActorSystemInner {
     incarnation: Incarnation,
     delivery: LocalDelivery,
     transport: Option<Arc<dyn Transport>>,
-    registry: Mutex<Registry>,
+    registry: Mutex<ActorRegistry>,
     dead_letters: DeadLetters,
     trace_events: TraceEventLog,
     next_message_id: AtomicU64,
@@ -62,7 +62,7 @@ struct ActorSystemInner {
 }
 
 #[derive(Default)]
-struct Registry {
+struct ActorRegistry {
     actors: BTreeMap<ActorName, Arc<dyn RegistryEntry>>,
     watches: BTreeMap<ActorName, Vec<Recipient<ActorDown>>>,
     peer_watches: BTreeMap<HostId, Vec<Recipient<PeerDown>>>,
@@ -492,7 +492,7 @@ impl ActorSystem {
             .collect()
     }
 
-    fn registry(&self) -> MutexGuard<'_, Registry> {
+    fn registry(&self) -> MutexGuard<'_, ActorRegistry> {
         self.0.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -58,7 +58,7 @@ impl NodeClass {
 }
 
 #[derive(Debug)]
-struct NodeEntry {
+struct ClassifiedNode {
     /// The node's `node_version` in the node cache when it was classified.
     version: u64,
     properties: Arc<NodeProperties>,
@@ -72,7 +72,7 @@ pub struct NodeClasses {
     interned_properties: BTreeMap<Arc<NodeProperties>, (u64, usize)>,
     last_properties_id: u64,
     classes: BTreeMap<(u64, NodeLoad), NodeClass>,
-    entries: BTreeMap<usize, NodeEntry>,
+    entries: BTreeMap<usize, ClassifiedNode>,
 }
 
 impl NodeClasses {
@@ -103,7 +103,7 @@ impl NodeClasses {
         }
         let entry = match previous {
             Some(it) if it.version == version => {
-                NodeEntry { class_key: (it.class_key.0, load), ..it }
+                ClassifiedNode { class_key: (it.class_key.0, load), ..it }
             }
             previous => {
                 let properties = Arc::new(properties());
@@ -111,7 +111,7 @@ impl NodeClasses {
                 if let Some(it) = previous {
                     self.release_properties(&it.properties);
                 }
-                NodeEntry {
+                ClassifiedNode {
                     version,
                     properties,
                     class_key,
@@ -131,7 +131,7 @@ impl NodeClasses {
         }
     }
 
-    fn remove_from_class(&mut self, node: usize, entry: &NodeEntry) {
+    fn remove_from_class(&mut self, node: usize, entry: &ClassifiedNode) {
         let class =
             self.classes.get_mut(&entry.class_key).expect("a classified node is in its class");
         class.0.remove(&(entry.hash, node));

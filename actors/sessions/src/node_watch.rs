@@ -102,7 +102,7 @@ pub fn restore_epoch(api: &Api) -> u64 {
 
 /// The batch that is being collected.
 #[derive(Default)]
-struct PendingBatch {
+struct PendingWatchBatch {
     changes: Vec<ObjectChange>,
     bytes: usize,
     /// The revision of the last event, even if that was only a bookmark.
@@ -111,7 +111,7 @@ struct PendingBatch {
     first_added: Option<Revision>,
 }
 
-impl PendingBatch {
+impl PendingWatchBatch {
     fn push(&mut self, event: &WatchEvent) {
         if event.event_type == EventType::Added {
             self.first_added.get_or_insert(event.revision);
@@ -216,7 +216,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
         {
             return Ok(watch_end);
         }
-        let mut batch = PendingBatch::default();
+        let mut batch = PendingWatchBatch::default();
         loop {
             // Add the events that are ready to the batch, and send it when no more are ready.
             let ready = match batch.last_revision {
@@ -236,7 +236,8 @@ impl<T: BatchSink> NodeWatchTask<T> {
                     let trace = batch
                         .trace_revision()
                         .map_or(TraceId::NONE, |it| state_machine.trace_of(it));
-                    let PendingBatch { changes, last_revision, .. } = std::mem::take(&mut batch);
+                    let PendingWatchBatch { changes, last_revision, .. } =
+                        std::mem::take(&mut batch);
                     let revision = last_revision.unwrap_or_default();
                     let position = WatchPosition { restore_epoch, revision };
                     let sent = self.send(BatchKind::Continue, changes, position);
@@ -256,7 +257,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
         restore_epoch: u64,
     ) -> Option<WatchEnd> {
         let start = WatchPosition { restore_epoch, revision: Revision::default() };
-        let mut batch = PendingBatch::default();
+        let mut batch = PendingWatchBatch::default();
         // An empty batch makes the node discard any unfinished relist.
         if !self.send(BatchKind::Relist, vec![], start).await {
             return Some(WatchEnd::NodeGone);
@@ -276,7 +277,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
                 _ => batch.push(&event),
             }
             if batch.is_full() {
-                let PendingBatch { changes, .. } = std::mem::take(&mut batch);
+                let PendingWatchBatch { changes, .. } = std::mem::take(&mut batch);
                 if !self.send(BatchKind::Relist, changes, start).await {
                     return Some(WatchEnd::NodeGone);
                 }

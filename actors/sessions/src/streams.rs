@@ -24,8 +24,8 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::window::{CHUNKS_MAX, SendWindow, chunk_cost};
 use kactor_runtime::{ActorSystem, MessageOrigin, PeerDown, Recipient, RequestSender};
 use kactor_streams::node_streams::{
-    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
-    ContainerStreams, DialRequest, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
+    AttachRequest, BoxFuture, ContainerOutput, ContainerSideStreams, ContainerStreams, DialRequest,
+    ExecOutcome, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
     PortForwardRequest, PortSideStreams, StdStreams, StreamError, TerminalSize,
 };
 
@@ -401,7 +401,7 @@ async fn forward_resizes(
 async fn copy_output(
     mut opened: OpenedStream,
     mut output: mpsc::Sender<ContainerOutput>,
-    outcome: oneshot::Sender<CommandOutcome>,
+    outcome: oneshot::Sender<ExecOutcome>,
 ) {
     loop {
         let next = opened.next();
@@ -429,16 +429,16 @@ async fn copy_output(
             Some(InboundStreamMessage::Ended(end)) => {
                 drop(output);
                 let _ = outcome.send(match end {
-                    StreamEnd::Exit(code) => CommandOutcome::Exited(code),
-                    StreamEnd::Failed(reason) => CommandOutcome::Failed(reason),
+                    StreamEnd::Exit(code) => ExecOutcome::Exited(code),
+                    StreamEnd::Failed(reason) => ExecOutcome::Failed(reason),
                     StreamEnd::Cancelled => {
-                        CommandOutcome::Failed("the node ended the stream".to_owned())
+                        ExecOutcome::Failed("the node ended the stream".to_owned())
                     }
                 });
                 return;
             }
             None => {
-                let _ = outcome.send(CommandOutcome::Failed(
+                let _ = outcome.send(ExecOutcome::Failed(
                     "the stream to the node was closed unexpectedly".to_owned(),
                 ));
                 return;

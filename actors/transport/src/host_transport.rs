@@ -14,8 +14,8 @@ use kactor_protocol::frame::{Frame, PROTOCOL_VERSION, Rejection};
 use kactor_protocol::message::{MessageDescriptor, PeerIdentity, PeerRole, Priority};
 use kactor_protocol::{HostId, Incarnation, Timestamp};
 use kactor_quic::{
-    ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, Credentials,
-    CredentialsError, HostIdentity, PeerConnectionStatus, PeerHandler, PeerSendError,
+    CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, ConnectionSetupError,
+    Credentials, CredentialsError, PeerConnectionStatus, PeerHandler, PeerSendError,
 };
 use kactor_runtime::env::{self, BoxFuture, Env, TaskHandle};
 use kactor_runtime::watch;
@@ -273,7 +273,7 @@ impl FrameDispatcher {
     /// Looks up the peer in the directory and checks its key.
     fn authorize<'a>(
         hosts: &'a BTreeMap<HostId, DirectoryHost>,
-        peer: &HostIdentity,
+        peer: &CertifiedIdentity,
     ) -> Result<&'a DirectoryHost, String> {
         let Some(it) = hosts.get(&peer.host) else {
             return Err(format!(
@@ -292,14 +292,14 @@ impl FrameDispatcher {
 }
 
 impl PeerHandler for FrameDispatcher {
-    fn admit(&self, peer: &HostIdentity) -> Result<(), String> {
+    fn admit(&self, peer: &CertifiedIdentity) -> Result<(), String> {
         if self.system().is_none() {
             return Err("this host is starting or stopping".to_owned());
         }
         Self::authorize(&self.directory.hosts(), peer).map(drop)
     }
 
-    fn receive(&self, peer: &HostIdentity, frame: Bytes) -> BoxFuture<Option<Bytes>> {
+    fn receive(&self, peer: &CertifiedIdentity, frame: Bytes) -> BoxFuture<Option<Bytes>> {
         let hosts = self.directory.hosts();
         match (self.system(), Self::authorize(&hosts, peer)) {
             (Some(system), Ok(it)) => system.receive(&it.peer, frame),

@@ -36,7 +36,7 @@ pub(crate) enum FeedItem {
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct FeedQueue {
     items: Vec<FeedItem>,
     n_bytes: usize,
     applied: Position,
@@ -47,7 +47,7 @@ struct Queue {
 /// Collects the changes that a store applies. Install it before the store replays its log.
 #[derive(Debug, Default)]
 pub struct ChangeFeed {
-    queue: Mutex<Queue>,
+    queue: Mutex<FeedQueue>,
     pub(crate) has_items: Notify,
 }
 
@@ -63,11 +63,11 @@ impl ChangeFeed {
         self.lock().initial_revision.unwrap_or_default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, FeedQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn push(&self, queue: &mut Queue, item: FeedItem) {
+    fn push(&self, queue: &mut FeedQueue, item: FeedItem) {
         if queue.items.is_empty() {
             self.has_items.notify_one();
         }

@@ -16,7 +16,7 @@ use crate::feed::ChangeFeed;
 use crate::frame::{BodyRef, Position};
 use crate::recorder::Recorder;
 use crate::search_queue::SearchQueue;
-use crate::segments::{Limits, LogEntry, LogReader};
+use crate::segments::{Limits, SegmentEntry, SegmentReader};
 
 /// How long changes are collected before they are written together.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
@@ -80,11 +80,11 @@ impl History {
     }
 
     /// Returns a reader for every change that the store has applied. Blocks.
-    pub(crate) fn reader(&self) -> LogReader {
+    pub(crate) fn reader(&self) -> SegmentReader {
         self.flush(false)
     }
 
-    fn flush(&self, with_checkpoint: bool) -> LogReader {
+    fn flush(&self, with_checkpoint: bool) -> SegmentReader {
         let mut recorder = self.recorder.lock().unwrap_or_else(PoisonError::into_inner);
         let recorder = recorder.get_or_insert_with(|| {
             let (api, dir) = (self.api.clone(), self.dir.clone());
@@ -100,7 +100,7 @@ impl History {
     /// Loads one of an entry's versions, decrypted. Blocks.
     pub(crate) fn load(
         &self,
-        entry: &LogEntry,
+        entry: &SegmentEntry,
         body: Option<BodyRef>,
     ) -> Result<Option<Value>, Status> {
         let Some(body) = body else { return Ok(None) };

@@ -14,7 +14,7 @@ use crate::response::{
     ChangedObject, Coverage, DiffResponse, Gap, HistoryEntry, HistoryResponse, ObjectResponse,
     Operation,
 };
-use crate::segments::{Keep, LogEntry, SearchResult};
+use crate::segments::{MatchLimit, SearchResult, SegmentEntry};
 use crate::target::{authorize, display_name};
 
 /// Maximum number of changes that one search holds in memory.
@@ -64,7 +64,7 @@ impl History {
         limit: usize,
     ) -> HistoryResponse {
         let matches = |it: &ChangeRecord| it.key == *key && it.revision >= visible_from;
-        let found = self.reader().search(Keep::Newest(limit), &matches).await;
+        let found = self.reader().search(MatchLimit::Newest(limit), &matches).await;
         let mut budget = COMPARED_BYTES_MAX;
         let mut entries = Vec::new();
         for it in found.entries.iter().rev() {
@@ -81,7 +81,12 @@ impl History {
     }
 
     /// Compares the version before `first` with that after `last`. A failure becomes a comment in the diff.
-    fn diff_between(&self, first: &LogEntry, last: &LogEntry, budget: &mut usize) -> String {
+    fn diff_between(
+        &self,
+        first: &SegmentEntry,
+        last: &SegmentEntry,
+        budget: &mut usize,
+    ) -> String {
         if *budget == 0 {
             return "\\ This diff is omitted, because the response is too large\n".to_owned();
         }
@@ -104,7 +109,7 @@ impl History {
         let current = self.api.store().get(key);
         let matches =
             |it: &ChangeRecord| it.key == *key && it.time > time && it.revision >= visible_from;
-        let found = self.reader().search(Keep::Oldest(1), &matches).await;
+        let found = self.reader().search(MatchLimit::Oldest(1), &matches).await;
         if time < found.start {
             return Err(Status::gone(format!(
                 "the history begins at {}, so it does not cover {time}; use a later time",
@@ -138,12 +143,12 @@ impl History {
         let matches = |it: &ChangeRecord| {
             it.time >= since && namespace.is_none_or(|namespace| it.key.namespace() == namespace)
         };
-        let found = self.reader().search(Keep::Newest(MATCHES_MAX), &matches).await;
-        let mut by_key: BTreeMap<&Key, Vec<&LogEntry>> = BTreeMap::new();
+        let found = self.reader().search(MatchLimit::Newest(MATCHES_MAX), &matches).await;
+        let mut by_key: BTreeMap<&Key, Vec<&SegmentEntry>> = BTreeMap::new();
         for entry in &found.entries {
             by_key.entry(&entry.change.key).or_default().push(entry);
         }
-        let mut histories: Vec<Vec<&LogEntry>> = by_key.into_values().collect();
+        let mut histories: Vec<Vec<&SegmentEntry>> = by_key.into_values().collect();
         histories.sort_by_key(|it| it.last().map(|it| it.change.revision));
         let (mut objects, mut budget, mut truncated) = (Vec::new(), COMPARED_BYTES_MAX, false);
         for mut entries in histories.into_iter().rev() {
@@ -168,7 +173,7 @@ impl History {
         }
     }
 
-    fn sum_changes(&self, entries: &[&LogEntry], budget: &mut usize) -> Option<ChangedObject> {
+    fn sum_changes(&self, entries: &[&SegmentEntry], budget: &mut usize) -> Option<ChangedObject> {
         let (first, last) = (entries.first()?, entries.last()?);
         let diff = self.diff_between(first, last, budget);
         let mut users = Vec::new();

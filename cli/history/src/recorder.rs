@@ -11,7 +11,7 @@ use kactor_store::{Change, StoredObject};
 
 use crate::feed::{ChangeFeed, FeedItem, is_recorded};
 use crate::frame::{ChangeKind, ChangeRecord, FrameBuilder, Position};
-use crate::segments::{Limits, LogReader, SegmentLog};
+use crate::segments::{Limits, SegmentLog, SegmentReader};
 
 /// Below this much free space, old history is deleted to make room for the store.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -76,7 +76,7 @@ impl Recorder {
         }
     }
 
-    pub fn reader(&self) -> LogReader {
+    pub fn reader(&self) -> SegmentReader {
         self.log.reader(self.written, self.api.env().wall())
     }
 

@@ -177,15 +177,15 @@ impl SegmentLog {
     }
 
     /// Returns a reader for everything up to `end`, which is where the last frame should end.
-    pub fn reader(&self, end: Position, now: Timestamp) -> LogReader {
+    pub fn reader(&self, end: Position, now: Timestamp) -> SegmentReader {
         let paths = self.segments.iter().map(|it| it.path.clone()).collect();
-        LogReader { paths, end, oldest_time: now.minus(self.limits.age_max) }
+        SegmentReader { paths, end, oldest_time: now.minus(self.limits.age_max) }
     }
 }
 
 /// A change and the location of its bodies.
 #[derive(Clone)]
-pub(crate) struct LogEntry {
+pub(crate) struct SegmentEntry {
     pub change: ChangeRecord,
     pub path: Arc<Path>,
     pub bodies_offset: u64,
@@ -193,14 +193,14 @@ pub(crate) struct LogEntry {
 
 /// Which matches a search keeps if there are too many.
 #[derive(Clone, Copy)]
-pub(crate) enum Keep {
+pub(crate) enum MatchLimit {
     Oldest(usize),
     Newest(usize),
 }
 
 pub(crate) struct SearchResult {
     /// Oldest first.
-    pub entries: VecDeque<LogEntry>,
+    pub entries: VecDeque<SegmentEntry>,
     pub is_truncated: bool,
     /// Nothing is known about earlier times.
     pub start: Timestamp,
@@ -208,16 +208,16 @@ pub(crate) struct SearchResult {
     pub gaps: Vec<(Timestamp, Timestamp)>,
 }
 
-pub(crate) struct LogReader {
+pub(crate) struct SegmentReader {
     paths: Vec<Arc<Path>>,
     end: Position,
     oldest_time: Timestamp,
 }
 
-impl LogReader {
+impl SegmentReader {
     pub async fn search(
         &self,
-        keep: Keep,
+        keep: MatchLimit,
         matches: &(dyn Fn(&ChangeRecord) -> bool + Sync),
     ) -> SearchResult {
         let (mut entries, mut is_truncated, mut gaps) = (VecDeque::new(), false, Vec::new());
@@ -242,10 +242,10 @@ impl LogReader {
                     if change.time < self.oldest_time || !matches(&change) {
                         continue;
                     }
-                    entries.push_back(LogEntry { change, path: path.clone(), bodies_offset });
+                    entries.push_back(SegmentEntry { change, path: path.clone(), bodies_offset });
                     let dropped = match keep {
-                        Keep::Oldest(n) if entries.len() > n => entries.pop_back(),
-                        Keep::Newest(n) if entries.len() > n => entries.pop_front(),
+                        MatchLimit::Oldest(n) if entries.len() > n => entries.pop_back(),
+                        MatchLimit::Newest(n) if entries.len() > n => entries.pop_front(),
                         _ => None,
                     };
                     is_truncated |= dropped.is_some();
@@ -272,7 +272,7 @@ mod tests {
             log.append(&example_frame(*it, body), position(*it).time).unwrap();
         }
         let end = position(*revisions.last().unwrap());
-        log.reader(end, end.time).search(Keep::Newest(usize::MAX), &|_| true).await
+        log.reader(end, end.time).search(MatchLimit::Newest(usize::MAX), &|_| true).await
     }
 
     #[tokio::test]
@@ -327,8 +327,10 @@ mod tests {
         assert_eq!(log.last_position(), Some(position(3)));
         let gap = |from, to| (position(from).time, position(to).time);
         assert_eq!(write(&mut log, &[7], "").await.gaps, [gap(3, 6)]);
-        let found =
-            log.reader(position(9), position(9).time).search(Keep::Oldest(1), &|_| true).await;
+        let found = log
+            .reader(position(9), position(9).time)
+            .search(MatchLimit::Oldest(1), &|_| true)
+            .await;
         assert_eq!(found.gaps, [gap(3, 6), gap(7, 9)]);
         assert!(found.is_truncated && found.entries[0].change.revision.0 == 2);
         fs::write(dir.path().join("v2-newer"), "").unwrap();

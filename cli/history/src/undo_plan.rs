@@ -16,7 +16,7 @@ use crate::queries::{MATCHES_MAX, coverage, describe};
 use crate::render::{unified_diff, without_unrecorded_fields};
 use crate::response::{Operation, UndoResponse, UndoStep};
 use crate::restore::{self, merge_patch_between, without_identity};
-use crate::segments::{Keep, LogEntry};
+use crate::segments::{MatchLimit, SegmentEntry};
 use crate::target::{authorize, display_name, is_namespace};
 
 /// Limits of one undo of a namespace. Repeating it restores the rest.
@@ -81,7 +81,7 @@ fn is_by_system(author: &Author) -> bool {
 }
 
 /// A change without an author may be a controller's, so it is chosen only if there is no other candidate.
-fn last_change_by_user(entries: &[LogEntry], name: &str) -> Result<Option<usize>, Status> {
+fn last_change_by_user(entries: &[SegmentEntry], name: &str) -> Result<Option<usize>, Status> {
     let authors = entries.iter().map(|it| Author::decode(&it.change.author)).enumerate();
     let mut candidates = authors.rev().filter(|(_, author)| !is_by_system(author));
     let Some((index, author)) = candidates.next() else { return Ok(None) };
@@ -96,7 +96,7 @@ fn last_change_by_user(entries: &[LogEntry], name: &str) -> Result<Option<usize>
 }
 
 /// Returns the position of the change to undo in `entries`, which are those of one object, oldest first.
-fn select(entries: &[LogEntry], request: &UndoRequest, exists: bool) -> Result<usize, Status> {
+fn select(entries: &[SegmentEntry], request: &UndoRequest, exists: bool) -> Result<usize, Status> {
     let name = display_name(&request.key);
     let (found, wanted) = match request.revision {
         Some(revision) => (
@@ -142,7 +142,7 @@ impl History {
             )));
         }
         let matches = |it: &ChangeRecord| it.key == *key && it.revision >= request.visible_from;
-        let mut found = self.reader().search(Keep::Newest(MATCHES_MAX), &matches).await;
+        let mut found = self.reader().search(MatchLimit::Newest(MATCHES_MAX), &matches).await;
         let entries = Vec::from(std::mem::take(&mut found.entries));
         let index = select(&entries, request, current.is_some())?;
         let (entry, change) = (&entries[index], &entries[index].change);
@@ -176,7 +176,7 @@ impl History {
     fn plan_patch(
         &self,
         plan: &mut UndoPlan,
-        entry: &LogEntry,
+        entry: &SegmentEntry,
         old: Value,
         current: &Value,
     ) -> Result<(), Status> {
@@ -271,9 +271,9 @@ impl History {
                 && revisions.contains(&it.revision)
                 && it.key.namespace() == request.key.name()
         };
-        let found = self.reader().search(Keep::Oldest(MATCHES_MAX), &matches).await;
+        let found = self.reader().search(MatchLimit::Oldest(MATCHES_MAX), &matches).await;
         let mut seen = BTreeSet::new();
-        let mut entries: Vec<&LogEntry> =
+        let mut entries: Vec<&SegmentEntry> =
             found.entries.iter().filter(|it| seen.insert(it.change.key.clone())).collect();
         entries.sort_by_key(|it| (restore::creation_rank(&it.change.key), it.change.key.clone()));
         let (mut n_bytes, mut n_forbidden) = (0, 0);
@@ -341,7 +341,7 @@ mod tests {
                 before: None,
                 after: None,
             };
-            LogEntry { change, path: Path::new("").into(), bodies_offset: 0 }
+            SegmentEntry { change, path: Path::new("").into(), bodies_offset: 0 }
         };
         let (user, node) = ("jane|kubectl|", "system:node:a||");
         for (authors, expected) in [
@@ -351,7 +351,7 @@ mod tests {
             ([node, node, ""], Ok(Some(2))),
             ([node, node, node], Ok(None)),
         ] {
-            let entries: Vec<LogEntry> = authors.iter().map(entry).collect();
+            let entries: Vec<SegmentEntry> = authors.iter().map(entry).collect();
             let found = last_change_by_user(&entries, "deploy/web");
             assert_eq!(
                 found.map_err(|it| it.message.contains("--revision")),

@@ -46,7 +46,7 @@ use crate::config::{HostConfig, config_summary};
 use crate::dataplane::Dataplane;
 use crate::network::{bind, cidrs, load_balancer_pool};
 use crate::node::create_node_dependencies;
-use crate::node::kubelet::{self, KubeletEndpoint, KubeletServer};
+use crate::node::kubelet::{self, KubeletListener, KubeletServer};
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
 use crate::runtime_kind::RuntimeKind;
@@ -86,7 +86,7 @@ pub struct ControlHost {
     pub api_server: Arc<ApiServer>,
     pub listener: Arc<Listener>,
     /// The kubelet API server, if this host has a node.
-    pub kubelet: Option<KubeletEndpoint>,
+    pub kubelet: Option<KubeletListener>,
     pub api: Api,
     /// Issues the administrator's kubeconfig.
     pub kubeconfig_issuer: AdminKubeconfigIssuer,

@@ -49,7 +49,7 @@ use crate::join::save_kubelet_certificate;
 use crate::logging::recent_log_actor::RecentLogActor;
 use crate::network::bind;
 use crate::node::create_node_dependencies;
-use crate::node::kubelet::{self, KubeletEndpoint, KubeletServer};
+use crate::node::kubelet::{self, KubeletListener, KubeletServer};
 use crate::node::startup::{self, NodeKind, NodeStartContext};
 use crate::peers::directory_entries;
 use crate::runtime_kind::RuntimeKind;
@@ -63,7 +63,7 @@ mod ingress;
 pub struct WorkerHost {
     pub system: ActorSystem,
     pub api_proxy: Arc<Relay>,
-    pub kubelet: KubeletEndpoint,
+    pub kubelet: KubeletListener,
     connections: Arc<HostTransport>,
     session: Arc<RemoteSessionClient>,
     membership: Arc<WorkerMembership>,

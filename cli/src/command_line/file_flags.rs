@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
-use crate::config_file::{ConfigFile, Entry, EntryValue};
+use crate::config_file::{ConfigFile, DocumentEntry, EntryValue};
 
 /// Keys of k3s that have an equivalent with another syntax.
 const K3S_HINTS: [(&str, &str); 4] = [
@@ -92,7 +92,7 @@ fn is_repeatable(flag: &Arg) -> bool {
 /// Returns the command-line arguments for an entry, each with its line.
 fn to_arguments(
     file: &ConfigFile,
-    entry: &Entry,
+    entry: &DocumentEntry,
     flag: &Arg,
     name: &str,
 ) -> anyhow::Result<Vec<(String, usize)>> {

@@ -13,7 +13,7 @@ use kactor_host::terminal::escape;
 use kactor_protocol::upgrade::UpgradeRequest;
 
 use self::binary::NewBinary;
-use self::client::{RETRY_TIMEOUT, RequestError, UpgradeClient};
+use self::client::{RETRY_TIMEOUT, UpgradeClient, UpgradeRequestError};
 use self::rollout::{Rollout, TargetHost, unavailable};
 use crate::flags::upgrade::UpgradeArgs;
 use crate::progress::Progress;
@@ -86,7 +86,8 @@ async fn select_hosts<'a>(
             if let Some(reason) = on_trial.or(status.unready_reason.as_deref()) {
                 return Err(unavailable(&name, reason));
             }
-            let is_ready = client.is_node_ready(&name).await.map_err(RequestError::Unavailable)?;
+            let is_ready =
+                client.is_node_ready(&name).await.map_err(UpgradeRequestError::Unavailable)?;
             Ok(TargetHost { name: name.clone(), status, was_node_ready: is_ready })
         };
         let host = client.retry(timeout, ready_host).await?;

@@ -8,7 +8,7 @@ use kactor_host::admin_api::WHAT_IF_PATH;
 use kactor_host::client::ApiClient;
 use kactor_host::terminal::escape;
 use kactor_protocol::inspection::TraceEventRow;
-use kactor_why::{ApiReader, Destination, Explanation, ObjectRef, ReadError, Verdict};
+use kactor_why::{ApiReadError, ApiReader, Destination, Explanation, ObjectRef, Verdict};
 use serde_json::{Value, json};
 
 use crate::flags::OutputFormat;
@@ -18,12 +18,12 @@ struct ClientReader<'a>(&'a ApiClient);
 
 #[async_trait::async_trait]
 impl ApiReader for ClientReader<'_> {
-    async fn get(&self, path: &str) -> Result<Option<Value>, ReadError> {
+    async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError> {
         let body = match self.0.get(path).await {
             Ok(response) if response.code == 404 => return Ok(None),
             response => response.and_then(|it| it.json()),
         };
-        body.map(Some).map_err(|error| ReadError { message: format!("{error:#}") })
+        body.map(Some).map_err(|error| ApiReadError { message: format!("{error:#}") })
     }
 }
 

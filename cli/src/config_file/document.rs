@@ -7,7 +7,7 @@ use kactor_host::text_file::normalize_line_ends;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct DocumentEntry {
     pub key: String,
     pub line: usize,
     pub value: EntryValue,
@@ -27,7 +27,7 @@ pub struct SyntaxError {
 }
 
 /// The events that matter in a flat mapping.
-enum Token {
+enum YamlToken {
     Scalar(String),
     Null,
     ListStart,
@@ -40,23 +40,23 @@ fn error<T>(line: usize, message: impl Into<String>) -> Result<T, SyntaxError> {
     Err(SyntaxError { line, message: message.into() })
 }
 
-fn tokenize(text: &str) -> Result<Vec<(Token, usize)>, SyntaxError> {
+fn tokenize(text: &str) -> Result<Vec<(YamlToken, usize)>, SyntaxError> {
     let mut tokens = Vec::new();
     for event in Parser::new_from_str(text) {
         let (event, span) = event
             .or_else(|it| error(it.marker().line(), format!("invalid YAML: {}", it.info())))?;
         let token = match event {
             Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&*text, "" | "~" | "null") => {
-                Token::Null
+                YamlToken::Null
             }
             Event::Scalar(text, ScalarStyle::Literal | ScalarStyle::Folded, ..) => {
-                Token::Scalar(text.trim_end().to_owned())
+                YamlToken::Scalar(text.trim_end().to_owned())
             }
-            Event::Scalar(text, ..) => Token::Scalar(text.into_owned()),
-            Event::SequenceStart(..) => Token::ListStart,
-            Event::MappingStart(..) => Token::MapStart,
-            Event::SequenceEnd | Event::MappingEnd => Token::End,
-            Event::Alias(_) => Token::Alias,
+            Event::Scalar(text, ..) => YamlToken::Scalar(text.into_owned()),
+            Event::SequenceStart(..) => YamlToken::ListStart,
+            Event::MappingStart(..) => YamlToken::MapStart,
+            Event::SequenceEnd | Event::MappingEnd => YamlToken::End,
+            Event::Alias(_) => YamlToken::Alias,
             _ => continue,
         };
         tokens.push((token, span.start.line()));
@@ -64,25 +64,25 @@ fn tokenize(text: &str) -> Result<Vec<(Token, usize)>, SyntaxError> {
     Ok(tokens)
 }
 
-pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
+pub fn parse(text: &str) -> Result<Vec<DocumentEntry>, SyntaxError> {
     let mut tokens = tokenize(&normalize_line_ends(text))?.into_iter();
     // An empty document is a null.
-    match tokens.find(|it| !matches!(it.0, Token::Null)) {
+    match tokens.find(|it| !matches!(it.0, YamlToken::Null)) {
         None => return Ok(Vec::new()),
-        Some((Token::MapStart, _)) => {}
+        Some((YamlToken::MapStart, _)) => {}
         Some((_, line)) => return error(line, "expected lines of the form `key: value`"),
     }
     let mut entries = Vec::new();
     loop {
         let (key, line) = match tokens.next() {
-            Some((Token::Scalar(key), line)) => (key, line),
-            Some((Token::End, _)) | None => break,
+            Some((YamlToken::Scalar(key), line)) => (key, line),
+            Some((YamlToken::End, _)) | None => break,
             Some((_, line)) => return error(line, "a key must be the name of a flag"),
         };
         let value = parse_value(&key, line, &mut tokens)?;
-        entries.push(Entry { key, line, value });
+        entries.push(DocumentEntry { key, line, value });
     }
-    match tokens.find(|it| !matches!(it.0, Token::Null)) {
+    match tokens.find(|it| !matches!(it.0, YamlToken::Null)) {
         Some((_, line)) => error(line, "the file has a second YAML document; remove the `---`"),
         None => Ok(entries),
     }
@@ -91,23 +91,23 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, SyntaxError> {
 fn parse_value(
     key: &str,
     line: usize,
-    tokens: &mut impl Iterator<Item = (Token, usize)>,
+    tokens: &mut impl Iterator<Item = (YamlToken, usize)>,
 ) -> Result<EntryValue, SyntaxError> {
-    let unsupported = |token: &Token| match token {
-        Token::Null => format!("{key} has an empty value; remove it, or write \"\" or []"),
-        Token::Alias => format!("{key}: YAML aliases are not supported; repeat the value"),
+    let unsupported = |token: &YamlToken| match token {
+        YamlToken::Null => format!("{key} has an empty value; remove it, or write \"\" or []"),
+        YamlToken::Alias => format!("{key}: YAML aliases are not supported; repeat the value"),
         _ => format!("{key}: expected a value or a list of values; write a pair as KEY=VALUE"),
     };
-    match tokens.next().map_or(Token::Null, |it| it.0) {
-        Token::Scalar(text) => return Ok(EntryValue::Scalar(text)),
-        Token::ListStart => {}
+    match tokens.next().map_or(YamlToken::Null, |it| it.0) {
+        YamlToken::Scalar(text) => return Ok(EntryValue::Scalar(text)),
+        YamlToken::ListStart => {}
         other => return error(line, unsupported(&other)),
     }
     let mut items = Vec::new();
     loop {
         match tokens.next() {
-            Some((Token::Scalar(text), line)) => items.push((text, line)),
-            Some((Token::End, _)) | None => return Ok(EntryValue::List(items)),
+            Some((YamlToken::Scalar(text), line)) => items.push((text, line)),
+            Some((YamlToken::End, _)) | None => return Ok(EntryValue::List(items)),
             Some((other, line)) => return error(line, unsupported(&other)),
         }
     }
@@ -120,7 +120,7 @@ mod tests {
     #[test]
     fn keeps_text_and_lines_with_any_line_end() {
         let text = "---\n# comment\na: off\nb:\n  - 0644\n  - 'x: y'\nc: \"\"\n---\n";
-        let entry = |key: &str, line, value| Entry { key: key.to_owned(), line, value };
+        let entry = |key: &str, line, value| DocumentEntry { key: key.to_owned(), line, value };
         let expected = [
             entry("a", 3, EntryValue::Scalar("off".to_owned())),
             entry("b", 4, EntryValue::List(vec![("0644".to_owned(), 5), ("x: y".to_owned(), 6)])),

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use kactor_api::parse_go_duration;
 use kactor_host::backup::config::SnapshotConfig;
-use kactor_host::backup::s3::credentials::{CredentialSource, Credentials};
+use kactor_host::backup::s3::credentials::{CredentialSource, S3Credentials};
 use kactor_host::backup::s3::{BucketLookup, S3Client, S3Config, bucket_url};
 use kactor_runtime::env::Env;
 
@@ -177,7 +177,11 @@ impl S3Args {
         let session_token = self.s3_session_token.clone().or(env_token);
         match (access_key, secret_key, variable("AWS_SHARED_CREDENTIALS_FILE")) {
             (Some(access_key), Some(secret_key), _) => {
-                Ok(CredentialSource::Static(Credentials { access_key, secret_key, session_token }))
+                Ok(CredentialSource::Static(S3Credentials {
+                    access_key,
+                    secret_key,
+                    session_token,
+                }))
             }
             (None, None, Some(path)) => Ok(from_file(path.into())),
             _ => bail!(

@@ -1,8 +1,8 @@
 //! The web page: embeds the files of `web/`, and connects the page's `why` to `kactor_why`.
 
-use kactor_gateway::{SessionClient, UiFile, WebUi};
+use kactor_gateway::{UiFile, UiSessionClient, WebUi};
 use kactor_streams::BoxFuture;
-use kactor_why::{ApiReader, ObjectRef, ReadError};
+use kactor_why::{ApiReadError, ApiReader, ObjectRef};
 use serde_json::{Value, json};
 
 macro_rules! embed {
@@ -65,7 +65,7 @@ impl WebUi for EmbeddedUi {
         Some(UiFile { content_type, bytes })
     }
 
-    fn explain<'a>(&self, client: &'a SessionClient, key: &'a str) -> BoxFuture<'a, Value> {
+    fn explain<'a>(&self, client: &'a UiSessionClient, key: &'a str) -> BoxFuture<'a, Value> {
         Box::pin(async move {
             let (reader, object) = (SessionReader(client), ObjectRef::from_key(key));
             let explanation = kactor_why::explain(&reader, &object, None).await;
@@ -74,11 +74,11 @@ impl WebUi for EmbeddedUi {
     }
 }
 
-struct SessionReader<'a>(&'a SessionClient);
+struct SessionReader<'a>(&'a UiSessionClient);
 
 #[async_trait::async_trait]
 impl ApiReader for SessionReader<'_> {
-    async fn get(&self, path: &str) -> Result<Option<Value>, ReadError> {
+    async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError> {
         let message = match self.0.get(path).await {
             Ok((200, body)) => return Ok(Some(body)),
             Ok((404, _)) => return Ok(None),
@@ -88,6 +88,6 @@ impl ApiReader for SessionReader<'_> {
             },
             Err(status) => format!("GET {path} failed: {}", status.message),
         };
-        Err(ReadError { message })
+        Err(ApiReadError { message })
     }
 }

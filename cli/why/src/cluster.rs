@@ -14,13 +14,13 @@ const FAILED_READS_MAX: usize = 5;
 #[async_trait::async_trait]
 pub trait ApiReader: Sync {
     /// Returns the response body, or `None` for status 404.
-    async fn get(&self, path: &str) -> Result<Option<Value>, ReadError>;
+    async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError>;
 }
 
 /// A request that failed or was forbidden. The message names the request.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct ReadError {
+pub struct ApiReadError {
     pub message: String,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Cluster<'a> {
         match self.reader.get(path).await {
             Ok(Some(object)) => Lookup::Found(object),
             Ok(None) => Lookup::Missing,
-            Err(ReadError { message }) => {
+            Err(ApiReadError { message }) => {
                 let mut failed = self.failed_reads.lock().unwrap_or_else(PoisonError::into_inner);
                 if failed.len() < FAILED_READS_MAX && !failed.contains(&message) {
                     failed.push(message);

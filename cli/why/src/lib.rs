@@ -20,7 +20,7 @@ mod tests;
 mod traffic;
 mod workloads;
 
-pub use cluster::{ApiReader, ReadError};
+pub use cluster::{ApiReadError, ApiReader};
 pub use explain::explain;
 pub use explanation::Explanation;
 pub use finding::{ChainLink, Finding, Verdict};

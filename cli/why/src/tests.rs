@@ -6,7 +6,7 @@ use kactor_model::labels::Selector;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
-use crate::{ApiReader, Explanation, ObjectRef, ReadError, explain};
+use crate::{ApiReadError, ApiReader, Explanation, ObjectRef, explain};
 
 mod failures;
 mod traffic;
@@ -51,7 +51,7 @@ fn plural(object: &Value) -> String {
 
 #[async_trait::async_trait]
 impl ApiReader for FakeApi {
-    async fn get(&self, path: &str) -> Result<Option<Value>, ReadError> {
+    async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let segments: Vec<&str> = path.split('/').skip(1).collect();
         let rest = match segments[..] {
@@ -68,7 +68,7 @@ impl ApiReader for FakeApi {
             _ => ("", rest),
         };
         if rest[0] == self.forbidden {
-            return Err(ReadError { message: format!("{} is forbidden", rest[0]) });
+            return Err(ApiReadError { message: format!("{} is forbidden", rest[0]) });
         }
         let mut objects = self.objects.clone();
         objects.retain(|it| plural(it) == rest[0] && meta::namespace(it) == namespace);

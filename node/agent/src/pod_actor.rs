@@ -44,7 +44,7 @@ use crate::action::{ActionEventSender, ActionTask, KillDeadline};
 use crate::dependencies::AgentDependencies;
 use crate::eviction::storage_eviction;
 use crate::pod_actions::perform_action;
-use crate::pod_actor::runtime_status::{RuntimeStatus, read_runtime_status};
+use crate::pod_actor::runtime_status::{PodRuntimeStatus, read_runtime_status};
 use crate::status_json::StatusJson;
 use crate::volumes::setup::refresh_volumes;
 
@@ -226,7 +226,7 @@ impl PodActor {
     fn finish_sync(
         &mut self,
         outcomes: Vec<ActionOutcome>,
-        status: Result<RuntimeStatus, DriverError>,
+        status: Result<PodRuntimeStatus, DriverError>,
         ctx: &mut Context<Self>,
     ) {
         let is_queued =
@@ -277,7 +277,7 @@ impl PodActor {
         }
     }
 
-    fn apply_runtime_status(&mut self, runtime: RuntimeStatus) {
+    fn apply_runtime_status(&mut self, runtime: PodRuntimeStatus) {
         if let (Some(recovered), ObservedSandbox::Ready { addresses, .. }) =
             (runtime.addresses, &mut self.observed.sandbox)
         {

@@ -17,7 +17,7 @@ use crate::token_cache::{ClockReading, TokenCache};
 
 /// Why a pod's references could not be fetched.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FetchError {
+pub(crate) enum ReferenceFetchError {
     #[error(transparent)]
     Api(#[from] ApiCallError),
     #[error("the pod's ConfigMaps and Secrets take more than {} bytes", POD_BYTES_MAX)]
@@ -36,13 +36,13 @@ impl ReferenceFetcher {
         &self,
         pod: &Pod,
         required: &RequiredObjects,
-    ) -> Result<FetchedObjects, FetchError> {
+    ) -> Result<FetchedObjects, ReferenceFetchError> {
         let mut fetched = FetchedObjects::default();
         let mut bytes = 0;
         let mut add_to_total = |entries: &references::ObjectData| {
             bytes += entries.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
             match bytes > POD_BYTES_MAX {
-                true => Err(FetchError::TooLarge),
+                true => Err(ReferenceFetchError::TooLarge),
                 false => Ok(()),
             }
         };

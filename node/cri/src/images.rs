@@ -19,7 +19,9 @@ use serde::Deserialize;
 use crate::api;
 use crate::driver::CriDriverInner;
 use crate::labels::StringMap;
-use crate::runtime::{OPERATION_TIMEOUT, QUERY_TIMEOUT, RuntimeKind, ignore_not_found, parse_info};
+use crate::runtime::{
+    CriImplementation, OPERATION_TIMEOUT, QUERY_TIMEOUT, ignore_not_found, parse_info,
+};
 
 /// Large images may be pulled over slow links.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -153,7 +155,7 @@ impl CriDriverInner {
     }
 
     pub async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {
-        if self.runtime.kind != RuntimeKind::Containerd {
+        if self.runtime.kind != CriImplementation::Containerd {
             return Err(DriverError::Unsupported {
                 driver: crate::config::RUNTIME_NAME,
                 field: "image import",

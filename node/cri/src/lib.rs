@@ -27,4 +27,4 @@ mod user_namespace;
 
 pub use driver::{CriConfig, CriDriver, recorded_socket};
 pub use remove::purge_node;
-pub use runtime::{CriRuntime, ENDPOINT, RuntimeKind, socket_path};
+pub use runtime::{CriImplementation, CriRuntime, ENDPOINT, socket_path};

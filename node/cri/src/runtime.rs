@@ -33,27 +33,27 @@ pub fn socket_path(endpoint: &str) -> Result<PathBuf, DriverError> {
 
 /// The runtime implementation. Runtimes differ in details that CRI leaves unspecified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RuntimeKind {
+pub enum CriImplementation {
     Containerd,
     CriO,
     Other,
 }
 
-impl RuntimeKind {
+impl CriImplementation {
     fn from_name(name: &str) -> Self {
         match name {
-            "containerd" => RuntimeKind::Containerd,
-            "cri-o" => RuntimeKind::CriO,
-            _ => RuntimeKind::Other,
+            "containerd" => CriImplementation::Containerd,
+            "cri-o" => CriImplementation::CriO,
+            _ => CriImplementation::Other,
         }
     }
 
     /// Returns the scheme of this runtime's container IDs, as in `containerd://ID`.
     pub fn scheme(self) -> &'static str {
         match self {
-            RuntimeKind::Containerd => "containerd",
-            RuntimeKind::CriO => "cri-o",
-            RuntimeKind::Other => "cri",
+            CriImplementation::Containerd => "containerd",
+            CriImplementation::CriO => "cri-o",
+            CriImplementation::Other => "cri",
         }
     }
 }
@@ -61,7 +61,7 @@ impl RuntimeKind {
 /// A connected CRI runtime.
 pub struct CriRuntime {
     client: PluginClient,
-    pub kind: RuntimeKind,
+    pub kind: CriImplementation,
     pub version: String,
 }
 
@@ -78,7 +78,7 @@ impl CriRuntime {
             },
             other => to_driver_error(socket, "requesting the runtime version", other),
         })?;
-        let kind = RuntimeKind::from_name(&response.runtime_name);
+        let kind = CriImplementation::from_name(&response.runtime_name);
         Ok(Self { client, kind, version: response.runtime_version })
     }
 

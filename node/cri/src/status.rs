@@ -13,7 +13,7 @@ use kactor_protocol::Timestamp;
 use crate::api::{self, container};
 use crate::driver::CriDriverInner;
 use crate::labels::{self, StringMap};
-use crate::runtime::{QUERY_TIMEOUT, RuntimeKind, parse_info};
+use crate::runtime::{CriImplementation, QUERY_TIMEOUT, parse_info};
 
 /// A sandbox created by this node.
 pub struct CriSandbox {
@@ -279,8 +279,10 @@ impl CriDriverInner {
     /// The cgroup that the runtime creates for a container under the pod cgroup.
     pub fn container_cgroup(&self, pod_cgroup: &str, cri_id: &str) -> String {
         match self.runtime.kind {
-            RuntimeKind::CriO => format!("{pod_cgroup}/crio-{cri_id}"),
-            RuntimeKind::Containerd | RuntimeKind::Other => format!("{pod_cgroup}/{cri_id}"),
+            CriImplementation::CriO => format!("{pod_cgroup}/crio-{cri_id}"),
+            CriImplementation::Containerd | CriImplementation::Other => {
+                format!("{pod_cgroup}/{cri_id}")
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use kactor_model::csi_names;
 use kactor_plugins::checkpoint::{Checkpoint, blocking};
-use kactor_plugins::registry::{PluginRegistry, SCAN_INTERVAL};
+use kactor_plugins::registry::{NodePluginRegistry, SCAN_INTERVAL};
 use kactor_plugins::{GrpcCallError, KeyedMutex};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
@@ -208,7 +208,7 @@ impl CsiManager {
     }
 
     async fn watch_drivers(self: Arc<Self>) {
-        let mut registry = PluginRegistry::new(
+        let mut registry = NodePluginRegistry::new(
             self.env.clone(),
             self.root.join(KUBELET_SUBDIRS[0]),
             CsiPluginHandler,

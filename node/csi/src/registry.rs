@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use kactor_plugins::PluginClient;
-use kactor_plugins::registry::{PluginHandler, PluginInfo, PluginRegistry, REGISTRATION_TIMEOUT};
+use kactor_plugins::registry::{
+    NodePluginRegistry, PluginHandler, PluginInfo, REGISTRATION_TIMEOUT,
+};
 
 use crate::driver::CsiDriver;
 
@@ -27,7 +29,7 @@ impl PluginHandler for CsiPluginHandler {
 }
 
 pub(crate) fn drivers_by_name(
-    registry: &PluginRegistry<CsiPluginHandler>,
+    registry: &NodePluginRegistry<CsiPluginHandler>,
 ) -> BTreeMap<String, CsiDriver> {
     registry.registered().into_iter().map(|it| (it.info.name.clone(), it.clone())).collect()
 }

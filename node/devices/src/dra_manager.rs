@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use kactor_plugins::checkpoint::Checkpoint;
-use kactor_plugins::registry::{PluginHandler, PluginInfo, PluginRegistry, SCAN_INTERVAL};
+use kactor_plugins::registry::{NodePluginRegistry, PluginHandler, PluginInfo, SCAN_INTERVAL};
 use kactor_plugins::{KeyedMutex, PluginClient};
 use kactor_runtime::env::{Env, Executor};
 use prost::Message;
@@ -30,7 +30,7 @@ const SERVICE: &str = "v1.DRAPlugin";
 
 /// An allocated ResourceClaim of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PodClaim {
+pub struct AllocatedClaim {
     /// The claim's name in the pod spec.
     pub pod_claim_name: String,
     pub namespace: String,
@@ -68,7 +68,7 @@ struct DraDevice {
 
 impl ClaimInfoCache {
     /// Records that the pod uses the claim. Returns whether the claim is already prepared.
-    fn add_pod_reference(&mut self, pod: &str, claim: &PodClaim) -> bool {
+    fn add_pod_reference(&mut self, pod: &str, claim: &AllocatedClaim) -> bool {
         let info = self.0.entry(claim.uid.clone()).or_default();
         (info.namespace, info.name) = (claim.namespace.clone(), claim.name.clone());
         info.drivers.extend(claim.drivers.iter().cloned());
@@ -127,12 +127,12 @@ impl DraManager {
             drivers: Mutex::default(),
             locks: KeyedMutex::default(),
         });
-        let registry = PluginRegistry::new(env.clone(), registry.to_owned(), DraPluginHandler);
+        let registry = NodePluginRegistry::new(env.clone(), registry.to_owned(), DraPluginHandler);
         env.spawn(Executor::Node, manager.clone().watch_drivers(registry));
         Ok(manager)
     }
 
-    async fn watch_drivers(self: Arc<Self>, mut registry: PluginRegistry<DraPluginHandler>) {
+    async fn watch_drivers(self: Arc<Self>, mut registry: NodePluginRegistry<DraPluginHandler>) {
         loop {
             registry.scan().await;
             let drivers = registry.registered().into_iter().cloned().collect();
@@ -147,7 +147,7 @@ impl DraManager {
     }
 
     /// Prepares the pod's claims that are not prepared yet.
-    pub async fn prepare(&self, pod: &str, claims: &[PodClaim]) -> Result<(), DraError> {
+    pub async fn prepare(&self, pod: &str, claims: &[AllocatedClaim]) -> Result<(), DraError> {
         // Fail before writing the checkpoint if a driver is missing.
         for driver in claims.iter().flat_map(|it| &it.drivers) {
             self.driver(driver)?;
@@ -158,7 +158,7 @@ impl DraManager {
         Ok(())
     }
 
-    async fn prepare_claim(&self, pod: &str, claim: &PodClaim) -> Result<(), DraError> {
+    async fn prepare_claim(&self, pod: &str, claim: &AllocatedClaim) -> Result<(), DraError> {
         let _guard = self.locks.lock(&claim.uid).await;
         if self.update(|it| it.add_pod_reference(pod, claim)).await? {
             return Ok(());
@@ -319,7 +319,7 @@ mod tests {
     fn checkpoint_v1_round_trips() {
         const GOLDEN: &str = r#"{"version":1,"cu":{"namespace":"d","name":"c","drivers":["x.io"],"pods":{"pu":["gpu"]}}}"#;
         let text = |it: &str| it.to_owned();
-        let claim = PodClaim {
+        let claim = AllocatedClaim {
             pod_claim_name: text("gpu"),
             namespace: text("d"),
             name: text("c"),

@@ -24,7 +24,7 @@ use kactor_runtime::env::Env;
 
 pub use device_manager::DevicePluginManager;
 pub use device_pool::{DeviceCount, DeviceCounts};
-pub use dra_manager::{DraManager, PodClaim};
+pub use dra_manager::{AllocatedClaim, DraManager};
 pub use error::{DevicePluginError, DraError};
 pub use run_options::ContainerRunOptions;
 pub use state::ContainerDeviceRequest;

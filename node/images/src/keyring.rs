@@ -29,7 +29,7 @@ const DOCKER_HUB_KEY: &str = "index.docker.io";
 
 /// The credentials of a pod's pull secrets.
 #[derive(Debug, Default)]
-pub struct Keyring {
+pub struct PullKeyring {
     by_key: BTreeMap<String, Vec<PullAttempt>>,
     /// An error message for each secret that could not be read.
     pub errors: Vec<String>,
@@ -63,7 +63,7 @@ impl PullAttempt {
 
 /// `~/.docker/config.json`. The legacy `.dockercfg` is just its `auths` map.
 #[derive(Deserialize)]
-struct DockerConfig {
+struct DockerConfigJson {
     #[serde(default)]
     auths: Option<BTreeMap<String, DockerAuthEntry>>,
 }
@@ -78,7 +78,7 @@ struct DockerAuthEntry {
     registrytoken: Option<String>,
 }
 
-impl Keyring {
+impl PullKeyring {
     /// Builds the keyring from Secret objects, in the order of the pod's `imagePullSecrets`.
     pub fn new(secrets: &[Value]) -> Self {
         let mut keyring = Self::default();
@@ -107,7 +107,7 @@ impl Keyring {
         let auth_entries = match secret["type"].as_str().unwrap_or_default() {
             "kubernetes.io/dockerconfigjson" => {
                 let key = ".dockerconfigjson";
-                let config: Result<DockerConfig, _> = serde_json::from_slice(&content(key)?);
+                let config: Result<DockerConfigJson, _> = serde_json::from_slice(&content(key)?);
                 config.map_err(|it| malformed(key, it))?.auths.unwrap_or_default()
             }
             "kubernetes.io/dockercfg" => {

@@ -28,7 +28,7 @@ pub mod user_namespace;
 
 pub use digest::Digest;
 pub use error::ImageError;
-pub use keyring::Keyring;
+pub use keyring::PullKeyring;
 pub use pull_failure::PullFailure;
 pub use pull_records::PullRecords;
 pub use reference::ImageReference;

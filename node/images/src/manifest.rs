@@ -56,7 +56,7 @@ pub struct ConfigBlob {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub variant: String,
     #[serde(default)]
-    pub config: Option<RunConfig>,
+    pub config: Option<ImageRunConfig>,
     pub rootfs: RootFs,
 }
 
@@ -87,7 +87,7 @@ impl RootFs {
 /// list, so every field is optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct RunConfig {
+pub struct ImageRunConfig {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -134,7 +134,7 @@ impl ConfigBlob {
             architecture: host_architecture().to_owned(),
             os: "linux".to_owned(),
             variant: String::new(),
-            config: Some(RunConfig {
+            config: Some(ImageRunConfig {
                 user: text(&image_config.user),
                 env: list(&image_config.env),
                 entrypoint: list(&image_config.entrypoint),

@@ -27,7 +27,7 @@ mod challenge;
 mod client;
 pub mod hosts;
 
-use client::{CONNECT_TIMEOUT, RegistryClient, RequestError};
+use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};
 use hosts::{RegistryEndpoint, RegistryHosts};
 
 /// How long a registry may send nothing (containerd's `image_pull_progress_timeout`).
@@ -282,8 +282,8 @@ impl<'a> ImagePuller<'a> {
         self.store.read_json_blob(&descriptor.digest)
     }
 
-    fn pull_error(&self, error: RequestError) -> ImageError {
-        let RequestError { status, detail, retry_after_s } = error;
+    fn pull_error(&self, error: RegistryRequestError) -> ImageError {
+        let RegistryRequestError { status, detail, retry_after_s } = error;
         let (reference, cause) =
             (self.display_name.clone(), PullFailure::classify(status, &detail));
         let detail = match cause {

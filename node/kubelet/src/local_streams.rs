@@ -20,8 +20,8 @@ use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::node_streams::{CHANNEL_CHUNKS_MAX, CHUNK_BYTES_MAX};
 use kactor_streams::{
-    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
-    ContainerStreams, DialRequest, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
+    AttachRequest, BoxFuture, ContainerOutput, ContainerSideStreams, ContainerStreams, DialRequest,
+    ExecOutcome, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
     PortForwardRequest, PortSideStreams, StdStreams, StreamError,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -127,8 +127,8 @@ async fn copy_session(mut session: ExecSession, container_side: ContainerSideStr
         }
     };
     let result = match exit {
-        Ok(exit) => CommandOutcome::Exited(exit.code),
-        Err(error) => CommandOutcome::Failed(ErrorChain(&error).to_string()),
+        Ok(exit) => ExecOutcome::Exited(exit.code),
+        Err(error) => ExecOutcome::Failed(ErrorChain(&error).to_string()),
     };
     let _ = outcome.send(result); // Fails only if the client has just disconnected.
 }

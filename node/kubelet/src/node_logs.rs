@@ -29,7 +29,7 @@ const QUERY_PARAMETERS: [&str; 6] =
     ["query", "sinceTime", "untilTime", "tailLines", "pattern", "boot"];
 
 #[derive(Debug)]
-enum LogEntry {
+enum NodeLogContent {
     Directory(DirectoryListing),
     /// Limited to the file's size when it was opened, so that the response ends even if the file keeps growing.
     File(Take<File>),
@@ -55,8 +55,8 @@ pub(crate) async fn serve(
     let opened = env.blocking(async move { open(root.as_deref(), &relative, ENTRIES_MAX) }).await;
     let stopping = || KubeletApiError::Failed("the node is shutting down".to_owned());
     Ok(match opened.ok_or_else(stopping)?? {
-        LogEntry::Directory(listing) => reply::html(render(path, &listing)),
-        LogEntry::File(file) => reply::log(stream_file(env.clone(), file)),
+        NodeLogContent::Directory(listing) => reply::html(render(path, &listing)),
+        NodeLogContent::File(file) => reply::log(stream_file(env.clone(), file)),
     })
 }
 
@@ -70,11 +70,15 @@ fn reject_query(query: &Query) -> Result<(), KubeletApiError> {
     }
 }
 
-fn open(root: Option<&Path>, path: &Path, entries_max: usize) -> Result<LogEntry, KubeletApiError> {
+fn open(
+    root: Option<&Path>,
+    path: &Path,
+    entries_max: usize,
+) -> Result<NodeLogContent, KubeletApiError> {
     let opened = match root {
         Some(root) => open_beneath(root, path, entries_max),
         None if path.as_os_str().is_empty() => {
-            Ok(Some(LogEntry::Directory(DirectoryListing::default())))
+            Ok(Some(NodeLogContent::Directory(DirectoryListing::default())))
         }
         None => Err(Errno::ENOENT.into()),
     };
@@ -93,15 +97,19 @@ fn open(root: Option<&Path>, path: &Path, entries_max: usize) -> Result<LogEntry
 }
 
 /// Returns `None` for a FIFO, socket or device, without opening it.
-fn open_beneath(root: &Path, path: &Path, entries_max: usize) -> io::Result<Option<LogEntry>> {
+fn open_beneath(
+    root: &Path,
+    path: &Path,
+    entries_max: usize,
+) -> io::Result<Option<NodeLogContent>> {
     let entry_fd = ConfinedDir::open(root)?.find(path)?;
     // This path refers to the opened entry, even if its name has been replaced since.
     let fd_path = proc_fd_path(&entry_fd);
     let metadata = fs::metadata(&fd_path)?;
     Ok(if metadata.is_dir() {
-        Some(LogEntry::Directory(list(&fd_path, entries_max)?))
+        Some(NodeLogContent::Directory(list(&fd_path, entries_max)?))
     } else if metadata.is_file() {
-        Some(LogEntry::File(File::open(&fd_path)?.take(metadata.len())))
+        Some(NodeLogContent::File(File::open(&fd_path)?.take(metadata.len())))
     } else {
         None
     })
@@ -196,8 +204,8 @@ mod tests {
     /// The names in a directory, the content of a file, or the status code of the error.
     fn get(root: Option<&Path>, path: &str) -> String {
         match open(root, Path::new(path), ENTRIES_MAX) {
-            Ok(LogEntry::Directory(listing)) => listing.names.join(" "),
-            Ok(LogEntry::File(file)) => io::read_to_string(file).unwrap(),
+            Ok(NodeLogContent::Directory(listing)) => listing.names.join(" "),
+            Ok(NodeLogContent::File(file)) => io::read_to_string(file).unwrap(),
             Err(error) => error.code().as_str().to_owned(),
         }
     }
@@ -243,7 +251,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let mut writer = File::create(temp.path().join("a")).unwrap();
         writer.write_all(&vec![b'x'; CHUNK_BYTES as usize + 1]).unwrap();
-        let Ok(LogEntry::File(mut file)) = open(Some(temp.path()), Path::new("a"), 0) else {
+        let Ok(NodeLogContent::File(mut file)) = open(Some(temp.path()), Path::new("a"), 0) else {
             panic!("expected a file");
         };
         writer.write_all(b"appended later").unwrap();

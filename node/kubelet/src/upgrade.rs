@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::handshake::{
-    UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
+    HttpUpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
     requested_protocol,
 };
 use kactor_streams::query::Query;
@@ -29,11 +29,11 @@ pub enum UpgradeTarget {
     PortForward(StreamTarget),
 }
 
-impl From<UpgradeError> for KubeletApiError {
-    fn from(error: UpgradeError) -> Self {
+impl From<HttpUpgradeError> for KubeletApiError {
+    fn from(error: HttpUpgradeError) -> Self {
         match error {
-            UpgradeError::BadRequest(message) => KubeletApiError::BadRequest(message),
-            UpgradeError::Forbidden(message) => KubeletApiError::Forbidden(message),
+            HttpUpgradeError::BadRequest(message) => KubeletApiError::BadRequest(message),
+            HttpUpgradeError::Forbidden(message) => KubeletApiError::Forbidden(message),
         }
     }
 }

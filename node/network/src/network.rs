@@ -47,7 +47,7 @@ pub use self::external_dns::ZoneFeed;
 use self::load_balancer_sync::LoadBalancerSync;
 use self::policy_sync::PolicySync;
 use self::problems::NetworkProblems;
-use self::route_sync::PodEncryption;
+use self::route_sync::PodEncryptionState;
 
 mod cluster_dns;
 mod cni_mode;
@@ -158,7 +158,7 @@ pub struct NodeNetwork {
     wake_routes: Notify,
     routes_applied: watch::Sender<u64>,
     routes_problem: Mutex<Option<String>>,
-    encryption: Option<PodEncryption>,
+    encryption: Option<PodEncryptionState>,
     encryption_reporter: Arc<EncryptionReporter>,
     policy_sync: PolicySync,
     load_balancer_sync: LoadBalancerSync,
@@ -198,7 +198,7 @@ impl NodeNetwork {
         };
         let cni = config.cni.clone().map(|it| Arc::new(CniRunner::new(env.clone(), it)));
         let encryption =
-            PodEncryption::load(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
+            PodEncryptionState::load(&env, &config.data_dir).map_err(NetworkError::Encryption)?;
         let network = Arc::new_cyclic(|this| Self {
             names: NetworkNames::for_node(&config.node_id),
             env,

@@ -42,7 +42,7 @@ pub(crate) async fn forward(
     server.write_all(&preface).await?;
     let mut rewriter = HeaderRewriter::default();
     loop {
-        let frame = Frame::read(client).await?;
+        let frame = Http2Frame::read(client).await?;
         if frame.kind != HEADERS {
             frame.write(server).await?;
             continue;
@@ -50,7 +50,7 @@ pub(crate) async fn forward(
         let mut block = frame.header_fragment().ok_or_else(malformed)?.to_vec();
         let mut flags = frame.flags;
         while flags & END_HEADERS == 0 {
-            let next = Frame::read(client).await?;
+            let next = Http2Frame::read(client).await?;
             if next.kind != CONTINUATION
                 || next.stream != frame.stream
                 || block.len() > HEADER_BLOCK_BYTES_MAX
@@ -65,7 +65,7 @@ pub(crate) async fn forward(
         while flags & END_HEADERS == 0 {
             let (payload, remaining) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
             let end_flag = if remaining.is_empty() { END_HEADERS } else { 0 };
-            Frame {
+            Http2Frame {
                 kind,
                 flags: flags | end_flag,
                 stream: frame.stream,
@@ -82,14 +82,14 @@ fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "malformed or oversized HTTP/2 frame")
 }
 
-struct Frame {
+struct Http2Frame {
     kind: u8,
     flags: u8,
     stream: u32,
     payload: Vec<u8>,
 }
 
-impl Frame {
+impl Http2Frame {
     async fn read(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let mut header = [0; 9];
         reader.read_exact(&mut header).await?;
@@ -228,7 +228,8 @@ mod tests {
             let mut bytes = vec![0; PREFACE_BYTES];
             for &(kind, flags, payload) in frames {
                 block_on(
-                    Frame { kind, flags, stream: 1, payload: payload.to_vec() }.write(&mut bytes),
+                    Http2Frame { kind, flags, stream: 1, payload: payload.to_vec() }
+                        .write(&mut bytes),
                 )
                 .unwrap();
             }

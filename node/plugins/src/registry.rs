@@ -87,14 +87,14 @@ enum RegistrationState<T> {
 }
 
 /// The plugins of one type.
-pub struct PluginRegistry<T: PluginHandler> {
+pub struct NodePluginRegistry<T: PluginHandler> {
     env: Env,
     dir: PathBuf,
     handler: T,
     entries: BTreeMap<PathBuf, SocketEntry<T::Registered>>,
 }
 
-impl<T: PluginHandler> PluginRegistry<T> {
+impl<T: PluginHandler> NodePluginRegistry<T> {
     pub fn new(env: Env, dir: PathBuf, handler: T) -> Self {
         Self { env, dir, handler, entries: BTreeMap::new() }
     }

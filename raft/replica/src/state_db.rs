@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kactor_protocol::codec::CodecError;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use kactor_state::{ClusterState, MetaRecord, RangeChecksum, RecordError, VersionRecord};
+use kactor_state::{ClusterState, MetaRecord, RangeChecksum, StateRecordError, VersionRecord};
 use serde::{Deserialize, Serialize};
 
 use crate::record::{LogIdRecord, MembershipRecord};
@@ -45,7 +45,7 @@ pub enum StateDbError {
         source: CodecError,
     },
     #[error("the state machine database's rows are inconsistent")]
-    InvalidRecords(#[from] RecordError),
+    InvalidRecords(#[from] StateRecordError),
     #[error(
         "the state machine database has format {found}, but this kactor supports up to {STATE_DB_FORMAT}; \
              use a newer kactor"

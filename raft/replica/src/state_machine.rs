@@ -339,11 +339,11 @@ impl StateMachine {
     }
 
     /// Takes the changes for a checkpoint. Called between two entries.
-    fn take_checkpoint(&self) -> Checkpoint {
+    fn take_checkpoint(&self) -> PendingCheckpoint {
         let mut position = self.position();
         let rows_bytes = std::mem::take(&mut position.dirty_bytes);
         self.progress.pending_bytes.store(0, Ordering::Relaxed);
-        Checkpoint {
+        PendingCheckpoint {
             rows: std::mem::take(&mut position.dirty_rows),
             rows_bytes,
             checksum: self.shared_state.read().checksum(),
@@ -498,7 +498,7 @@ impl ApplyPosition {
 }
 
 /// A checkpoint in progress.
-pub struct Checkpoint {
+pub struct PendingCheckpoint {
     rows: DirtyRows,
     rows_bytes: u64,
     checksum: RangeChecksum,
@@ -512,7 +512,7 @@ pub struct Checkpoint {
     state_machine: StateMachine,
 }
 
-impl Checkpoint {
+impl PendingCheckpoint {
     /// Estimates the disk space needed to write the checkpoint.
     fn bytes_needed(&self) -> u64 {
         let rows = match &self.full_state {
@@ -555,7 +555,7 @@ impl Checkpoint {
     }
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Checkpoint {
+impl RaftSnapshotBuilder<TypeConfig> for PendingCheckpoint {
     type SnapshotData = SnapshotBody;
 
     /// Waits indefinitely for disk space. Meanwhile the journal retains all entries, up to its size limit.
@@ -597,7 +597,7 @@ fn stored_bytes(state: &ClusterState) -> u64 {
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotBody;
-    type SnapshotBuilder = Checkpoint;
+    type SnapshotBuilder = PendingCheckpoint;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let position = self.position();
@@ -618,7 +618,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Checkpoint {
+    async fn get_snapshot_builder(&mut self) -> PendingCheckpoint {
         let mut checkpoint = self.take_checkpoint();
         if self.is_bloated() {
             // Nothing is applied between the two reads, so this state matches the checkpoint's metadata.

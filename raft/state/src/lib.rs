@@ -21,7 +21,7 @@ pub use command::{
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 pub use derived::DerivedData;
 pub use object::{KeyVersion, StoredObject, parse_counter};
-pub use record::{MetaRecord, RecordError, VersionRecord};
+pub use record::{MetaRecord, StateRecordError, VersionRecord};
 pub use scan::ScanPage;
 pub use snapshot::{
     CHUNK_BYTES, SNAPSHOT_FORMAT, SnapshotError, SnapshotReader, SnapshotWriter, decode_snapshot,

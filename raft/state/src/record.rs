@@ -43,7 +43,7 @@ pub struct ObjectRecord {
 
 /// The records do not form a valid state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RecordError {
+pub enum StateRecordError {
     #[error("revision {revision} of {key} is duplicated or out of order")]
     OutOfOrder { key: Key, revision: Revision },
     #[error("revision {revision} of {key} is newer than the state's revision {newest}")]
@@ -110,13 +110,13 @@ impl ClusterState {
     pub fn from_records(
         meta: MetaRecord,
         versions: impl IntoIterator<Item = VersionRecord>,
-    ) -> Result<Self, RecordError> {
+    ) -> Result<Self, StateRecordError> {
         let (compacted, revision) = (meta.compacted, meta.revision);
         if compacted > revision {
-            return Err(RecordError::CompactedAfterRevision { compacted, revision });
+            return Err(StateRecordError::CompactedAfterRevision { compacted, revision });
         }
         if meta.feature_level > FEATURE_LEVEL_MAX {
-            return Err(RecordError::UnsupportedFeatureLevel { level: meta.feature_level });
+            return Err(StateRecordError::UnsupportedFeatureLevel { level: meta.feature_level });
         }
         let mut state = Self {
             applied_index: meta.applied,
@@ -136,7 +136,7 @@ impl ClusterState {
         }
         changes.sort_unstable();
         if let Some(pair) = changes.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(RecordError::DuplicateRevision { revision: pair[0].0 });
+            return Err(StateRecordError::DuplicateRevision { revision: pair[0].0 });
         }
         state.changes = changes.into();
         state.rebuild_indexes();
@@ -148,17 +148,17 @@ impl ClusterState {
         key: Key,
         version: KeyVersion,
         changes: &mut Vec<(Revision, Key)>,
-    ) -> Result<(), RecordError> {
+    ) -> Result<(), StateRecordError> {
         let revision = version.revision;
         if revision > self.revision {
-            return Err(RecordError::FutureRevision { key, revision, newest: self.revision });
+            return Err(StateRecordError::FutureRevision { key, revision, newest: self.revision });
         }
         if revision > self.compacted {
             changes.push((revision, key.clone()));
         }
         match self.keys.get_mut(&key) {
             Some(history) if revision <= history.newest.revision => {
-                return Err(RecordError::OutOfOrder { key, revision });
+                return Err(StateRecordError::OutOfOrder { key, revision });
             }
             Some(history) => history.push(version),
             None => {

@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::codec;
 use serde::{Deserialize, Serialize};
 
-use crate::record::{MetaRecord, RecordError, VersionRecord};
+use crate::record::{MetaRecord, StateRecordError, VersionRecord};
 use crate::state::ClusterState;
 
 pub const SNAPSHOT_FORMAT: u32 = 1;
@@ -45,7 +45,7 @@ pub enum SnapshotError {
     )]
     Truncated { n_bytes: u64 },
     #[error("failed to load the snapshot's records")]
-    InvalidRecords(#[from] RecordError),
+    InvalidRecords(#[from] StateRecordError),
     #[error("the snapshot's checksum does not match its objects")]
     ChecksumMismatch,
 }

@@ -12,8 +12,8 @@ use kactor_protocol::ids::{ReplicaId, Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write, WriteEffect};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{
-    ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX, MetaRecord, RecordError,
-    SnapshotWriter,
+    ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX, MetaRecord, SnapshotWriter,
+    StateRecordError,
 };
 
 fn key(name: &str) -> Key {
@@ -184,6 +184,6 @@ fn rejects_records_with_unsupported_feature_level() {
     let (state, _) = apply_log(&[set_feature_level(2)]);
     let meta = MetaRecord { feature_level: FEATURE_LEVEL_MAX + 1, ..state.meta_record() };
     let error = ClusterState::from_records(meta, []).unwrap_err();
-    assert_eq!(error, RecordError::UnsupportedFeatureLevel { level: FEATURE_LEVEL_MAX + 1 });
+    assert_eq!(error, StateRecordError::UnsupportedFeatureLevel { level: FEATURE_LEVEL_MAX + 1 });
     assert!(error.to_string().contains("use a newer kactor"), "{error}");
 }

@@ -20,12 +20,12 @@ pub struct DaemonPodsOracle {
     last_revision: Revision,
     /// The UIDs of DaemonSets that have or had `maxSurge`.
     with_max_surge: BTreeSet<String>,
-    pods: BTreeMap<Key, (DaemonPlacement, EventRef)>,
+    pods: BTreeMap<Key, (DaemonPodAssignment, EventRef)>,
 }
 
 /// The node and DaemonSet of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct DaemonPlacement {
+struct DaemonPodAssignment {
     node: String,
     /// The DaemonSet's UID.
     daemon_set_uid: String,
@@ -95,12 +95,12 @@ impl DaemonPodsOracle {
 }
 
 /// Returns `None` if the pod is unbound, finished, or not owned by a DaemonSet.
-fn placement_of(pod: &Value) -> Option<DaemonPlacement> {
+fn placement_of(pod: &Value) -> Option<DaemonPodAssignment> {
     let daemon_set = controller_of(pod).filter(|it| it.kind == "DaemonSet")?;
     let node = json::text(pod, "spec.nodeName");
     let is_finished = matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed");
     let is_active = !node.is_empty() && !is_finished;
-    is_active.then(|| DaemonPlacement {
+    is_active.then(|| DaemonPodAssignment {
         node: node.to_owned(),
         daemon_set_uid: daemon_set.uid.to_owned(),
     })

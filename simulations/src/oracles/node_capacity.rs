@@ -26,13 +26,13 @@ pub(super) type ResourceAmounts = BTreeMap<String, i64>;
 #[derive(Default)]
 pub struct NodeCapacityOracle {
     last_revision: Revision,
-    nodes: BTreeMap<Arc<str>, NodeUsage>,
+    nodes: BTreeMap<Arc<str>, NodeReservations>,
     /// The node on which each pod is counted.
     node_by_pod: BTreeMap<Key, Arc<str>>,
 }
 
 #[derive(Default)]
-struct NodeUsage {
+struct NodeReservations {
     /// The node's recent allocatable resources, each with its start time.
     allocatable_history: Vec<(Duration, ResourceAmounts)>,
     pods: BTreeMap<Key, PodUsage>,
@@ -128,7 +128,8 @@ impl NodeCapacityOracle {
         change: &ObservedChange,
         observed: &ObservedEvent,
     ) -> Result<(), Violation> {
-        let Some(NodeUsage { allocatable_history: sizes, pods }) = self.nodes.get(node) else {
+        let Some(NodeReservations { allocatable_history: sizes, pods }) = self.nodes.get(node)
+        else {
             return Ok(());
         };
         if sizes.is_empty() {

@@ -28,7 +28,7 @@ pub(super) type ActionFuture = LocalBoxFuture<'static, Result<(), String>>;
 
 /// Why a single attempt to apply a manifest failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ApplyError {
+pub(super) enum KubectlApplyError {
     #[error("the CustomResourceDefinition {0} is not established; apply it before its objects")]
     CrdNotEstablished(String),
     #[error("{message}")]
@@ -84,23 +84,28 @@ impl SimKubectl {
         &self,
         manifest: &Manifest,
         crd_timeout: Duration,
-    ) -> Result<(), ApplyError> {
-        let path = manifest.apply_path(&self.kinds).map_err(ApplyError::NotSent)?;
+    ) -> Result<(), KubectlApplyError> {
+        let path = manifest.apply_path(&self.kinds).map_err(KubectlApplyError::NotSent)?;
         self.wait_for_crd(manifest, crd_timeout).await?;
         let host = self.cluster.most_up_to_date();
-        let host = host.ok_or_else(|| ApplyError::NotSent("no control host is up".to_owned()))?;
+        let host =
+            host.ok_or_else(|| KubectlApplyError::NotSent("no control host is up".to_owned()))?;
         let (target, body) = ((host.host().env(), host.api_server()), Some(&manifest.object));
         let response = self.client.request(target, Method::PATCH, &path, (APPLY_PATCH, body)).await;
-        let response = response.map_err(|it| ApplyError::NotSent(it.to_string()))?;
+        let response = response.map_err(|it| KubectlApplyError::NotSent(it.to_string()))?;
         let message = json::text(&response.body, "message").to_owned();
         match response.is_success() {
             true => Ok(()),
-            false => Err(ApplyError::Rejected { code: response.code, message }),
+            false => Err(KubectlApplyError::Rejected { code: response.code, message }),
         }
     }
 
     /// Waits until the kind of a custom resource is served.
-    async fn wait_for_crd(&self, manifest: &Manifest, timeout: Duration) -> Result<(), ApplyError> {
+    async fn wait_for_crd(
+        &self,
+        manifest: &Manifest,
+        timeout: Duration,
+    ) -> Result<(), KubectlApplyError> {
         let Some(name) = self.kinds.of_object(&manifest.object).and_then(|it| it.crd) else {
             return Ok(());
         };
@@ -114,7 +119,7 @@ impl SimKubectl {
         };
         let waited =
             self.cluster.wait_within(timeout, "the CRD is established", is_established).await;
-        waited.map_err(|_| ApplyError::CrdNotEstablished(name))
+        waited.map_err(|_| KubectlApplyError::CrdNotEstablished(name))
     }
 
     /// Creates ConfigMaps whose names include the start time.

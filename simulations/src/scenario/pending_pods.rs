@@ -21,7 +21,7 @@ const STAYS_PENDING_AFTER: Duration = Duration::from_secs(60);
 const OWNERS_MAX: usize = 8;
 const FAILURES_MAX: usize = 10;
 
-struct PendingPod {
+struct PendingPodRecord {
     since: Duration,
     /// The pod's key, followed by those of its owners.
     lineage: Vec<Key>,
@@ -33,7 +33,7 @@ struct PendingPod {
 pub(super) struct PendingPods<'a> {
     /// The `stays Pending` and `may stay Pending` expectations, with the keys of their targets.
     expectations: Vec<(&'a Expectation, Key)>,
-    pods: BTreeMap<Uid, PendingPod>,
+    pods: BTreeMap<Uid, PendingPodRecord>,
     now: Duration,
 }
 
@@ -65,7 +65,7 @@ impl<'a> PendingPods<'a> {
             {
                 let since = previous.get(&stored.value.uid).map_or(state.at, |it| it.since);
                 let (lineage, root) = lineage(stored, &state.objects);
-                let pending = PendingPod { since, lineage, root, reason: reason(&pod) };
+                let pending = PendingPodRecord { since, lineage, root, reason: reason(&pod) };
                 self.pods.insert(stored.value.uid.clone(), pending);
             }
         }
@@ -73,11 +73,11 @@ impl<'a> PendingPods<'a> {
         state.expected_pending = expected.map(|it| it.lineage[0].clone()).collect();
     }
 
-    fn is_expected(&self, pod: &PendingPod) -> bool {
+    fn is_expected(&self, pod: &PendingPodRecord) -> bool {
         self.expectations.iter().any(|(_, key)| pod.lineage.contains(key))
     }
 
-    fn has_stayed(&self, pod: &PendingPod) -> bool {
+    fn has_stayed(&self, pod: &PendingPodRecord) -> bool {
         self.now - pod.since >= STAYS_PENDING_AFTER
     }
 
@@ -88,7 +88,7 @@ impl<'a> PendingPods<'a> {
 
     /// Returns the unmet expectations, and one failure per workload with unexpected Pending pods.
     pub fn failures(&self) -> Vec<String> {
-        let stayed: Vec<&PendingPod> =
+        let stayed: Vec<&PendingPodRecord> =
             self.pods.values().filter(|it| self.has_stayed(it)).collect();
         let unmet = self.expectations.iter().filter(|(expectation, key)| {
             matches!(expectation, Expectation::StaysPending(_))

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::kubectl::{ApplyError, SimKubectl};
+use super::kubectl::{KubectlApplyError, SimKubectl};
 use super::manifests::Manifest;
 use super::syntax::UserAction;
 use super::{Scenario, ScenarioError};
@@ -62,20 +62,20 @@ pub fn check_manifests(scenario: &Scenario) -> Result<(), Vec<ScenarioError>> {
     if mistakes.is_empty() { Ok(()) } else { Err(mistakes) }
 }
 
-fn is_mistake(error: &ApplyError, follows_failure: bool, follows_deletion: bool) -> bool {
+fn is_mistake(error: &KubectlApplyError, follows_failure: bool, follows_deletion: bool) -> bool {
     match error {
         // The object may depend on the namespace or CRD that failed.
-        ApplyError::CrdNotEstablished(_) | ApplyError::Rejected { code: 404, .. } => {
+        KubectlApplyError::CrdNotEstablished(_) | KubectlApplyError::Rejected { code: 404, .. } => {
             !follows_failure
         }
         // An object that the run deletes first may come back with other immutable fields, or take the address of one.
-        ApplyError::Rejected { code: 422, message } if follows_deletion => {
+        KubectlApplyError::Rejected { code: 422, message } if follows_deletion => {
             !["immutable", "Forbidden", "may not change", "allocated"]
                 .iter()
                 .any(|it| message.contains(it))
         }
-        ApplyError::Rejected { code: 400 | 405 | 413 | 422, .. } => true,
-        ApplyError::Rejected { message, .. } => message.starts_with(UNKNOWN_FIELD_MESSAGE),
-        ApplyError::NotSent(_) => false,
+        KubectlApplyError::Rejected { code: 400 | 405 | 413 | 422, .. } => true,
+        KubectlApplyError::Rejected { message, .. } => message.starts_with(UNKNOWN_FIELD_MESSAGE),
+        KubectlApplyError::NotSent(_) => false,
     }
 }

@@ -245,7 +245,7 @@ impl SimTransport {
         &self,
         to: &HostId,
         frame: Bytes,
-        mode: SendMode,
+        mode: DeliveryMode,
     ) -> Result<Option<(PendingAsk, ReplyReceiver)>, Rejection> {
         let descriptor = Frame::peek(&frame)
             .and_then(|it| MessageDescriptor::lookup(it.message, PROTOCOL_VERSION).ok());
@@ -275,8 +275,8 @@ impl SimTransport {
                 return Err(Rejection::Unreachable { host: to.to_string(), reason });
             }
             let (kind, pending) = match mode {
-                SendMode::Tell => (InFlightKind::Tell, None),
-                SendMode::Ask => {
+                DeliveryMode::Tell => (InFlightKind::Tell, None),
+                DeliveryMode::Ask => {
                     let (reply, reply_receiver) = oneshot::channel();
                     let ask = network.register_ask(&self.host, to, reply);
                     let pending =
@@ -315,7 +315,7 @@ impl SimTransport {
 }
 
 #[derive(Clone, Copy)]
-enum SendMode {
+enum DeliveryMode {
     Tell,
     Ask,
 }
@@ -326,7 +326,7 @@ impl Transport for SimTransport {
             return Box::pin(std::future::ready(self.deliver_locally(frame).map(drop)));
         }
         let (transport, to) = (self.clone(), to.clone());
-        Box::pin(async move { transport.send(&to, frame, SendMode::Tell).await.map(drop) })
+        Box::pin(async move { transport.send(&to, frame, DeliveryMode::Tell).await.map(drop) })
     }
 
     fn ask(&self, to: &HostId, frame: Bytes) -> BoxFuture<Result<Bytes, Rejection>> {
@@ -337,7 +337,7 @@ impl Transport for SimTransport {
         let (transport, to) = (self.clone(), to.clone());
         Box::pin(async move {
             let Some((_pending, reply_receiver)) =
-                transport.send(&to, frame, SendMode::Ask).await?
+                transport.send(&to, frame, DeliveryMode::Ask).await?
             else {
                 return Err(Rejection::Ignored);
             };

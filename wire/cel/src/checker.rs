@@ -20,7 +20,7 @@ use crate::syntax::{AstNode, Expression, ListElement, MapEntry, MessageField};
 use crate::value::Value;
 
 /// The result of successfully checking an expression.
-pub(crate) struct CheckResult {
+pub(crate) struct TypeCheckResult {
     pub(crate) result_type: Type,
     pub(crate) estimated_cost: u64,
     /// Errors for constructs that kactor can run but Kubernetes would not compile.
@@ -31,7 +31,7 @@ pub(crate) struct CheckResult {
 pub(crate) fn check(
     node: &mut AstNode,
     declaration: &Declaration,
-) -> Result<CheckResult, Vec<SourceError>> {
+) -> Result<TypeCheckResult, Vec<SourceError>> {
     let root = declaration.find("self").or_else(|| declaration.find("device"));
     let mut checker = TypeChecker {
         declaration,
@@ -48,7 +48,7 @@ pub(crate) fn check(
         return Err(checker.errors);
     }
     let nonstandard = checker.nonstandard_errors;
-    Ok(CheckResult {
+    Ok(TypeCheckResult {
         result_type: checked.ty.to_declared(),
         estimated_cost: checked.estimate.cost,
         nonstandard_errors: nonstandard,

@@ -2,7 +2,7 @@
 
 use crate::bindings::Bindings;
 use crate::budget::CostBudget;
-use crate::checker::{CheckResult, check};
+use crate::checker::{TypeCheckResult, check};
 use crate::declaration::{Declaration, Type};
 use crate::error::{CompileError, EvaluateError};
 use crate::evaluate::Interpreter;
@@ -21,7 +21,7 @@ pub struct Program {
 impl Program {
     pub fn compile(source: &str, declaration: &Declaration) -> Result<Program, CompileError> {
         let mut root = parse(source).map_err(|error| CompileError::new(source, vec![error]))?;
-        let CheckResult {
+        let TypeCheckResult {
             result_type: result,
             estimated_cost: estimate,
             nonstandard_errors: nonstandard,

@@ -10,7 +10,7 @@ use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::hello::{HELLO_BYTES, Hello};
-use crate::identity::HostIdentity;
+use crate::identity::CertifiedIdentity;
 
 /// Maximum number of queued frames per host and priority.
 const QUEUE_FRAMES: usize = 1024;
@@ -77,7 +77,7 @@ pub(crate) struct SendChannel {
     /// name.
     pub dialer: HostId,
     /// The peer's authenticated identity.
-    pub identity: HostIdentity,
+    pub identity: CertifiedIdentity,
     /// The sequence number of the local stream for this priority. An ask records which stream carried it.
     pub generation: u64,
     queue: mpsc::Sender<QueuedFrame>,
@@ -95,7 +95,7 @@ pub(crate) struct WriterState {
 impl SendChannel {
     pub fn new(
         connection: Connection,
-        (dialer, identity): (HostId, &HostIdentity),
+        (dialer, identity): (HostId, &CertifiedIdentity),
         hello: Hello,
         traffic: Arc<TrafficCounters>,
     ) -> (Arc<Self>, WriterState) {

@@ -35,9 +35,9 @@ struct HostProcess {
 }
 
 #[derive(Default)]
-pub(crate) struct HostProcesses(Mutex<BTreeMap<HostId, HostProcess>>);
+pub(crate) struct HostNameOwners(Mutex<BTreeMap<HostId, HostProcess>>);
 
-impl HostProcesses {
+impl HostNameOwners {
     fn locked(&self) -> MutexGuard<'_, BTreeMap<HostId, HostProcess>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -27,7 +27,7 @@ pub trait TransportRuntime: Send + Sync + 'static {
 /// Wraps `transport_runtime` as a quinn `Runtime`.
 pub fn quinn_runtime(transport_runtime: Arc<dyn TransportRuntime>) -> Arc<dyn Runtime> {
     let start = TokioRuntime.now();
-    Arc::new(RuntimeAdapter(Clock {
+    Arc::new(RuntimeAdapter(InstantConverter {
         start_offset: transport_runtime.now(),
         transport_runtime,
         start,
@@ -36,13 +36,13 @@ pub fn quinn_runtime(transport_runtime: Arc<dyn TransportRuntime>) -> Arc<dyn Ru
 
 /// Converts between quinn's `Instant`s and the `TransportRuntime` clock.
 #[derive(Clone)]
-struct Clock {
+struct InstantConverter {
     transport_runtime: Arc<dyn TransportRuntime>,
     start: Instant,
     start_offset: Duration,
 }
 
-impl Clock {
+impl InstantConverter {
     fn instant(&self) -> Instant {
         self.start + self.transport_runtime.now().saturating_sub(self.start_offset)
     }
@@ -52,7 +52,7 @@ impl Clock {
     }
 }
 
-struct RuntimeAdapter(Clock);
+struct RuntimeAdapter(InstantConverter);
 
 impl fmt::Debug for RuntimeAdapter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -81,7 +81,7 @@ impl Runtime for RuntimeAdapter {
 /// QUIC resets its timers on almost every packet, usually to a later time. In that case the armed sleep is kept and
 /// rearmed when it fires early.
 struct Timer {
-    clock: Clock,
+    clock: InstantConverter,
     deadline: Instant,
     armed: Option<(Instant, BoxFuture<'static, ()>)>,
 }

@@ -58,8 +58,8 @@ impl Credentials {
     }
 
     /// Returns the identity that a peer will read from the certificate.
-    pub fn identity(&self) -> Result<HostIdentity, IdentityError> {
-        HostIdentity::from_certificate(self.chain.first().ok_or(IdentityError::Absent)?)
+    pub fn identity(&self) -> Result<CertifiedIdentity, IdentityError> {
+        CertifiedIdentity::from_certificate(self.chain.first().ok_or(IdentityError::Absent)?)
     }
 }
 
@@ -71,7 +71,7 @@ impl Clone for Credentials {
 
 /// The authenticated identity of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostIdentity {
+pub struct CertifiedIdentity {
     pub host: HostId,
     /// SHA-256 of the public key (SubjectPublicKeyInfo). A node name is bound to one key.
     pub key_hash: [u8; 32],
@@ -92,7 +92,7 @@ pub enum IdentityError {
     NotAHost { subject: String },
 }
 
-impl HostIdentity {
+impl CertifiedIdentity {
     /// Parses a leaf certificate whose chain has been verified.
     pub fn from_certificate(leaf: &CertificateDer<'_>) -> Result<Self, IdentityError> {
         let (_, certificate) =

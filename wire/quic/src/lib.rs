@@ -28,7 +28,7 @@ mod settings;
 mod stream_order;
 
 pub use env_runtime::{TransportRuntime, quinn_runtime};
-pub use identity::{Credentials, CredentialsError, HostIdentity, IdentityError};
+pub use identity::{CertifiedIdentity, Credentials, CredentialsError, IdentityError};
 pub use kactor_protocol::message::Priority;
 pub use manager::{
     ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, PeerHandler, PeerSendError,

@@ -23,9 +23,9 @@ use crate::connection::{
     TrafficCounters, read_frames, read_hello, write_frames,
 };
 use crate::dial::{self, DialState};
-use crate::duplicate_hosts::HostProcesses;
+use crate::duplicate_hosts::HostNameOwners;
 use crate::hello::{Hello, Predecessor};
-use crate::identity::{Credentials, HostIdentity, IdentityError};
+use crate::identity::{CertifiedIdentity, Credentials, IdentityError};
 use crate::peer::{PeerConnectionState, PeerConnectionStatus, PeerState, PendingAsk, status};
 use crate::priority::index;
 use crate::rejections::RejectionTracker;
@@ -38,9 +38,9 @@ const SUPERSEDED: &[u8] = b"another connection took over";
 pub trait PeerHandler: Send + Sync + 'static {
     /// Decides whether the peer may connect. A removed host, or a name bound to another key, may not. The error is sent
     /// to the peer.
-    fn admit(&self, peer: &HostIdentity) -> Result<(), String>;
+    fn admit(&self, peer: &CertifiedIdentity) -> Result<(), String>;
     /// Handles a tell or an ask. Must not block; the future yields the reply frame.
-    fn receive(&self, peer: &HostIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>>;
+    fn receive(&self, peer: &CertifiedIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>>;
     /// Called when the first connection to a host is established.
     fn on_connected(&self, peer: &HostId);
     /// Called when the last connection to a host is closed.
@@ -88,7 +88,7 @@ struct Inner {
     client_configs: Mutex<[quinn::ClientConfig; 2]>,
     peers: Mutex<BTreeMap<HostId, PeerState>>,
     rejections: RejectionTracker,
-    host_processes: HostProcesses,
+    host_processes: HostNameOwners,
 }
 
 /// The first stream of an incoming connection.
@@ -116,7 +116,7 @@ impl ConnectionManager {
             client_configs: Mutex::new(clients),
             peers: Mutex::default(),
             rejections: RejectionTracker::default(),
-            host_processes: HostProcesses::default(),
+            host_processes: HostNameOwners::default(),
         };
         let manager = Self(Arc::new(inner));
         let accepting = manager.clone();
@@ -312,7 +312,7 @@ impl ConnectionManager {
     fn adopt(
         &self,
         connection: &Connection,
-        identity: HostIdentity,
+        identity: CertifiedIdentity,
         priority: Priority,
         (dialer, first_stream): (HostId, Option<FirstStream>),
     ) {
@@ -350,7 +350,7 @@ impl ConnectionManager {
         state: &mut PeerConnectionState,
         connection: &Connection,
         half_close: &Arc<HalfCloseState>,
-        (dialer, identity): (HostId, &HostIdentity),
+        (dialer, identity): (HostId, &CertifiedIdentity),
     ) {
         if state.current.is_some() {
             state.predecessor = Predecessor::Finished; // The old writer flushes its queue, then finishes its stream.
@@ -397,7 +397,7 @@ impl ConnectionManager {
         self,
         (connection, mut first_stream): (Connection, Option<FirstStream>),
         half_close: Arc<HalfCloseState>,
-        identity: HostIdentity,
+        identity: CertifiedIdentity,
         priority: Priority,
     ) {
         loop {
@@ -517,7 +517,7 @@ impl ConnectionManager {
 
     // Frames.
 
-    fn handle_frame(&self, peer: &HostIdentity, priority: Priority, frame: Bytes) {
+    fn handle_frame(&self, peer: &CertifiedIdentity, priority: Priority, frame: Bytes) {
         let Some(peek) = Frame::peek(&frame) else { return };
         if matches!(peek.kind, Some(FrameKind::Reply | FrameKind::Rejection)) {
             let pending = self
@@ -552,7 +552,7 @@ impl ConnectionManager {
 
     fn reject_overloaded(
         &self,
-        peer: &HostIdentity,
+        peer: &CertifiedIdentity,
         priority: Priority,
         peek: &FramePeek,
         frame: &Bytes,
@@ -610,12 +610,12 @@ impl Drop for PendingAskGuard<'_> {
     }
 }
 
-fn peer_identity(connection: &Connection) -> Result<HostIdentity, IdentityError> {
+fn peer_identity(connection: &Connection) -> Result<CertifiedIdentity, IdentityError> {
     let presented = connection.peer_identity().ok_or(IdentityError::Absent)?;
     let chain = presented
         .downcast::<Vec<CertificateDer<'static>>>()
         .map_err(|_| IdentityError::Unreadable)?;
-    HostIdentity::from_certificate(chain.first().ok_or(IdentityError::Absent)?)
+    CertifiedIdentity::from_certificate(chain.first().ok_or(IdentityError::Absent)?)
 }
 
 /// Why a dial failed, as shown by `status`.

@@ -31,11 +31,11 @@ const PATH_CHARS_MAX: usize = 1024;
 pub struct FieldProblem {
     /// In Kubernetes' format: `spec.containers[0].foo`. For a duplicate YAML key, only the key.
     pub path: String,
-    pub kind: ProblemKind,
+    pub kind: FieldProblemKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ProblemKind {
+pub enum FieldProblemKind {
     Unknown,
     Duplicate,
     /// A duplicate key in a YAML map, reported by line instead of by path.
@@ -47,9 +47,9 @@ pub enum ProblemKind {
 impl fmt::Display for FieldProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
-            ProblemKind::Unknown => "unknown",
-            ProblemKind::Duplicate => "duplicate",
-            ProblemKind::DuplicateYamlKey { line } => {
+            FieldProblemKind::Unknown => "unknown",
+            FieldProblemKind::Duplicate => "duplicate",
+            FieldProblemKind::DuplicateYamlKey { line } => {
                 return write!(f, "line {line}: key {:?} already set in map", self.path);
             }
         };
@@ -61,7 +61,7 @@ impl fmt::Display for FieldProblem {
 /// as a Pod: `).
 pub fn strict_message(problems: &[FieldProblem]) -> String {
     let is_duplicate_yaml_key =
-        |it: &&FieldProblem| matches!(it.kind, ProblemKind::DuplicateYamlKey { .. });
+        |it: &&FieldProblem| matches!(it.kind, FieldProblemKind::DuplicateYamlKey { .. });
     let others = problems.iter().filter(|it| !is_duplicate_yaml_key(it)).map(ToString::to_string);
     let duplicate_keys: Vec<FieldProblem> =
         problems.iter().filter(is_duplicate_yaml_key).cloned().collect();
@@ -127,7 +127,7 @@ impl Pruner {
     fn report_unknown(&mut self) -> bool {
         if self.problems.len() < PROBLEMS_MAX {
             let path = self.path.to_string();
-            self.problems.push(FieldProblem { path, kind: ProblemKind::Unknown });
+            self.problems.push(FieldProblem { path, kind: FieldProblemKind::Unknown });
         }
         false
     }

@@ -4,7 +4,7 @@
 //! detected during parsing, because the parsed value keeps only one. The depth limit is serde_json's, so that every
 //! recursive walk of an accepted value fits on a small stack. The caller limits the size.
 
-use crate::check::{FieldPath, FieldProblem, PROBLEMS_MAX, PROBLEMS_SEEN_MAX, ProblemKind};
+use crate::check::{FieldPath, FieldProblem, FieldProblemKind, PROBLEMS_MAX, PROBLEMS_SEEN_MAX};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
@@ -170,7 +170,7 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
             if is_below_limit && fields.contains_key(&name) {
                 self.0.n_seen += 1;
                 let path = self.0.path.to_string();
-                let problem = FieldProblem { path, kind: ProblemKind::Duplicate };
+                let problem = FieldProblem { path, kind: FieldProblemKind::Duplicate };
                 if !self.0.problems.contains(&problem) {
                     self.0.problems.push(problem);
                 }

@@ -17,7 +17,7 @@ pub mod schema;
 
 pub use canonical::{canonicalize, drop_zeros, is_canonical};
 pub use check::{
-    FieldProblem, ProblemKind, TypeError, check_converted_types, check_fields, check_types,
+    FieldProblem, FieldProblemKind, TypeError, check_converted_types, check_fields, check_types,
     problems_in_order, strict_message, yaml_message,
 };
 pub use decode::{DecodedJson, decode};

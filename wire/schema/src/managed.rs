@@ -42,7 +42,7 @@ pub enum OnConflict {
 
 /// The result of an apply. If `changed` is false, neither fields nor owners changed, and no write is needed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ApplyResult {
+pub struct ServerSideApplyResult {
     pub object: Value,
     pub changed: bool,
 }
@@ -125,7 +125,7 @@ pub fn apply(
     config: &Value,
     writer: &FieldWriter<'_>,
     on_conflict: OnConflict,
-) -> Result<ApplyResult, ApplyError> {
+) -> Result<ServerSideApplyResult, ApplyError> {
     if config.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
         return Err(ApplyError::Invalid("metadata.managedFields must be nil".to_owned()));
     }
@@ -160,10 +160,10 @@ pub fn apply(
     managers.release_changed(&change, Some(&identity));
     last_applied::update_annotation(&mut object, config, writer);
     if let Some(live) = live.filter(|_| object == old && managers.has_same_owners(&old_managers)) {
-        return Ok(ApplyResult { object: live.clone(), changed: false });
+        return Ok(ServerSideApplyResult { object: live.clone(), changed: false });
     }
     managers.write(&mut object);
-    Ok(ApplyResult { object, changed: true })
+    Ok(ServerSideApplyResult { object, changed: true })
 }
 
 /// Returns the default field manager name: the part of the user agent before the first slash.

@@ -2,7 +2,7 @@
 //!
 //! Shared by the API server and the kubelet API, which offer the same protocols (Kubernetes:
 //! staging/src/k8s.io/apimachinery/pkg/util/httpstream). All validation happens here, before the 101 response; the
-//! caller converts an [`UpgradeError`] into its own response.
+//! caller converts an [`HttpUpgradeError`] into its own response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ use crate::remote_command::{
 use crate::serve::{
     ServeError, Sleep, serve_command, serve_log, serve_messages, serve_port_forward,
 };
-use crate::websocket::{MessageKind, accept_key};
+use crate::websocket::{WebSocketMessageKind, accept_key};
 
 static STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const SPDY: &str = "SPDY/3.1";
@@ -45,7 +45,7 @@ pub enum UpgradeProtocol {
 
 /// Why the upgrade was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum UpgradeError {
+pub enum HttpUpgradeError {
     /// 400.
     #[error("{0}")]
     BadRequest(String),
@@ -61,7 +61,7 @@ pub enum UpgradedSession {
     Log(ChannelEncoding, BoxStream<'static, Bytes>),
     /// One message per event. A client that reads nothing for `stall_timeout` is disconnected.
     Watch {
-        kind: MessageKind,
+        kind: WebSocketMessageKind,
         events: BoxStream<'static, Bytes>,
         stall_timeout: Duration,
     },
@@ -100,7 +100,7 @@ impl UpgradedSession {
     }
 }
 
-pub fn requested_protocol(headers: &HeaderMap) -> Result<UpgradeProtocol, UpgradeError> {
+pub fn requested_protocol(headers: &HeaderMap) -> Result<UpgradeProtocol, HttpUpgradeError> {
     let has_token = |name: HeaderName, token: &str| {
         headers
             .get_all(name)
@@ -117,7 +117,7 @@ pub fn requested_protocol(headers: &HeaderMap) -> Result<UpgradeProtocol, Upgrad
             return Ok(UpgradeProtocol::Spdy);
         }
     }
-    Err(UpgradeError::BadRequest("Upgrade request required".to_owned()))
+    Err(HttpUpgradeError::BadRequest("Upgrade request required".to_owned()))
 }
 
 /// Sets the upgrade response headers that do not depend on the subprotocol.
@@ -125,7 +125,7 @@ pub fn accept_upgrade(
     transport: UpgradeProtocol,
     request: &HeaderMap,
     response: &mut HeaderMap,
-) -> Result<(), UpgradeError> {
+) -> Result<(), HttpUpgradeError> {
     response.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     match transport {
         UpgradeProtocol::Spdy => {
@@ -136,7 +136,7 @@ pub fn accept_upgrade(
             let key = request.get(SEC_WEBSOCKET_KEY).and_then(|it| it.to_str().ok());
             let (Some(b"13"), Some(key)) = (version, key) else {
                 let message = "a WebSocket needs Sec-WebSocket-Version: 13 and a Sec-WebSocket-Key";
-                return Err(UpgradeError::BadRequest(message.to_owned()));
+                return Err(HttpUpgradeError::BadRequest(message.to_owned()));
             };
             let accept = HeaderValue::from_str(&accept_key(key)).expect("base64 is a header value");
             response.insert(UPGRADE, HeaderValue::from_static("websocket"));
@@ -176,8 +176,8 @@ fn set_protocol_header(
     }
 }
 
-fn negotiation_error(offered: &[&str], supported: &[&str]) -> UpgradeError {
-    UpgradeError::Forbidden(format!(
+fn negotiation_error(offered: &[&str], supported: &[&str]) -> HttpUpgradeError {
+    HttpUpgradeError::Forbidden(format!(
         "unable to negotiate protocol: client supports {offered:?}, server accepts {supported:?}"
     ))
 }
@@ -187,7 +187,7 @@ pub fn negotiate_command(
     headers: &HeaderMap,
     streams: StdStreams,
     response: &mut HeaderMap,
-) -> Result<Box<dyn CommandSession>, UpgradeError> {
+) -> Result<Box<dyn CommandSession>, HttpUpgradeError> {
     let offered = offered_protocols(transport, headers);
     match transport {
         UpgradeProtocol::Spdy => {
@@ -211,7 +211,7 @@ pub fn negotiate_port_forward(
     headers: &HeaderMap,
     (query, ports_parameter): (&Query, &str),
     response: &mut HeaderMap,
-) -> Result<Box<dyn ForwardSession>, UpgradeError> {
+) -> Result<Box<dyn ForwardSession>, HttpUpgradeError> {
     let offered = offered_protocols(transport, headers);
     let (spdy_protocol, spdy_transport) = match transport {
         UpgradeProtocol::Spdy => (SPDY_PROTOCOL, SpdyTransport::Plain),
@@ -231,7 +231,7 @@ pub fn negotiate_port_forward(
         return Err(negotiation_error(&offered, &[spdy_protocol, binary, base64]));
     }
     let ports = parse_ports(ports_parameter, query.all(ports_parameter))
-        .map_err(UpgradeError::BadRequest)?;
+        .map_err(HttpUpgradeError::BadRequest)?;
     set_protocol_header(transport, selected.map(|it| it.0), response);
     Ok(Box::new(ChannelForward::new(selected.map_or(ChannelEncoding::Binary, |it| it.1), &ports)))
 }
@@ -248,7 +248,7 @@ pub fn negotiate_watch(headers: &HeaderMap, response: &mut HeaderMap) {
 pub fn negotiate_log(
     headers: &HeaderMap,
     response: &mut HeaderMap,
-) -> Result<ChannelEncoding, UpgradeError> {
+) -> Result<ChannelEncoding, HttpUpgradeError> {
     let offered = offered_protocols(UpgradeProtocol::WebSocket, headers);
     if offered.is_empty() {
         return Ok(ChannelEncoding::Binary);
@@ -318,7 +318,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_upgrade_before_101() {
-        let is_bad_request = |it: UpgradeError| matches!(it, UpgradeError::BadRequest(_));
+        let is_bad_request = |it: HttpUpgradeError| matches!(it, HttpUpgradeError::BadRequest(_));
         assert!(is_bad_request(requested_protocol(&HeaderMap::new()).unwrap_err()));
         let old_version = headers(&[("sec-websocket-version", "8"), ("sec-websocket-key", "x")]);
         assert!(is_bad_request(
@@ -348,8 +348,8 @@ mod tests {
                 Ok(_) => {
                     response.get(SEC_WEBSOCKET_PROTOCOL).map_or("none", |it| it.to_str().unwrap())
                 }
-                Err(UpgradeError::BadRequest(_)) => "400",
-                Err(UpgradeError::Forbidden(_)) => "403",
+                Err(HttpUpgradeError::BadRequest(_)) => "400",
+                Err(HttpUpgradeError::Forbidden(_)) => "403",
             };
             assert_eq!(outcome, expected, "{offered}");
         }

@@ -18,8 +18,8 @@ pub mod spdy;
 pub mod websocket;
 
 pub use node_streams::{
-    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
-    ContainerStreams, ContainerTarget, DialRequest, ExecRequest, LogRequest, LogStreamFilter,
+    AttachRequest, BoxFuture, ContainerOutput, ContainerSideStreams, ContainerStreams,
+    ContainerTarget, DialRequest, ExecOutcome, ExecRequest, LogRequest, LogStreamFilter,
     NodeStreams, PodTarget, PortConnection, PortForwardRequest, PortSideStreams, StdStreams,
     StreamError, TerminalSize,
 };

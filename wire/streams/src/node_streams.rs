@@ -119,7 +119,7 @@ pub enum ContainerOutput {
 
 /// How an exec or attach ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CommandOutcome {
+pub enum ExecOutcome {
     /// The process's exit code. A detached attach also reports 0.
     Exited(i32),
     /// The command could not be started or was lost. Contains the error message.
@@ -135,7 +135,7 @@ pub struct ContainerStreams {
     /// Ends when stdout and stderr have ended.
     pub output: mpsc::Receiver<ContainerOutput>,
     /// Sent once, after all output has been sent to `output`.
-    pub outcome: oneshot::Receiver<CommandOutcome>,
+    pub outcome: oneshot::Receiver<ExecOutcome>,
 }
 
 /// The container's side of [`ContainerStreams`].
@@ -144,7 +144,7 @@ pub struct ContainerSideStreams {
     pub stdin: mpsc::Receiver<Bytes>,
     pub resize: mpsc::Receiver<TerminalSize>,
     pub output: mpsc::Sender<ContainerOutput>,
-    pub outcome: oneshot::Sender<CommandOutcome>,
+    pub outcome: oneshot::Sender<ExecOutcome>,
 }
 
 impl ContainerStreams {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::remote_command::StreamSessionError;
 use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, StreamId};
-use crate::websocket::{MessageKind, WebSocket, WebSocketMessage};
+use crate::websocket::{WebSocket, WebSocketMessage, WebSocketMessageKind};
 
 mod channel_forward;
 
@@ -153,7 +153,7 @@ impl ForwardSession for PortForward {
             None => bytes,
             Some(socket) => {
                 if !bytes.is_empty() {
-                    socket.send(MessageKind::Binary, &[&bytes]);
+                    socket.send(WebSocketMessageKind::Binary, &[&bytes]);
                 }
                 socket.take_output()
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::node_streams::{CommandOutcome, ContainerOutput, StdStreams, TerminalSize};
+use crate::node_streams::{ContainerOutput, ExecOutcome, StdStreams, TerminalSize};
 use crate::spdy::SpdyError;
 use crate::websocket::WebSocketError;
 
@@ -120,7 +120,7 @@ pub trait CommandSession: Send {
     /// Writes container output. Output for a stream that was not requested is dropped.
     fn write(&mut self, output: ContainerOutput);
     /// Closes all streams and reports the outcome. Nothing is written afterward.
-    fn finish(&mut self, outcome: &CommandOutcome);
+    fn finish(&mut self, outcome: &ExecOutcome);
     /// Returns the pending bytes for the client, which may be empty.
     fn take_bytes(&mut self) -> Bytes;
 }
@@ -131,17 +131,17 @@ pub(crate) fn effective_streams(streams: StdStreams) -> StdStreams {
 }
 
 /// The `Status` that ends a session of version 4 and later.
-pub fn status(outcome: &CommandOutcome) -> Value {
+pub fn status(outcome: &ExecOutcome) -> Value {
     match outcome {
-        CommandOutcome::Exited(0) => json!({"metadata": {}, "status": "Success"}),
-        CommandOutcome::Exited(code) => json!({
+        ExecOutcome::Exited(0) => json!({"metadata": {}, "status": "Success"}),
+        ExecOutcome::Exited(code) => json!({
             "metadata": {},
             "status": "Failure",
             "message": format!("command terminated with non-zero exit code: exit status {code}"),
             "reason": "NonZeroExitCode",
             "details": {"causes": [{"reason": "ExitCode", "message": code.to_string()}]},
         }),
-        CommandOutcome::Failed(message) => {
+        ExecOutcome::Failed(message) => {
             let message = format!("error executing command in container: {message}");
             json!({
                 "metadata": {},
@@ -158,7 +158,7 @@ pub fn status(outcome: &CommandOutcome) -> Value {
 /// Returns the final payload of the error stream. Before version 4 it is plain text, and empty on success.
 pub(crate) fn error_stream_payload(
     version: CommandProtocolVersion,
-    outcome: &CommandOutcome,
+    outcome: &ExecOutcome,
 ) -> Bytes {
     let status = status(outcome);
     if version >= CommandProtocolVersion::V4 {

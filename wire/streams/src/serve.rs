@@ -59,7 +59,7 @@ struct BufferedSocket<IO> {
 
 /// Whether a step made progress. The task sleeps when none does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
+enum PumpProgress {
     Made,
     Idle,
 }
@@ -74,17 +74,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> BufferedSocket<IO> {
         &mut self,
         cx: &mut Context<'_>,
         refill: impl FnOnce() -> Bytes,
-    ) -> io::Result<Progress> {
+    ) -> io::Result<PumpProgress> {
         if self.unsent.is_empty() {
             self.unsent = refill();
         }
-        let mut progress = Progress::Idle;
+        let mut progress = PumpProgress::Idle;
         while !self.unsent.is_empty() {
             match Pin::new(&mut self.io).poll_write(cx, &self.unsent)? {
                 Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Poll::Ready(n) => {
                     self.unsent.advance(n);
-                    progress = Progress::Made;
+                    progress = PumpProgress::Made;
                 }
                 Poll::Pending => break,
             }

@@ -39,7 +39,7 @@ pub enum WebSocketMessage {
 
 /// The type of an outgoing message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MessageKind {
+pub enum WebSocketMessageKind {
     Text,
     Binary,
 }
@@ -77,7 +77,7 @@ pub struct WebSocket {
 #[derive(Debug)]
 struct PartialMessage {
     /// `None` once the first chunk has been delivered.
-    kind: Option<MessageKind>,
+    kind: Option<WebSocketMessageKind>,
     undelivered: BytesMut,
     /// The total length declared by its frames so far.
     len: usize,
@@ -111,8 +111,8 @@ impl PartialMessage {
     fn deliver(&mut self, len: usize) -> WebSocketMessage {
         let bytes = self.undelivered.split_to(len).freeze();
         match self.kind.take() {
-            Some(MessageKind::Text) => WebSocketMessage::Text(bytes),
-            Some(MessageKind::Binary) => WebSocketMessage::Binary(bytes),
+            Some(WebSocketMessageKind::Text) => WebSocketMessage::Text(bytes),
+            Some(WebSocketMessageKind::Binary) => WebSocketMessage::Binary(bytes),
             None => WebSocketMessage::Continued(bytes),
         }
     }
@@ -162,10 +162,10 @@ impl WebSocket {
         self.output.len()
     }
 
-    pub fn send(&mut self, kind: MessageKind, parts: &[&[u8]]) {
+    pub fn send(&mut self, kind: WebSocketMessageKind, parts: &[&[u8]]) {
         let opcode = match kind {
-            MessageKind::Text => 1,
-            MessageKind::Binary => 2,
+            WebSocketMessageKind::Text => 1,
+            WebSocketMessageKind::Binary => 2,
         };
         self.write(opcode, parts);
     }
@@ -241,8 +241,11 @@ impl WebSocket {
                 return Err(WebSocketError::Protocol("new message inside a fragmented message"));
             }
             (1 | 2, None) => {
-                let kind =
-                    Some(if header.opcode == 1 { MessageKind::Text } else { MessageKind::Binary });
+                let kind = Some(if header.opcode == 1 {
+                    WebSocketMessageKind::Text
+                } else {
+                    WebSocketMessageKind::Binary
+                });
                 self.partial =
                     Some(PartialMessage { kind, undelivered: BytesMut::new(), len: header.len });
             }

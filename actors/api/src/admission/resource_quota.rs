@@ -25,9 +25,9 @@ mod usage;
 /// quota is skipped.
 const QUOTAS_MAX: usize = 1000;
 
-pub(super) struct ResourceQuota;
+pub(super) struct ResourceQuotaAdmission;
 
-impl AdmissionPlugin for ResourceQuota {
+impl AdmissionPlugin for ResourceQuotaAdmission {
     fn mutate(&self, admission: &AdmissionContext<'_>, new: &mut Value) -> Result<(), Status> {
         let is_status = admission.subresource.is_some_and(|it| it.name == "status");
         if let Some(old) =

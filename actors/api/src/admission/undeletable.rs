@@ -14,9 +14,9 @@ use crate::admission_output::AdmissionOutput;
 /// The namespaces that cannot be deleted.
 const IMMORTAL_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
 
-pub(super) struct Undeletable;
+pub(super) struct SystemObjectProtection;
 
-impl AdmissionPlugin for Undeletable {
+impl AdmissionPlugin for SystemObjectProtection {
     fn validate(
         &self,
         admission: &AdmissionContext<'_>,

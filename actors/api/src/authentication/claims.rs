@@ -85,7 +85,7 @@ pub(super) enum ClaimSource {
 }
 
 #[derive(Debug)]
-pub(super) enum ValidationRule {
+pub(super) enum ClaimValidationRule {
     /// The claim must have this value.
     Claim { name: String, value: String },
     /// The expression must be true; otherwise the message is returned.
@@ -98,8 +98,8 @@ pub(super) struct ClaimMappings {
     pub groups: Option<ClaimSource>,
     pub uid: Option<ClaimSource>,
     pub extra: Vec<(String, ClaimExpression)>,
-    pub claim_rules: Vec<ValidationRule>,
-    pub user_rules: Vec<ValidationRule>,
+    pub claim_rules: Vec<ClaimValidationRule>,
+    pub user_rules: Vec<ClaimValidationRule>,
 }
 
 impl ClaimMappings {
@@ -181,7 +181,7 @@ fn as_strings(value: &Value, source: &str) -> Result<Vec<String>, String> {
     }
 }
 
-impl ValidationRule {
+impl ClaimValidationRule {
     fn check(&self, input: &Value, budget: &mut CostBudget) -> Result<(), String> {
         match self {
             Self::Claim { name, value } => match &input[name.as_str()] {

@@ -7,7 +7,9 @@ use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
 use x509_parser::pem::Pem;
 
-use super::claims::{ClaimExpression, ClaimMappings, ClaimSource, ExpressionInput, ValidationRule};
+use super::claims::{
+    ClaimExpression, ClaimMappings, ClaimSource, ClaimValidationRule, ExpressionInput,
+};
 use super::keys::{KeyCache, KeySource};
 use super::{AuthenticationConfig, OidcIssuer};
 use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};
@@ -295,7 +297,7 @@ fn parse_rules(
     issuer: &ConfigNode<'_>,
     input: ExpressionInput,
     errors: &mut ConfigErrors,
-) -> Vec<ValidationRule> {
+) -> Vec<ClaimValidationRule> {
     let fields = ["expression", "message", "claim", "requiredValue"];
     let (name, fields) = match input {
         ExpressionInput::Claims => ("claimValidationRules", &fields[..]),
@@ -326,7 +328,7 @@ fn parse_rules(
                 if !message.is_empty() {
                     errors.add(conflict("message", &message, "claim"));
                 }
-                rules.push(ValidationRule::Claim { name: claim, value });
+                rules.push(ClaimValidationRule::Claim { name: claim, value });
             }
             (true, false) => {
                 if !value.is_empty() {
@@ -339,7 +341,7 @@ fn parse_rules(
                     node.path.child("expression"),
                     errors,
                 );
-                rules.extend(compiled.map(|it| ValidationRule::Expression(it, message)));
+                rules.extend(compiled.map(|it| ClaimValidationRule::Expression(it, message)));
             }
         }
     }
@@ -350,8 +352,8 @@ fn parse_rules(
 fn check_email(parsed: &ClaimMappings, path: &FieldPath, errors: &mut ConfigErrors) {
     let ClaimSource::Expression(username) = &parsed.username else { return };
     let rules = parsed.claim_rules.iter().filter_map(|it| match it {
-        ValidationRule::Expression(it, _) => Some(it),
-        ValidationRule::Claim { .. } => None,
+        ClaimValidationRule::Expression(it, _) => Some(it),
+        ClaimValidationRule::Claim { .. } => None,
     });
     let mut expressions = rules.chain(parsed.extra.iter().map(|it| &it.1)).chain([username]);
     if references_claim(username, "email")

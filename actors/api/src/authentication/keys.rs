@@ -36,12 +36,12 @@ pub(super) enum SignatureError {
     #[error("none of the issuer's keys matches the signature")]
     NoMatchingKey,
     #[error("no cached key matches the signature, and fetching new keys failed: {0}")]
-    FetchFailed(#[source] Arc<FetchError>),
+    FetchFailed(#[source] Arc<JwksFetchError>),
 }
 
 /// A failure to fetch an issuer's keys.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FetchError {
+pub(super) enum JwksFetchError {
     #[error("{url}: {source}")]
     Request { url: String, source: EgressError },
     #[error("{url}: request timed out")]
@@ -69,7 +69,7 @@ struct CachedKeys {
     fetched_at: Option<Duration>,
     attempted_at: Option<Duration>,
     /// The error of the last fetch, if it failed.
-    last_error: Option<Arc<FetchError>>,
+    last_error: Option<Arc<JwksFetchError>>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -218,18 +218,19 @@ async fn fetch_keys(
     client: &EgressContext,
     source: &KeySource,
     fetch_deadline: Deadline,
-) -> Result<Vec<Jwk>, FetchError> {
+) -> Result<Vec<Jwk>, JwksFetchError> {
     let document = fetch(client, &source.discovery_url, &source.ca_bundle, fetch_deadline).await?;
     let url = source.discovery_url.clone();
     if document["issuer"] != source.issuer.as_str() {
         let (found, expected) = (document["issuer"].to_string(), source.issuer.clone());
-        return Err(FetchError::WrongIssuer { url, found, expected });
+        return Err(JwksFetchError::WrongIssuer { url, found, expected });
     }
     let jwks_uri = document["jwks_uri"].as_str().filter(|it| it.starts_with("https://"));
-    let jwks_uri = jwks_uri.ok_or(FetchError::InsecureJwksUri { url })?;
+    let jwks_uri = jwks_uri.ok_or(JwksFetchError::InsecureJwksUri { url })?;
     let jwks = fetch(client, jwks_uri, &source.ca_bundle, fetch_deadline).await?;
-    let keys =
-        jwks["keys"].as_array().ok_or_else(|| FetchError::NoKeys { url: jwks_uri.to_owned() })?;
+    let keys = jwks["keys"]
+        .as_array()
+        .ok_or_else(|| JwksFetchError::NoKeys { url: jwks_uri.to_owned() })?;
     Ok(keys.iter().take(KEYS_MAX).filter_map(Jwk::parse).collect())
 }
 
@@ -238,14 +239,14 @@ async fn fetch(
     url: &str,
     ca: &[u8],
     fetch_deadline: Deadline,
-) -> Result<Value, FetchError> {
+) -> Result<Value, JwksFetchError> {
     let url = url.to_owned();
     let target = EgressTarget { address: EgressAddress::Url(url.clone()), ca_bundle: ca.to_vec() };
     match client.fetch(target, fetch_deadline).await {
         Ok(body) => {
-            serde_json::from_slice(&body).map_err(|source| FetchError::Decode { url, source })
+            serde_json::from_slice(&body).map_err(|source| JwksFetchError::Decode { url, source })
         }
-        Err(CallError::Egress(source)) => Err(FetchError::Request { url, source }),
-        Err(CallError::DeadlineExceeded) => Err(FetchError::Timeout { url }),
+        Err(CallError::Egress(source)) => Err(JwksFetchError::Request { url, source }),
+        Err(CallError::DeadlineExceeded) => Err(JwksFetchError::Timeout { url }),
     }
 }

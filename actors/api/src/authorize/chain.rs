@@ -14,10 +14,10 @@ use crate::webhook_client::reviewer::ReviewRequest;
 
 /// A parsed `AuthorizationConfiguration`.
 pub struct AuthorizerChain {
-    pub(super) authorizers: Vec<Authorizer>,
+    pub(super) authorizers: Vec<ChainedAuthorizer>,
 }
 
-pub(super) enum Authorizer {
+pub(super) enum ChainedAuthorizer {
     Node,
     Rbac,
     Webhook(WebhookAuthorizer),
@@ -25,7 +25,7 @@ pub(super) enum Authorizer {
 
 /// The progress of one request through the chain.
 struct ChainEvaluation<'a> {
-    remaining: std::slice::Iter<'a, Authorizer>,
+    remaining: std::slice::Iter<'a, ChainedAuthorizer>,
     /// The reasons of the authorizers that had no opinion.
     reasons: Vec<String>,
     errors: Vec<String>,
@@ -38,15 +38,15 @@ enum ChainStep<'a> {
 
 impl AuthorizerChain {
     pub(crate) fn has_webhook(&self) -> bool {
-        self.authorizers.iter().any(|it| matches!(it, Authorizer::Webhook(_)))
+        self.authorizers.iter().any(|it| matches!(it, ChainedAuthorizer::Webhook(_)))
     }
 
     pub fn has_rbac(&self) -> bool {
-        self.authorizers.iter().any(|it| matches!(it, Authorizer::Rbac))
+        self.authorizers.iter().any(|it| matches!(it, ChainedAuthorizer::Rbac))
     }
 
     pub fn has_node(&self) -> bool {
-        self.authorizers.iter().any(|it| matches!(it, Authorizer::Node))
+        self.authorizers.iter().any(|it| matches!(it, ChainedAuthorizer::Node))
     }
 
     /// Returns `None` if a webhook call is needed.
@@ -98,15 +98,17 @@ impl<'a> ChainEvaluation<'a> {
     ) -> ChainStep<'a> {
         while let Some(authorizer) = self.remaining.next() {
             let result = match authorizer {
-                Authorizer::Node => {
+                ChainedAuthorizer::Node => {
                     let Some(result) = builtin.authorize_by_node(attributes) else { continue };
                     result
                 }
-                Authorizer::Rbac => builtin.authorize_by_rbac(attributes),
-                Authorizer::Webhook(webhook) => match webhook.try_authorize(client, attributes) {
-                    Ok(result) => result,
-                    Err(review) => return ChainStep::CallWebhook(webhook, review),
-                },
+                ChainedAuthorizer::Rbac => builtin.authorize_by_rbac(attributes),
+                ChainedAuthorizer::Webhook(webhook) => {
+                    match webhook.try_authorize(client, attributes) {
+                        Ok(result) => result,
+                        Err(review) => return ChainStep::CallWebhook(webhook, review),
+                    }
+                }
             };
             if let Some(decision) = self.record(result) {
                 return ChainStep::Decided(decision);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
 
-use super::chain::{Authorizer, AuthorizerChain};
+use super::chain::{AuthorizerChain, ChainedAuthorizer};
 use super::conditions::AuthorizerConditions;
 use super::webhook::{AuthorizerFailurePolicy, WebhookAuthorizer};
 use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};
@@ -70,7 +70,7 @@ fn parse_authorizer(
     previous: &[ConfigNode<'_>],
     load_kubeconfig: KubeconfigLoader<'_>,
     errors: &mut ConfigErrors,
-) -> Option<Authorizer> {
+) -> Option<ChainedAuthorizer> {
     node.check_fields(&["type", "name", "webhook"], errors);
     let is_duplicate = |field: &str| previous.iter().any(|it| it.value[field] == node.value[field]);
     let (name, name_path) = (node.string("name", errors), node.path.child("name"));
@@ -86,15 +86,15 @@ fn parse_authorizer(
     let error = match (kind, settings.value.is_null()) {
         ("Webhook", false) => {
             return parse_webhook(name, &settings, load_kubeconfig, errors)
-                .map(Authorizer::Webhook);
+                .map(ChainedAuthorizer::Webhook);
         }
         ("Webhook", true) => FieldError::required(settings.path, "required when type=Webhook"),
         (_, false) => {
             FieldError::forbidden(settings.path, "may only be specified when type=Webhook")
         }
         _ if is_duplicate("type") => FieldError::duplicate(node.path.child("type"), kind),
-        ("Node", _) => return Some(Authorizer::Node),
-        _ => return Some(Authorizer::Rbac),
+        ("Node", _) => return Some(ChainedAuthorizer::Node),
+        _ => return Some(ChainedAuthorizer::Rbac),
     };
     errors.add(error);
     None

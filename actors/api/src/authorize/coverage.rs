@@ -19,7 +19,7 @@ const MISSING_BYTES_MAX: usize = 8 << 10;
 
 /// The outcome of [`check`].
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Coverage {
+pub(super) enum RuleCoverage {
     Complete,
     /// The permissions that are not held, sorted and printed as Kubernetes does.
     Missing {
@@ -30,18 +30,18 @@ pub(super) enum Coverage {
     TooComplex,
 }
 
-pub(super) fn check(held: &[Arc<PolicyRule>], requested: &[Arc<PolicyRule>]) -> Coverage {
+pub(super) fn check(held: &[Arc<PolicyRule>], requested: &[Arc<PolicyRule>]) -> RuleCoverage {
     let mut search = CoverageSearch::new(held);
     let is_truncated =
         requested.iter().try_for_each(|it| search.check_requested_rule(it)).is_none();
     match (search.missing.is_empty(), is_truncated) {
-        (true, false) => Coverage::Complete,
-        (true, true) => Coverage::TooComplex,
+        (true, false) => RuleCoverage::Complete,
+        (true, true) => RuleCoverage::TooComplex,
         (false, _) => {
             let mut rules: Vec<String> =
                 search.missing.into_iter().map(format_missing_rule).collect();
             rules.sort_unstable();
-            Coverage::Missing { rules, is_truncated }
+            RuleCoverage::Missing { rules, is_truncated }
         }
     }
 }
@@ -342,7 +342,7 @@ mod tests {
             ("watch /logs/a", false),
         ] {
             assert_eq!(
-                check(&held, &[rule(requested)]) == Coverage::Complete,
+                check(&held, &[rule(requested)]) == RuleCoverage::Complete,
                 is_covered,
                 "{requested}"
             );
@@ -351,18 +351,19 @@ mod tests {
             .map(|it| format!(r#"{{APIGroups:["g"], Resources:["{it}"], Verbs:["put" "patch"]}}"#));
         assert_eq!(
             check(&held, &[rule("get,put,patch g secrets,pods")]),
-            Coverage::Missing { rules: rules.into(), is_truncated: false }
+            RuleCoverage::Missing { rules: rules.into(), is_truncated: false }
         );
-        assert_ne!(check(&[], &[rule("get g pods")]), Coverage::Complete);
+        assert_ne!(check(&[], &[rule("get g pods")]), RuleCoverage::Complete);
     }
 
     #[test]
     fn checks_huge_product_without_enumerating() {
         let huge = rule(&["v", "g", "r", "n"].map(|it| numbered(it, 5000)).join(" "));
         let requested = [huge.clone()];
-        assert_eq!(check(&[rule("* * *")], &requested), Coverage::Complete);
-        assert_eq!(check(&[huge], &requested), Coverage::Complete);
-        let Coverage::Missing { rules, is_truncated } = check(&[rule("* * r0")], &requested) else {
+        assert_eq!(check(&[rule("* * *")], &requested), RuleCoverage::Complete);
+        assert_eq!(check(&[huge], &requested), RuleCoverage::Complete);
+        let RuleCoverage::Missing { rules, is_truncated } = check(&[rule("* * r0")], &requested)
+        else {
             panic!("expected missing permissions");
         };
         assert!(is_truncated && rules.concat().len() < 2 * MISSING_BYTES_MAX);
@@ -373,6 +374,6 @@ mod tests {
         let distinct = (0..100).map(|it| rule(&format!("v{it} g{it} r{it} n{it}")));
         let held: Vec<_> = distinct.chain([rule("* * *")]).collect();
         let requested = rule(&["v", "g", "r", "n"].map(|it| numbered(it, 100)).join(" "));
-        assert_eq!(check(&held, &[requested]), Coverage::TooComplex);
+        assert_eq!(check(&held, &[requested]), RuleCoverage::TooComplex);
     }
 }

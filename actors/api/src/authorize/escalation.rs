@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::attributes::Attributes;
 use super::authorizer::RequestAuthorizer;
-use super::coverage::{self, Coverage};
+use super::coverage::{self, RuleCoverage};
 use super::permission_checks::PermissionChecks;
 use super::policy::RoleRef;
 use super::rule::PolicyRule;
@@ -72,13 +72,13 @@ pub(crate) fn check(
     let groups: Vec<String> = user.groups.iter().map(|it| format!("{it:?}")).collect();
     let subject = format!("user {:?} (groups=[{}])", user.name, groups.join(" "));
     let message = match coverage::check(&held, &granted) {
-        Coverage::Complete => return Ok(()),
-        Coverage::Missing { rules, is_truncated } => format!(
+        RuleCoverage::Complete => return Ok(()),
+        RuleCoverage::Missing { rules, is_truncated } => format!(
             "{subject} is attempting to grant RBAC permissions not currently held:\n{}{}",
             rules.join("\n"),
             if is_truncated { "\n(further permissions are not listed)" } else { "" }
         ),
-        Coverage::TooComplex => format!(
+        RuleCoverage::TooComplex => format!(
             "{subject} is attempting to grant more RBAC permissions than can be checked; split the role into smaller ones, or have a user with the verb \"escalate\" or \"bind\" write it"
         ),
     };
@@ -104,7 +104,7 @@ fn check_aggregation(
         PolicyRule { verbs: wildcard(), non_resource_urls: wildcard(), ..PolicyRule::default() },
     ];
     let held = authorizer.builtin().with_policy(|it| it.rules_for(user, ""));
-    if coverage::check(&held, &cluster_admin_rules.map(Arc::new)) == Coverage::Complete {
+    if coverage::check(&held, &cluster_admin_rules.map(Arc::new)) == RuleCoverage::Complete {
         return Ok(());
     }
     Err(Status::forbidden(

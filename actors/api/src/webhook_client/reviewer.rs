@@ -96,11 +96,11 @@ pub(crate) enum ReviewError {
 #[error("Post {url:?}: {source}")]
 pub(crate) struct WebhookFailure {
     url: String,
-    source: FailureCause,
+    source: ReviewFailureCause,
 }
 
 #[derive(Debug, thiserror::Error)]
-enum FailureCause {
+enum ReviewFailureCause {
     #[error(transparent)]
     Post(#[from] PostError),
     #[error("the response is not a valid {kind}: {source}")]
@@ -240,9 +240,9 @@ impl<T: ReviewStatus> ReviewClientInner<T> {
         (env, egress): (&Env, &dyn Egress),
         body: &Bytes,
         wait_deadline: Deadline,
-    ) -> Result<(T, usize), FailureCause> {
+    ) -> Result<(T, usize), ReviewFailureCause> {
         let ReviewClientConfig { endpoint, timeout, .. } = &self.config;
-        let timed_out = || FailureCause::Post(PostError::Timeout(*timeout));
+        let timed_out = || ReviewFailureCause::Post(PostError::Timeout(*timeout));
         let permit = pin!(self.permits.acquire());
         let Either::Left((_permit, _)) =
             select(permit, env.clock.sleep_until(wait_deadline.at())).await
@@ -272,7 +272,7 @@ impl<T: ReviewStatus> ReviewClientInner<T> {
     fn finish_call(
         &self,
         review: &ReviewRequest,
-        result: Result<(T, usize), FailureCause>,
+        result: Result<(T, usize), ReviewFailureCause>,
         started_at: Duration,
         now: Duration,
     ) -> ReviewResult<T> {
@@ -314,17 +314,17 @@ fn is_retryable(error: &PostError) -> bool {
     }
 }
 
-fn parse_status<T: ReviewStatus>(body: &[u8]) -> Result<T, FailureCause> {
+fn parse_status<T: ReviewStatus>(body: &[u8]) -> Result<T, ReviewFailureCause> {
     #[derive(Deserialize)]
     struct Review<T> {
         kind: Option<String>,
         status: Option<T>,
     }
     let kind = T::KIND;
-    let review: Review<T> =
-        serde_json::from_slice(body).map_err(|source| FailureCause::Decode { kind, source })?;
+    let review: Review<T> = serde_json::from_slice(body)
+        .map_err(|source| ReviewFailureCause::Decode { kind, source })?;
     match review.kind.filter(|it| !it.is_empty() && it != kind) {
-        Some(found) => Err(FailureCause::WrongKind { kind, found }),
-        None => review.status.ok_or(FailureCause::NoStatus { kind }),
+        Some(found) => Err(ReviewFailureCause::WrongKind { kind, found }),
+        None => review.status.ok_or(ReviewFailureCause::NoStatus { kind }),
     }
 }

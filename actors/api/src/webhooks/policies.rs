@@ -30,7 +30,7 @@ use request::PolicyRequest;
 
 /// All stored policies and bindings, by name.
 #[derive(Default)]
-pub(super) struct PolicyCache {
+pub(super) struct AdmissionPolicyCache {
     validating: PolicySet<CompiledValidatingPolicy>,
     mutating: PolicySet<CompiledMutatingPolicy>,
 }
@@ -74,7 +74,7 @@ struct PolicyBinding {
     actions: Vec<String>,
 }
 
-impl PolicyCache {
+impl AdmissionPolicyCache {
     pub fn put(&mut self, key: &Key, body: &[u8]) {
         let object: Value = serde_json::from_slice(body).unwrap_or_default();
         match key.resource() {

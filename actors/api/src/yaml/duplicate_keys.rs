@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use kactor_schema::{FieldProblem, ProblemKind};
+use kactor_schema::{FieldProblem, FieldProblemKind};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::Spanned;
 
@@ -74,7 +74,7 @@ impl<'de> Visitor<'de> for DuplicateKeyVisitor {
             let YamlNode::Scalar(key) = key else { continue };
             let path = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
             if !keys.insert(path.clone()) {
-                let kind = ProblemKind::DuplicateYamlKey { line: value.referenced.line() };
+                let kind = FieldProblemKind::DuplicateYamlKey { line: value.referenced.line() };
                 duplicates.push(FieldProblem { path, kind });
             }
         }

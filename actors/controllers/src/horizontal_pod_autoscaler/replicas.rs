@@ -21,14 +21,14 @@ const NO_PODS: &str = "no pods returned by selector while calculating replica co
 
 /// One pod's metric value, in milli-units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct PodSample {
+pub(super) struct PodMetricSample {
     pub value: i64,
     pub timestamp: Timestamp,
     pub window: Duration,
 }
 
 /// By pod name.
-pub(super) type PodSamples = BTreeMap<String, PodSample>;
+pub(super) type PodSamples = BTreeMap<String, PodMetricSample>;
 
 /// How far the usage ratio may deviate from 1 without scaling.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -193,7 +193,7 @@ impl ReplicaCalculator<'_> {
     }
 
     /// Whether the pod's CPU sample is not yet meaningful.
-    fn is_starting(&self, pod: &Pod, sample: &PodSample) -> bool {
+    fn is_starting(&self, pod: &Pod, sample: &PodMetricSample) -> bool {
         let (Some(ready), Some(started)) = (pod.condition("Ready"), pod.started) else {
             return true;
         };

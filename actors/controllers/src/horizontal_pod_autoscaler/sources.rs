@@ -10,7 +10,7 @@ use kactor_protocol::Timestamp;
 use kactor_view::{ClusterCache, OwnerRef, Selector, json, quantity};
 use serde_json::{Value, json};
 
-use super::replicas::{PodSample, PodSamples};
+use super::replicas::{PodMetricSample, PodSamples};
 use crate::plan::{Observations, RequestFailure};
 use crate::query::PlanQuery;
 
@@ -140,7 +140,7 @@ pub(super) fn resource_samples(
         let amounts: Option<Vec<i64>> =
             selected.map(|it| parse_milli(&it["usage"][resource])).collect();
         let Some(amounts) = amounts.filter(|it| !it.is_empty()) else { continue };
-        let sample = PodSample {
+        let sample = PodMetricSample {
             value: amounts.into_iter().fold(0, i64::saturating_add),
             timestamp: json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH),
             window: kactor_quantity::duration::parse(json::text(item, "/window"))
@@ -164,7 +164,7 @@ pub(super) fn pod_samples(
         let timestamp = json::time(item, "/timestamp").unwrap_or(Timestamp::EPOCH);
         let window = Duration::from_secs(seconds.unwrap_or(60));
         let pod = json::text(item, "/describedObject/name").to_owned();
-        samples.insert(pod, PodSample { value, timestamp, window });
+        samples.insert(pod, PodMetricSample { value, timestamp, window });
     }
     Ok(samples)
 }

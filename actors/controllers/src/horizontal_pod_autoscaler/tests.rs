@@ -9,7 +9,7 @@ use kactor_view::fixture::{self, ClusterFixture, key_of};
 use serde_json::{Value, json};
 
 use super::behavior::{self, ScaleHistory};
-use super::replicas::{MetricTarget, PodSample, ReplicaCalculator};
+use super::replicas::{MetricTarget, PodMetricSample, ReplicaCalculator};
 use super::{HpaController, HpaState};
 use crate::controller::{Controller, ReconcileContext};
 use crate::merge_patch::merge;
@@ -249,7 +249,7 @@ fn assert_proposal(pods: [&str; 3], used: &[(&str, i64)], expected: Result<i64, 
     };
     let (timestamp, window) = (Timestamp::from_seconds(990), Duration::from_secs(15));
     let sample = |(pod, value): &(&str, i64)| {
-        ((*pod).to_owned(), PodSample { value: *value, timestamp, window })
+        ((*pod).to_owned(), PodMetricSample { value: *value, timestamp, window })
     };
     let samples = used.iter().map(sample).collect();
     let target = MetricTarget::Utilization { percent: 50, container: None };

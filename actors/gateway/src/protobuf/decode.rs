@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Number, Value, json};
 use time::OffsetDateTime;
 
-use super::descriptors::{Cardinality, FieldDescriptor, FieldType, MessageDescriptor};
+use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
 use super::wire::{self, WireValue};
 
 const DEPTH_MAX: usize = 64;
@@ -33,13 +33,13 @@ pub enum ProtobufError {
 /// Decodes the messages of one body.
 pub(super) struct Decoder {
     /// The body's top-level type, for errors.
-    message_type: &'static MessageDescriptor,
+    message_type: &'static ProtoDescriptor,
     /// For example `unknown field 42 of k8s.io/api/core/v1.PodSpec`.
     pub warnings: Vec<String>,
 }
 
 impl Decoder {
-    pub fn new(message_type: &'static MessageDescriptor) -> Self {
+    pub fn new(message_type: &'static ProtoDescriptor) -> Self {
         Self { message_type, warnings: Vec::new() }
     }
 
@@ -59,7 +59,7 @@ impl Decoder {
 
     fn decode_message(
         &mut self,
-        message_type: &MessageDescriptor,
+        message_type: &ProtoDescriptor,
         bytes: &[u8],
         depth: usize,
     ) -> Result<Map<String, Value>, ProtobufError> {

@@ -29,7 +29,7 @@ pub(super) enum Cardinality {
 
 /// A protobuf message type.
 #[derive(Debug)]
-pub(super) struct MessageDescriptor {
+pub(super) struct ProtoDescriptor {
     /// `k8s.io/api/core/v1.PodSpec`
     pub name: String,
     /// Sorted by number, the order in which Go writes them.
@@ -78,7 +78,7 @@ pub(super) enum FieldType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TypeIndex(usize);
 
-pub(super) static TYPES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
+pub(super) static TYPES: LazyLock<Vec<ProtoDescriptor>> = LazyLock::new(|| {
     let packed = include_bytes!("../../data/protobuf.json.deflate");
     let mut text = Vec::new();
     flate2::read::DeflateDecoder::new(&packed[..])
@@ -104,7 +104,7 @@ pub(super) static TYPES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
         let names = fields.iter().map(|it| Box::from(it.json_name.as_bytes()));
         let mut positions: Vec<(Box<[u8]>, usize)> = names.zip(0..).collect();
         positions.sort_by(|a, b| (a.0.len(), &a.0).cmp(&(b.0.len(), &b.0)));
-        types.push(MessageDescriptor { name, fields, positions });
+        types.push(ProtoDescriptor { name, fields, positions });
     }
     types
 });
@@ -130,12 +130,12 @@ fn parse_field_type(name: &str, index_of: impl Fn(&str) -> TypeIndex) -> FieldTy
 }
 
 impl TypeIndex {
-    pub fn get(self) -> &'static MessageDescriptor {
+    pub fn get(self) -> &'static ProtoDescriptor {
         &TYPES[self.0]
     }
 }
 
-impl MessageDescriptor {
+impl ProtoDescriptor {
     /// The position in `fields` of the field with this JSON name.
     pub fn position_of(&self, json_name: &[u8]) -> Option<usize> {
         let found = self.positions.binary_search_by(|(name, _)| {
@@ -152,7 +152,7 @@ impl MessageDescriptor {
 
 /// `apps/v1`, `Deployment` → `k8s.io/api/apps/v1.Deployment`. Options, `Status` and metadata are the same in every
 /// group.
-pub(super) fn type_of(api_version: &str, kind: &str) -> Option<&'static MessageDescriptor> {
+pub(super) fn type_of(api_version: &str, kind: &str) -> Option<&'static ProtoDescriptor> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let (group_prefix, domain) = group.split_once('.').unwrap_or((group, "k8s.io"));
     let is_built_in = domain == "k8s.io" || domain.ends_with(".k8s.io");
@@ -164,7 +164,7 @@ pub(super) fn type_of(api_version: &str, kind: &str) -> Option<&'static MessageD
 }
 
 /// The descriptor of `ListMeta`.
-pub(super) fn list_meta() -> &'static MessageDescriptor {
+pub(super) fn list_meta() -> &'static ProtoDescriptor {
     type_of("v1", "ListMeta").expect("the descriptors include ListMeta")
 }
 

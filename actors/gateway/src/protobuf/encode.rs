@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::descriptors::{Cardinality, FieldDescriptor, FieldType, MessageDescriptor};
+use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
 use super::wire;
 
 /// Why a JSON value cannot be encoded. Stored objects have been validated, so this is never a client error.
@@ -48,7 +48,7 @@ type FieldValue<'a> = Option<JsonNode<'a>>;
 /// Writes the members of an object as the fields of a message.
 pub(super) fn put_message(
     out: &mut Vec<u8>,
-    message_type: &MessageDescriptor,
+    message_type: &ProtoDescriptor,
     object: JsonNode<'_>,
 ) -> Result<(), EncodeError> {
     Encoder { out, field_values: Vec::with_capacity(128) }.put_message(message_type, Some(object))
@@ -64,7 +64,7 @@ struct Encoder<'a, 'o> {
 impl<'a> Encoder<'a, '_> {
     fn put_message(
         &mut self,
-        message_type: &MessageDescriptor,
+        message_type: &ProtoDescriptor,
         object: FieldValue<'a>,
     ) -> Result<(), EncodeError> {
         let first = self.field_values.len();
@@ -183,7 +183,7 @@ impl<'a> Encoder<'a, '_> {
     /// Writes the field of a union whose type matches the value.
     fn put_union(
         &mut self,
-        message_type: &MessageDescriptor,
+        message_type: &ProtoDescriptor,
         value: JsonNode<'a>,
     ) -> Result<(), EncodeError> {
         for field in &message_type.fields {

@@ -6,7 +6,7 @@ use kactor_api::{ApiResponseBody, JsonIndex};
 use serde_json::Value;
 
 use super::decode::{Decoder, ProtobufError};
-use super::descriptors::{MessageDescriptor, list_meta, type_of};
+use super::descriptors::{ProtoDescriptor, list_meta, type_of};
 use super::encode::{EncodeError, put_message};
 use super::wire::{self, WireValue};
 
@@ -25,7 +25,7 @@ pub struct DecodedBody {
 
 /// Decodes a request body.
 pub fn decode(body: &[u8]) -> Result<DecodedBody, ProtobufError> {
-    let Envelope { mut api_version, kind, raw } = Envelope::parse(body)?;
+    let ProtobufEnvelope { mut api_version, kind, raw } = ProtobufEnvelope::parse(body)?;
     // Clients still send this version, whose message is the same as v1's.
     if kind == "Eviction" && api_version == "policy/v1beta1" {
         api_version = "policy/v1".to_owned();
@@ -41,13 +41,13 @@ pub fn decode(body: &[u8]) -> Result<DecodedBody, ProtobufError> {
 }
 
 /// A body's version and kind, and the object's encoded message.
-struct Envelope<'a> {
+struct ProtobufEnvelope<'a> {
     api_version: String,
     kind: String,
     raw: &'a [u8],
 }
 
-impl<'a> Envelope<'a> {
+impl<'a> ProtobufEnvelope<'a> {
     fn parse(body: &'a [u8]) -> Result<Self, ProtobufError> {
         const NAME: &str = "runtime.Unknown";
         let malformed = |()| ProtobufError::Malformed(NAME.to_owned());
@@ -55,7 +55,8 @@ impl<'a> Envelope<'a> {
             String::from_utf8(it.to_vec()).map_err(|_| ProtobufError::InvalidUtf8(NAME.to_owned()))
         };
         let unknown = body.strip_prefix(MAGIC).ok_or(ProtobufError::MissingMagic)?;
-        let mut envelope = Envelope { api_version: String::new(), kind: String::new(), raw: &[] };
+        let mut envelope =
+            ProtobufEnvelope { api_version: String::new(), kind: String::new(), raw: &[] };
         for item in wire::fields(unknown) {
             match item.map_err(malformed)? {
                 (1, WireValue::Bytes(type_meta)) => {
@@ -127,7 +128,7 @@ pub async fn encode_list(json: ApiResponseBody) -> Result<Vec<Bytes>, EncodeErro
 fn put_indexed(
     out: &mut Vec<u8>,
     number: u32,
-    message_type: &MessageDescriptor,
+    message_type: &ProtoDescriptor,
     index: &JsonIndex,
 ) -> Result<(), EncodeError> {
     let start = wire::begin_message(out, number);
@@ -150,7 +151,7 @@ pub fn encode_watch_frame(event_type: &str, json: Bytes) -> Result<Bytes, Encode
     Ok(Bytes::from(out))
 }
 
-fn require_type(api_version: &str, kind: &str) -> Result<&'static MessageDescriptor, EncodeError> {
+fn require_type(api_version: &str, kind: &str) -> Result<&'static ProtoDescriptor, EncodeError> {
     type_of(api_version, kind).ok_or_else(|| EncodeError::UnknownKind {
         api_version: api_version.to_owned(),
         kind: kind.to_owned(),

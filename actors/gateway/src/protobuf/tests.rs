@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::decode::ProtobufError;
-use super::descriptors::{FieldDescriptor, FieldType, MessageDescriptor, type_of};
+use super::descriptors::{FieldDescriptor, FieldType, ProtoDescriptor, type_of};
 use super::*;
 
 const MAGIC: &[u8] = b"k8s\0";
@@ -212,7 +212,7 @@ fn every_field_of_every_kind_has_descriptor() {
 /// A JSON field without a descriptor would be missing from protobuf responses.
 fn assert_descriptor_covers_schema(
     node: SchemaNode<'_>,
-    message_type: &'static MessageDescriptor,
+    message_type: &'static ProtoDescriptor,
     seen: &mut BTreeSet<&'static str>,
 ) {
     let fields = match node.shape() {
@@ -240,7 +240,7 @@ fn assert_descriptor_covers_schema(
 }
 
 fn find_field(
-    message_type: &'static MessageDescriptor,
+    message_type: &'static ProtoDescriptor,
     name: &str,
 ) -> Option<&'static FieldDescriptor> {
     message_type.fields.iter().find_map(|it| match it.field_type {

@@ -58,23 +58,23 @@ pub(super) struct Credential {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TokenKind {
+pub(super) enum UiTokenKind {
     Link,
     Session,
 }
 
-struct TokenRecord {
-    kind: TokenKind,
+struct UiTokenRecord {
+    kind: UiTokenKind,
     user: String,
     credential: Credential,
     expires_at: Timestamp,
 }
 
 #[derive(Default)]
-pub(crate) struct UiTokens(Mutex<BTreeMap<Vec<u8>, TokenRecord>>);
+pub(crate) struct UiTokens(Mutex<BTreeMap<Vec<u8>, UiTokenRecord>>);
 
 impl UiTokens {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, TokenRecord>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, UiTokenRecord>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -102,7 +102,7 @@ impl UiTokens {
         let expires_at = now.plus(LINK_LIFETIME);
         records.insert(
             link.hash(),
-            TokenRecord { kind: TokenKind::Link, user, credential, expires_at },
+            UiTokenRecord { kind: UiTokenKind::Link, user, credential, expires_at },
         );
         Ok(expires_at)
     }
@@ -110,7 +110,7 @@ impl UiTokens {
     pub(super) fn credential(
         &self,
         token: &UiToken,
-        kind: TokenKind,
+        kind: UiTokenKind,
         now: Timestamp,
     ) -> Option<Credential> {
         let records = self.lock();
@@ -128,8 +128,10 @@ impl UiTokens {
         let mut records = self.lock();
         let link = records.remove(&link.hash()).ok_or_else(Status::unauthorized)?;
         let expires_at = now.plus(SESSION_LIFETIME);
-        records
-            .insert(session.hash(), TokenRecord { kind: TokenKind::Session, expires_at, ..link });
+        records.insert(
+            session.hash(),
+            UiTokenRecord { kind: UiTokenKind::Session, expires_at, ..link },
+        );
         Ok(())
     }
 
@@ -155,14 +157,14 @@ mod tests {
         let (tokens, session) = (UiTokens::default(), UiToken("session".to_owned()));
         let link = add(&tokens, "link", &User::authenticated("ada", &[]), START).unwrap();
         let is_valid = |token, kind, age| tokens.credential(token, kind, START.plus(age)).is_some();
-        assert!(is_valid(&link, TokenKind::Link, LINK_LIFETIME / 2));
-        assert!(!is_valid(&link, TokenKind::Link, LINK_LIFETIME));
-        assert!(!is_valid(&link, TokenKind::Session, Duration::ZERO));
+        assert!(is_valid(&link, UiTokenKind::Link, LINK_LIFETIME / 2));
+        assert!(!is_valid(&link, UiTokenKind::Link, LINK_LIFETIME));
+        assert!(!is_valid(&link, UiTokenKind::Session, Duration::ZERO));
         tokens.redeem(&link, &session, START).unwrap();
         assert!(tokens.redeem(&link, &session, START).is_err());
-        assert!(is_valid(&session, TokenKind::Session, SESSION_LIFETIME / 2));
-        assert!(!is_valid(&session, TokenKind::Session, SESSION_LIFETIME));
-        assert!(!is_valid(&session, TokenKind::Link, Duration::ZERO));
+        assert!(is_valid(&session, UiTokenKind::Session, SESSION_LIFETIME / 2));
+        assert!(!is_valid(&session, UiTokenKind::Session, SESSION_LIFETIME));
+        assert!(!is_valid(&session, UiTokenKind::Link, Duration::ZERO));
     }
 
     #[test]

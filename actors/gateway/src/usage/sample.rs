@@ -7,7 +7,7 @@ use kactor_protocol::time::Timestamp;
 
 /// The counters of the node or of one container.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-struct UsageCounters {
+struct ScrapedCounters {
     /// Cumulative CPU seconds, and when they were read.
     cpu: Option<(f64, Timestamp)>,
     memory_bytes: Option<f64>,
@@ -17,8 +17,8 @@ struct UsageCounters {
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ResourceSample {
-    node: UsageCounters,
-    containers: BTreeMap<ContainerKey, UsageCounters>,
+    node: ScrapedCounters,
+    containers: BTreeMap<ContainerKey, ScrapedCounters>,
 }
 
 impl ResourceSample {
@@ -58,8 +58,8 @@ impl ResourceSample {
     }
 
     pub fn usage_since(&self, previous: &ResourceSample) -> NodeUsage {
-        let empty = UsageCounters::default();
-        let usage_of = |(container_key, counter): (&ContainerKey, &UsageCounters)| {
+        let empty = ScrapedCounters::default();
+        let usage_of = |(container_key, counter): (&ContainerKey, &ScrapedCounters)| {
             (
                 container_key.clone(),
                 counter.usage_since(previous.containers.get(container_key).unwrap_or(&empty)),
@@ -72,8 +72,8 @@ impl ResourceSample {
     }
 }
 
-impl UsageCounters {
-    fn usage_since(&self, previous: &UsageCounters) -> Option<UsageSample> {
+impl ScrapedCounters {
+    fn usage_since(&self, previous: &ScrapedCounters) -> Option<UsageSample> {
         let ((cpu_seconds, at), (previous_cpu_seconds, previous_at)) = (self.cpu?, previous.cpu?);
         let window = at.since(previous_at);
         if window.is_zero()

@@ -38,7 +38,7 @@ pub(crate) enum LimitedResource {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Usage {
+struct UserUsage {
     n_bytes: usize,
     /// Indexed by `LimitedResource`.
     counts: [usize; 4],
@@ -46,21 +46,21 @@ struct Usage {
 
 pub(super) struct UsageAccounts {
     limits: UserLimits,
-    total: Usage,
+    total: UserUsage,
     /// Only users who hold something.
-    by_user: BTreeMap<Arc<str>, Usage>,
+    by_user: BTreeMap<Arc<str>, UserUsage>,
 }
 
 impl UsageAccounts {
     pub fn new(limits: UserLimits) -> Self {
-        Self { limits, total: Usage::default(), by_user: BTreeMap::new() }
+        Self { limits, total: UserUsage::default(), by_user: BTreeMap::new() }
     }
 
     pub fn total_bytes(&self) -> usize {
         self.total.n_bytes
     }
 
-    fn usage(&self, user: &str) -> Usage {
+    fn usage(&self, user: &str) -> UserUsage {
         self.by_user.get(user).copied().unwrap_or_default()
     }
 
@@ -142,11 +142,11 @@ impl UsageAccounts {
         });
     }
 
-    fn update_usage(&mut self, user: &Arc<str>, change: impl Fn(&mut Usage)) {
+    fn update_usage(&mut self, user: &Arc<str>, change: impl Fn(&mut UserUsage)) {
         change(&mut self.total);
         let user_usage = self.by_user.entry(Arc::clone(user)).or_default();
         change(user_usage);
-        if *user_usage == Usage::default() {
+        if *user_usage == UserUsage::default() {
             self.by_user.remove(user);
         }
     }
@@ -206,6 +206,6 @@ mod tests {
         let full = accounts.increment(&"late".into(), LimitedResource::Watch).unwrap_err();
         assert!(full.code == 429 && full.message.contains("limit of 6"), "{full:?}");
         users.iter().for_each(|it| accounts.release(it, 0, Some(LimitedResource::Watch)));
-        assert!(accounts.by_user.is_empty() && accounts.total == Usage::default());
+        assert!(accounts.by_user.is_empty() && accounts.total == UserUsage::default());
     }
 }

@@ -10,9 +10,9 @@ use futures::{SinkExt, StreamExt};
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::{
-    AttachRequest, BoxFuture, CommandOutcome, ContainerOutput, ContainerSideStreams,
-    ContainerStreams, DialRequest, ExecRequest, LogRequest, NodeStreams, PortConnection,
-    PortForwardRequest, PortSideStreams, StreamError,
+    AttachRequest, BoxFuture, ContainerOutput, ContainerSideStreams, ContainerStreams, DialRequest,
+    ExecOutcome, ExecRequest, LogRequest, NodeStreams, PortConnection, PortForwardRequest,
+    PortSideStreams, StreamError,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -125,7 +125,7 @@ async fn run_command(command: Vec<String>, mut container_side: ContainerSideStre
         }
     }
     drop(container_side.output);
-    let _ = container_side.outcome.send(CommandOutcome::Exited(code));
+    let _ = container_side.outcome.send(ExecOutcome::Exited(code));
 }
 
 /// Relays bytes until either side closes.

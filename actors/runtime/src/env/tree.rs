@@ -91,7 +91,7 @@ fn is_directory(entry: &DirEntry) -> bool {
 }
 
 /// A directory on the path from the root to the open one.
-struct Level {
+struct AncestorDir {
     /// Its name in its parent; empty for the root.
     name: OsString,
     id: FileId,
@@ -114,12 +114,12 @@ fn traverse(
     mut enter: impl FnMut(&OwnedFd, &DirEntry) -> bool,
     mut leave: impl FnMut(&OwnedFd, &OsStr),
 ) -> io::Result<()> {
-    let mut read_level = |directory: &OwnedFd, name: OsString| -> io::Result<Level> {
+    let mut read_level = |directory: &OwnedFd, name: OsString| -> io::Result<AncestorDir> {
         let entries = fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))?;
         let entered = entries.map_while(Result::ok).filter(|it| enter(directory, it));
         let mut pending: Vec<OsString> = entered.map(|it| it.file_name()).collect();
         pending.shrink_to_fit();
-        Ok(Level { name, id: file_id(directory)?, pending })
+        Ok(AncestorDir { name, id: file_id(directory)?, pending })
     };
     let mut current = root.try_clone()?;
     let mut levels = vec![read_level(&current, OsString::new())?];
@@ -149,7 +149,7 @@ fn traverse(
 
 /// Recovers after a directory was moved: descends from the root again, and drops the levels that are no longer at their
 /// old path.
-fn reopen(root: &OwnedFd, levels: &mut Vec<Level>) -> io::Result<OwnedFd> {
+fn reopen(root: &OwnedFd, levels: &mut Vec<AncestorDir>) -> io::Result<OwnedFd> {
     let mut current = root.try_clone()?;
     let mut n_found = 1;
     for level in levels.iter().skip(1) {

@@ -17,7 +17,7 @@ const SERVICE_PREFIX: &str = "service/";
 
 /// The pods of one workload or Service.
 #[derive(Default)]
-struct PodGroup {
+struct PodSetAvailability {
     /// The UIDs of the ready pods.
     ready: BTreeSet<String>,
     /// The number of ready pods before the loss.
@@ -39,7 +39,7 @@ pub(super) struct Availability<'a> {
     services: Vec<(String, String, Selector)>,
     /// The Deployment of each ReplicaSet, both as `KIND/NAMESPACE/NAME`.
     deployments: BTreeMap<String, String>,
-    groups: BTreeMap<String, PodGroup>,
+    groups: BTreeMap<String, PodSetAvailability>,
     /// The second at which the host's pods were marked as not ready.
     detected_at: Option<u64>,
 }
@@ -211,7 +211,7 @@ impl<'a> Availability<'a> {
     }
 }
 
-impl PodGroup {
+impl PodSetAvailability {
     fn is_complete(&self) -> bool {
         self.ready.len() >= self.n_before
     }

@@ -28,7 +28,7 @@ const HEADER_BYTES_MAX: usize = 1 << 20;
 
 /// A public key, `age1…`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recipient(PublicKey);
+pub struct AgeRecipient(PublicKey);
 
 /// A private key, `AGE-SECRET-KEY-1…`.
 pub struct Identity {
@@ -36,7 +36,7 @@ pub struct Identity {
     public: PublicKey,
 }
 
-impl FromStr for Recipient {
+impl FromStr for AgeRecipient {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
@@ -173,10 +173,10 @@ pub struct Encryptor {
 }
 
 impl Encryptor {
-    pub fn new(env: &Env, recipients: &[Recipient]) -> Self {
+    pub fn new(env: &Env, recipients: &[AgeRecipient]) -> Self {
         let file_key: [u8; FILE_KEY_BYTES] = random(env);
         let mut header = MAGIC.to_owned();
-        for Recipient(recipient) in recipients {
+        for AgeRecipient(recipient) in recipients {
             let ephemeral = Identity::new(random(env));
             let shared = recipient.dh(&ephemeral.secret).expect("parsing rejects low-order points");
             let mut body = file_key.to_vec();

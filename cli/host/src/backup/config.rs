@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::age::Recipient;
+use super::age::AgeRecipient;
 use super::s3::S3Config;
 use super::schedule::SnapshotSchedule;
 
@@ -14,7 +14,7 @@ pub struct SnapshotConfig {
     /// `None` selects the default directory.
     pub dir: Option<PathBuf>,
     /// If empty, snapshots are not encrypted.
-    pub recipients: Vec<Recipient>,
+    pub recipients: Vec<AgeRecipient>,
     pub s3: Option<S3Config>,
     /// The number of snapshots that are kept in the bucket; at least 1.
     pub s3_retention: usize,

@@ -14,7 +14,7 @@ use kactor_runtime::env::Env;
 use reqwest::{RequestBuilder, Response, Url};
 use ring::digest::{Context as Hasher, SHA256};
 
-use self::credentials::{CredentialSource, Credentials};
+use self::credentials::{CredentialSource, S3Credentials};
 use self::signature::{UnsignedRequest, encode_path, encode_query, hex, sha256_hex};
 use super::listing::FileEntry;
 use crate::text_file;
@@ -98,7 +98,7 @@ impl S3Config {
 pub struct S3Client {
     env: Env,
     config: S3Config,
-    credentials: Credentials,
+    credentials: S3Credentials,
     http: reqwest::Client,
 }
 

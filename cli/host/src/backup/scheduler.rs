@@ -21,7 +21,7 @@ use super::last_success::LastSnapshot;
 use super::listing::{FileEntry, list_dir};
 use super::names::SnapshotSeries;
 use super::s3::{S3Client, S3Config};
-use super::writer::{SnapshotWriter, TEMP_SUFFIX};
+use super::writer::{SnapshotFileWriter, TEMP_SUFFIX};
 use crate::admin_api::status::{HostSummary, SnapshotStatus};
 use crate::data_dir::DataDir;
 use crate::format::{error_chain, format_bytes, format_duration};
@@ -193,7 +193,7 @@ impl SnapshotScheduler {
         let confirmed = self.store.read_index(deadline).await;
         confirmed.context("no leader confirmed that this host's store is current")?;
         let saved_at = Timestamp::from_seconds(self.env.wall().seconds());
-        let mut writer = SnapshotWriter::create(&self.dir.join(self.name(saved_at)))?;
+        let mut writer = SnapshotFileWriter::create(&self.dir.join(self.name(saved_at)))?;
         if !self.config.recipients.is_empty() {
             writer.encrypt_with(Encryptor::new(&self.env, &self.config.recipients));
         }

@@ -16,7 +16,7 @@ use super::age::Encryptor;
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
 
 /// Writes to `FILE.tmp` and renames it once it is complete.
-pub struct SnapshotWriter {
+pub struct SnapshotFileWriter {
     file: PathBuf,
     tmp: PathBuf,
     out: File,
@@ -25,7 +25,7 @@ pub struct SnapshotWriter {
     is_done: bool,
 }
 
-impl SnapshotWriter {
+impl SnapshotFileWriter {
     pub fn create(file: &Path) -> anyhow::Result<Self> {
         let mut tmp = file.as_os_str().to_owned();
         tmp.push(TEMP_SUFFIX);
@@ -93,7 +93,7 @@ impl SnapshotWriter {
     }
 }
 
-impl Drop for SnapshotWriter {
+impl Drop for SnapshotFileWriter {
     fn drop(&mut self) {
         if !self.is_done {
             let _ = std::fs::remove_file(&self.tmp);

@@ -18,8 +18,8 @@ use kactor_cluster::records::ClusterRecords;
 use kactor_objects::{Registry, meta};
 use serde_json::Value;
 
-use self::directory::{EntryState, FileVersion, Listing, ManifestFile};
-use self::inventory::{Inventory, ObjectId, ObjectsByFile};
+use self::directory::{EntryState, FileFingerprint, Listing, ManifestFile};
+use self::inventory::{Inventory, ManifestObjectId, ObjectsByFile};
 use super::internal_client::InternalClient;
 
 mod directory;
@@ -58,7 +58,7 @@ pub(super) struct ManifestSync {
     host: String,
     dir: PathBuf,
     /// The files that were applied completely since this start.
-    applied: BTreeMap<String, FileVersion>,
+    applied: BTreeMap<String, FileFingerprint>,
 }
 
 /// What one sync has to do.
@@ -75,7 +75,7 @@ struct SyncPlan {
 
 struct PendingObject {
     file: String,
-    id: ObjectId,
+    id: ManifestObjectId,
     version: &'static str,
     body: Value,
 }
@@ -174,7 +174,7 @@ impl ManifestSync {
                 plan.is_incomplete = true;
             }
         }
-        let mut first_file: BTreeMap<ObjectId, String> = BTreeMap::new();
+        let mut first_file: BTreeMap<ManifestObjectId, String> = BTreeMap::new();
         for ManifestFile { name: file, version: file_version, objects } in files {
             let objects = objects.unwrap_or_else(|error| {
                 plan.errors.insert(file.clone(), format!("{error:#}"));
@@ -210,7 +210,12 @@ impl ManifestSync {
         plan
     }
 
-    async fn apply(&self, id: &ObjectId, version: &str, mut body: Value) -> Result<(), Status> {
+    async fn apply(
+        &self,
+        id: &ManifestObjectId,
+        version: &str,
+        mut body: Value,
+    ) -> Result<(), Status> {
         let existing = self.client.get(id.to_resource(version)).await?;
         if existing.as_ref().is_some_and(meta::is_terminating) {
             return Err(Status::service_unavailable("the object is being deleted; will retry"));
@@ -238,7 +243,8 @@ impl ManifestSync {
                 defined_elsewhere.extend(other.objects().cloned());
             }
         }
-        let mut unused: Vec<&ObjectId> = inventory.pruning.difference(&defined_elsewhere).collect();
+        let mut unused: Vec<&ManifestObjectId> =
+            inventory.pruning.difference(&defined_elsewhere).collect();
         unused.sort_by_key(|it| it.is_prerequisite());
         let (mut next, mut errors) = (inventory.clone(), Vec::new());
         next.pruning.clear();
@@ -263,7 +269,7 @@ impl ManifestSync {
         Ok(errors)
     }
 
-    async fn delete(&self, id: &ObjectId) -> Result<(), Status> {
+    async fn delete(&self, id: &ManifestObjectId) -> Result<(), Status> {
         let version =
             self.client.api.kinds().by_group_resource(&id.group, &id.resource).map(|it| it.version);
         // A kind that is no longer served was deleted with its objects.
@@ -283,7 +289,7 @@ fn is_prunable(object: &Value) -> bool {
 }
 
 /// Returns the object's ID and its API version without the group.
-fn identify(kinds: &Registry, object: &Value) -> anyhow::Result<(ObjectId, &'static str)> {
+fn identify(kinds: &Registry, object: &Value) -> anyhow::Result<(ManifestObjectId, &'static str)> {
     let (api_version, kind) = (meta::api_version(object), meta::kind(object));
     let served = kinds.by_api_version(api_version, kind).ok_or_else(|| {
         anyhow!("kind {kind} of {api_version} is not served; check its spelling, or add its CRD")
@@ -293,7 +299,7 @@ fn identify(kinds: &Registry, object: &Value) -> anyhow::Result<(ObjectId, &'sta
         "" => "default",
         namespace => namespace,
     };
-    let id = ObjectId {
+    let id = ManifestObjectId {
         group: served.group.to_owned(),
         resource: served.resource.to_owned(),
         namespace: namespace.to_owned(),

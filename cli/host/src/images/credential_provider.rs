@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kactor_api::parse_go_duration;
 use kactor_drivers::RegistryAuth;
 use kactor_images::keyring::image_matches;
-use kactor_images::{ImageReference, Keyring};
+use kactor_images::{ImageReference, PullKeyring};
 use kactor_runtime::env::{Command, Env};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -91,7 +91,7 @@ pub(super) struct CredentialProvider {
     api_version: String,
     command: Command,
     /// Each response with its expiry. The lock is held while the plugin runs, so that replicas share one run.
-    cache: futures::lock::Mutex<BTreeMap<CacheKey, (Duration, Keyring)>>,
+    cache: futures::lock::Mutex<BTreeMap<CacheKey, (Duration, PullKeyring)>>,
 }
 
 /// Reads a file, or the JSON and YAML files of a directory in the order of their names.
@@ -184,7 +184,8 @@ impl CredentialProvider {
         let response = self.run(env, image).await;
         let response =
             response.with_context(|| format!("credential provider {} failed", self.name))?;
-        let keyring = Keyring::from_docker_config(&json!({ "auths": response.auth }).to_string());
+        let keyring =
+            PullKeyring::from_docker_config(&json!({ "auths": response.auth }).to_string());
         ensure!(
             keyring.errors.is_empty(),
             "credential provider {} returned an invalid `auth`",

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use futures::future::BoxFuture;
 use kactor_images::node_credentials::{CredentialLookup, NodeCredentials};
 use kactor_images::registry::hosts::RegistryHosts;
-use kactor_images::{ImageReference, Keyring};
+use kactor_images::{ImageReference, PullKeyring};
 use kactor_runtime::env::Env;
 
 use super::credential_provider::CredentialProvider;
@@ -35,7 +35,7 @@ impl HostCredentials {
 
     fn add_docker_config(&self, image: &ImageReference, lookup: &mut CredentialLookup) {
         let Some(path) = self.docker_configs.iter().find(|it| it.exists()) else { return };
-        match read_text(path).map(|it| Keyring::from_docker_config(&it)) {
+        match read_text(path).map(|it| PullKeyring::from_docker_config(&it)) {
             Ok(keyring) => {
                 lookup.credentials.extend(keyring.credentials(image));
                 let errors = keyring.errors.iter();

@@ -33,16 +33,16 @@ struct RegistriesFile {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MirrorEntry {
-    endpoint: Option<Vec<Endpoint>>,
+    endpoint: Option<Vec<MirrorEndpoint>>,
     rewrite: Option<BTreeMap<String, String>>,
 }
 
 /// Validated during deserialization, so that an error has a line number.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
-struct Endpoint(EndpointAddress);
+struct MirrorEndpoint(EndpointAddress);
 
-impl TryFrom<String> for Endpoint {
+impl TryFrom<String> for MirrorEndpoint {
     type Error = RegistrySettingError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {

@@ -59,13 +59,13 @@ fn parse(
 
 /// A network that the host is attached to, and the interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HostNetwork {
+pub struct AttachedNetwork {
     pub interface: String,
     pub network: Network,
 }
 
 /// Returns the host's networks, except those that the kactor process of this data directory created in an earlier run.
-pub fn host_networks(data_dir_id: &str) -> Vec<HostNetwork> {
+pub fn host_networks(data_dir_id: &str) -> Vec<AttachedNetwork> {
     let own_names = NetworkNames::for_node(data_dir_id);
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     interfaces
@@ -73,7 +73,7 @@ pub fn host_networks(data_dir_id: &str) -> Vec<HostNetwork> {
         .filter_map(|it| {
             let (address, mask) = (address_of(&it.address?)?, address_of(&it.netmask?)?);
             let network = Network::containing(address, ipnet::ip_mask_to_prefix(mask).ok()?);
-            Some(HostNetwork { interface: it.interface_name, network })
+            Some(AttachedNetwork { interface: it.interface_name, network })
         })
         .collect()
 }
@@ -84,7 +84,10 @@ fn address_of(socket: &SockaddrStorage) -> Option<IpAddr> {
 }
 
 /// Returns the host networks that do not overlap the pod CIDRs.
-pub fn excluding_pod_cidrs(pods: &str, host_networks: Vec<HostNetwork>) -> Vec<HostNetwork> {
+pub fn excluding_pod_cidrs(
+    pods: &str,
+    host_networks: Vec<AttachedNetwork>,
+) -> Vec<AttachedNetwork> {
     let pods: Vec<Network> = pods.split(',').filter_map(Network::parse).collect();
     host_networks
         .into_iter()
@@ -93,7 +96,11 @@ pub fn excluding_pod_cidrs(pods: &str, host_networks: Vec<HostNetwork>) -> Vec<H
 }
 
 /// Validates the pod and Service CIDRs. An error names the flag to change.
-pub fn validate(pods: &str, services: &str, host_networks: &[HostNetwork]) -> anyhow::Result<()> {
+pub fn validate(
+    pods: &str,
+    services: &str,
+    host_networks: &[AttachedNetwork],
+) -> anyhow::Result<()> {
     let (pods4, pods6) = parse_pod_cidrs(pods)?;
     let (services4, services6) =
         parse(SERVICE_CIDR_FLAG, services, ("10.96.0.0/16", "fd00:10:96::/112"))?;
@@ -160,7 +167,7 @@ fn check_ipv6(flag: &str, network: Network, prefixes: &RangeInclusive<u8>) -> an
 fn check_no_overlap(
     pods: Network,
     services: Network,
-    host_networks: &[HostNetwork],
+    host_networks: &[AttachedNetwork],
 ) -> anyhow::Result<()> {
     if pods.overlaps(services) {
         bail!(
@@ -190,15 +197,15 @@ mod tests {
     #[test]
     fn invalid_cidrs_are_reported_with_their_flag() {
         let host = [
-            HostNetwork {
+            AttachedNetwork {
                 interface: "eth0".to_owned(),
                 network: Network::parse("192.168.7.0/24").unwrap(),
             },
-            HostNetwork {
+            AttachedNetwork {
                 interface: "kb-1".to_owned(),
                 network: Network::parse("10.70.0.0/24").unwrap(),
             },
-            HostNetwork {
+            AttachedNetwork {
                 interface: "eth0".to_owned(),
                 network: Network::parse("fd07::/64").unwrap(),
             },

@@ -121,12 +121,12 @@ pub fn new_kubelet(
 
 /// The kubelet API's address, and its listener once the node has started.
 #[derive(Clone)]
-pub struct KubeletEndpoint {
+pub struct KubeletListener {
     address: SocketAddr,
     listener: Arc<OnceLock<Listener>>,
 }
 
-impl KubeletEndpoint {
+impl KubeletListener {
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -142,7 +142,7 @@ impl KubeletEndpoint {
 /// A bound kubelet port with a certificate for the node's name and addresses. Clients wait in the listen backlog until
 /// it is served.
 pub struct KubeletServer {
-    pub endpoint: KubeletEndpoint,
+    pub endpoint: KubeletListener,
     socket: TcpListener,
     tls: (Arc<rustls::ServerConfig>, ClientCertChecker),
     /// On a worker, its serving certificate, which uses the host key.
@@ -181,7 +181,7 @@ impl KubeletServer {
         let clients = tls.1.clone();
         pki.on_change(move |pki| Ok(clients.set_ca(pki.ca_pem())?));
         Ok(Self {
-            endpoint: KubeletEndpoint { address, listener: Arc::default() },
+            endpoint: KubeletListener { address, listener: Arc::default() },
             socket,
             tls,
             worker_cert: None,
@@ -198,7 +198,7 @@ impl KubeletServer {
         let tls = server_with_rotation(serving, ca_pem)
             .context("failed to configure TLS for the kubelet API")?;
         Ok(Self {
-            endpoint: KubeletEndpoint { address, listener: Arc::default() },
+            endpoint: KubeletListener { address, listener: Arc::default() },
             socket,
             tls,
             worker_cert: Some(serving.clone()),

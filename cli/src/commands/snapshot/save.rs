@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use kactor_host::backup::writer::SnapshotWriter;
+use kactor_host::backup::writer::SnapshotFileWriter;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
 use kactor_host::data_dir::DataDir;
@@ -55,7 +55,7 @@ pub fn run(args: &SnapshotSaveArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn save_running(client: &ApiClient, file: &Path) -> anyhow::Result<SnapshotFileInfo> {
-    let mut writer = SnapshotWriter::create(file)?;
+    let mut writer = SnapshotFileWriter::create(file)?;
     block_on(client.download("/kactor/v1/snapshot", |chunk| writer.write(chunk)))?;
     writer.finish()
 }
@@ -98,7 +98,7 @@ fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> 
         if let Some(problem) = store.status().problem {
             eprintln!("kactor: {problem}");
         }
-        let mut writer = SnapshotWriter::create(file)?;
+        let mut writer = SnapshotFileWriter::create(file)?;
         for chunk in encode_snapshot(&store, dir, Vec::new(), is_current)? {
             writer.write(&chunk)?;
         }

@@ -25,7 +25,7 @@ const MANUAL_STEPS: &str = "its kactor version is older than `kactor upgrade`, s
     2. systemctl restart kactor    (without systemd: `kactor down`, then `kactor up` with the same flags)\n  \
     3. kactor status --wait\nPods keep running.";
 
-pub(super) enum RequestError {
+pub(super) enum UpgradeRequestError {
     /// The error is retryable.
     Unavailable(anyhow::Error),
     Fatal(anyhow::Error),
@@ -45,17 +45,21 @@ impl UpgradeClient {
     pub async fn retry<T>(
         &self,
         timeout: Duration,
-        mut attempt: impl AsyncFnMut() -> Result<T, RequestError>,
+        mut attempt: impl AsyncFnMut() -> Result<T, UpgradeRequestError>,
     ) -> anyhow::Result<T> {
         let (give_up_at, mut progress) = (self.env.monotonic() + timeout, Progress::new(&self.env));
         loop {
             match attempt().await {
                 Ok(value) => return Ok(value),
-                Err(RequestError::Unavailable(error)) if self.env.monotonic() < give_up_at => {
+                Err(UpgradeRequestError::Unavailable(error))
+                    if self.env.monotonic() < give_up_at =>
+                {
                     progress.show(&format!("waiting: {}", error_chain(&error)));
                     self.env.sleep(POLL_INTERVAL).await;
                 }
-                Err(RequestError::Unavailable(error) | RequestError::Fatal(error)) => {
+                Err(
+                    UpgradeRequestError::Unavailable(error) | UpgradeRequestError::Fatal(error),
+                ) => {
                     return Err(error);
                 }
             }
@@ -70,7 +74,7 @@ impl UpgradeClient {
         &self,
         host: &str,
         request: &UpgradeRequest,
-    ) -> Result<UpgradeReply, RequestError> {
+    ) -> Result<UpgradeReply, UpgradeRequestError> {
         let path = format!("{UPGRADE_PATH}?host={host}");
         let response = match request {
             UpgradeRequest::Write { id, offset, data } => {
@@ -78,56 +82,59 @@ impl UpgradeClient {
             }
             _ => self.api.post(&path, &serde_json::json!(request)).await,
         };
-        let response = response.map_err(RequestError::Unavailable)?;
+        let response = response.map_err(UpgradeRequestError::Unavailable)?;
         let body = match response.code {
             404 => {
                 let error = anyhow!("the control host at {}: {MANUAL_STEPS}", self.api.address());
-                return Err(RequestError::Fatal(error));
+                return Err(UpgradeRequestError::Fatal(error));
             }
             403 => {
                 let error =
                     anyhow!("only cluster administrators may upgrade: {}", response.message());
-                return Err(RequestError::Fatal(error));
+                return Err(UpgradeRequestError::Fatal(error));
             }
-            429 | 500.. => response.json().map_err(RequestError::Unavailable)?,
-            _ => response.json().map_err(RequestError::Fatal)?,
+            429 | 500.. => response.json().map_err(UpgradeRequestError::Unavailable)?,
+            _ => response.json().map_err(UpgradeRequestError::Fatal)?,
         };
-        let fatal = |reason: &str| Err(RequestError::Fatal(anyhow!("host {host}: {reason}")));
-        match admin_api::parse(&body).map_err(RequestError::Fatal)? {
+        let fatal =
+            |reason: &str| Err(UpgradeRequestError::Fatal(anyhow!("host {host}: {reason}")));
+        match admin_api::parse(&body).map_err(UpgradeRequestError::Fatal)? {
             UpgradeResponse::Reply(reply) => Ok(reply),
             UpgradeResponse::Rejected(error) => fatal(&error.to_string()),
             UpgradeResponse::Unsupported => fatal(MANUAL_STEPS),
-            UpgradeResponse::Unreachable(reason) => {
-                Err(RequestError::Unavailable(anyhow!("host {host} does not respond: {reason}")))
-            }
+            UpgradeResponse::Unreachable(reason) => Err(UpgradeRequestError::Unavailable(anyhow!(
+                "host {host} does not respond: {reason}"
+            ))),
         }
     }
 
-    pub async fn host_status(&self, host: &str) -> Result<UpgradeStatus, RequestError> {
+    pub async fn host_status(&self, host: &str) -> Result<UpgradeStatus, UpgradeRequestError> {
         match self.send_once(host, &UpgradeRequest::Status).await? {
             UpgradeReply::Status(status) => Ok(status),
-            _ => Err(RequestError::Fatal(anyhow!("host {host} sent an unexpected reply"))),
+            _ => Err(UpgradeRequestError::Fatal(anyhow!("host {host} sent an unexpected reply"))),
         }
     }
 
-    pub async fn cluster(&self) -> Result<ControlStatus, RequestError> {
+    pub async fn cluster(&self) -> Result<ControlStatus, UpgradeRequestError> {
         let response = self.api.get(admin_api::STATUS_PATH).await;
-        let response = response.map_err(RequestError::Unavailable)?;
+        let response = response.map_err(UpgradeRequestError::Unavailable)?;
         let status: admin_api::status::HostStatus = match response.json() {
-            Ok(body) => admin_api::parse(&body).map_err(RequestError::Fatal)?,
+            Ok(body) => admin_api::parse(&body).map_err(UpgradeRequestError::Fatal)?,
             Err(error) if matches!(response.code, 401 | 403) => {
                 let error = error.context("only cluster administrators may upgrade");
-                return Err(RequestError::Fatal(error));
+                return Err(UpgradeRequestError::Fatal(error));
             }
-            Err(error) => return Err(RequestError::Unavailable(error)),
+            Err(error) => return Err(UpgradeRequestError::Unavailable(error)),
         };
         let Some(cluster) = status.control() else {
             let error = anyhow!("this host is a worker; run `kactor upgrade` on a control host");
-            return Err(RequestError::Fatal(error));
+            return Err(UpgradeRequestError::Fatal(error));
         };
         if !status.is_serving {
             let reason = status.summary.as_deref().unwrap_or("it is starting");
-            return Err(RequestError::Unavailable(anyhow!("the cluster is not ready: {reason}")));
+            return Err(UpgradeRequestError::Unavailable(anyhow!(
+                "the cluster is not ready: {reason}"
+            )));
         }
         Ok(cluster.clone())
     }

@@ -7,7 +7,7 @@ use kactor_host::format::error_chain;
 use kactor_protocol::upgrade::{BinaryInfo, UpgradeReply, UpgradeRequest, UpgradeStatus};
 
 use super::binary::NewBinary;
-use super::client::{RETRY_TIMEOUT, RequestError, UpgradeClient};
+use super::client::{RETRY_TIMEOUT, UpgradeClient, UpgradeRequestError};
 use super::plan;
 
 const CHUNK_BYTES: usize = 1 << 20;
@@ -96,7 +96,7 @@ impl Rollout {
             let status = client.host_status(name).await?;
             if status.sha256 != sha256 {
                 if let Some(reason) = status.trial_failure {
-                    return Err(RequestError::Fatal(anyhow!(
+                    return Err(UpgradeRequestError::Fatal(anyhow!(
                         "host {name}: {reason}{last_problem}"
                     )));
                 }
@@ -137,7 +137,7 @@ impl Rollout {
         Ok(())
     }
 
-    pub async fn check_quorum(&self, host: &str) -> Result<(), RequestError> {
+    pub async fn check_quorum(&self, host: &str) -> Result<(), UpgradeRequestError> {
         let cluster = self.client.cluster().await?;
         let (voters, mut unready) = (plan::voters(&cluster), Vec::new());
         // A voter that is too old to report its readiness is the more useful explanation.
@@ -146,16 +146,16 @@ impl Rollout {
             match self.client.host_status(voter).await {
                 // A voter on trial will restart again at any moment.
                 Ok(status) if status.unready_reason.is_none() && !status.is_on_trial => continue,
-                Err(error @ RequestError::Fatal(_)) => fatal_error = Some(error),
+                Err(error @ UpgradeRequestError::Fatal(_)) => fatal_error = Some(error),
                 _ => {}
             }
             unready.push(*voter);
         }
         plan::check_quorum(&voters, &unready, host)
-            .map_err(|it| fatal_error.unwrap_or(RequestError::Unavailable(it)))
+            .map_err(|it| fatal_error.unwrap_or(UpgradeRequestError::Unavailable(it)))
     }
 }
 
-pub(super) fn unavailable(host: &str, reason: &str) -> RequestError {
-    RequestError::Unavailable(anyhow!("host {host}: {reason}"))
+pub(super) fn unavailable(host: &str, reason: &str) -> UpgradeRequestError {
+    UpgradeRequestError::Unavailable(anyhow!("host {host}: {reason}"))
 }

@@ -10,7 +10,7 @@ use kactor_drivers::error::{DriverError, PullRetry};
 use kactor_images::keyring::with_node_credentials;
 use kactor_images::node_credentials::CredentialLookup;
 use kactor_images::pull_records::{ImageAccess, PullCredentials, PullIntent};
-use kactor_images::{ImageError, ImageReference, Keyring, PullRecords};
+use kactor_images::{ImageError, ImageReference, PullKeyring, PullRecords};
 use kactor_pod::event::warning;
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
@@ -69,7 +69,7 @@ pub(crate) async fn may_use_image(
 }
 
 /// Returns the keyring of the pod's pull secrets, and the names of the missing ones.
-async fn load_keyring<'a>(ctx: &ImageContext, pod: &'a Pod) -> (Keyring, Vec<&'a str>) {
+async fn load_keyring<'a>(ctx: &ImageContext, pod: &'a Pod) -> (PullKeyring, Vec<&'a str>) {
     let (mut secrets, mut missing) = (Vec::new(), Vec::new());
     let names = pod.spec.image_pull_secrets.iter().map(|it| it.name.as_str());
     // The API accepts references without a name, and the kubelet skips them.
@@ -79,7 +79,7 @@ async fn load_keyring<'a>(ctx: &ImageContext, pod: &'a Pod) -> (Keyring, Vec<&'a
             Ok(None) | Err(_) => missing.push(name),
         }
     }
-    (Keyring::new(&secrets), missing)
+    (PullKeyring::new(&secrets), missing)
 }
 
 /// A pull that failed with all credentials.

@@ -12,7 +12,7 @@ use futures::future::{Either, select};
 use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{Image, ImageConfig};
-use kactor_images::Keyring;
+use kactor_images::PullKeyring;
 use kactor_pod::event::PodEvent;
 use kactor_pod::references::FetchedObjects;
 use kactor_pod::state_machine::{ActionTarget, ObservedPod};
@@ -250,7 +250,7 @@ fn image_pulled_with_secret_requires_that_secret() {
         size_bytes: 1,
         config: ImageConfig::default(),
     };
-    let credentials = Keyring::new(&[pull_secret("key")]).find(IMAGE).remove(0).credentials;
+    let credentials = PullKeyring::new(&[pull_secret("key")]).find(IMAGE).remove(0).credentials;
     deps.pull_records
         .begin_pull(IMAGE)
         .unwrap()

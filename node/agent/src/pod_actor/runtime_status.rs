@@ -13,7 +13,7 @@ use crate::logs::pod_logs::link_name;
 use crate::pod_actions::{attach_network, termination_log_path};
 
 /// A pod's state as read from the container runtime.
-pub struct RuntimeStatus {
+pub struct PodRuntimeStatus {
     pub sandbox: Option<SandboxStatus>,
     /// The addresses of a recovered sandbox whose addresses were not known yet.
     pub addresses: Option<Vec<String>>,
@@ -26,7 +26,7 @@ pub async fn read_runtime_status(
     deps: &AgentDependencies,
     pod: &Pod,
     observed: &ObservedPod,
-) -> Result<RuntimeStatus, DriverError> {
+) -> Result<PodRuntimeStatus, DriverError> {
     let sandbox = match deps.driver.sandbox(&SandboxId(pod.metadata.uid.clone())).await {
         Ok(it) => Some(it),
         Err(DriverError::SandboxNotFound(_)) => None,
@@ -58,7 +58,7 @@ pub async fn read_runtime_status(
             termination_messages.extend(message.map(|it| (container.name.clone(), it)));
         }
     }
-    Ok(RuntimeStatus { sandbox, addresses, termination_messages })
+    Ok(PodRuntimeStatus { sandbox, addresses, termination_messages })
 }
 
 /// Creates the log symlink when an attempt is first observed rather than when it starts, so that containers started

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures::future::{AbortHandle, abortable};
 use kactor_devices::{
-    ContainerDeviceRequest, ContainerRunOptions, DevicePluginError, DraError, NodeDevices, PodClaim,
+    AllocatedClaim, ContainerDeviceRequest, ContainerRunOptions, DevicePluginError, DraError,
+    NodeDevices,
 };
 use kactor_drivers::spec::ContainerSpec;
 use kactor_model::quantity;
@@ -112,7 +113,10 @@ pub(crate) async fn prepare(ctx: &DeviceContext, pod: &Pod) -> Result<(), PodDev
     prepared.map_err(|error| PodDeviceError::Prepare(Box::new(error)))
 }
 
-async fn resource_claims(ctx: &DeviceContext, pod: &Pod) -> Result<Vec<PodClaim>, PodDeviceError> {
+async fn resource_claims(
+    ctx: &DeviceContext,
+    pod: &Pod,
+) -> Result<Vec<AllocatedClaim>, PodDeviceError> {
     let resource_claims = &pod.spec.resource_claims;
     // The pod's status has the names of the claims generated from templates.
     let pod_object = match resource_claims.iter().any(|it| it.resource_claim_name.is_none()) {
@@ -158,7 +162,11 @@ fn claim_name(claim: &PodResourceClaim, pod: &Value) -> Option<String> {
 }
 
 /// Checks that the pod may use the claim, and converts it.
-fn check_claim(pod: &Pod, pod_claim: &PodResourceClaim, claim: &Value) -> Result<PodClaim, String> {
+fn check_claim(
+    pod: &Pod,
+    pod_claim: &PodResourceClaim,
+    claim: &Value,
+) -> Result<AllocatedClaim, String> {
     let to_string = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (meta, status) = (&claim["metadata"], &claim["status"]);
     let (name, uid, pod_meta) = (to_string(&meta["name"]), to_string(&meta["uid"]), &pod.metadata);
@@ -182,7 +190,7 @@ fn check_claim(pod: &Pod, pod_claim: &PodResourceClaim, claim: &Value) -> Result
     let drivers: BTreeSet<String> =
         results.as_array().into_iter().flatten().map(|it| to_string(&it["driver"])).collect();
     let (pod_claim_name, namespace) = (pod_claim.name.clone(), pod_meta.namespace.clone());
-    Ok(PodClaim { pod_claim_name, namespace, name, uid, drivers })
+    Ok(AllocatedClaim { pod_claim_name, namespace, name, uid, drivers })
 }
 
 /// Adds the container's devices to its spec.
@@ -317,7 +325,7 @@ mod tests {
                 "status": {"reservedFor": [{"uid": user}],
                     "allocation": {"devices": {"results": [{"driver": "x.y"}, {"driver": "x.y"}]}}}})
         };
-        let expected = PodClaim {
+        let expected = AllocatedClaim {
             pod_claim_name: "g".to_owned(),
             namespace: "d".to_owned(),
             name: "c".to_owned(),

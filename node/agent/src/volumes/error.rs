@@ -5,7 +5,7 @@ use kactor_volumes::content::ContentError;
 use kactor_volumes::volume_spec::UnsupportedVolumeError;
 
 use crate::api::ApiCallError;
-use crate::reference_fetcher::FetchError;
+use crate::reference_fetcher::ReferenceFetchError;
 use crate::volumes::backend::VolumeBackendError;
 
 /// The messages appear in Events, and follow the kubelet's.
@@ -14,7 +14,7 @@ pub(crate) enum PodVolumeError {
     #[error(transparent)]
     Api(#[from] ApiCallError),
     #[error(transparent)]
-    Fetch(#[from] FetchError),
+    Fetch(#[from] ReferenceFetchError),
     #[error(transparent)]
     Host(#[from] VolumeBackendError),
     #[error(transparent)]

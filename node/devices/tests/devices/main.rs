@@ -8,7 +8,9 @@ mod pod_resources;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kactor_devices::{ContainerDeviceRequest, DeviceCount, NodeDevices, PluginTimeouts, PodClaim};
+use kactor_devices::{
+    AllocatedClaim, ContainerDeviceRequest, DeviceCount, NodeDevices, PluginTimeouts,
+};
 use kactor_runtime::env::{Env, HostRuntime};
 use plugin::{DRIVER, GPU, GpuPlugin, start_driver};
 use tokio::net::{UnixListener, UnixStream};
@@ -170,7 +172,7 @@ fn startup_removes_stale_sockets_unless_another_node_is_listening() {
 #[test]
 fn claim_is_prepared_for_first_pod_and_unprepared_after_last() {
     run(|env, root| async move {
-        let claim = PodClaim {
+        let claim = AllocatedClaim {
             pod_claim_name: "gpu".to_owned(),
             namespace: "default".to_owned(),
             name: "c".to_owned(),

@@ -68,7 +68,7 @@ fn lists_devices_cpus_and_claims_of_each_container() {
         wait_for_counts(&devices, 3, 2).await;
         start_driver(&env, &root).await.lock().unwrap().has_cdi = true;
         let (pod_claim_name, drivers) = (text("gpu"), [text(DRIVER)].into());
-        let claim = [PodClaim {
+        let claim = [AllocatedClaim {
             pod_claim_name,
             namespace: text("d"),
             name: text("c"),

@@ -19,7 +19,7 @@ fn attempts(secrets: &[Value], image: &str) -> Vec<String> {
         RegistryAuth::Basic { username, password } => format!("{username}:{password}"),
         RegistryAuth::Bearer { token } => format!("token {token}"),
     };
-    Keyring::new(secrets).find(image).into_iter().map(describe).collect()
+    PullKeyring::new(secrets).find(image).into_iter().map(describe).collect()
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn unreadable_secret_is_reported_without_content_and_skipped() {
     ];
     broken[3]["type"] = json!("Opaque");
     broken.push(good);
-    let keyring = Keyring::new(&broken);
+    let keyring = PullKeyring::new(&broken);
     assert_eq!(attempts(&broken, "r.io/app"), ["u:p"]);
     let errors = keyring.errors.join("\n");
     for name in ["no-colon", "no-base64", "no-text", "opaque"] {

@@ -65,14 +65,14 @@ impl ErrorEntry {
 
 /// A failed request.
 #[derive(Debug)]
-pub(super) struct RequestError {
+pub(super) struct RegistryRequestError {
     /// The HTTP status, if there was a response.
     pub status: Option<u16>,
     pub detail: String,
     pub retry_after_s: Option<u64>,
 }
 
-impl RequestError {
+impl RegistryRequestError {
     fn without_status(detail: String) -> Self {
         Self { status: None, detail, retry_after_s: None }
     }
@@ -102,7 +102,7 @@ impl RequestError {
     }
 }
 
-impl From<reqwest::Error> for RequestError {
+impl From<reqwest::Error> for RegistryRequestError {
     fn from(error: reqwest::Error) -> Self {
         Self::without_status(ErrorChain(&error).to_string())
     }
@@ -118,7 +118,7 @@ impl<'a> RegistryClient<'a> {
     pub fn new(
         endpoint: &'a RegistryEndpoint,
         idle_timeout: Duration,
-    ) -> Result<Self, RequestError> {
+    ) -> Result<Self, RegistryRequestError> {
         let authorization = match &endpoint.auth {
             RegistryAuth::Bearer { token } => Authorization::Token(token.clone()),
             _ => Authorization::None,
@@ -129,7 +129,10 @@ impl<'a> RegistryClient<'a> {
 
     /// Resolves a tag or digest, which proves that the credentials grant access to it. Returns `None` if the registry
     /// does not report a SHA-256 digest.
-    pub async fn resolve(&mut self, reference: &str) -> Result<Option<Digest>, RequestError> {
+    pub async fn resolve(
+        &mut self,
+        reference: &str,
+    ) -> Result<Option<Digest>, RegistryRequestError> {
         match self.send(Method::HEAD, ("manifests", reference), 0).await {
             Ok(response) => {
                 let header = response.headers().get("docker-content-digest");
@@ -142,7 +145,7 @@ impl<'a> RegistryClient<'a> {
     }
 
     /// Returns the manifest, truncated to a little more than `JSON_BLOB_BYTES_MAX`.
-    pub async fn get_manifest(&mut self, reference: &str) -> Result<Vec<u8>, RequestError> {
+    pub async fn get_manifest(&mut self, reference: &str) -> Result<Vec<u8>, RegistryRequestError> {
         let response = self.send(Method::GET, ("manifests", reference), 0).await?;
         read_body(response, JSON_BLOB_BYTES_MAX).await
     }
@@ -152,7 +155,7 @@ impl<'a> RegistryClient<'a> {
         &mut self,
         digest: &Digest,
         offset: u64,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<Response, RegistryRequestError> {
         self.send(Method::GET, ("blobs", digest.as_str()), offset).await
     }
 
@@ -161,11 +164,12 @@ impl<'a> RegistryClient<'a> {
         method: Method,
         (collection, name): (&str, &str),
         offset: u64,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<Response, RegistryRequestError> {
         let endpoint = self.endpoint;
         let url = format!("{}/{}/{collection}/{name}", endpoint.url, endpoint.repository);
-        let mut url = Url::parse(&url)
-            .map_err(|it| RequestError::without_status(format!("invalid URL {url}: {it}")))?;
+        let mut url = Url::parse(&url).map_err(|it| {
+            RegistryRequestError::without_status(format!("invalid URL {url}: {it}"))
+        })?;
         if let Some((key, value)) = &endpoint.query {
             url.query_pairs_mut().append_pair(key, value);
         }
@@ -193,7 +197,9 @@ impl<'a> RegistryClient<'a> {
             let challenges = response.headers().get_all(WWW_AUTHENTICATE);
             let bearer = challenges.iter().find_map(|it| BearerChallenge::parse(it.to_str().ok()?));
             self.authorization = match (bearer, &endpoint.auth, &self.authorization) {
-                _ if !is_challenge => return Err(RequestError::from_response(response).await),
+                _ if !is_challenge => {
+                    return Err(RegistryRequestError::from_response(response).await);
+                }
                 (Some(challenge), RegistryAuth::Anonymous | RegistryAuth::Basic { .. }, _)
                     if n_tokens < TOKENS_PER_REQUEST_MAX =>
                 {
@@ -205,7 +211,7 @@ impl<'a> RegistryClient<'a> {
                 {
                     Authorization::Password
                 }
-                _ => return Err(RequestError::from_response(response).await),
+                _ => return Err(RegistryRequestError::from_response(response).await),
             };
         }
     }
@@ -220,7 +226,10 @@ impl<'a> RegistryClient<'a> {
     }
 
     /// Gets a token as distribution's "Docker Registry v2 Bearer token specification" describes.
-    async fn fetch_token(&self, challenge: &BearerChallenge) -> Result<String, RequestError> {
+    async fn fetch_token(
+        &self,
+        challenge: &BearerChallenge,
+    ) -> Result<String, RegistryRequestError> {
         // Behind an endpoint with a path, only the registry knows the repository's full name.
         let default_scope = format!("repository:{}:pull", self.endpoint.repository);
         let scopes = challenge.scope.as_ref().unwrap_or(&default_scope);
@@ -232,7 +241,7 @@ impl<'a> RegistryClient<'a> {
                 if self.endpoint.url.starts_with("https:") && !challenge.realm.starts_with("https:")
                 {
                     let detail = format!("the token server {} does not use TLS", challenge.realm);
-                    return Err(RequestError::without_status(detail));
+                    return Err(RegistryRequestError::without_status(detail));
                 }
                 parameters.extend([
                     ("grant_type", "refresh_token"),
@@ -251,22 +260,27 @@ impl<'a> RegistryClient<'a> {
         };
         let response = request.send().await?;
         if !response.status().is_success() {
-            let error = RequestError::from_response(response).await;
+            let error = RegistryRequestError::from_response(response).await;
             // OAuth2 reports invalid credentials with 400, and a 404 here is not about the image.
             let status = error.status.map(|it| if matches!(it, 400 | 404) { 401 } else { it });
-            return Err(RequestError { status, ..error });
+            return Err(RegistryRequestError { status, ..error });
         }
         let body = read_body(response, RESPONSE_BYTES_MAX).await?;
         let token = serde_json::from_slice::<TokenResponse>(&body).ok();
         let token = token.and_then(|it| it.token.filter(|it| !it.is_empty()).or(it.access_token));
         token.ok_or_else(|| {
-            RequestError::without_status("the token server's response contains no token".to_owned())
+            RegistryRequestError::without_status(
+                "the token server's response contains no token".to_owned(),
+            )
         })
     }
 }
 
 /// Reads the body, but stops once it is larger than `bytes_max`.
-async fn read_body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, RequestError> {
+async fn read_body(
+    mut response: Response,
+    bytes_max: u64,
+) -> Result<Vec<u8>, RegistryRequestError> {
     let mut body = Vec::new();
     while body.len() as u64 <= bytes_max
         && let Some(chunk) = response.chunk().await?
@@ -280,7 +294,7 @@ fn new_http_client(
     endpoint: &RegistryEndpoint,
     idle_timeout: Duration,
     redirects: Policy,
-) -> Result<Client, RequestError> {
+) -> Result<Client, RegistryRequestError> {
     let mut builder = Client::builder()
         .user_agent("kactor")
         .read_timeout(idle_timeout)
@@ -291,7 +305,8 @@ fn new_http_client(
     }
     match &endpoint.tls {
         Some(load) => {
-            let config = load().map_err(|it| RequestError::without_status(it.to_string()))?;
+            let config =
+                load().map_err(|it| RegistryRequestError::without_status(it.to_string()))?;
             builder = builder.tls_backend_preconfigured(config);
         }
         None => install_crypto_provider(),

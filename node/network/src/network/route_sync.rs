@@ -27,7 +27,7 @@ use crate::{encryption, nft};
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The state of a host that encrypts pod traffic.
-pub(super) struct PodEncryption {
+pub(super) struct PodEncryptionState {
     /// Generated at each start and kept only in memory.
     pub(super) key: SecretKey,
     cluster_cidrs: Vec<Cidr>,
@@ -35,7 +35,7 @@ pub(super) struct PodEncryption {
     routes: watch::Sender<encrypted::EncryptedRoutes>,
 }
 
-impl PodEncryption {
+impl PodEncryptionState {
     /// Returns `None` if encryption is not enabled in `dir`.
     pub(super) fn load(env: &Env, dir: &Path) -> io::Result<Option<Self>> {
         Ok(encryption::read(&*env.disk, dir)?.map(|cluster_cidrs| {

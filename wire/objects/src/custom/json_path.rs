@@ -15,10 +15,10 @@ const PATH_BYTES_MAX: usize = 1024;
 const VISITS_MAX: u32 = 100_000;
 
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct JsonPath(Vec<Segment>);
+pub(crate) struct JsonPath(Vec<PathSegment>);
 
 #[derive(Debug, Clone, PartialEq)]
-enum Segment {
+enum PathSegment {
     Field(String),
     /// All elements of a list, or all values of a map.
     Wildcard,
@@ -28,15 +28,15 @@ enum Segment {
         from: i64,
         to: Option<i64>,
     },
-    Filter(Filter),
+    Filter(PathFilter),
     /// `[0,2]`, `['a','b']`.
-    Union(Vec<Segment>),
+    Union(Vec<PathSegment>),
     /// `..`: the value itself, then all of its descendants.
     RecursiveDescent,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-struct Filter {
+struct PathFilter {
     left: JsonPath,
     /// Without a comparison, the filter tests that the value exists.
     comparison: Option<(CompareOp, Operand)>,
@@ -76,7 +76,7 @@ impl JsonPath {
                 if after_dots.is_empty() || after_dots.starts_with('.') {
                     return None;
                 }
-                segments.push(Segment::RecursiveDescent);
+                segments.push(PathSegment::RecursiveDescent);
                 rest = &rest[1..];
             }
             rest = rest.strip_prefix('.')?;
@@ -86,8 +86,8 @@ impl JsonPath {
                 // `.` alone is the object itself, and `.[0]` means `[0]`.
                 "" if rest.is_empty() || rest.starts_with('[') => {}
                 "" => return None,
-                "*" => segments.push(Segment::Wildcard),
-                _ => segments.push(Segment::Field(name)),
+                "*" => segments.push(PathSegment::Wildcard),
+                _ => segments.push(PathSegment::Field(name)),
             }
         }
         Some(Self(segments))
@@ -99,7 +99,11 @@ impl JsonPath {
     }
 }
 
-fn find_first<'a>(segments: &[Segment], value: &'a Value, budget: &Cell<u32>) -> Option<&'a Value> {
+fn find_first<'a>(
+    segments: &[PathSegment],
+    value: &'a Value,
+    budget: &Cell<u32>,
+) -> Option<&'a Value> {
     match segments.split_first() {
         Some((segment, rest)) => find_first_from(segment, rest, value, budget),
         None => Some(value),
@@ -107,35 +111,35 @@ fn find_first<'a>(segments: &[Segment], value: &'a Value, budget: &Cell<u32>) ->
 }
 
 fn find_first_from<'a>(
-    segment: &Segment,
-    rest: &[Segment],
+    segment: &PathSegment,
+    rest: &[PathSegment],
     value: &'a Value,
     budget: &Cell<u32>,
 ) -> Option<&'a Value> {
     budget.set(budget.get().checked_sub(1)?);
     let descend = |it: &'a Value| find_first(rest, it, budget);
     match segment {
-        Segment::Field(name) => descend(value.get(name)?),
-        Segment::Wildcard => children(value, budget).find_map(descend),
-        Segment::Index(index) => {
+        PathSegment::Field(name) => descend(value.get(name)?),
+        PathSegment::Wildcard => children(value, budget).find_map(descend),
+        PathSegment::Index(index) => {
             let items = value.as_array()?;
             descend(items.get(resolve_index(*index, items.len())?)?)
         }
-        Segment::Range { from, to } => {
+        PathSegment::Range { from, to } => {
             let items = value.as_array()?;
             let from = resolve_index(*from, items.len())?;
             let to = to.map_or(Some(items.len()), |it| resolve_index(it, items.len()))?;
             let items = items.get(from..to.min(items.len()))?.iter();
             items.take_while(|_| budget.get() > 0).find_map(descend)
         }
-        Segment::Filter(filter) if value.is_array() => {
+        PathSegment::Filter(filter) if value.is_array() => {
             children(value, budget).filter(|it| filter.matches(it, budget)).find_map(descend)
         }
-        Segment::Filter(_) => None,
-        Segment::Union(members) => {
+        PathSegment::Filter(_) => None,
+        PathSegment::Union(members) => {
             members.iter().find_map(|it| find_first_from(it, rest, value, budget))
         }
-        Segment::RecursiveDescent => descend(value).or_else(|| {
+        PathSegment::RecursiveDescent => descend(value).or_else(|| {
             children(value, budget).find_map(|it| find_first_from(segment, rest, it, budget))
         }),
     }
@@ -156,7 +160,7 @@ fn resolve_index(index: i64, len: usize) -> Option<usize> {
     }
 }
 
-impl Filter {
+impl PathFilter {
     fn parse(text: &str) -> Option<Self> {
         let parse_relative = |text: &str| JsonPath::parse(text.trim().strip_prefix('@')?);
         let Some(index) = text.find(['!', '<', '>', '=']) else {
@@ -240,28 +244,28 @@ fn closing_bracket(text: &str) -> Option<usize> {
     None
 }
 
-fn parse_bracket(text: &str) -> Option<Segment> {
+fn parse_bracket(text: &str) -> Option<PathSegment> {
     if let Some(filter) = text.strip_prefix("?(").and_then(|it| it.strip_suffix(')')) {
-        return Filter::parse(filter).map(Segment::Filter);
+        return PathFilter::parse(filter).map(PathSegment::Filter);
     }
     let is_one_name = unquote(text).is_some_and(|it| !it.contains(['\'', '"']));
     if text.contains(',') && !is_one_name {
-        let segments: Option<Vec<Segment>> =
+        let segments: Option<Vec<PathSegment>> =
             text.split(',').map(|it| parse_bracket(it.trim())).collect();
-        return segments.map(Segment::Union);
+        return segments.map(PathSegment::Union);
     }
     if text == "*" {
-        return Some(Segment::Wildcard);
+        return Some(PathSegment::Wildcard);
     }
     if let Some(name) = unquote(text) {
-        return Some(Segment::Field(name.to_owned()));
+        return Some(PathSegment::Field(name.to_owned()));
     }
     let Some((from, to)) = text.split_once(':') else {
-        return text.parse().ok().map(Segment::Index);
+        return text.parse().ok().map(PathSegment::Index);
     };
     let from = if from.is_empty() { 0 } else { from.parse().ok()? };
     let to = if to.is_empty() { None } else { Some(to.parse().ok()?) };
-    Some(Segment::Range { from, to })
+    Some(PathSegment::Range { from, to })
 }
 
 fn parse_literal(text: &str) -> Option<Value> {

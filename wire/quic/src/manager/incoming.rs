@@ -12,7 +12,7 @@ use super::{ConnectionManager, FirstStream, Inner, SUPERSEDED, peer_identity};
 use crate::connection::{CLOSE_REJECTED, CLOSE_SUPERSEDED, read_hello};
 use crate::dial;
 use crate::hello::Hello;
-use crate::identity::HostIdentity;
+use crate::identity::CertifiedIdentity;
 use crate::priority::from_alpn_protocol;
 
 /// Limits on concurrent handshakes. Above the first, a client must validate its address (QUIC Retry); above the second,
@@ -89,7 +89,7 @@ impl ConnectionManager {
     async fn adopt_incoming(
         self,
         connection: Connection,
-        identity: HostIdentity,
+        identity: CertifiedIdentity,
         priority: Priority,
     ) {
         let dialer = identity.host.clone();
@@ -122,7 +122,7 @@ impl ConnectionManager {
     pub(super) async fn admit_process(
         &self,
         connection: &Connection,
-        identity: &HostIdentity,
+        identity: &CertifiedIdentity,
         hello: &Hello,
     ) -> bool {
         let Inner { host_processes, runtime, .. } = &*self.0;

@@ -11,7 +11,8 @@ use kactor_protocol::HostId;
 use kactor_protocol::frame::{Frame, FrameHeader, FrameKind};
 use kactor_protocol::ids::{EnvelopeId, MessageTypeId, TraceId};
 use kactor_quic::{
-    ConnectionManager, ConnectionManagerConfig, Credentials, HostIdentity, PeerHandler, Priority,
+    CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, Credentials, PeerHandler,
+    Priority,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -125,14 +126,14 @@ impl RecordingHandler {
 }
 
 impl PeerHandler for RecordingHandler {
-    fn admit(&self, _: &HostIdentity) -> Result<(), String> {
+    fn admit(&self, _: &CertifiedIdentity) -> Result<(), String> {
         match &*self.rejection.lock().unwrap() {
             Some(reason) => Err(reason.clone()),
             None => Ok(()),
         }
     }
 
-    fn receive(&self, peer: &HostIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>> {
+    fn receive(&self, peer: &CertifiedIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>> {
         let frame = Frame::decode(frame).unwrap();
         if frame.header.kind == FrameKind::Tell {
             let number = u64::from_le_bytes(frame.body[..8].try_into().unwrap());

@@ -3,7 +3,7 @@
 //! A parsed `Value` does not preserve the order, so this parses the text a second time. It is called only if there are
 //! problems.
 
-use super::{FieldPath, FieldProblem, PROBLEMS_MAX, PROBLEMS_SEEN_MAX, ProblemKind};
+use super::{FieldPath, FieldProblem, FieldProblemKind, PROBLEMS_MAX, PROBLEMS_SEEN_MAX};
 use crate::decode::repair_unicode;
 use crate::schema::{NodeShape, Schema, SchemaNode};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -30,7 +30,7 @@ struct ScanState {
 }
 
 impl ScanState {
-    fn report(&mut self, kind: ProblemKind) {
+    fn report(&mut self, kind: FieldProblemKind) {
         self.n_seen += 1;
         if self.n_seen > PROBLEMS_SEEN_MAX {
             return;
@@ -120,12 +120,12 @@ impl<'de> Visitor<'de> for ProblemVisitor<'_, '_> {
             match node {
                 Some(node) => {
                     if !seen.insert(name) {
-                        self.state.report(ProblemKind::Duplicate);
+                        self.state.report(FieldProblemKind::Duplicate);
                     }
                     access.next_value_seed(ProblemVisitor { state: &mut *self.state, node })?;
                 }
                 None => {
-                    self.state.report(ProblemKind::Unknown);
+                    self.state.report(FieldProblemKind::Unknown);
                     access.next_value::<IgnoredAny>()?;
                 }
             }

@@ -37,7 +37,7 @@ enum GoDecoder {
 }
 
 fn check(schema: &Schema, value: &Value, decoder: GoDecoder) -> Result<(), TypeError> {
-    let mut checker = TypeChecker {
+    let mut checker = JsonTypeChecker {
         decoder,
         path: FieldPath::default(),
         fields: Vec::new(),
@@ -48,14 +48,14 @@ fn check(schema: &Schema, value: &Value, decoder: GoDecoder) -> Result<(), TypeE
         .map_err(|message| TypeError { path: checker.path.to_string(), message })
 }
 
-struct TypeChecker<'a> {
+struct JsonTypeChecker<'a> {
     decoder: GoDecoder,
     path: FieldPath,
     fields: Vec<&'a str>,
     structs: Vec<&'a str>,
 }
 
-impl<'a> TypeChecker<'a> {
+impl<'a> JsonTypeChecker<'a> {
     /// On an error, `path` is left pointing at the invalid value.
     fn walk(&mut self, node: SchemaNode<'a>, value: &Value) -> Result<(), String> {
         match (node.shape(), value) {

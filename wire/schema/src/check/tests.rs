@@ -38,9 +38,9 @@ fn unknown_fields_are_pruned_and_reported_with_indices() {
 fn duplicate_yaml_keys_are_reported_first_as_one_error() {
     let problem = |path: &str, kind| FieldProblem { path: path.to_owned(), kind };
     let problems = [
-        problem("spec.foo", ProblemKind::Unknown),
-        problem("paused", ProblemKind::DuplicateYamlKey { line: 10 }),
-        problem("image", ProblemKind::DuplicateYamlKey { line: 12 }),
+        problem("spec.foo", FieldProblemKind::Unknown),
+        problem("paused", FieldProblemKind::DuplicateYamlKey { line: 10 }),
+        problem("image", FieldProblemKind::DuplicateYamlKey { line: 12 }),
     ];
     assert_eq!(
         strict_message(&problems),

@@ -40,7 +40,12 @@ fn assert_owners(object: &Value, expected: Expect) {
     expected.assert_eq(&owners(object));
 }
 
-fn apply_as_manager(live: Option<&Value>, config: Value, manager: &str, time: &str) -> ApplyResult {
+fn apply_as_manager(
+    live: Option<&Value>,
+    config: Value,
+    manager: &str,
+    time: &str,
+) -> ServerSideApplyResult {
     let no_fields = FieldSet::default();
     apply(
         deployment_schema(),

@@ -5,7 +5,7 @@
 //! index counts from the end, and whatever precedes the first slash of a path is ignored.
 
 use super::PatchError;
-use crate::check::{FieldProblem, PROBLEMS_MAX, ProblemKind};
+use crate::check::{FieldProblem, FieldProblemKind, PROBLEMS_MAX};
 use crate::decode::DEPTH_MAX;
 use serde_json::Value;
 
@@ -39,7 +39,10 @@ pub fn json_patch_unknown_fields(patch: &Value) -> Vec<FieldProblem> {
         let unknown = names.filter(|it| *it != "value" && !STRING_FIELDS.contains(&it.as_str()));
         unknown.map(move |name| format!("[{position}].{name}"))
     });
-    paths.take(PROBLEMS_MAX).map(|path| FieldProblem { path, kind: ProblemKind::Unknown }).collect()
+    paths
+        .take(PROBLEMS_MAX)
+        .map(|path| FieldProblem { path, kind: FieldProblemKind::Unknown })
+        .collect()
 }
 
 fn parse_operations(patch: &Value) -> Result<&[Value], PatchError> {

@@ -8,7 +8,7 @@ use super::{
     CommandEvent, CommandProtocolVersion, CommandSession, StreamSessionError, effective_streams,
     error_stream_payload, parse_terminal_size,
 };
-use crate::node_streams::{CommandOutcome, ContainerOutput, StdStreams};
+use crate::node_streams::{ContainerOutput, ExecOutcome, StdStreams};
 use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, StreamId};
 
 /// Maximum buffered size of a terminal size JSON object.
@@ -138,7 +138,7 @@ impl CommandSession for SpdyCommand {
         }
     }
 
-    fn finish(&mut self, outcome: &CommandOutcome) {
+    fn finish(&mut self, outcome: &ExecOutcome) {
         for stream in [self.stdout, self.stderr].into_iter().flatten() {
             self.spdy.finish(stream);
         }

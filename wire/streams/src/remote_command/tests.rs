@@ -58,7 +58,7 @@ fn websocket_session_carries_stdin_resizes_output_and_exit_code() {
     let mut session =
         WebSocketCommand::new(CommandProtocolVersion::V4, ChannelEncoding::Binary, ALL);
     session.write(ContainerOutput::Stderr(Bytes::from("no")));
-    session.finish(&CommandOutcome::Exited(3));
+    session.finish(&ExecOutcome::Exited(3));
     let out = session.take_bytes();
     assert_eq!(&out[..5], b"\x82\x03\x02no");
     let json = &out[out.iter().position(|it| *it == b'{').unwrap()..out.len() - 4];
@@ -107,7 +107,7 @@ fn spdy_session_is_ready_when_all_streams_are_open() {
     );
     session.take_bytes();
     session.write(ContainerOutput::Stdout(Bytes::from("out")));
-    session.finish(&CommandOutcome::Exited(0));
+    session.finish(&ExecOutcome::Exited(0));
     let mut bytes = BytesMut::from(&session.take_bytes()[..]);
     let received: Vec<SpdyFrame> =
         std::iter::from_fn(|| SpdyFrame::decode(&mut bytes).unwrap()).collect();
@@ -128,12 +128,12 @@ fn spdy_session_is_ready_when_all_streams_are_open() {
 
 #[test]
 fn before_v4_success_is_empty_and_failure_is_text() {
-    assert_eq!(error_stream_payload(CommandProtocolVersion::V1, &CommandOutcome::Exited(0)), "");
+    assert_eq!(error_stream_payload(CommandProtocolVersion::V1, &ExecOutcome::Exited(0)), "");
     assert_eq!(
-        error_stream_payload(CommandProtocolVersion::V3, &CommandOutcome::Exited(2)),
+        error_stream_payload(CommandProtocolVersion::V3, &ExecOutcome::Exited(2)),
         "command terminated with non-zero exit code: exit status 2"
     );
-    let lost = CommandOutcome::Failed("the container is gone".to_owned());
+    let lost = ExecOutcome::Failed("the container is gone".to_owned());
     assert_eq!(
         error_stream_payload(CommandProtocolVersion::V2, &lost),
         "Internal error occurred: error executing command in container: the container is gone"

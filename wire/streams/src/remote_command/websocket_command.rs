@@ -14,7 +14,7 @@ use super::{
     ChannelEncoding, CommandEvent, CommandProtocolVersion, CommandSession, StreamSessionError,
     effective_streams, error_stream_payload, parse_terminal_size,
 };
-use crate::node_streams::{CommandOutcome, ContainerOutput, StdStreams};
+use crate::node_streams::{ContainerOutput, ExecOutcome, StdStreams};
 use crate::websocket::{ChannelMessage, ChannelSocket};
 
 const STDIN: u8 = 0;
@@ -136,7 +136,7 @@ impl CommandSession for WebSocketCommand {
         }
     }
 
-    fn finish(&mut self, outcome: &CommandOutcome) {
+    fn finish(&mut self, outcome: &ExecOutcome) {
         let payload = error_stream_payload(self.version, outcome);
         if !payload.is_empty() {
             self.channels.send(ERROR, &payload);

@@ -9,8 +9,8 @@ use futures::Stream;
 use futures::channel::mpsc;
 use futures::io::{AsyncRead, AsyncWrite};
 
-use super::{BufferedSocket, Progress, STREAM_CREATION_TIMEOUT, ServeError, Sleep};
-use crate::node_streams::{BoxFuture, CommandOutcome, ContainerStreams, TerminalSize};
+use super::{BufferedSocket, PumpProgress, STREAM_CREATION_TIMEOUT, ServeError, Sleep};
+use crate::node_streams::{BoxFuture, ContainerStreams, ExecOutcome, TerminalSize};
 use crate::remote_command::{CommandEvent, CommandSession};
 
 /// Serves until the process exits or the client disconnects.
@@ -68,7 +68,7 @@ struct CommandPump<'a, IO> {
     stdin: Option<mpsc::Sender<Bytes>>,
     resize: mpsc::Sender<TerminalSize>,
     output: mpsc::Receiver<crate::node_streams::ContainerOutput>,
-    outcome: futures::channel::oneshot::Receiver<CommandOutcome>,
+    outcome: futures::channel::oneshot::Receiver<ExecOutcome>,
     /// Stdin that the container has not accepted yet.
     blocked_stdin: Option<Bytes>,
     sleep: Sleep<'a>,
@@ -91,7 +91,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<'_, IO> {
             }
             let steps =
                 [written, self.poll_input(cx)?, self.poll_ready_timer(cx), self.poll_output(cx)];
-            if steps.iter().all(|it| *it == Progress::Idle) {
+            if steps.iter().all(|it| *it == PumpProgress::Idle) {
                 return Poll::Pending;
             }
         }
@@ -108,27 +108,27 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<'_, IO> {
     }
 
     /// Moves data from the socket to the container.
-    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<Progress, ServeError> {
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<PumpProgress, ServeError> {
         if self.state != PumpState::Running {
-            return Ok(Progress::Idle);
+            return Ok(PumpProgress::Idle);
         }
         if let Some(bytes) = self.blocked_stdin.take() {
             return Ok(self.write_stdin(cx, bytes));
         }
         if let Some(event) = self.session.next_event() {
             self.handle_event(cx, event);
-            return Ok(Progress::Made);
+            return Ok(PumpProgress::Made);
         }
         match self.conn.read(cx)? {
             Some(n) => {
                 self.session.receive(&self.conn.buffer[..n])?;
-                Ok(Progress::Made)
+                Ok(PumpProgress::Made)
             }
             None if self.conn.eof => {
                 self.state = PumpState::Disconnected;
-                Ok(Progress::Made)
+                Ok(PumpProgress::Made)
             }
-            None => Ok(Progress::Idle),
+            None => Ok(PumpProgress::Idle),
         }
     }
 
@@ -147,12 +147,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<'_, IO> {
         }
     }
 
-    fn poll_ready_timer(&mut self, cx: &mut Context<'_>) -> Progress {
+    fn poll_ready_timer(&mut self, cx: &mut Context<'_>) -> PumpProgress {
         if self.ready_timer.as_mut().is_some_and(|it| it.as_mut().poll(cx).is_ready()) {
             self.set_ready();
-            return Progress::Made;
+            return PumpProgress::Made;
         }
-        Progress::Idle
+        PumpProgress::Idle
     }
 
     fn set_ready(&mut self) {
@@ -163,49 +163,49 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> CommandPump<'_, IO> {
         }
     }
 
-    fn write_stdin(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> Progress {
+    fn write_stdin(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> PumpProgress {
         let Some(stdin) = &mut self.stdin else {
-            return Progress::Made; // Stdin is closed.
+            return PumpProgress::Made; // Stdin is closed.
         };
         match stdin.poll_ready(cx) {
             Poll::Ready(Ok(())) => {
                 if stdin.start_send(bytes).is_err() {
                     self.stdin = None;
                 }
-                Progress::Made
+                PumpProgress::Made
             }
             Poll::Ready(Err(_)) => {
                 self.stdin = None;
-                Progress::Made
+                PumpProgress::Made
             }
             Poll::Pending => {
                 self.blocked_stdin = Some(bytes);
-                Progress::Idle
+                PumpProgress::Idle
             }
         }
     }
 
     /// Moves output from the container to the session, followed by the outcome.
-    fn poll_output(&mut self, cx: &mut Context<'_>) -> Progress {
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> PumpProgress {
         if !self.ready || self.state != PumpState::Running || !self.session.can_write() {
-            return Progress::Idle;
+            return PumpProgress::Idle;
         }
         if !self.output_ended {
             match Pin::new(&mut self.output).poll_next(cx) {
                 Poll::Ready(Some(output)) => self.session.write(output),
                 Poll::Ready(None) => self.output_ended = true,
-                Poll::Pending => return Progress::Idle,
+                Poll::Pending => return PumpProgress::Idle,
             }
-            return Progress::Made;
+            return PumpProgress::Made;
         }
         match Pin::new(&mut self.outcome).poll(cx) {
             Poll::Ready(outcome) => {
-                let lost = |_| CommandOutcome::Failed("the node's connection was lost".to_owned());
+                let lost = |_| ExecOutcome::Failed("the node's connection was lost".to_owned());
                 self.session.finish(&outcome.unwrap_or_else(lost));
                 self.state = PumpState::Finished;
-                Progress::Made
+                PumpProgress::Made
             }
-            Poll::Pending => Progress::Idle,
+            Poll::Pending => PumpProgress::Idle,
         }
     }
 }

@@ -12,10 +12,10 @@ use futures::StreamExt;
 use futures::io::{AsyncRead, AsyncWrite};
 use futures::stream::BoxStream;
 
-use super::{BufferedSocket, Progress, ServeError, Sleep};
+use super::{BufferedSocket, PumpProgress, ServeError, Sleep};
 use crate::node_streams::BoxFuture;
 use crate::remote_command::{ChannelEncoding, StreamSessionError};
-use crate::websocket::{MessageKind, WebSocket, WebSocketMessage};
+use crate::websocket::{WebSocket, WebSocketMessage, WebSocketMessageKind};
 
 /// Serves until the log ends or the client disconnects.
 pub async fn serve_log<IO>(
@@ -29,9 +29,9 @@ where
 {
     let log = futures::stream::iter([Bytes::new()]).chain(log);
     let (kind, messages) = match encoding {
-        ChannelEncoding::Binary => (MessageKind::Binary, log.boxed()),
+        ChannelEncoding::Binary => (WebSocketMessageKind::Binary, log.boxed()),
         ChannelEncoding::Base64 => {
-            (MessageKind::Text, log.map(|it| STANDARD.encode(it).into()).boxed())
+            (WebSocketMessageKind::Text, log.map(|it| STANDARD.encode(it).into()).boxed())
         }
     };
     serve_messages(io, kind, messages, None, sleep).await
@@ -41,7 +41,7 @@ where
 /// `stall_timeout`.
 pub async fn serve_messages<IO>(
     io: IO,
-    kind: MessageKind,
+    kind: WebSocketMessageKind,
     messages: BoxStream<'static, Bytes>,
     stall_timeout: Option<Duration>,
     sleep: Sleep<'_>,
@@ -80,7 +80,7 @@ where
 struct MessagePump<IO> {
     conn: BufferedSocket<IO>,
     socket: WebSocket,
-    kind: MessageKind,
+    kind: WebSocketMessageKind,
     messages: BoxStream<'static, Bytes>,
     /// The message in flight. It is held until it has been sent, because its producer may release a memory budget when
     /// it is dropped.
@@ -102,36 +102,36 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> MessagePump<IO> {
                 return Poll::Ready(Ok(()));
             }
             let steps = [written, self.poll_input(cx)?, self.poll_output(cx)];
-            if steps.iter().all(|it| *it == Progress::Idle) {
+            if steps.iter().all(|it| *it == PumpProgress::Idle) {
                 return Poll::Pending;
             }
         }
     }
 
     /// Reads from the client. Everything except a close frame or EOF is ignored.
-    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<Progress, ServeError> {
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<PumpProgress, ServeError> {
         if self.ended {
-            return Ok(Progress::Idle);
+            return Ok(PumpProgress::Idle);
         }
         if let Some(n) = self.conn.read(cx)? {
             self.socket.receive(&self.conn.buffer[..n]).map_err(StreamSessionError::from)?;
             while let Some(message) = self.socket.next_message() {
                 self.disconnected |= message == WebSocketMessage::Close;
             }
-            return Ok(Progress::Made);
+            return Ok(PumpProgress::Made);
         }
         self.disconnected |= self.conn.eof;
-        Ok(if self.disconnected { Progress::Made } else { Progress::Idle })
+        Ok(if self.disconnected { PumpProgress::Made } else { PumpProgress::Idle })
     }
 
     /// Sends the next message once the client has read the previous ones.
-    fn poll_output(&mut self, cx: &mut Context<'_>) -> Progress {
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> PumpProgress {
         if self.ended
             || self.disconnected
             || !self.conn.is_flushed()
             || self.socket.output_len() > 0
         {
-            return Progress::Idle;
+            return PumpProgress::Idle;
         }
         drop(self.sending.take());
         self.stall_timer = None;
@@ -144,9 +144,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> MessagePump<IO> {
                 self.socket.close(1000);
                 self.ended = true;
             }
-            Poll::Pending => return Progress::Idle,
+            Poll::Pending => return PumpProgress::Idle,
         }
-        Progress::Made
+        PumpProgress::Made
     }
 }
 

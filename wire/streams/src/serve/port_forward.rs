@@ -13,7 +13,7 @@ use futures::Stream;
 use futures::channel::mpsc;
 use futures::io::{AsyncRead, AsyncWrite};
 
-use super::{BufferedSocket, Progress, ServeError, Sleep};
+use super::{BufferedSocket, PumpProgress, ServeError, Sleep};
 use crate::node_streams::{BoxFuture, PortConnection, StreamError};
 use crate::port_forward::{ForwardSession, PortForwardEvent};
 use crate::spdy::StreamId;
@@ -79,30 +79,30 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
                 return Poll::Ready(Ok(()));
             }
             let steps = [written, self.poll_input(cx)?, self.poll_output(cx)];
-            if steps.iter().all(|it| *it == Progress::Idle) {
+            if steps.iter().all(|it| *it == PumpProgress::Idle) {
                 return Poll::Pending;
             }
         }
     }
 
-    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<Progress, ServeError> {
+    fn poll_input(&mut self, cx: &mut Context<'_>) -> Result<PumpProgress, ServeError> {
         if let Some((connection, bytes)) = self.blocked.take() {
             return Ok(self.send_to_pod(cx, connection, bytes));
         }
         if let Some(event) = self.session.next_event() {
             self.handle_event(cx, event);
-            return Ok(Progress::Made);
+            return Ok(PumpProgress::Made);
         }
         match self.conn.read(cx)? {
             Some(n) => {
                 self.session.receive(&self.conn.buffer[..n])?;
-                Ok(Progress::Made)
+                Ok(PumpProgress::Made)
             }
             None if self.conn.eof => {
                 self.disconnected = true;
-                Ok(Progress::Made)
+                Ok(PumpProgress::Made)
             }
-            None => Ok(Progress::Idle),
+            None => Ok(PumpProgress::Idle),
         }
     }
 
@@ -135,62 +135,62 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
         cx: &mut Context<'_>,
         connection: StreamId,
         bytes: Bytes,
-    ) -> Progress {
+    ) -> PumpProgress {
         let to_pod = match self.connections.get_mut(&connection) {
             Some(ForwardedConnection::Open { to_pod: Some(to_pod), .. }) => to_pod,
             Some(ForwardedConnection::Opening { .. }) => {
                 self.blocked = Some((connection, bytes));
-                return Progress::Idle;
+                return PumpProgress::Idle;
             }
-            _ => return Progress::Made, // The connection is closed.
+            _ => return PumpProgress::Made, // The connection is closed.
         };
         match to_pod.poll_ready(cx) {
             Poll::Ready(Ok(())) => {
                 // If the receiver has just been dropped, the next read from the pod detects it.
                 drop(to_pod.start_send(bytes));
-                Progress::Made
+                PumpProgress::Made
             }
-            Poll::Ready(Err(_)) => Progress::Made,
+            Poll::Ready(Err(_)) => PumpProgress::Made,
             Poll::Pending => {
                 self.blocked = Some((connection, bytes));
-                Progress::Idle
+                PumpProgress::Idle
             }
         }
     }
 
-    fn poll_output(&mut self, cx: &mut Context<'_>) -> Progress {
-        let mut progress = Progress::Idle;
+    fn poll_output(&mut self, cx: &mut Context<'_>) -> PumpProgress {
+        let mut progress = PumpProgress::Idle;
         let ids: Vec<StreamId> = self.connections.keys().copied().collect();
         for id in ids {
-            if self.session.can_send() && self.advance(cx, id) == Progress::Made {
-                progress = Progress::Made;
+            if self.session.can_send() && self.advance(cx, id) == PumpProgress::Made {
+                progress = PumpProgress::Made;
             }
         }
         progress
     }
 
     /// Advances one connection: completes the connect, forwards data from the pod, or closes it.
-    fn advance(&mut self, cx: &mut Context<'_>, id: StreamId) -> Progress {
+    fn advance(&mut self, cx: &mut Context<'_>, id: StreamId) -> PumpProgress {
         let failure = match self.connections.get_mut(&id) {
-            None => return Progress::Idle,
+            None => return PumpProgress::Idle,
             Some(ForwardedConnection::Opening { port, future, finished }) => {
                 match future.as_mut().poll(cx) {
-                    Poll::Pending => return Progress::Idle,
+                    Poll::Pending => return PumpProgress::Idle,
                     Poll::Ready(Ok(PortConnection { to_pod, from_pod })) => {
                         let to_pod = (!*finished).then_some(to_pod);
                         let open = ForwardedConnection::Open { port: *port, to_pod, from_pod };
                         self.connections.insert(id, open);
-                        return Progress::Made;
+                        return PumpProgress::Made;
                     }
                     Poll::Ready(Err(error)) => Some((*port, error)),
                 }
             }
             Some(ForwardedConnection::Open { port, from_pod, .. }) => {
                 match Pin::new(from_pod).poll_next(cx) {
-                    Poll::Pending => return Progress::Idle,
+                    Poll::Pending => return PumpProgress::Idle,
                     Poll::Ready(Some(Ok(bytes))) => {
                         self.session.send(id, bytes);
-                        return Progress::Made;
+                        return PumpProgress::Made;
                     }
                     Poll::Ready(Some(Err(error))) => Some((*port, error)),
                     Poll::Ready(None) => None,
@@ -204,6 +204,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
             }
             None => self.session.finish(id),
         }
-        Progress::Made
+        PumpProgress::Made
     }
 }

@@ -11,7 +11,7 @@ use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, SinkExt, StreamExt};
 
 use super::*;
 use crate::node_streams::{
-    CommandOutcome, ContainerOutput, ContainerSideStreams, ContainerStreams, PortConnection,
+    ContainerOutput, ContainerSideStreams, ContainerStreams, ExecOutcome, PortConnection,
     PortSideStreams, StdStreams, StreamError,
 };
 use crate::port_forward::{PortForward, SpdyTransport};
@@ -110,7 +110,7 @@ async fn echo_uppercase(mut container_side: ContainerSideStreams) {
         }
     }
     drop(container_side.output);
-    let _ = container_side.outcome.send(CommandOutcome::Exited(7));
+    let _ = container_side.outcome.send(ExecOutcome::Exited(7));
 }
 
 #[test]

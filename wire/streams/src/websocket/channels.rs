@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Buf, Bytes};
 
-use super::{MessageKind, WebSocket, WebSocketMessage};
+use super::{WebSocket, WebSocketMessage, WebSocketMessageKind};
 use crate::remote_command::{ChannelEncoding, StreamSessionError};
 
 pub(crate) enum ChannelMessage {
@@ -29,10 +29,12 @@ impl ChannelSocket {
 
     pub fn send(&mut self, channel: u8, bytes: &[u8]) {
         match self.encoding {
-            ChannelEncoding::Binary => self.socket.send(MessageKind::Binary, &[&[channel], bytes]),
+            ChannelEncoding::Binary => {
+                self.socket.send(WebSocketMessageKind::Binary, &[&[channel], bytes])
+            }
             ChannelEncoding::Base64 => {
                 let text = STANDARD.encode(bytes);
-                self.socket.send(MessageKind::Text, &[&[b'0' + channel], text.as_bytes()]);
+                self.socket.send(WebSocketMessageKind::Text, &[&[b'0' + channel], text.as_bytes()]);
             }
         }
     }

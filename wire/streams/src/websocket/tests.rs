@@ -120,7 +120,7 @@ proptest! {
     #[test]
     fn frame_header_size_matches_payload_length(len in 0_usize..70_000) {
         let mut socket = WebSocket::new();
-        socket.send(MessageKind::Binary, &[b"\x01", &vec![0; len]]);
+        socket.send(WebSocketMessageKind::Binary, &[b"\x01", &vec![0; len]]);
         let out = socket.take_output();
         let head = match len + 1 { 0..126 => 2, 126..0x1_0000 => 4, _ => 10 };
         prop_assert_eq!(out.len(), head + len + 1);

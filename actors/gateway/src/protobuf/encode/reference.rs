@@ -7,7 +7,7 @@ use super::*;
 /// Writes the members of an object as the fields of a message.
 pub(super) fn put_message(
     out: &mut Vec<u8>,
-    message_type: &MessageDescriptor,
+    message_type: &ProtoDescriptor,
     object: &Map<String, Value>,
 ) -> Result<(), EncodeError> {
     for field in &message_type.fields {
@@ -107,7 +107,7 @@ fn put_message_fields(
 /// Writes the field of a union whose type matches the value.
 fn put_union(
     out: &mut Vec<u8>,
-    message_type: &MessageDescriptor,
+    message_type: &ProtoDescriptor,
     value: &Value,
 ) -> Result<(), EncodeError> {
     for field in &message_type.fields {

@@ -7,7 +7,7 @@ const IDENTITY: &str = "AGE-SECRET-KEY-13G7452360W9GDNCEPJXQ04E7GJNYXAQW0XG4ERJA
 const RECIPIENT: &str = "age1x7v8gvxy50wg3s4qh7hpsq0f9t43ck69edhvmyhh0gw0ycr26uzqss92n0";
 
 fn encrypt(plaintext: &[u8]) -> Vec<u8> {
-    let other = Recipient(Identity::new([7; 32]).public);
+    let other = AgeRecipient(Identity::new([7; 32]).public);
     let mut encryptor = Encryptor::new(&Env::host(), &[other, RECIPIENT.parse().unwrap()]);
     let mut file: Vec<u8> = plaintext.chunks(5000).flat_map(|it| encryptor.push(it)).collect();
     file.extend(encryptor.finish());
@@ -56,12 +56,12 @@ fn parses_keys() {
     for newline in ["\n", "\r\n", "\r"] {
         let text = format!("# created: today{newline}{newline}{IDENTITY}{newline}");
         let identities = Identity::parse_all(&text).unwrap();
-        assert_eq!(Recipient(identities[0].public), RECIPIENT.parse().unwrap());
+        assert_eq!(AgeRecipient(identities[0].public), RECIPIENT.parse().unwrap());
         let error = Identity::parse_all(&format!("#{newline}{RECIPIENT}")).err().unwrap();
         assert!(error.to_string().starts_with("line 2 "), "{error}");
     }
     let low_order = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse("age").unwrap(), &[0; 32]);
     for invalid in ["", IDENTITY, &RECIPIENT[..40], "ssh-ed25519 AAAA", &low_order.unwrap()] {
-        assert!(invalid.parse::<Recipient>().is_err(), "{invalid}");
+        assert!(invalid.parse::<AgeRecipient>().is_err(), "{invalid}");
     }
 }

@@ -9,7 +9,7 @@ use crate::text_file;
 
 /// Has no `Debug`, so that the keys cannot reach a log.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Credentials {
+pub struct S3Credentials {
     pub access_key: String,
     pub secret_key: String,
     pub session_token: Option<String>,
@@ -17,7 +17,7 @@ pub struct Credentials {
 
 #[derive(Clone, PartialEq, Eq)]
 pub enum CredentialSource {
-    Static(Credentials),
+    Static(S3Credentials),
     /// Read before each use, so that another program can renew short-lived credentials.
     File {
         path: PathBuf,
@@ -26,7 +26,7 @@ pub enum CredentialSource {
 }
 
 impl CredentialSource {
-    pub(super) fn load(&self) -> anyhow::Result<Credentials> {
+    pub(super) fn load(&self) -> anyhow::Result<S3Credentials> {
         let credentials = match self {
             Self::Static(credentials) => credentials.clone(),
             Self::File { path, profile } => {
@@ -36,7 +36,7 @@ impl CredentialSource {
                     .with_context(|| format!("invalid S3 credentials file {}", path.display()))?
             }
         };
-        let Credentials { access_key, secret_key, session_token } = &credentials;
+        let S3Credentials { access_key, secret_key, session_token } = &credentials;
         let values = [access_key, secret_key, session_token.as_deref().unwrap_or_default()];
         ensure!(
             !values.iter().any(|it| it.contains(char::is_control)),
@@ -47,7 +47,7 @@ impl CredentialSource {
 }
 
 /// Errors never quote a line, because it may contain a key.
-fn parse_profile(text: &str, profile: &str) -> anyhow::Result<Credentials> {
+fn parse_profile(text: &str, profile: &str) -> anyhow::Result<S3Credentials> {
     let (mut is_selected, mut values) = (false, BTreeMap::new());
     for (index, line) in text.replace("\r\n", "\n").split(['\n', '\r']).enumerate() {
         let line = line.trim();
@@ -64,7 +64,7 @@ fn parse_profile(text: &str, profile: &str) -> anyhow::Result<Credentials> {
         let value = values.remove(name).filter(|it| !it.is_empty());
         value.with_context(|| format!("there is no {name} in a section [{profile}]"))
     };
-    Ok(Credentials {
+    Ok(S3Credentials {
         access_key: take("aws_access_key_id")?,
         secret_key: take("aws_secret_access_key")?,
         session_token: take("aws_session_token").ok(),

@@ -5,7 +5,7 @@ use kactor_protocol::Timestamp;
 use reqwest::Url;
 use ring::{digest, hmac};
 
-use super::credentials::Credentials;
+use super::credentials::S3Credentials;
 use crate::backup::names::compact_time;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -22,7 +22,7 @@ impl UnsignedRequest<'_> {
     /// Returns the headers to send, with `authorization` last.
     pub fn sign(
         &self,
-        credentials: &Credentials,
+        credentials: &S3Credentials,
         region: &str,
         now: Timestamp,
     ) -> Vec<(&'static str, String)> {
@@ -96,7 +96,7 @@ mod tests {
     /// The "Get Bucket (List Objects)" example in Amazon's description of the algorithm.
     #[test]
     fn matches_published_example() {
-        let credentials = Credentials {
+        let credentials = S3Credentials {
             access_key: "AKIAIOSFODNN7EXAMPLE".to_owned(),
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY".to_owned(),
             session_token: None,

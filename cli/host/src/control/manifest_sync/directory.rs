@@ -22,7 +22,7 @@ const OBJECTS_MAX: usize = 4000;
 
 /// Changes whenever the file is written or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FileVersion {
+pub struct FileFingerprint {
     inode: u64,
     len: u64,
     changed_at: (i64, i64),
@@ -30,7 +30,7 @@ pub struct FileVersion {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryState {
-    Present(FileVersion),
+    Present(FileFingerprint),
     Skipped,
     /// A file or a subdirectory that cannot be used, with a message that names it.
     Unreadable(String),
@@ -80,7 +80,7 @@ pub fn list(root: &Path) -> anyhow::Result<Listing> {
                 Ok(it) if it.len() > FILE_BYTES_MAX => {
                     unreadable(&format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20))
                 }
-                Ok(it) => EntryState::Present(FileVersion {
+                Ok(it) => EntryState::Present(FileFingerprint {
                     inode: it.ino(),
                     len: it.len(),
                     changed_at: (it.ctime(), it.ctime_nsec()),
@@ -104,7 +104,7 @@ fn entry_names(dir: &Path) -> std::io::Result<Vec<String>> {
 pub struct ManifestFile {
     /// The path relative to the directory.
     pub name: String,
-    pub version: FileVersion,
+    pub version: FileFingerprint,
     /// An error names the file.
     pub objects: anyhow::Result<Vec<Value>>,
 }

@@ -18,7 +18,7 @@ const DATA_KEY: &str = "inventory.json";
 
 /// Identifies an object regardless of its API version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ObjectId {
+pub struct ManifestObjectId {
     pub group: String,
     pub resource: String,
     /// Empty if the object is cluster-scoped.
@@ -26,7 +26,7 @@ pub struct ObjectId {
     pub name: String,
 }
 
-impl ObjectId {
+impl ManifestObjectId {
     pub fn to_resource(&self, version: &str) -> Resource {
         let resource = Resource::new(&self.group, version, &self.resource).named(&self.name);
         if self.namespace.is_empty() { resource } else { resource.in_namespace(&self.namespace) }
@@ -54,21 +54,21 @@ impl ObjectId {
     }
 }
 
-impl fmt::Display for ObjectId {
+impl fmt::Display for ManifestObjectId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
         write!(f, "{}/{}{slash}{}", self.resource, self.namespace, self.name)
     }
 }
 
-pub type ObjectsByFile = BTreeMap<String, BTreeSet<ObjectId>>;
+pub type ObjectsByFile = BTreeMap<String, BTreeSet<ManifestObjectId>>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     format: u32,
     pub files: ObjectsByFile,
     /// Objects that no file defines any more and that have not been deleted yet.
-    pub pruning: BTreeSet<ObjectId>,
+    pub pruning: BTreeSet<ManifestObjectId>,
 }
 
 impl Default for Inventory {
@@ -130,7 +130,7 @@ impl Inventory {
         Ok(())
     }
 
-    pub fn objects(&self) -> impl Iterator<Item = &ObjectId> {
+    pub fn objects(&self) -> impl Iterator<Item = &ManifestObjectId> {
         self.files.values().flatten()
     }
 
@@ -151,7 +151,7 @@ impl Inventory {
             objects.retain(|it| defined.get(file).is_some_and(|objects| objects.contains(it)));
         }
         next.files.retain(|_, objects| !objects.is_empty());
-        let remaining: BTreeSet<&ObjectId> = next.objects().collect();
+        let remaining: BTreeSet<&ManifestObjectId> = next.objects().collect();
         let unused = self.objects().chain(&self.pruning).filter(|it| !remaining.contains(it));
         let pruning = unused.cloned().collect();
         Self { pruning, ..next }
@@ -167,7 +167,7 @@ mod tests {
         let golden = include_str!("../../formats/manifest-inventory.1.json");
         let inventory: Inventory = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&inventory).unwrap(), golden.trim());
-        let in_file = |objects: &BTreeSet<ObjectId>| {
+        let in_file = |objects: &BTreeSet<ManifestObjectId>| {
             ObjectsByFile::from([("new.yaml".to_owned(), objects.clone())])
         };
         for (defined, is_frozen, expected) in [

@@ -1,7 +1,7 @@
 //! Removes and reports fields that are not in the schema.
 
 use kactor_schema::check::PROBLEMS_MAX;
-use kactor_schema::{FieldProblem, ProblemKind, Schema, check_fields};
+use kactor_schema::{FieldProblem, FieldProblemKind, Schema, check_fields};
 use serde_json::Value;
 
 use crate::field_error::FieldPath;
@@ -137,6 +137,6 @@ fn prune_metadata(
 
 fn report(path: String, problems: &mut Vec<FieldProblem>) {
     if problems.len() < PROBLEMS_MAX {
-        problems.push(FieldProblem { path, kind: ProblemKind::Unknown });
+        problems.push(FieldProblem { path, kind: FieldProblemKind::Unknown });
     }
 }

@@ -73,7 +73,7 @@ fn arbitrary_json() -> impl Strategy<Value = Value> {
     })
 }
 
-fn force_apply(live: Option<&Value>, spec: &Value, manager: &str) -> ApplyResult {
+fn force_apply(live: Option<&Value>, spec: &Value, manager: &str) -> ServerSideApplyResult {
     let no_fields = FieldSet::default();
     apply(
         deployment_schema(),

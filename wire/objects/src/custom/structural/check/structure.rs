@@ -12,43 +12,43 @@ use super::{is_zero, nested};
 /// Errors are sorted by message, as upstream.
 pub(super) fn check(schema: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    walk(schema, Level::Root, path, &mut errors);
+    walk(schema, SchemaLevel::Root, path, &mut errors);
     nested::check_completeness(schema, path, &mut errors);
     errors.sort_by_cached_key(ToString::to_string);
     errors
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum Level {
+enum SchemaLevel {
     Root,
     Item,
     Field,
 }
 
-fn walk(schema: &Value, level: Level, path: &FieldPath, errors: &mut Vec<FieldError>) {
+fn walk(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut Vec<FieldError>) {
     let items = json::get(schema, "items");
     if items.is_object() {
-        walk(items, Level::Item, &path.child("items"), errors);
+        walk(items, SchemaLevel::Item, &path.child("items"), errors);
     } else if json::text(schema, "type") == "array" {
         errors.push(FieldError::required(path.child("items"), "must be specified"));
     }
     for (name, property) in json::entries(schema, "properties") {
-        walk(property, Level::Field, &path.child("properties").key(name), errors);
+        walk(property, SchemaLevel::Field, &path.child("properties").key(name), errors);
     }
     let additional = json::get(schema, "additionalProperties");
-    if !additional.is_null() && level == Level::Root {
+    if !additional.is_null() && level == SchemaLevel::Root {
         let detail = "must not be used at the root";
         errors.push(FieldError::forbidden(path.child("additionalProperties"), detail));
     }
     if additional.is_object() {
-        walk(additional, Level::Field, &path.child("additionalProperties"), errors);
+        walk(additional, SchemaLevel::Field, &path.child("additionalProperties"), errors);
     }
     nested::check(schema, path, errors);
     check_type(schema, level, path, errors);
     check_resource(schema, level, path, errors);
 }
 
-fn check_type(schema: &Value, level: Level, path: &FieldPath, errors: &mut Vec<FieldError>) {
+fn check_type(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut Vec<FieldError>) {
     let is_enabled = |key: &str| json::is_true(schema, key);
     let (int_or_string, preserves_unknown, is_resource) = (
         is_enabled("x-kubernetes-int-or-string"),
@@ -67,9 +67,9 @@ fn check_type(schema: &Value, level: Level, path: &FieldPath, errors: &mut Vec<F
     let (json_type, path) = (json::text(schema, "type"), path.child("type"));
     let missing_type_detail = match level {
         _ if is_resource => "must be object if x-kubernetes-embedded-resource is true",
-        Level::Root => "must not be empty at the root",
-        Level::Item => "must not be empty for specified array items",
-        Level::Field => "must not be empty for specified object fields",
+        SchemaLevel::Root => "must not be empty at the root",
+        SchemaLevel::Item => "must not be empty for specified array items",
+        SchemaLevel::Field => "must not be empty for specified object fields",
     };
     match json_type {
         "" if is_resource || !(int_or_string || preserves_unknown) => {
@@ -77,7 +77,7 @@ fn check_type(schema: &Value, level: Level, path: &FieldPath, errors: &mut Vec<F
         }
         "" | "object" => {}
         _ if is_resource => errors.push(FieldError::invalid(path, json_type, missing_type_detail)),
-        _ if level == Level::Root => {
+        _ if level == SchemaLevel::Root => {
             errors.push(FieldError::invalid(path, json_type, "must be object at the root"));
         }
         _ => {}
@@ -85,7 +85,12 @@ fn check_type(schema: &Value, level: Level, path: &FieldPath, errors: &mut Vec<F
 }
 
 /// Kubernetes defines the `apiVersion`, `kind` and `metadata` of root and embedded resources.
-fn check_resource(schema: &Value, level: Level, path: &FieldPath, errors: &mut Vec<FieldError>) {
+fn check_resource(
+    schema: &Value,
+    level: SchemaLevel,
+    path: &FieldPath,
+    errors: &mut Vec<FieldError>,
+) {
     let is_resource = json::is_true(schema, "x-kubernetes-embedded-resource");
     if is_resource && !json::get(schema, "additionalProperties").is_null() {
         let detail = "must not be used if x-kubernetes-embedded-resource is set";
@@ -96,7 +101,7 @@ fn check_resource(schema: &Value, level: Level, path: &FieldPath, errors: &mut V
         let detail = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.push(FieldError::required(path.child("properties"), detail));
     }
-    if !is_resource && level != Level::Root {
+    if !is_resource && level != SchemaLevel::Root {
         return;
     }
     for (name, property) in
@@ -109,7 +114,7 @@ fn check_resource(schema: &Value, level: Level, path: &FieldPath, errors: &mut V
             let detail = format!("must be {expected}");
             errors.push(FieldError::invalid(path.child("type"), json_type, detail));
         }
-        if name == "metadata" && level == Level::Root && specifies_more_than_names(property) {
+        if name == "metadata" && level == SchemaLevel::Root && specifies_more_than_names(property) {
             let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
             errors.push(FieldError::forbidden(path, detail));
         }
