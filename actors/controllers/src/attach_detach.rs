@@ -48,7 +48,7 @@ impl Controller for AttachDetachController {
         let nodes: BTreeSet<String> =
             change.states().flat_map(|it| affected_nodes(cache, it)).collect();
         let volumes = change.states().flat_map(|it| affected_volumes(cache, change, it));
-        let volumes = volumes.filter(|it| it.driven.is_some()).map(|it| it.meta.key.clone());
+        let volumes = volumes.filter(|it| it.csi_source().is_some()).map(|it| it.meta.key.clone());
         nodes.iter().filter_map(|it| node_key(it)).chain(volumes).collect()
     }
 
@@ -85,7 +85,7 @@ impl Controller for AttachDetachController {
             let attached = managed.values().filter(|it| {
                 let is_unneeded = to_detach.iter().any(|detached| detached.meta.key == it.meta.key);
                 // iSCSI volumes have no attacher: the attachment only records which node may use the volume.
-                let csi = volume_of(cache, it).and_then(|it| it.driven.as_ref());
+                let csi = volume_of(cache, it).and_then(|it| it.csi_source());
                 let is_iscsi = csi.is_some_and(|it| it.driver == ISCSI_ATTACHER);
                 (it.is_attached || is_iscsi) && !it.meta.is_terminating() && !is_unneeded
             });
@@ -166,7 +166,7 @@ fn node_key(name: &str) -> Option<Key> {
 /// The names of the attachments that the node's pods need.
 fn desired_attachments(cache: &ClusterCache, node: &str) -> BTreeSet<String> {
     let pods = cache.pods().on_node(node).filter(|it| !it.is_terminal());
-    let csi = pods.flat_map(|it| volumes_of(cache, it)).filter_map(|it| it.driven.as_ref());
+    let csi = pods.flat_map(|it| volumes_of(cache, it)).filter_map(|it| it.csi_source());
     let attached = csi.filter(|it| requires_attach(cache, &it.driver));
     attached.map(|it| csi_names::attachment_name(&it.driver, &it.handle, node)).collect()
 }
@@ -208,7 +208,7 @@ fn requires_attach(cache: &ClusterCache, driver: &str) -> bool {
 }
 
 fn unique_name(cache: &ClusterCache, attachment: &VolumeAttachment) -> Option<String> {
-    let CsiVolumeSource { driver, handle } = volume_of(cache, attachment)?.driven.as_ref()?;
+    let CsiVolumeSource { driver, handle } = volume_of(cache, attachment)?.csi_source()?;
     Some(csi_names::unique_volume_name(driver, handle))
 }
 
@@ -227,7 +227,7 @@ fn nodes_using_pvc(cache: &ClusterCache, namespace: &str, claim: &str) -> Vec<St
 }
 
 fn nodes_using_volume(cache: &ClusterCache, volume: &PersistentVolume) -> Vec<String> {
-    let claim_ref = volume.holder.as_ref().filter(|_| volume.driven.is_some());
+    let claim_ref = volume.claim_ref().filter(|_| volume.csi_source().is_some());
     claim_ref.map(|it| nodes_using_pvc(cache, &it.namespace, &it.name)).unwrap_or_default()
 }
 
@@ -267,7 +267,8 @@ fn set_volumes_attached(plan: &mut Plan, node: &Node, names: BTreeSet<String>) {
 /// Attaches the volume to each node whose pods need it. A single-node volume goes to one node, and pods on other nodes
 /// get a warning.
 fn attach(plan: &mut Plan, cache: &ClusterCache, volume: &PersistentVolume) {
-    let (Some(CsiVolumeSource { driver, handle }), Some(claim)) = (&volume.driven, &volume.holder)
+    let (Some(CsiVolumeSource { driver, handle }), Some(claim)) =
+        (volume.csi_source(), volume.claim_ref())
     else {
         return;
     };

@@ -25,7 +25,8 @@ impl Controller for ClusterRoleAggregation {
         if !matches!(change.object(), Some(Object::ClusterRole(_))) {
             return Vec::new();
         }
-        let aggregated = cache.cluster_roles().iter().filter(|it| it.gathers.is_some());
+        let aggregated =
+            cache.cluster_roles().iter().filter(|it| it.aggregation_selectors().is_some());
         aggregated.map(|it| it.meta.key.clone()).collect()
     }
 
@@ -45,7 +46,7 @@ impl Controller for ClusterRoleAggregation {
 fn aggregated_rules(role: &ClusterRole, cache: &ClusterCache) -> Option<Vec<Value>> {
     let mut rules: Vec<Value> = Vec::new();
     let mut seen = std::collections::BTreeSet::new();
-    for selector in role.gathers.as_ref()? {
+    for selector in role.aggregation_selectors()? {
         let others = cache.cluster_roles().iter().filter(|it| it.meta.key != role.meta.key);
         for other in others.filter(|it| selector.matches(&it.meta.labels)) {
             for rule in &other.rules {

@@ -165,7 +165,10 @@ fn provision(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &ClusterCach
 /// Returns why this PVC or class cannot be provisioned on any node.
 fn unsupported_reason(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let checks = [
-        (!class.is_delayed, "the class's volumeBindingMode must be WaitForFirstConsumer"),
+        (
+            !class.waits_for_first_consumer(),
+            "the class's volumeBindingMode must be WaitForFirstConsumer",
+        ),
         (!class.parameters.is_empty(), "parameters are not supported"),
         (!class.mount_options.is_empty(), "mountOptions are not supported"),
         (claim.is_block, "volumeMode Block is not supported"),
@@ -228,7 +231,7 @@ fn needs_expansion(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> 
 }
 
 fn expand(plan: &mut Plan, volume: &PersistentVolume, cache: &ClusterCache) {
-    let claim_ref = volume.holder.as_ref();
+    let claim_ref = volume.claim_ref();
     let key = claim_ref.map(|it| Key::new("", "persistentvolumeclaims", &it.namespace, &it.name));
     let claim = key.and_then(|it| cache.persistent_volume_claims().get(&it.ok()?));
     let Some(claim) = claim.filter(|it| needs_expansion(volume, it)) else { return };

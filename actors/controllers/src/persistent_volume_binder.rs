@@ -84,7 +84,7 @@ fn has_volume_name_changed(change: &ObjectChange) -> bool {
 
 /// Whether the PVC in the volume's `claimRef` references the volume in return. The volume's phase follows later.
 pub(crate) fn is_claimed(volume: &PersistentVolume, cache: &ClusterCache) -> bool {
-    let claim_ref = volume.holder.as_ref();
+    let claim_ref = volume.claim_ref();
     claim_ref.is_some_and(|it| volumes::volume_name_of(it, cache) == Some(Some(volume.name())))
 }
 

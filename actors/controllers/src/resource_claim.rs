@@ -100,7 +100,10 @@ fn generate_claims(ctx: &ReconcileContext<'_>, pod: &Pod, plan: &mut Plan) {
         }
     }
     // Wait until the claims that this plan creates exist. Their creation requeues the pod.
-    if !generated.is_empty() && generated != pod.made_claims && plan.requests.is_empty() {
+    if !generated.is_empty()
+        && generated != pod.resource_claim_statuses()
+        && plan.requests.is_empty()
+    {
         plan.patch_status_if_unchanged(&pod.meta, json!({"resourceClaimStatuses": generated}));
     }
 }

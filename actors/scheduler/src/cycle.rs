@@ -105,7 +105,7 @@ fn choose_by_class(
     state: &mut EvaluationState,
     seed: u64,
 ) -> Option<ScheduleResult> {
-    if nodes.looks.len() > NODE_CLASSES_MAX {
+    if nodes.node_classes().len() > NODE_CLASSES_MAX {
         return None;
     }
     let (mut class_filters, mut node_filters) = (Vec::new(), Vec::new());
@@ -119,12 +119,12 @@ fn choose_by_class(
     }
     let fits = |node: usize| class_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);
     let classes: Vec<&NodeClass> =
-        nodes.looks.classes().filter(|it| fits(it.representative())).collect();
+        nodes.node_classes().classes().filter(|it| fits(it.representative())).collect();
     if classes.is_empty() {
         return None;
     }
-    state.n_found += nodes.looks.len() as u64;
-    state.n_reused += (nodes.n_nodes() - nodes.looks.len()) as u64;
+    state.n_found += nodes.node_classes().len() as u64;
+    state.n_reused += (nodes.n_nodes() - nodes.node_classes().len()) as u64;
     let start = mix_hash(fingerprint(format!("{seed}/{}", pod.uid).as_bytes()));
     let passes_node_filters =
         |node: usize| node_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);

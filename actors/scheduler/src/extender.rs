@@ -64,7 +64,7 @@ impl Extender {
 
     /// Whether the extender needs complete Node objects.
     pub fn needs_node_objects(&self) -> bool {
-        self.evaluates_nodes() && !self.knows_nodes
+        self.evaluates_nodes() && !self.is_node_cache_capable()
     }
 
     /// Builds the `ExtenderArgs` for these nodes. `node_objects` is used unless the extender is `nodeCacheCapable`.
@@ -74,7 +74,7 @@ impl Extender {
         nodes: &[Arc<str>],
         node_objects: &BTreeMap<String, Value>,
     ) -> Value {
-        if self.knows_nodes {
+        if self.is_node_cache_capable() {
             let names: Vec<&str> = nodes.iter().map(|it| &**it).collect();
             return json!({"Pod": pod, "Nodes": null, "NodeNames": names});
         }
@@ -106,10 +106,11 @@ impl ExtenderResult {
         response: &Value,
     ) -> Result<(), String> {
         check_response_error(response)?;
-        let names: Vec<&str> = match (field(response, "NodeNames"), extender.knows_nodes) {
-            (Value::Array(names), true) => names.iter().filter_map(Value::as_str).collect(),
-            _ => node_names(field(field(response, "Nodes"), "items")),
-        };
+        let names: Vec<&str> =
+            match (field(response, "NodeNames"), extender.is_node_cache_capable()) {
+                (Value::Array(names), true) => names.iter().filter_map(Value::as_str).collect(),
+                _ => node_names(field(field(response, "Nodes"), "items")),
+            };
         if let Some(name) =
             names.iter().find(|it| self.nodes.iter().all(|candidate| &**candidate != **it))
         {

@@ -65,7 +65,7 @@ impl fmt::Display for FitError {
             return f.write_str("no nodes available to schedule pods");
         }
         let n_nodes = self.by_node.len();
-        if let Some(reason) = &self.of_pod {
+        if let Some(reason) = self.pod_level_reason() {
             write!(f, "0/{n_nodes} nodes are available: {reason}.")?;
         } else {
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();

@@ -63,7 +63,7 @@ impl PendingPod {
     pub fn topology_labels(&self) -> impl Iterator<Item = &str> {
         let terms = self.spec.pod_terms().map(|it| it.topology_key.as_str());
         let spread = self.spec.spread.iter().map(|it| it.topology_key.as_str());
-        let has_default_spread = !self.kin.is_empty();
+        let has_default_spread = !self.default_spread_selectors().is_empty();
         let default_keys = [HOSTNAME, ZONE].into_iter().filter(move |_| has_default_spread);
         terms.chain(spread).chain(default_keys)
     }

@@ -15,6 +15,7 @@ pub mod devices;
 pub mod extender;
 #[cfg(feature = "shell")]
 mod extender_client;
+mod field_names;
 pub mod fit_error;
 pub mod framework;
 pub mod metrics;

@@ -429,7 +429,8 @@ mod tests {
                 }
             }
             assert!(group.domains("zone").is_none_or(|it| *it == domains));
-            n_with_affinity += usize::from(group.one.spec.pod_terms().next().is_some());
+            n_with_affinity +=
+                usize::from(group.representative().spec.pod_terms().next().is_some());
         }
         let pods_per_node = nodes.nodes().map(|it| (it, nodes.pods[it].len()));
         let pods_per_node: BTreeMap<usize, usize> = pods_per_node.filter(|it| it.1 > 0).collect();

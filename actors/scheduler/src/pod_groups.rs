@@ -81,10 +81,10 @@ impl PodGroups {
         namespace: &'a str,
         matches: impl Fn(&Labels) -> bool + 'a,
     ) -> impl Iterator<Item = &'a PodGroup> {
-        let in_namespace = self
-            .iter()
-            .filter(move |it| it.one.key.namespace() == namespace && !it.one.is_terminating);
-        in_namespace.filter(move |it| matches(&it.one.labels))
+        let in_namespace = self.iter().filter(move |it| {
+            it.representative().key.namespace() == namespace && !it.representative().is_terminating
+        });
+        in_namespace.filter(move |it| matches(&it.representative().labels))
     }
 
     /// Starts tracking a topology key. `labels` are the labels of all nodes.

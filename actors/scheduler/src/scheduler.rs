@@ -312,7 +312,7 @@ impl Scheduler {
             self.queue.take(now, PODS_PER_STEP_MAX, |a, b| first_profile.compare(a, b))
         {
             let (may_reuse_result, n_outcomes) =
-                (self.may_reuse_result(&pending_pod), step.told.len());
+                (self.may_reuse_result(&pending_pod), step.outcomes().len());
             if may_reuse_result
                 && self.reject_if_equivalent(&pending_pod, &rejected_pods, &mut step)
             {
@@ -329,7 +329,7 @@ impl Scheduler {
                 self.queue.remove(&pending_pod.key);
             }
             rejected_pods
-                .record(&pending_pod, step.told.get(n_outcomes).filter(|_| may_reuse_result));
+                .record(&pending_pod, step.outcomes().get(n_outcomes).filter(|_| may_reuse_result));
         }
         let next = [
             self.queue.next_deadline(),

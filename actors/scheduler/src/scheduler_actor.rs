@@ -33,7 +33,9 @@ use crate::node_cache::ALLOCATION_RESOURCE;
 use crate::outbox::Outbox;
 use crate::profile::DEFAULT_SCHEDULER;
 use crate::request_messages::{PodOutcome, PodRequest, RequestFinished, SendRequest};
-use crate::scheduler::{BindOutcome, BindRequest, PreemptRequest, Scheduler, SchedulingOutcome};
+use crate::scheduler::{
+    BindOutcome, BindRequest, PreemptRequest, Scheduler, SchedulerStep, SchedulingOutcome,
+};
 use crate::throttle;
 
 const NAME: &str = "scheduler";
@@ -203,17 +205,26 @@ impl SchedulerActor {
             ));
         }
         self.context.metrics.set_pending_pods(self.scheduler.queue_counts());
-        step.changes.into_iter().for_each(|it| self.send(PodRequest::PreBind(it)));
+        let SchedulerStep {
+            changes: pre_binds,
+            inquiries: extender_queries,
+            room_inquiries: preemption_queries,
+            compared: top_scores,
+            told: outcomes,
+            twins: equivalent_pods,
+            ..
+        } = step;
+        pre_binds.into_iter().for_each(|it| self.send(PodRequest::PreBind(it)));
         for request in step.binds {
             self.status_updates.forget(&request.pod);
             self.bindings.put(request.node.clone(), (request, now));
         }
-        step.inquiries.into_iter().for_each(|it| self.send(PodRequest::CallExtenders(it)));
-        step.room_inquiries
+        extender_queries.into_iter().for_each(|it| self.send(PodRequest::CallExtenders(it)));
+        preemption_queries
             .into_iter()
             .for_each(|it| self.send(PodRequest::CallPreemptExtenders(it)));
-        step.compared.iter().for_each(|it| self.record_explanation(&it.pod, it.to_string()));
-        step.told.into_iter().for_each(|it| self.report_outcome(it, &step.twins, now));
+        top_scores.iter().for_each(|it| self.record_explanation(&it.pod, it.to_string()));
+        outcomes.into_iter().for_each(|it| self.report_outcome(it, &equivalent_pods, now));
         step.preemptions.into_iter().for_each(|it| self.preemptions.put(it.uid.clone(), it));
         self.send_queued();
         self.paused_until = throttle::next_step_at(now, self.context.system.env().monotonic());

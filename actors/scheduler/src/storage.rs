@@ -63,7 +63,7 @@ impl StorageCache {
                 false
             }
             (_, Some(Object::VolumeAttachment(_))) => false,
-            (Some(Object::StorageDriver(it)), _) => it.tells_capacity,
+            (Some(Object::StorageDriver(it)), _) => it.reports_capacity(),
             _ => Self::is_relevant(change),
         }
     }
@@ -90,7 +90,7 @@ impl StorageCache {
                 self.claims.insert(change.key.clone(), it.clone());
             }
             (_, Some(Object::PersistentVolume(it))) => {
-                if it.holder.is_some() {
+                if it.claim_ref().is_some() {
                     self.assumed.remove(&name);
                 }
                 self.volumes.insert(name, it.clone());
@@ -153,7 +153,7 @@ impl StorageCache {
     /// Candidate PVs for the PVC, regardless of topology: those pre-bound to it, and the unclaimed ones of its class.
     pub fn volumes_for(&self, claim: &PersistentVolumeClaim) -> Vec<&Arc<PersistentVolume>> {
         let is_candidate = |name: &str, volume: &PersistentVolume| {
-            let is_free = volume.holder.is_none() && volume.storage_class == claim.class();
+            let is_free = volume.claim_ref().is_none() && volume.storage_class == claim.class();
             (is_free || volume.is_bound_to(&claim.meta))
                 && self.assumed.get(name).is_none_or(|it| *it == claim.meta.key)
         };

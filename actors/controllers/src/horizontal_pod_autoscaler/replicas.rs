@@ -214,7 +214,8 @@ impl ReplicaCalculator<'_> {
     ) -> Result<BTreeMap<&str, i64>, String> {
         let mut requests = BTreeMap::new();
         for pod in &self.pods {
-            let pod_level = amount(&pod.own_requests, resource).filter(|_| container.is_none());
+            let pod_level =
+                amount(pod.pod_level_requests(), resource).filter(|_| container.is_none());
             let mut sum = pod_level.unwrap_or(0);
             let containers = pod.container_requests.iter().filter(|_| pod_level.is_none());
             for it in containers.filter(|it| container.is_none_or(|name| name == it.name)) {

@@ -23,7 +23,7 @@ fn match_rule(rule: &FailureRule, pod: &Pod) -> Option<String> {
     let name = || format!("{}/{}", pod.meta.namespace(), pod.name());
     match &rule.cause {
         FailureCause::Exit { container, is_listed, codes } => {
-            let exit = pod.ending.exits.iter().find(|it| {
+            let exit = pod.termination().exits.iter().find(|it| {
                 it.code != 0
                     && container.as_ref().is_none_or(|desired| *desired == it.container)
                     && codes.contains(&it.code) == *is_listed

@@ -77,7 +77,7 @@ fn exceeded_limits(snapshot: &JobSnapshot<'_>) -> Option<JobOutcome> {
 fn has_restarted_too_often(snapshot: &JobSnapshot<'_>) -> bool {
     let running =
         snapshot.pods.iter().filter(|it| matches!(it.phase, Phase::Pending | Phase::Running));
-    let n_restarts: i64 = running.map(|it| it.ending.restarts).sum();
+    let n_restarts: i64 = running.map(|it| it.termination().restarts).sum();
     snapshot.job.restarts_on_failure && n_restarts >= snapshot.job.backoff_limit.max(1)
 }
 

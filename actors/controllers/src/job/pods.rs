@@ -66,7 +66,8 @@ impl JobPodCounts {
             }
             self.remove(pod);
         }
-        let n_terminating = if snapshot.job.waits_for_the_end { self.terminating } else { 0 };
+        let n_terminating =
+            if snapshot.job.replaces_only_failed_pods() { self.terminating } else { 0 };
         let n_missing = usize::try_from(desired - self.active - n_terminating).unwrap_or(0);
         if surplus.is_empty() && n_missing > 0 {
             create_pods(plan, snapshot, n_missing.min(PODS_PER_RECONCILE_MAX));
@@ -146,7 +147,7 @@ fn create_pods(plan: &mut Plan, snapshot: &JobSnapshot<'_>, n_missing: usize) {
 /// The lowest indexes that are unfinished, have no active pod, and are not in backoff.
 fn free_indexes(plan: &mut Plan, snapshot: &JobSnapshot<'_>, limit: usize) -> Vec<i64> {
     let mut busy: Vec<i64> = snapshot.active().filter_map(|it| snapshot.index_of(it)).collect();
-    if snapshot.job.waits_for_the_end {
+    if snapshot.job.replaces_only_failed_pods() {
         busy.extend(snapshot.terminating().filter_map(|it| snapshot.index_of(it)));
     }
     let unavailable = snapshot.succeeded.union(&snapshot.failed).with(busy);
@@ -155,7 +156,7 @@ fn free_indexes(plan: &mut Plan, snapshot: &JobSnapshot<'_>, limit: usize) -> Ve
         let Some(last) = snapshot.awaiting_replacement.get(index) else {
             return true;
         };
-        let retry_at = last.ending.at.plus(backoff_delay(index_failures(last) + 1));
+        let retry_at = last.termination().at.plus(backoff_delay(index_failures(last) + 1));
         if retry_at > snapshot.now {
             plan.requeue_at(retry_at);
         }
@@ -167,13 +168,13 @@ fn free_indexes(plan: &mut Plan, snapshot: &JobSnapshot<'_>, limit: usize) -> Ve
 /// When a failed pod may be replaced, based on the existing pods that failed since the last success.
 fn backoff_until(snapshot: &JobSnapshot<'_>) -> Option<Timestamp> {
     let succeeded = snapshot.pods.iter().filter(|it| snapshot.has_succeeded(it));
-    let last_success = succeeded.map(|it| it.ending.at).max();
+    let last_success = succeeded.map(|it| it.termination().at).max();
     // A pod that the controller deleted on purpose lost its finalizer first, and does not count as a failure.
     let failed = snapshot.pods.iter().filter(|it| {
         snapshot.has_failed(it) && (has_tracking_finalizer(it) || !it.meta.is_terminating())
     });
     let failure_times: Vec<Timestamp> = failed
-        .map(|it| it.ending.at)
+        .map(|it| it.termination().at)
         .filter(|it| last_success.is_none_or(|success| *it > success))
         .collect();
     let last = failure_times.iter().max()?;

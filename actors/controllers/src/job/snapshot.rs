@@ -86,7 +86,7 @@ impl<'a> JobSnapshot<'a> {
     /// is `Failed`.
     pub fn has_failed(&self, pod: &Pod) -> bool {
         pod.phase == Phase::Failed
-            || (!self.job.waits_for_the_end
+            || (!self.job.replaces_only_failed_pods()
                 && pod.meta.is_terminating()
                 && !self.has_succeeded(pod))
     }
@@ -107,7 +107,7 @@ impl<'a> JobSnapshot<'a> {
 
     fn find_awaiting_replacement(&self) -> BTreeMap<i64, Arc<Pod>> {
         let active: BTreeSet<i64> = self.active().filter_map(|it| self.index_of(it)).collect();
-        let rank = |it: &Pod| (index_failures(it), it.ending.at);
+        let rank = |it: &Pod| (index_failures(it), it.termination().at);
         let mut by_index: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
         for pod in self.pods.iter().filter(|it| has_tracking_finalizer(it) && self.has_failed(it)) {
             let Some(index) = self.index_of(pod).filter(|it| {

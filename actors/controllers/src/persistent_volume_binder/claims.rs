@@ -49,7 +49,7 @@ fn sync_unbound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, cache: &Cl
     }
     let class = claim.class();
     let class = cache.storage_classes().iter().find(|it| it.meta.name() == class);
-    let is_delayed = class.is_some_and(|it| it.is_delayed);
+    let is_delayed = class.is_some_and(|it| it.waits_for_first_consumer());
     let topology = if is_delayed { VolumeTopology::Undecided } else { VolumeTopology::Anywhere };
     if let Some(volume) = find_match(claim, cache.persistent_volumes().iter(), topology) {
         return bind(plan, claim, volume);
@@ -142,7 +142,7 @@ fn bind_requested_volume(
     if volume.is_bound_to(&claim.meta) {
         return bind(plan, claim, volume);
     }
-    if volume.holder.is_some() {
+    if volume.claim_ref().is_some() {
         let message = format!("volume {name:?} already bound to a different claim.");
         plan.record_event(object, EventSeverity::Warning, "FailedBinding", message);
         return;
@@ -171,14 +171,14 @@ fn bind(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolum
 
 /// Whether the volume's `claimRef` has the PVC's UID.
 fn is_referenced_by(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
-    volume.holder.as_ref().is_some_and(|it| it.uid == claim.meta.uid.as_str())
+    volume.claim_ref().is_some_and(|it| it.uid == claim.meta.uid.as_str())
 }
 
 /// Sets the volume's `claimRef`. The patch requires the observed revision, because another PVC may compete for the
 /// volume.
 fn set_claim_ref(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
     let mut patch = json!({"spec": {"claimRef": claim_ref(claim)}});
-    if volume.holder.is_none() {
+    if volume.claim_ref().is_none() {
         patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
     }
     plan.patch_if_unchanged(&volume.meta, patch);
@@ -196,7 +196,7 @@ fn claim_ref(claim: &PersistentVolumeClaim) -> Value {
 
 /// Updates the status of a bound PVC.
 fn sync_bound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &PersistentVolume) {
-    if volume.holder.is_some() && !volume.is_bound_to(&claim.meta) {
+    if volume.claim_ref().is_some() && !volume.is_bound_to(&claim.meta) {
         let message = "Two claims are bound to the same volume, this one is bound incorrectly";
         return mark_lost(plan, claim, "ClaimMisbound", message);
     }
@@ -204,7 +204,7 @@ fn sync_bound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &Per
         return set_claim_ref(plan, claim, volume);
     }
     let is_new = claim.phase != "Bound";
-    if is_new || claim.held_modes != volume.access_modes {
+    if is_new || claim.bound_access_modes() != volume.access_modes {
         let mut status = json!({"phase": "Bound", "accessModes": volume.access_modes});
         if is_new {
             // After binding, only volume expansion changes the capacity.

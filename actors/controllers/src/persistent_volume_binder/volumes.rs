@@ -13,7 +13,7 @@ use crate::controller::ReconcileContext;
 use crate::plan::{EventSeverity, ObjectEvent, Plan, PlannedRequest};
 
 pub(super) fn sync_volume(plan: &mut Plan, volume: &PersistentVolume, ctx: &ReconcileContext<'_>) {
-    let Some(claim_ref) = volume.holder.as_ref().filter(|it| !it.uid.is_empty()) else {
+    let Some(claim_ref) = volume.claim_ref().filter(|it| !it.uid.is_empty()) else {
         return ensure_phase(plan, volume, "Available", ctx);
     };
     match volume_name_of(claim_ref, ctx.cache) {

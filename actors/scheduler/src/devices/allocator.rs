@@ -77,7 +77,7 @@ impl<'a> DeviceAllocator<'a> {
         }
         let mut requests = Vec::new();
         for (claim_index, claim) in claims.iter().enumerate() {
-            for request in json::list(&claim.wishes, "/requests") {
+            for request in json::list(claim.device_spec(), "/requests") {
                 let name = json::text(request, "/name");
                 let parse = |spec: &'a Value, name: String| {
                     parse_alternative(spec, name, claim.meta.name(), devices)
@@ -265,7 +265,7 @@ impl<'s> AllocationSearch<'s> {
             return false;
         }
         let constraints =
-            json::list(&self.allocator.claims[it.request.claim_index].wishes, "/constraints");
+            json::list(self.allocator.claims[it.request.claim_index].device_spec(), "/constraints");
         constraints.iter().all(|constraint| {
             let applies_to = |alternative: &RequestAlternative<'_>| {
                 let request_names = json::list(constraint, "/requests");
@@ -340,7 +340,7 @@ fn collect_config(claim: &ResourceClaim, chosen: &[DeviceAssignment<'_>]) -> Vec
             }));
         }
     }
-    for entry in json::list(&claim.wishes, "/config") {
+    for entry in json::list(claim.device_spec(), "/config") {
         let requests = json::list(entry, "/requests");
         let is_listed = |name: &&str| {
             let parent_name = name.split('/').next();

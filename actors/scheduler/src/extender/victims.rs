@@ -21,7 +21,7 @@ impl Extender {
         candidates: &[PreemptionCandidate],
         victim_pods: &BTreeMap<Uid, Value>,
     ) -> Value {
-        let victim = |(_, uid): &(Key, Uid)| match self.knows_nodes {
+        let victim = |(_, uid): &(Key, Uid)| match self.is_node_cache_capable() {
             true => Some(json!({"UID": uid.as_str()})),
             false => victim_pods.get(uid).cloned(),
         };
@@ -30,7 +30,7 @@ impl Extender {
             (it.node.to_string(), json!({"Pods": pods, "NumPDBViolations": it.n_budgets_broken}))
         };
         let candidates = Value::Object(candidates.iter().map(node_entry).collect());
-        match self.knows_nodes {
+        match self.is_node_cache_capable() {
             true => {
                 json!({"Pod": pod, "NodeNameToVictims": null, "NodeNameToMetaVictims": candidates})
             }

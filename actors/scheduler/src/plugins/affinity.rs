@@ -144,8 +144,8 @@ impl Filter for InterPodAffinity {
             (&pod.spec.required_affinity, &pod.spec.required_anti_affinity);
         let incoming_namespace = nodes.namespace(&pod.key);
         let mut forbidden = TopologyWeights::default();
-        for group in nodes.herds.with_affinity_terms() {
-            for term in &group.one.spec.required_anti_affinity {
+        for group in nodes.pod_groups().with_affinity_terms() {
+            for term in &group.representative().spec.required_anti_affinity {
                 if term.matches(incoming_namespace, &pod.labels) {
                     forbidden.add(group, term, 1, nodes);
                 }
@@ -156,10 +156,13 @@ impl Filter for InterPodAffinity {
         }
         let (mut affinity_counts, mut anti_affinity_counts) =
             (TopologyWeights::default(), TopologyWeights::default());
-        let candidates =
-            if affinity.is_empty() && anti_affinity.is_empty() { None } else { Some(&nodes.herds) };
+        let candidates = if affinity.is_empty() && anti_affinity.is_empty() {
+            None
+        } else {
+            Some(nodes.pod_groups())
+        };
         for group in candidates.into_iter().flat_map(PodGroups::iter) {
-            let matches_group = |term: &&'a PodTerm| matches(term, &group.one, nodes);
+            let matches_group = |term: &&'a PodTerm| matches(term, group.representative(), nodes);
             // An existing pod counts only if it matches all affinity terms.
             if affinity.iter().all(|it| matches_group(&it)) {
                 affinity.iter().for_each(|it| affinity_counts.add(group, it, 1, nodes));
@@ -221,17 +224,17 @@ impl Score for InterPodAffinity {
         }
         let mut weights = TopologyWeights::default();
         // If the incoming pod has no preferred terms, only the groups with terms of their own matter.
-        let all_groups = (!has_no_preferences).then_some(&nodes.herds);
+        let all_groups = (!has_no_preferences).then_some(nodes.pod_groups());
         for group in all_groups.into_iter().flat_map(PodGroups::iter) {
             for (terms, sign) in [(affinity, 1), (anti_affinity, -1)] {
-                for term in terms.iter().filter(|it| matches(it, &group.one, nodes)) {
+                for term in terms.iter().filter(|it| matches(it, group.representative(), nodes)) {
                     weights.add(group, term, sign * term.weight, nodes);
                 }
             }
         }
         let incoming_namespace = nodes.namespace(&pod.key);
-        for group in nodes.herds.with_affinity_terms() {
-            let spec = &group.one.spec;
+        for group in nodes.pod_groups().with_affinity_terms() {
+            let spec = &group.representative().spec;
             let preferred = spec.preferred_affinity.iter().map(|it| (it, it.weight));
             let avoided = spec.preferred_anti_affinity.iter().map(|it| (it, -it.weight));
             let required =

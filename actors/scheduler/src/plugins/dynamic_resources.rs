@@ -262,7 +262,10 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
             |node: &str| match DynamicResources.before(&pod, &nodes, nodes.index_of(node).unwrap())
             {
                 PreBindStatus::Waits(changes) => {
-                    let names = changes.iter().flat_map(|it| &it.takes).map(|it| it.name.as_str());
+                    let names = changes
+                        .iter()
+                        .flat_map(|it| it.allocated_devices())
+                        .map(|it| it.name.as_str());
                     names.collect::<Vec<_>>().join("+")
                 }
                 _ => "-".to_owned(),

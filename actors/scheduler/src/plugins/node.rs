@@ -228,8 +228,11 @@ impl Plugin for NodeAffinity {
 
 impl Filter for NodeAffinity {
     fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
-        let added = self.added.clone().filter(|it| it.demands_affinity);
-        if pod.spec.node_selector.is_empty() && !pod.spec.demands_affinity && added.is_none() {
+        let added = self.added.clone().filter(|it| it.has_required_node_affinity());
+        if pod.spec.node_selector.is_empty()
+            && !pod.spec.has_required_node_affinity()
+            && added.is_none()
+        {
             return PreFilterResult::Skip;
         }
         let depends_on_node_name = pod.spec.depends_on_node_name()

@@ -178,7 +178,7 @@ impl DefaultPreemption {
             }
             let node = context.nodes.index_of(&rejection.node);
             let node = node.filter(|it| {
-                fit_error.of_pod.is_none()
+                fit_error.pod_level_reason().is_none()
                     && preemption_may_help(context, rejection, *it, &resolvable)
             });
             match node {

@@ -277,7 +277,8 @@ fn groups_if_any_host_is_empty<'a>(
 ) -> Option<Vec<&'a DomainCounts>> {
     const SAMPLES_PER_CLASS: usize = 8;
     let classes = nodes.current_node_classes().filter(|_| constraint.topology_key == HOSTNAME)?;
-    let groups = nodes.herds.matching(pod.key.namespace(), |it| constraint.selector.matches(it));
+    let groups =
+        nodes.pod_groups().matching(pod.key.namespace(), |it| constraint.selector.matches(it));
     let groups: Vec<&DomainCounts> =
         groups.map(|it| it.domains(HOSTNAME)).collect::<Option<_>>()?;
     let is_empty = |node: usize| {
@@ -314,7 +315,9 @@ fn count_by_class<'a>(
         }
         by_domain.entry(domain).or_insert(0);
     }
-    for group in nodes.herds.matching(pod.key.namespace(), |it| constraint.selector.matches(it)) {
+    for group in
+        nodes.pod_groups().matching(pod.key.namespace(), |it| constraint.selector.matches(it))
+    {
         add_domain_counts(&mut by_domain, group.domains(&constraint.topology_key)?);
     }
     Some(by_domain)
@@ -380,7 +383,7 @@ fn soft_constraints(pod: &PendingPod) -> Vec<SoftConstraint<'_>> {
             })
             .collect();
     }
-    if pod.kin.is_empty() {
+    if pod.default_spread_selectors().is_empty() {
         return Vec::new();
     }
     [(HOSTNAME, 3), (ZONE, 5)]
@@ -388,7 +391,7 @@ fn soft_constraints(pod: &PendingPod) -> Vec<SoftConstraint<'_>> {
         .map(|(topology_key, max_skew)| SoftConstraint {
             topology_key,
             max_skew,
-            selectors: pod.kin.iter().collect(),
+            selectors: pod.default_spread_selectors().iter().collect(),
             is_explicit: false,
         })
         .collect()
@@ -414,7 +417,9 @@ impl Score for PodTopologySpread {
                     by_domain.entry(domain).or_insert(0);
                 }
             }
-            for group in nodes.herds.matching(pod.key.namespace(), |it| constraint.matches(it)) {
+            for group in
+                nodes.pod_groups().matching(pod.key.namespace(), |it| constraint.matches(it))
+            {
                 if let Some(domains) = group.domains(constraint.topology_key) {
                     add_domain_counts(&mut by_domain, domains);
                     continue;

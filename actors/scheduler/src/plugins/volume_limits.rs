@@ -38,7 +38,7 @@ fn add_volumes<'a>(
         let key = Key::new("", "persistentvolumeclaims", pod.namespace(), claim).ok();
         let Some(claim) = key.and_then(|it| nodes.storage.claim(&it)) else { continue };
         let volume = claim.volume.as_deref().and_then(|it| nodes.storage.volume(it));
-        let (driver, volume) = match volume.map(|it| &it.driven) {
+        let (driver, volume) = match volume.map(|it| it.csi_source()) {
             Some(Some(it)) => (it.driver.as_str(), it.handle.as_str()),
             Some(None) => continue,
             None => match nodes.storage.class(claim.class()) {
@@ -73,7 +73,7 @@ impl Filter for NodeVolumeLimits {
                 add_volumes(&mut on_node, &other.key, claims, nodes);
             }
             // Volumes of deleted pods count until they are detached.
-            for it in nodes.storage.attached(nodes.name(node)).filter_map(|it| it.driven.as_ref()) {
+            for it in nodes.storage.attached(nodes.name(node)).filter_map(|it| it.csi_source()) {
                 on_node.entry(it.driver.as_str()).or_default().insert(it.handle.as_str());
             }
             let fits = requested.iter().all(|(driver, volumes)| {

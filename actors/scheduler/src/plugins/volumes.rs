@@ -240,7 +240,7 @@ fn collect_claims<'a>(
         let class = nodes.storage.class(claim.class());
         if claim.is_bound() {
             claims.bound.push(claim);
-        } else if claim.volume.is_none() && class.is_some_and(|it| it.is_delayed) {
+        } else if claim.volume.is_none() && class.is_some_and(|it| it.waits_for_first_consumer()) {
             let volumes = match claim.selected_node() {
                 Some(_) => Vec::new(),
                 None => nodes.storage.volumes_for(claim),
@@ -308,7 +308,8 @@ fn find_binding<'a>(
         return Ok(ClaimBinding::Static(volume));
     }
     let class = nodes.storage.class(claim.class()).ok_or(NO_VOLUME)?;
-    let is_supported = class.provisioner != LOCAL_PV_PROVISIONER || nodes.keeps_folders[node];
+    let is_supported =
+        class.provisioner != LOCAL_PV_PROVISIONER || nodes.supports_local_volumes(node);
     if !is_supported || !class.provisions_for(labels) {
         return Err(NO_VOLUME);
     }

@@ -21,7 +21,7 @@ fn are_equivalent(a: &PendingPod, b: &PendingPod) -> bool {
     a.key.namespace() == b.key.namespace()
         && a.spec == b.spec
         && a.labels == b.labels
-        && a.kin == b.kin
+        && a.default_spread_selectors() == b.default_spread_selectors()
 }
 
 impl Scheduler {

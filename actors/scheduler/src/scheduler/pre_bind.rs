@@ -62,12 +62,12 @@ impl Scheduler {
             return;
         }
         for patch in &patches {
-            if let Some(claim) = &patch.promises {
+            if let Some(claim) = patch.bound_claim() {
                 self.nodes.storage.assume(patch.key.name(), claim.clone());
             }
-            if !patch.takes.is_empty() {
+            if !patch.allocated_devices().is_empty() {
                 let devices = &mut self.nodes.storage.devices;
-                devices.assume(patch.key.clone(), patch.takes.clone());
+                devices.assume(patch.key.clone(), patch.allocated_devices().to_vec());
             }
         }
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
@@ -144,11 +144,13 @@ impl Scheduler {
     /// before the failure have been removed from the request, so they stay assumed until the cache shows them.
     pub fn finish_pre_bind(&mut self, request: &PreBindRequest, applied_at: Option<Revision>) {
         if applied_at.is_none() {
-            let assumed = request.changes.iter().filter(|it| it.promises.is_some());
+            let assumed = request.changes.iter().filter(|it| it.bound_claim().is_some());
             assumed.for_each(|it| self.nodes.storage.forget(it.key.name()));
             let devices = &mut self.nodes.storage.devices;
             request.changes.iter().for_each(|it| devices.forget(&it.key));
-            let has_assumption = |it: &PreBindPatch| it.promises.is_some() || !it.takes.is_empty();
+            let has_assumption = |it: &PreBindPatch| {
+                it.bound_claim().is_some() || !it.allocated_devices().is_empty()
+            };
             if request.changes.iter().any(has_assumption) {
                 self.requeue_for(QueueingHint::StorageChanged);
             }
@@ -250,7 +252,7 @@ mod tests {
     fn local_volume_requires_supporting_node() {
         let mut harness = Harness::new("sc/s provisioner=kactor.dev/folder wait-for-consumer");
         let step = harness.step();
-        assert!(step.changes.is_empty() && step.told.len() == 1, "{step:?}");
+        assert!(step.changes.is_empty() && step.outcomes().len() == 1, "{step:?}");
         harness.apply_line(r#"node/b .metadata.annotations={"kactor.dev/folders":"/data"}"#);
         assert_eq!(&*harness.next_request().node, "b");
     }
@@ -271,10 +273,10 @@ mod tests {
             let mut harness = Harness::new(&format!(
                 "{WITH_CAPACITY_TRACKING}\ncapacity/k class=s node=b size=500Mi"
             ));
-            assert_eq!(harness.step().told.len(), 1);
+            assert_eq!(harness.step().outcomes().len(), 1);
             harness.apply_line(change);
             let step = harness.step();
-            let actual = (step.told.len() + step.changes.len() == 1, step.changes.len() == 1);
+            let actual = (step.outcomes().len() + step.changes.len() == 1, step.changes.len() == 1);
             assert_eq!(actual, (is_retried, is_placed), "{change}");
         }
     }
@@ -291,7 +293,7 @@ mod tests {
         harness.apply_line("pod/q claim=other");
         let step = harness.step();
         assert!(
-            step.changes.is_empty() && step.told.len() == 1,
+            step.changes.is_empty() && step.outcomes().len() == 1,
             "only q is unschedulable: {step:?}"
         );
         harness.apply_line("pv/v node=b claim=default/data@uid-pvc-data");
@@ -327,7 +329,7 @@ pod/s .spec.resourceClaims=[{"name":"g","resourceClaimName":"y"}]"#;
         let mut step = harness.step();
         let changes = step.changes.iter().flat_map(|it| &it.changes);
         let allocated: Vec<&str> =
-            changes.flat_map(|it| &it.takes).map(|it| it.name.as_str()).collect();
+            changes.flat_map(|it| it.allocated_devices()).map(|it| it.name.as_str()).collect();
         assert_eq!(allocated, ["1", "2"], "q and r share a claim");
         let n_allocated = |harness: &Harness| {
             harness.scheduler.node_cache().storage.devices.allocated_devices().len()

@@ -125,7 +125,7 @@ fn retries_unschedulable_pod_when_capacity_frees_up() {
     let mut harness = Harness::new("node/a cpu=1\npod/x cpu=1 node=a\npod/p cpu=1");
     harness.settle();
     assert_eq!(harness.node_of("pod/p"), None);
-    assert!(harness.step().told.is_empty(), "the pod is not retried without an event");
+    assert!(harness.step().outcomes().is_empty(), "the pod is not retried without an event");
     harness.delete("pod/x");
     harness.settle();
     assert_eq!(harness.node_of("pod/p").as_deref(), Some("a"));

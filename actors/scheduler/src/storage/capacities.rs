@@ -34,7 +34,7 @@ impl CapacityIndex {
             _ => {}
         }
         match &change.after {
-            Some(Object::StorageDriver(it)) if it.tells_capacity => {
+            Some(Object::StorageDriver(it)) if it.reports_capacity() => {
                 self.drivers.insert(it.meta.name().into());
             }
             Some(Object::StorageCapacity(it)) => {

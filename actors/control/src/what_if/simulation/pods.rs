@@ -39,7 +39,7 @@ impl Simulation {
             let mut step = self.scheduler.step(&self.cache, self.scheduler_clock);
             let (pre_binds, binds) =
                 (std::mem::take(&mut step.changes), std::mem::take(&mut step.binds));
-            if step.told.is_empty() && pre_binds.is_empty() && binds.is_empty() {
+            if step.outcomes().is_empty() && pre_binds.is_empty() && binds.is_empty() {
                 return Ok(());
             }
             self.record_unschedulable(step);
@@ -51,9 +51,11 @@ impl Simulation {
 
     /// A preemption is reported but not carried out.
     fn record_unschedulable(&mut self, step: SchedulerStep) {
-        for outcome in step.told {
+        let SchedulerStep { told: outcomes, twins: equivalent_pods, .. } = step;
+        for outcome in outcomes {
             if let SchedulingOutcome::Unschedulable { pod, refusals: fit_error, .. } = outcome {
-                let equivalent = step.twins.get(&pod).into_iter().flatten().map(|it| it.0.clone());
+                let equivalent =
+                    equivalent_pods.get(&pod).into_iter().flatten().map(|it| it.0.clone());
                 let reason = fit_error.to_string();
                 self.unschedulable.extend(equivalent.chain([pod]).map(|it| (it, reason.clone())));
             }

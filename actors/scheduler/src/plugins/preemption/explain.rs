@@ -23,7 +23,8 @@ pub fn explain_preemption(context: &mut PreemptionContext<'_>) -> Vec<String> {
     for rejection in &fit_error.by_node {
         let node = context.nodes.index_of(&rejection.node);
         let node = node.filter(|it| {
-            fit_error.of_pod.is_none() && preemption_may_help(context, rejection, *it, &resolvable)
+            fit_error.pod_level_reason().is_none()
+                && preemption_may_help(context, rejection, *it, &resolvable)
         });
         match node {
             None => n_not_helpful += 1,

@@ -94,7 +94,7 @@ fn cluster() -> String {
 }
 
 fn fit_error_messages(step: &SchedulerStep) -> Vec<String> {
-    let messages = step.told.iter().filter_map(|it| match it {
+    let messages = step.outcomes().iter().filter_map(|it| match it {
         SchedulingOutcome::Unschedulable { refusals: fit_error, .. } => Some(fit_error.to_string()),
         SchedulingOutcome::Bound { .. } => None,
     });
@@ -106,7 +106,7 @@ fn schedules_other_pods_during_call_and_applies_scores() {
     let mut harness = Harness::new(&cluster());
     let step = harness.step();
     assert_eq!(step.binds.iter().map(|it| it.pod.name()).collect::<Vec<_>>(), ["plain"]);
-    let [query] = &step.inquiries[..] else { panic!("expected one extender query: {step:?}") };
+    let [query] = step.extender_queries() else { panic!("expected one extender query: {step:?}") };
     assert_eq!(query.nodes.iter().map(|it| &**it).collect::<Vec<_>>(), ["a", "b"]);
     assert_eq!(harness.step(), SchedulerStep::default(), "the pod waits for the response");
     // The other pod's binding may be in flight on the same node; the GPU pod is assumed there regardless.
@@ -125,10 +125,10 @@ fn reports_extender_rejection_and_retries_on_any_event() {
         messages[0].starts_with("0/3 nodes are available: 1 Insufficient a.com/gpu, 2 full."),
         "{messages:?}"
     );
-    assert!(harness.step().inquiries.is_empty());
+    assert!(harness.step().extender_queries().is_empty());
     let change = harness.fixture.apply_line("pod/other node=c");
     harness.scheduler.apply_changes(&[change], harness.fixture.cache());
-    assert_eq!(harness.step().inquiries.len(), 1);
+    assert_eq!(harness.step().extender_queries().len(), 1);
 }
 
 #[test]
@@ -141,8 +141,8 @@ fn retries_failed_extender_after_backoff() {
     let step = harness.scheduler.step(harness.fixture.cache(), harness.now);
     let messages = fit_error_messages(&step);
     assert!(messages[0].contains("2 extender http://x: no such host"), "{messages:?}");
-    assert!(step.inquiries.is_empty() && step.next.is_some(), "{step:?}");
-    assert_eq!(harness.step().inquiries.len(), 1);
+    assert!(step.extender_queries().is_empty() && step.next.is_some(), "{step:?}");
+    assert_eq!(harness.step().extender_queries().len(), 1);
 }
 
 #[test]
@@ -193,9 +193,9 @@ fn preempts_accepted_victims_only_if_pod_still_fits() {
     ] {
         let mut harness = Harness::with_preempt_extender(FULL_CLUSTER);
         let step = harness.step();
-        let [query] = &step.room_inquiries[..] else { panic!("{step:?}") };
+        let [query] = step.preemption_queries() else { panic!("{step:?}") };
         assert!(step.preemptions.is_empty(), "no pod is preempted before the response");
-        assert_eq!((query.rooms.len(), query.residents["a"].len()), (2, 2));
+        assert_eq!((query.candidates().len(), query.pods_by_node()["a"].len()), (2, 2));
         if !concurrent_change.is_empty() {
             harness.apply_line(concurrent_change);
         }
@@ -226,7 +226,7 @@ fn does_not_preempt_when_extender_fails() {
         .finish_preemption_query(&query, Err("extender http://x: no such host".to_owned()));
     let step = harness.scheduler.step(harness.fixture.cache(), harness.now);
     assert_eq!(describe_preemption(&step), "extender http://x: no such host");
-    assert_eq!(harness.step().room_inquiries.len(), 1, "the call is retried after a backoff");
+    assert_eq!(harness.step().preemption_queries().len(), 1, "the call is retried after a backoff");
 }
 
 #[test]

@@ -10,7 +10,7 @@ fn cluster(pods: &str) -> Harness {
 }
 
 fn evaluated_pods(step: &SchedulerStep) -> Vec<&str> {
-    let unschedulable = step.told.iter().filter_map(|it| match it {
+    let unschedulable = step.outcomes().iter().filter_map(|it| match it {
         SchedulingOutcome::Unschedulable { pod, .. } => Some(pod.name()),
         SchedulingOutcome::Bound { .. } => None,
     });

@@ -1,0 +1,87 @@
+//! Accessors with standard names for public fields that keep their old names.
+//!
+//! The fields are part of the scheduler plugin API, and Rust has no aliases for fields. Prefer these accessors.
+
+use kactor_view::devices::DeviceId;
+use kactor_view::{Key, Selector};
+
+use crate::dry_run::PreemptionCandidate;
+use crate::extender::{Extender, PodsByNode};
+use crate::fit_error::FitError;
+use crate::framework::{PendingPod, PreBindPatch};
+use crate::node_cache::{NodeInfoCache, PlacedPod};
+use crate::node_classes::NodeClasses;
+use crate::pod_groups::{PodGroup, PodGroups};
+use crate::scheduler::{ExtenderQuery, PreemptionQuery, SchedulerStep, SchedulingOutcome};
+
+impl Extender {
+    pub fn is_node_cache_capable(&self) -> bool {
+        self.knows_nodes
+    }
+}
+
+impl FitError {
+    pub fn pod_level_reason(&self) -> Option<&str> {
+        self.of_pod.as_deref()
+    }
+}
+
+impl PendingPod {
+    pub fn default_spread_selectors(&self) -> &[Selector] {
+        &self.kin
+    }
+}
+
+impl PreBindPatch {
+    pub fn bound_claim(&self) -> Option<&Key> {
+        self.promises.as_ref()
+    }
+
+    pub fn allocated_devices(&self) -> &[DeviceId] {
+        &self.takes
+    }
+}
+
+impl NodeInfoCache {
+    pub fn pod_groups(&self) -> &PodGroups {
+        &self.herds
+    }
+
+    pub fn node_classes(&self) -> &NodeClasses {
+        &self.looks
+    }
+
+    pub fn supports_local_volumes(&self, node: usize) -> bool {
+        self.keeps_folders[node]
+    }
+}
+
+impl PodGroup {
+    pub fn representative(&self) -> &PlacedPod {
+        &self.one
+    }
+}
+
+impl PreemptionQuery {
+    pub fn candidates(&self) -> &[PreemptionCandidate] {
+        &self.rooms
+    }
+
+    pub fn pods_by_node(&self) -> &PodsByNode {
+        &self.residents
+    }
+}
+
+impl SchedulerStep {
+    pub fn outcomes(&self) -> &[SchedulingOutcome] {
+        &self.told
+    }
+
+    pub fn extender_queries(&self) -> &[ExtenderQuery] {
+        &self.inquiries
+    }
+
+    pub fn preemption_queries(&self) -> &[PreemptionQuery] {
+        &self.room_inquiries
+    }
+}
