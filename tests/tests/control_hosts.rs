@@ -29,7 +29,7 @@ fn status(host: &TestCluster) -> Result<Value, String> {
 pub(crate) fn run_cluster_command(host: &TestCluster, args: &[&str]) -> ProcessOutput {
     wait_until(&format!("`kactor {}` succeeds", args.join(" ")), || {
         let result = host.kactor(args);
-        // These errors mean that `leave` itself waited in vain.
+        // These errors mean that `leave` itself timed out.
         let has_given_up =
             ["remains cordoned", "has not been removed yet", "deleting its Node failed"];
         assert!(!has_given_up.iter().any(|it| result.stderr.contains(it)), "{}", result.combined());

@@ -530,6 +530,7 @@ impl Inspect for ControllerActor {
         // The keys are part of `-o json` output and must not change.
         json!({
             "controller": self.entry.service_account,
+            // `reign` is the released JSON key of the leader epoch.
             "reign": self.leader_epoch.map(|it| it.0),
             "waiting": self.queue.n_waiting(),
             "inFlight": self.queue.n_running(),

@@ -544,7 +544,7 @@ impl Inspect for SchedulerActor {
     const KIND: &'static str = "Scheduler";
 
     fn state(&self) -> Value {
-        // The keys are part of `-o json` output and must not change.
+        // The keys are part of `-o json` output and must not change. `reign` is the leader epoch.
         json!({
             "reign": self.leader_epoch.map(|it| it.0),
             "summary": self.scheduler.summary(),

@@ -130,6 +130,7 @@ impl Handler<Ask<FindHosts>> for PeerDiscoveryActor {
 }
 
 impl Inspect for PeerDiscoveryActor {
+    // The kind that `kactor inspect` shows: the released name of peer discovery.
     const KIND: &'static str = "Whereabouts";
 
     fn state(&self) -> Value {

@@ -123,10 +123,10 @@ impl History {
         };
         let coverage = coverage(&found, time, next.map(|it| it.change.time));
         let Some(object) = object else {
-            let doubt = if coverage.gaps.is_empty() { "" } else { ", unless a gap hides it" };
+            let caveat = if coverage.gaps.is_empty() { "" } else { ", unless a gap hides it" };
             let name = display_name(key);
             let message =
-                format!("{name} did not exist at {time}{doubt}; see `kactor history {name}`");
+                format!("{name} did not exist at {time}{caveat}; see `kactor history {name}`");
             return Err(Status::new(StatusReason::NotFound, message));
         };
         Ok(ObjectResponse { object: displayed(&object, None), coverage })

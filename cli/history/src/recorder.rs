@@ -176,7 +176,7 @@ impl ChangeFilter {
         }
         match (&change.previous, &change.current) {
             (None, None) => None,
-            // The hundreds of default objects would hide what people did.
+            // The hundreds of default objects would hide users' changes.
             (None, Some(_)) if author.split('|').next() == Some(USER_API_SERVER) => None,
             (None, Some(_)) => Some(ChangeKind::Create),
             (Some(_), None) => Some(ChangeKind::Delete),

@@ -42,7 +42,7 @@ pub(crate) fn prepare(key: &Key, old: &Value, volume: Option<&Value>) -> (Value,
                 json::remove(&mut object, "spec.nodeName");
             }
             json::remove(&mut object, "spec.ephemeralContainers");
-            Some("its containers start anew; their files, logs and emptyDir volumes are lost")
+            Some("its containers are recreated; their files, logs and emptyDir volumes are lost")
         }
         ("batch", "jobs") => {
             if !json::is_true(&object, "spec.manualSelector") {

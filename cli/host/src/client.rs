@@ -215,7 +215,7 @@ impl ApiClient {
 
     /// Returns a client with the same credentials for another host of the cluster.
     pub fn with_address(&self, address: SocketAddr) -> Self {
-        // From another network, the address may belong to a stranger, who must not get a token.
+        // From another network, the address may belong to an unrelated server, which must not get a token.
         let authorization = self.authorization.clone().filter(|_| self.verifies_server);
         let (timeout, verifies_server) = (self.timeout, self.verifies_server);
         Self { timeout, authorization, verifies_server, ..Self::new(address, self.tls.clone()) }

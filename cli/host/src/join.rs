@@ -286,7 +286,7 @@ async fn fetch_ca(address: SocketAddr, target: &JoinTarget) -> anyhow::Result<St
     Ok(ca)
 }
 
-/// Returns only the certificate that the token pins, because the token vouches for no other one in the bundle.
+/// Returns only the certificate that the token pins, because the token authenticates no other one in the bundle.
 fn find_ca(bundle: &str, token: &Token) -> Option<String> {
     let to_pem = |der: CertificateDer<'_>| {
         let lines: Vec<String> = der.chunks(48).map(|it| STANDARD.encode(it)).collect();

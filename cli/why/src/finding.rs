@@ -1,4 +1,4 @@
-//! What was found out about an object: the root cause, a fix, and the objects that lead to the cause.
+//! The diagnosis of an object: the root cause, a fix, and the objects that lead to the cause.
 
 use serde::Serialize;
 use serde_json::Value;

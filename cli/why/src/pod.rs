@@ -1,4 +1,4 @@
-//! Explains a pod, in the order of its life: scheduling, node, volumes, containers, readiness.
+//! Explains a pod, in lifecycle order: scheduling, node, volumes, containers, readiness.
 
 use std::cmp::Reverse;
 

@@ -16,6 +16,7 @@ pub struct StoreReport {
     #[serde(rename = "leads")]
     pub is_leader: bool,
     pub term: u64,
+    /// The JSON key `reign` is fixed by the released `-o json` output.
     #[serde(rename = "reign")]
     pub leader_epoch: u64,
     /// The restore epoch, which increases with every restore or recovery.

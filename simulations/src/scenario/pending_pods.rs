@@ -24,7 +24,7 @@ const FAILURES_MAX: usize = 10;
 struct PendingPodRecord {
     since: Duration,
     /// The pod's key, followed by those of its owners.
-    lineage: Vec<Key>,
+    owner_chain: Vec<Key>,
     /// The topmost owner, or the pod itself.
     root: ObjectTarget,
     reason: String,
@@ -64,17 +64,17 @@ impl<'a> PendingPods<'a> {
                 && (node.is_empty() || state.nodes_up.contains(node))
             {
                 let since = previous.get(&stored.value.uid).map_or(state.at, |it| it.since);
-                let (lineage, root) = lineage(stored, &state.objects);
-                let pending = PendingPodRecord { since, lineage, root, reason: reason(&pod) };
+                let (owner_chain, root) = owner_chain(stored, &state.objects);
+                let pending = PendingPodRecord { since, owner_chain, root, reason: reason(&pod) };
                 self.pods.insert(stored.value.uid.clone(), pending);
             }
         }
         let expected = self.pods.values().filter(|it| self.is_expected(it));
-        state.expected_pending = expected.map(|it| it.lineage[0].clone()).collect();
+        state.expected_pending = expected.map(|it| it.owner_chain[0].clone()).collect();
     }
 
     fn is_expected(&self, pod: &PendingPodRecord) -> bool {
-        self.expectations.iter().any(|(_, key)| pod.lineage.contains(key))
+        self.expectations.iter().any(|(_, key)| pod.owner_chain.contains(key))
     }
 
     fn has_stayed(&self, pod: &PendingPodRecord) -> bool {
@@ -92,14 +92,14 @@ impl<'a> PendingPods<'a> {
             self.pods.values().filter(|it| self.has_stayed(it)).collect();
         let unmet = self.expectations.iter().filter(|(expectation, key)| {
             matches!(expectation, Expectation::StaysPending(_))
-                && !stayed.iter().any(|it| it.lineage.contains(key))
+                && !stayed.iter().any(|it| it.owner_chain.contains(key))
         });
         let unmet =
             unmet.map(|(it, _)| format!("expected \"{it}\", but no pod of it stayed Pending"));
         let mut reported = BTreeSet::new();
         let unexpected = stayed.iter().filter(|it| !self.is_expected(it));
         let unexpected = unexpected.filter(|it| reported.insert(it.root.to_string())).map(|it| {
-            let (pod, root) = (&it.lineage[0], &it.root);
+            let (pod, root) = (&it.owner_chain[0], &it.root);
             format!(
                 "pod {}/{} stayed Pending: {}\nif that is intended, add to `expect`: {root} stays Pending",
                 pod.namespace(),
@@ -115,7 +115,7 @@ fn parse(stored: &StoredObject) -> Value {
     serde_json::from_slice(&stored.value.body).unwrap_or_default()
 }
 
-fn lineage(pod: &StoredObject, objects: &[StoredObject]) -> (Vec<Key>, ObjectTarget) {
+fn owner_chain(pod: &StoredObject, objects: &[StoredObject]) -> (Vec<Key>, ObjectTarget) {
     let (mut keys, mut object) = (vec![pod.key.clone()], parse(pod));
     while keys.len() <= OWNERS_MAX {
         let owners = json::list(&object, "metadata.ownerReferences");

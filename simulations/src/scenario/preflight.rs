@@ -12,7 +12,7 @@ use crate::cluster::{Consensus, SimCluster, SimClusterSpec};
 use crate::world::SimWorld;
 
 const MISTAKES_MAX: usize = 20;
-/// Ample for the CRD controller in a cluster without faults.
+/// Long enough for the CRD controller in a cluster without faults.
 const CRD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How server-side apply reports an unknown field. Its status is 500, as in Kubernetes.
 const UNKNOWN_FIELD_MESSAGE: &str = "failed to create typed patch object";

@@ -146,8 +146,8 @@ fn rotates_ca_without_downtime_and_offline_hosts_catch_up() {
         if output.contains("host-w is offline") { Err(output) } else { Ok(()) }
     });
     wait_for_published_cas(&a, &ca_of(&a.kubeconfig()));
-    let mut newcomer = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-y");
-    assert_fails(&process::run(newcomer.up_command().args(&join_args), ""), "create a new token");
+    let mut new_host = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-y");
+    assert_fails(&process::run(new_host.up_command().args(&join_args), ""), "create a new token");
 
     // The offline hosts return, the worker with its old token still among its flags.
     c.restart();
@@ -191,10 +191,10 @@ fn rotates_ca_without_downtime_and_offline_hosts_catch_up() {
     for host in [&mut a, &mut b, &mut c] {
         host.kill();
     }
-    stdout_of(newcomer.kactor(&["snapshot", "restore", &new_snapshot, "--yes", "--force"]));
+    stdout_of(new_host.kactor(&["snapshot", "restore", &new_snapshot, "--yes", "--force"]));
     let output = stdout_of(a.kactor(&["snapshot", "restore", &old_snapshot, "--yes", "--force"]));
     assert!(output.contains("keeping the newer CA"), "{output}");
-    for host in [&mut newcomer, &mut a] {
+    for host in [&mut new_host, &mut a] {
         host.restart();
         wait_for_code(host, &old, 401);
         wait_for_code(host, &b.kubeconfig(), 200);

@@ -90,7 +90,7 @@ impl SyncedSlices {
         }
     }
 
-    /// Records that a slice is correct. An empty slice is not recorded, because its fate depends on the other slices.
+    /// Records that a slice is correct. An empty slice is not recorded, because other slices decide if it stays.
     pub fn insert(&mut self, slice: &Arc<EndpointSlice>) {
         if slice.endpoints.is_empty() {
             return;

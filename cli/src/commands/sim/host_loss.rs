@@ -1,4 +1,4 @@
-//! `kactor sim run --from-snapshot`: loses each host of a saved cluster in turn, and prints the outages.
+//! `kactor sim run --from-snapshot`: simulates the loss of each host of a saved cluster, and prints the outages.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -62,11 +62,11 @@ fn required_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> 
             || it.create_failure.is_some()
             || matches!(it.image, SetupState::Failed { .. })
     };
-    let has_news = !published.has_start_time()
+    let is_significant = !published.has_start_time()
         || matches!(observed.volumes, SetupState::Failed { .. })
         || matches!(observed.sandbox, ObservedSandbox::Failed { .. })
         || observed.containers.values().any(has_started_or_failed);
-    Some(if has_news { SHORT_DELAY } else { LONG_DELAY })
+    Some(if is_significant { SHORT_DELAY } else { LONG_DELAY })
 }
 
 #[cfg(test)]
