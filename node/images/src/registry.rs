@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kactor_drivers::{Image, RegistryAuth};
+use kactor_protocol::ErrorChain;
 
 use crate::digest::Digest;
 use crate::error::ImageError;
@@ -26,7 +27,7 @@ mod challenge;
 mod client;
 pub mod hosts;
 
-use client::{CONNECT_TIMEOUT, RegistryClient, RequestError};
+use client::{CONNECT_TIMEOUT, RegistryClient, RegistryRequestError};
 use hosts::{RegistryEndpoint, RegistryHosts};
 
 /// How long a registry may send nothing (containerd's `image_pull_progress_timeout`).
@@ -54,7 +55,9 @@ pub async fn pull(
     let mut mirror_failures = Vec::new();
     for endpoint in &endpoints {
         let error = match pull_from_endpoint(store, endpoint, reference, IDLE_TIMEOUT).await {
-            Err(error) if !matches!(error, ImageError::DiskFull { .. }) => error.to_string(),
+            Err(error) if !matches!(error, ImageError::DiskFull { .. }) => {
+                ErrorChain(&error).to_string()
+            }
             result => return result,
         };
         let cause = error.strip_prefix(&format!("{reference}: ")).unwrap_or(&error);
@@ -279,8 +282,8 @@ impl<'a> ImagePuller<'a> {
         self.store.read_json_blob(&descriptor.digest)
     }
 
-    fn pull_error(&self, error: RequestError) -> ImageError {
-        let RequestError { status, detail, retry_after_s } = error;
+    fn pull_error(&self, error: RegistryRequestError) -> ImageError {
+        let RegistryRequestError { status, detail, retry_after_s } = error;
         let (reference, cause) =
             (self.display_name.clone(), PullFailure::classify(status, &detail));
         let detail = match cause {

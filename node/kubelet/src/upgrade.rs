@@ -7,9 +7,10 @@ use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::handshake::{
-    UpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
+    HttpUpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
     requested_protocol,
 };
 use kactor_streams::query::Query;
@@ -28,11 +29,11 @@ pub enum UpgradeTarget {
     PortForward(StreamTarget),
 }
 
-impl From<UpgradeError> for KubeletApiError {
-    fn from(error: UpgradeError) -> Self {
+impl From<HttpUpgradeError> for KubeletApiError {
+    fn from(error: HttpUpgradeError) -> Self {
         match error {
-            UpgradeError::BadRequest(message) => KubeletApiError::BadRequest(message),
-            UpgradeError::Forbidden(message) => KubeletApiError::Forbidden(message),
+            HttpUpgradeError::BadRequest(message) => KubeletApiError::BadRequest(message),
+            HttpUpgradeError::Forbidden(message) => KubeletApiError::Forbidden(message),
         }
     }
 }
@@ -105,7 +106,7 @@ fn spawn_session(
         };
         let sleep = move |duration| sleep_env.sleep(duration);
         if let Err(error) = session.serve(io, &node_streams, &sleep).await {
-            tracing::debug!(%error, "kubelet API stream failed");
+            tracing::debug!(error = %ErrorChain(&error), "kubelet API stream failed");
         }
     });
 }

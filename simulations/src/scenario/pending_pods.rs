@@ -21,10 +21,10 @@ const STAYS_PENDING_AFTER: Duration = Duration::from_secs(60);
 const OWNERS_MAX: usize = 8;
 const FAILURES_MAX: usize = 10;
 
-struct PendingPod {
+struct PendingPodRecord {
     since: Duration,
     /// The pod's key, followed by those of its owners.
-    lineage: Vec<Key>,
+    owner_chain: Vec<Key>,
     /// The topmost owner, or the pod itself.
     root: ObjectTarget,
     reason: String,
@@ -33,7 +33,7 @@ struct PendingPod {
 pub(super) struct PendingPods<'a> {
     /// The `stays Pending` and `may stay Pending` expectations, with the keys of their targets.
     expectations: Vec<(&'a Expectation, Key)>,
-    pods: BTreeMap<Uid, PendingPod>,
+    pods: BTreeMap<Uid, PendingPodRecord>,
     now: Duration,
 }
 
@@ -64,20 +64,20 @@ impl<'a> PendingPods<'a> {
                 && (node.is_empty() || state.nodes_up.contains(node))
             {
                 let since = previous.get(&stored.value.uid).map_or(state.at, |it| it.since);
-                let (lineage, root) = lineage(stored, &state.objects);
-                let pending = PendingPod { since, lineage, root, reason: reason(&pod) };
+                let (owner_chain, root) = owner_chain(stored, &state.objects);
+                let pending = PendingPodRecord { since, owner_chain, root, reason: reason(&pod) };
                 self.pods.insert(stored.value.uid.clone(), pending);
             }
         }
         let expected = self.pods.values().filter(|it| self.is_expected(it));
-        state.expected_pending = expected.map(|it| it.lineage[0].clone()).collect();
+        state.expected_pending = expected.map(|it| it.owner_chain[0].clone()).collect();
     }
 
-    fn is_expected(&self, pod: &PendingPod) -> bool {
-        self.expectations.iter().any(|(_, key)| pod.lineage.contains(key))
+    fn is_expected(&self, pod: &PendingPodRecord) -> bool {
+        self.expectations.iter().any(|(_, key)| pod.owner_chain.contains(key))
     }
 
-    fn has_stayed(&self, pod: &PendingPod) -> bool {
+    fn has_stayed(&self, pod: &PendingPodRecord) -> bool {
         self.now - pod.since >= STAYS_PENDING_AFTER
     }
 
@@ -88,18 +88,18 @@ impl<'a> PendingPods<'a> {
 
     /// Returns the unmet expectations, and one failure per workload with unexpected Pending pods.
     pub fn failures(&self) -> Vec<String> {
-        let stayed: Vec<&PendingPod> =
+        let stayed: Vec<&PendingPodRecord> =
             self.pods.values().filter(|it| self.has_stayed(it)).collect();
         let unmet = self.expectations.iter().filter(|(expectation, key)| {
             matches!(expectation, Expectation::StaysPending(_))
-                && !stayed.iter().any(|it| it.lineage.contains(key))
+                && !stayed.iter().any(|it| it.owner_chain.contains(key))
         });
         let unmet =
             unmet.map(|(it, _)| format!("expected \"{it}\", but no pod of it stayed Pending"));
         let mut reported = BTreeSet::new();
         let unexpected = stayed.iter().filter(|it| !self.is_expected(it));
         let unexpected = unexpected.filter(|it| reported.insert(it.root.to_string())).map(|it| {
-            let (pod, root) = (&it.lineage[0], &it.root);
+            let (pod, root) = (&it.owner_chain[0], &it.root);
             format!(
                 "pod {}/{} stayed Pending: {}\nif that is intended, add to `expect`: {root} stays Pending",
                 pod.namespace(),
@@ -115,7 +115,7 @@ fn parse(stored: &StoredObject) -> Value {
     serde_json::from_slice(&stored.value.body).unwrap_or_default()
 }
 
-fn lineage(pod: &StoredObject, objects: &[StoredObject]) -> (Vec<Key>, ObjectTarget) {
+fn owner_chain(pod: &StoredObject, objects: &[StoredObject]) -> (Vec<Key>, ObjectTarget) {
     let (mut keys, mut object) = (vec![pod.key.clone()], parse(pod));
     while keys.len() <= OWNERS_MAX {
         let owners = json::list(&object, "metadata.ownerReferences");

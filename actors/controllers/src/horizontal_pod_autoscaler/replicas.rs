@@ -21,14 +21,14 @@ const NO_PODS: &str = "no pods returned by selector while calculating replica co
 
 /// One pod's metric value, in milli-units.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct PodSample {
+pub(super) struct PodMetricSample {
     pub value: i64,
     pub timestamp: Timestamp,
     pub window: Duration,
 }
 
 /// By pod name.
-pub(super) type PodSamples = BTreeMap<String, PodSample>;
+pub(super) type PodSamples = BTreeMap<String, PodMetricSample>;
 
 /// How far the usage ratio may deviate from 1 without scaling.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -193,7 +193,7 @@ impl ReplicaCalculator<'_> {
     }
 
     /// Whether the pod's CPU sample is not yet meaningful.
-    fn is_starting(&self, pod: &Pod, sample: &PodSample) -> bool {
+    fn is_starting(&self, pod: &Pod, sample: &PodMetricSample) -> bool {
         let (Some(ready), Some(started)) = (pod.condition("Ready"), pod.started) else {
             return true;
         };
@@ -214,7 +214,8 @@ impl ReplicaCalculator<'_> {
     ) -> Result<BTreeMap<&str, i64>, String> {
         let mut requests = BTreeMap::new();
         for pod in &self.pods {
-            let pod_level = amount(&pod.own_requests, resource).filter(|_| container.is_none());
+            let pod_level =
+                amount(pod.pod_level_requests(), resource).filter(|_| container.is_none());
             let mut sum = pod_level.unwrap_or(0);
             let containers = pod.container_requests.iter().filter(|_| pod_level.is_none());
             for it in containers.filter(|it| container.is_none_or(|name| name == it.name)) {
