@@ -4,7 +4,6 @@
 //! It limits connections, header size, and the time that it waits for a client. Draining stops accepting, lets
 //! in-flight requests finish, and closes the remaining connections after a grace period.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, TcpStream as StdStream};
 use std::pin::pin;
@@ -255,8 +254,7 @@ impl AcceptLoop {
             } else {
                 client.scanner().start_request()
             };
-            let (proxy, client) = (self.proxy.clone(), client.clone());
-            async move { Ok::<_, Infallible>(proxy.serve(request, replacements, client).await) }
+            self.proxy.clone().serve(request, &replacements, client.clone())
         });
         let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         // In this set they are only polled when they are due, and not for each request.

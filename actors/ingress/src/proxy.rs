@@ -4,7 +4,10 @@
 //! request ─► route ─► HTTPS redirect ─► certificate ─► source ─► rate limit ─► CORS preflight ─► authentication
 //!         ─► redirects ─► balancer ─► filters, mirrors ─► attempts ─► response ─► metrics, access log
 //! ```
+//!
+//! Large values are boxed or borrowed on this path, because each async function copies its arguments and its result.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -51,6 +54,7 @@ mod response;
 const MIRRORED_MAX: usize = 256;
 
 /// What the connections of one executor share. Executors share no lock on the path of a request, except a route's.
+#[repr(align(128))] // Two cores must not write to one cache line.
 struct Shard {
     config: Mutex<Arc<ActiveConfig>>,
     upstreams: Arc<Upstreams>,
@@ -124,29 +128,40 @@ impl IngressProxy {
     }
 
     /// Serves one request. Errors become error responses.
-    pub(crate) async fn serve(
-        &self,
+    pub(crate) fn serve(
+        self: Arc<Self>,
         request: Request<Incoming>,
-        replacements: Replacements,
+        replacements: &Replacements,
         client: Arc<ClientConnection>,
-    ) -> ProxyResponse {
-        let shard = &self.shards[usize::from(client.executor)];
-        let config = locked(&shard.config).clone();
+    ) -> impl Future<Output = Result<ProxyResponse, Infallible>> + use<> {
+        let config = locked(&self.shards[usize::from(client.executor)].config).clone();
         let (head, body) = request.into_parts();
         let is_http1 = head.version != Version::HTTP_2;
+        let request = ProxyRequest::new(head, replacements, &client, &config.settings);
+        self.respond(config, request, body, client, is_http1)
+    }
+
+    async fn respond(
+        self: Arc<Self>,
+        config: Arc<ActiveConfig>,
+        mut request: Result<Box<ProxyRequest>, StatusCode>,
+        body: Incoming,
+        client: Arc<ClientConnection>,
+        is_http1: bool,
+    ) -> Result<ProxyResponse, Infallible> {
+        let shard = &self.shards[usize::from(client.executor)];
         let upload = (!body.is_end_stream()).then(Arc::<Upload>::default);
-        let mut request = ProxyRequest::new(head, &replacements, &client, &config.settings);
         let table = &config.routes_at(client.destination).table;
         let active = request.as_ref().ok().and_then(|it| table.find(&it.for_routing(&it.host())));
         let metrics = active.map_or(&config.unrouted, |it| &it.metrics);
-        let mut record = RequestRecord::start(client.clone(), metrics.clone());
+        let mut record = Box::new(RequestRecord::start(client.clone(), metrics.clone()));
         if let Ok(request) = &mut request {
             request.headers.entry(&REQUEST_ID).or_insert_with(|| shard.next_request_id());
             let is_logged = active.and_then(|it| it.route.policies.has_access_log);
             record.log =
                 is_logged.unwrap_or(config.settings.has_access_log).then(|| LogEntry::new(request));
         }
-        let mut response = match (request, active) {
+        let mut response = match (&mut request, active) {
             (Ok(request), Some(active)) => {
                 let route = &active.route;
                 let cors = route
@@ -167,7 +182,7 @@ impl IngressProxy {
                 response
             }
             (Ok(_), None) => status_response(StatusCode::NOT_FOUND),
-            (Err(status), _) => status_response(status),
+            (Err(status), _) => status_response(*status),
         };
         if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             if upload.is_none_or(|it| it.is_complete.load(Ordering::Relaxed)) {
@@ -180,13 +195,13 @@ impl IngressProxy {
         record.status = response.status().as_u16();
         record.set_busy(false);
         response.body_mut().record = Some(record);
-        response
+        Ok(response)
     }
 
     async fn serve_route(
         &self,
         Routed { shard, config, active, upload }: Routed<'_>,
-        mut request: ProxyRequest,
+        request: &mut ProxyRequest,
         body: Incoming,
         record: &mut RequestRecord,
         cookies: &mut Vec<HeaderValue>,
@@ -199,11 +214,11 @@ impl IngressProxy {
         if let Some(status) = route.fixed_status {
             return Err(status);
         }
-        if let Some(redirect) = redirects::to_https(route, &request) {
+        if let Some(redirect) = redirects::to_https(route, request) {
             return Ok(redirect);
         }
-        access::check_certificate(active, &mut request)?;
-        access::check_source(&route.policies, &request)?;
+        access::check_certificate(active, request)?;
+        access::check_source(&route.policies, request)?;
         if let Some(limiter) = &active.limiter {
             record.permit = limiter.admit(request.origin.address, record.started_at)?;
         }
@@ -217,13 +232,11 @@ impl IngressProxy {
         }
         if access::has_authentication(&route.policies) {
             let authenticator = Authenticator { config, upstreams, passwords: &self.passwords };
-            if let Some(refusal) =
-                Box::pin(authenticator.refusal(active, &mut request, cookies)).await
-            {
+            if let Some(refusal) = Box::pin(authenticator.refusal(active, request, cookies)).await {
                 return Ok(refusal);
             }
         }
-        if let Some(mut redirect) = redirects::of_route(route, &request)? {
+        if let Some(mut redirect) = redirects::of_route(route, request)? {
             route.response_headers.apply(redirect.headers_mut());
             return Ok(redirect);
         }

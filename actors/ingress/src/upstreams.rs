@@ -15,18 +15,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::client::conn::{TrySendError, http1, http2};
+use hyper::client::conn::{TrySendError, http2};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::env::{Env, Executor};
 
 pub(crate) use self::connect::{Endpoint, Stream, connect};
+use self::http1_connection::Http1Connection;
 use self::http1_stream::Http1Stream;
 use crate::request_body::RequestBody;
 use crate::route_table::BackendProtocol;
 use crate::sync::locked;
 
 mod connect;
+mod http1_connection;
 mod http1_stream;
 
 /// Shorter than the idle timeout of common servers (Node.js: 5 s), because a request that races with the server's close
@@ -35,8 +37,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum idle connections per endpoint and executor.
 const IDLE_MAX: usize = 256;
-/// Limits a response's head, and the memory of one connection.
-const BUFFER_BYTES_MAX: usize = 128 * 1024;
 /// gRPC servers close a connection that pings more often.
 const PING_INTERVAL: Duration = Duration::from_secs(300);
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
@@ -69,32 +69,15 @@ pub(crate) enum ConnectionChoice<'a> {
     RawTarget(&'a [u8]),
 }
 
-struct Http1Connection {
+struct PooledConnection {
     key: PoolKey,
-    sender: http1::SendRequest<RequestBody>,
-    /// `None` once the connection has closed or was upgraded.
-    driver: Option<BoxFuture<hyper::Result<()>>>,
-}
-
-impl Http1Connection {
-    /// Reads and writes as far as possible. An error reaches the request or its response body.
-    fn drive(&mut self, context: &mut Context<'_>) {
-        if self.driver.as_mut().is_some_and(|it| it.as_mut().poll(context).is_ready()) {
-            self.driver = None;
-        }
-    }
-
-    /// Whether the last exchange has finished and the backend has not closed the connection.
-    fn is_reusable(&mut self) -> bool {
-        self.drive(&mut Context::from_waker(Waker::noop()));
-        self.driver.is_some() && self.sender.is_ready()
-    }
+    http1: Http1Connection,
 }
 
 #[derive(Default)]
 struct PoolState {
     /// Each connection with its expiry time, the most recently used one last.
-    idle: BTreeMap<PoolKey, Vec<(Duration, Http1Connection)>>,
+    idle: BTreeMap<PoolKey, Vec<(Duration, Box<PooledConnection>)>>,
     /// Each is shared by all requests to its endpoint.
     http2: BTreeMap<PoolKey, (Duration, http2::SendRequest<RequestBody>)>,
     has_sweeper: bool,
@@ -115,13 +98,13 @@ impl Upstreams {
         self: &Arc<Self>,
         endpoint: Endpoint<'_>,
         choice: ConnectionChoice<'_>,
-        mut request: Request<RequestBody>,
+        mut request: Box<Request<RequestBody>>,
     ) -> Result<Response<UpstreamBody>, UpstreamError> {
         let key = (endpoint.address, endpoint.tls.map_or(0, |it| it.id));
         let may_reuse = matches!(choice, ConnectionChoice::Pooled);
         // The rarer paths are boxed to keep the future of every request small.
         if endpoint.protocol == BackendProtocol::Http2 {
-            return Box::pin(self.send_http2(key, endpoint, may_reuse, request)).await;
+            return Box::pin(self.send_http2(key, endpoint, may_reuse, *request)).await;
         }
         loop {
             let pooled = may_reuse.then(|| self.check_out(key)).flatten();
@@ -132,22 +115,24 @@ impl Upstreams {
                     let start = request_start(&request, choice);
                     match Box::pin(self.connect_http1(key, endpoint, start)).await {
                         Ok(connection) => connection,
-                        Err(error) => return Err(UpstreamError::Unsent(Box::new(request), error)),
+                        Err(error) => return Err(UpstreamError::Unsent(request, error)),
                     }
                 }
             };
-            let mut response = pin!(connection.sender.try_send_request(request));
+            let mut response = pin!(connection.http1.sender.try_send_request(*request));
             let response = poll_fn(|context| {
-                connection.drive(context);
-                response.as_mut().poll(context)
+                connection.http1.poll_output(context, |it| response.as_mut().poll(it))
             });
-            match response.await.map_err(|it| UpstreamError::new(it, was_reused)) {
+            match response.await {
                 Ok(response) => {
                     let lease = Some((connection, self.clone()));
                     return Ok(response.map(|incoming| UpstreamBody { incoming, lease }));
                 }
-                Err(UpstreamError::Unsent(unsent, _)) if was_reused => request = *unsent,
-                Err(error) => return Err(error),
+                Err(error) => match UpstreamError::new(error, was_reused) {
+                    // hyper reads before it writes, so it returns the request if the backend has closed the connection.
+                    UpstreamError::Unsent(unsent, _) if was_reused => request = unsent,
+                    error => return Err(error),
+                },
             }
         }
     }
@@ -157,15 +142,12 @@ impl Upstreams {
         key: PoolKey,
         endpoint: Endpoint<'_>,
         start: Option<(Vec<u8>, usize)>,
-    ) -> io::Result<Http1Connection> {
+    ) -> io::Result<Box<PooledConnection>> {
         let mut stream = Http1Stream::new(connect(&self.env, endpoint).await?);
         if let Some((start, n_replaced)) = start {
             stream.replace_start(&start, n_replaced).await?;
         }
-        let mut builder = http1::Builder::new();
-        let handshake = builder.max_buf_size(BUFFER_BYTES_MAX).handshake(TokioIo::new(stream));
-        let (sender, connection) = handshake.await.map_err(io::Error::other)?;
-        Ok(Http1Connection { key, sender, driver: Some(Box::pin(connection.with_upgrades())) })
+        Ok(Box::new(PooledConnection { key, http1: Http1Connection::handshake(stream).await? }))
     }
 
     async fn send_http2(
@@ -220,17 +202,13 @@ impl Upstreams {
         Ok(sender)
     }
 
-    fn check_out(&self, key: PoolKey) -> Option<Http1Connection> {
-        let now = self.env.monotonic();
-        loop {
-            let (expires_at, mut connection) = locked(&self.state).idle.get_mut(&key)?.pop()?;
-            if now < expires_at && connection.is_reusable() {
-                return Some(connection);
-            }
-        }
+    fn check_out(&self, key: PoolKey) -> Option<Box<PooledConnection>> {
+        let (expires_at, connection) = locked(&self.state).idle.get_mut(&key)?.pop()?;
+        // If the newest has expired, so have the others, which the sweeper closes.
+        (self.env.monotonic() < expires_at).then_some(connection)
     }
 
-    fn check_in(self: &Arc<Self>, connection: Http1Connection) {
+    fn check_in(self: &Arc<Self>, connection: Box<PooledConnection>) {
         let expires_at = self.env.monotonic() + IDLE_TIMEOUT;
         let mut state = locked(&self.state);
         let idle = state.idle.entry(connection.key).or_default();
@@ -278,21 +256,17 @@ fn request_start(
 /// The body of a backend's response. When it is dropped, a connection that has finished returns to the pool.
 pub(crate) struct UpstreamBody {
     incoming: Incoming,
-    lease: Option<(Http1Connection, Arc<Upstreams>)>,
+    lease: Option<(Box<PooledConnection>, Arc<Upstreams>)>,
 }
 
 impl UpstreamBody {
-    fn drive(&mut self, context: &mut Context<'_>) {
-        if let Some((connection, _)) = &mut self.lease {
-            connection.drive(context);
-        }
-    }
-
     /// Takes over the connection after a 101 response.
     pub async fn upgrade(&mut self, mut upgrade: OnUpgrade) -> hyper::Result<Upgraded> {
-        poll_fn(|context| {
-            self.drive(context);
-            Pin::new(&mut upgrade).poll(context)
+        poll_fn(|context| match &mut self.lease {
+            Some((connection, _)) => {
+                connection.http1.poll_output(context, |it| Pin::new(&mut upgrade).poll(it))
+            }
+            None => Pin::new(&mut upgrade).poll(context),
         })
         .await
     }
@@ -312,14 +286,17 @@ impl Body for UpstreamBody {
     type Error = hyper::Error;
 
     fn poll_frame(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        if let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) {
-            return Poll::Ready(frame);
+        let Self { incoming, lease } = self.get_mut();
+        let mut poll = |context: &mut Context<'_>| Pin::new(&mut *incoming).poll_frame(context);
+        let Some((connection, _)) = lease else { return poll(context) };
+        // The first chunk usually arrives with the head.
+        match poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Pending => connection.http1.poll_output(context, poll),
+            frame => frame,
         }
-        self.drive(context);
-        Pin::new(&mut self.incoming).poll_frame(context)
     }
 
     fn is_end_stream(&self) -> bool {
@@ -334,7 +311,7 @@ impl Body for UpstreamBody {
 impl Drop for UpstreamBody {
     fn drop(&mut self) {
         if let Some((mut connection, pool)) = self.lease.take()
-            && connection.is_reusable()
+            && connection.http1.release()
         {
             pool.check_in(connection);
         }

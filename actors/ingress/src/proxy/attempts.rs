@@ -60,9 +60,9 @@ impl OutboundHead {
         protocol: BackendProtocol,
         is_tls: bool,
         body: RequestBody,
-    ) -> Option<Request<RequestBody>> {
+    ) -> Option<Box<Request<RequestBody>>> {
         let (mut headers, is_empty) = (self.headers, body.is_end_stream());
-        let mut request = Request::new(body);
+        let mut request = Box::new(Request::new(body));
         match protocol {
             BackendProtocol::Http1 => {
                 headers.insert(HOST, self.host);
@@ -89,9 +89,10 @@ impl OutboundHead {
     }
 }
 
-fn copy_for_retry(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
-    let mut copy =
-        Request::new(request.body().try_clone().filter(|_| request.method().is_idempotent())?);
+fn copy_for_retry(request: &Request<RequestBody>) -> Option<Box<Request<RequestBody>>> {
+    let mut copy = Box::new(Request::new(
+        request.body().try_clone().filter(|_| request.method().is_idempotent())?,
+    ));
     (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
     (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
     Some(copy)
@@ -133,7 +134,7 @@ impl<'a> Attempts<'a> {
 
     pub async fn send(
         &self,
-        mut head: OutboundHead,
+        mut head: Box<OutboundHead>,
         body: RequestBody,
     ) -> Result<BackendResponse, StatusCode> {
         let Destination { backend, state, .. } = self.destination;
@@ -170,7 +171,7 @@ impl<'a> Attempts<'a> {
                 }
                 Err(UpstreamError::Unsent(unsent, error)) => {
                     tracing::debug!(%address, error = %ErrorChain(&error), "failed to connect to backend");
-                    request = *unsent;
+                    request = unsent;
                 }
                 Err(UpstreamError::Lost { error, was_reused }) => {
                     tracing::debug!(%address, error = %ErrorChain(&error), "backend did not respond");

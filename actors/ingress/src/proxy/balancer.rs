@@ -54,8 +54,10 @@ impl<'a> Destination<'a> {
 
     /// Returns the index of the endpoint to try first. There must be endpoints.
     pub fn first_endpoint(&self) -> usize {
-        let next = || (self.state.turns.next() % self.backend.endpoints.len() as u64) as usize;
-        self.pinned.unwrap_or_else(next)
+        self.pinned.unwrap_or_else(|| match self.backend.endpoints.len() as u64 {
+            1 => 0,
+            n_endpoints => (self.state.turns.next() % n_endpoints) as usize,
+        })
     }
 
     /// Returns the `Set-Cookie` header, unless the client is already pinned to this endpoint.
@@ -89,7 +91,9 @@ impl Balancer {
                 pin.and_then(|pin| state.cookie_values.iter().position(|it| it.as_bytes() == pin));
             Destination { backend, state, pinned }
         };
-        let turn = self.turns.next();
+        // All executors write to the counter, so it is used only if there is a choice.
+        let has_choice = route.backends.len() > 1 || self.canary.is_some();
+        let turn = if has_choice { self.turns.next() } else { 0 };
         let index = choose_by_weight(&route.backends, turn)?;
         let primary = destination(&route.backends[index], &self.backends[index]);
         let canary = route.policies.canary.as_ref().zip(self.canary.as_ref());

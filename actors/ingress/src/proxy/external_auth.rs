@@ -112,7 +112,7 @@ impl AuthCheck<'_> {
             None => self.own_route(request, &url, &mut head).ok_or(AuthError::NoRoute)?,
         };
         let attempts = Attempts::limited(self.upstreams, destination, TIMEOUT);
-        attempts.send(head, RequestBody::empty()).await.map_err(AuthError::Status)
+        attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Status)
     }
 
     fn head(&self, request: &ProxyRequest, url: &Uri) -> Option<OutboundHead> {

@@ -40,9 +40,10 @@ pub(super) struct Forwarder<'a> {
 }
 
 impl Forwarder<'_> {
+    /// Takes the headers out of `request`.
     pub async fn forward(
         &self,
-        request: ProxyRequest,
+        request: &mut ProxyRequest,
         incoming: Incoming,
         record: &mut RequestRecord,
     ) -> Result<ProxyResponse, StatusCode> {
@@ -54,17 +55,19 @@ impl Forwarder<'_> {
             .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
         let mut body = match self.upload {
             Some(upload) => {
-                Box::pin(self.prepare_body(&request, destination, incoming, upload)).await?
+                Box::pin(self.prepare_body(request, destination, incoming, upload)).await?
             }
             None => RequestBody::empty(),
         };
-        let target = request.target();
-        let ProxyRequest {
-            client, origin, method, raw_target, host_header, headers, upgrade, ..
-        } = request;
-        let (upgrade, upgraded_client) = upgrade.unzip();
-        let mut head =
-            OutboundHead { method, target, raw_target, host: host_header, headers, upgrade };
+        let (upgrade, upgraded_client) = request.upgrade.take().unzip();
+        let mut head = Box::new(OutboundHead {
+            method: request.method.clone(),
+            target: request.target(),
+            raw_target: request.raw_target.take(),
+            host: request.host_header.clone(),
+            headers: std::mem::take(&mut request.headers),
+            upgrade,
+        });
         head.apply_filters(route)?;
         self.send_to_mirrors(&head, &mut body);
         let (upstreams, upload, started_at) = (self.upstreams, self.upload, record.started_at);
@@ -74,7 +77,7 @@ impl Forwarder<'_> {
         record.endpoint = Some(destination.backend.endpoints[endpoint]);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let upgraded_client = upgraded_client.ok_or(StatusCode::BAD_GATEWAY)?;
-            Box::pin(self.tunnel(client, upgraded_client, &mut response)).await?;
+            Box::pin(self.tunnel(request.client.clone(), upgraded_client, &mut response)).await?;
         } else {
             headers::clean_response(response.headers_mut());
         }
@@ -84,7 +87,7 @@ impl Forwarder<'_> {
             && let Some(cookie) = destination.affinity_cookie(
                 affinity,
                 endpoint,
-                origin.entrypoint == Entrypoint::Https,
+                request.origin.entrypoint == Entrypoint::Https,
             )
         {
             headers.append(SET_COOKIE, cookie);
@@ -139,7 +142,7 @@ impl Forwarder<'_> {
             let Ok(permit) = self.mirror_permits.clone().try_acquire_owned() else { return };
             let Some(body) = body.mirror() else { return };
             let (upstreams, backend, head) =
-                (self.upstreams.clone(), mirror.backend.clone(), head.clone());
+                (self.upstreams.clone(), mirror.backend.clone(), Box::new(head.clone()));
             // The task outlives this configuration, so it gets its own state, which starts at the mirror's turn.
             let turns = Turns::starting_at(state.turns.next());
             let state = BackendState { turns, tls: state.tls.clone(), cookie_values: Vec::new() };

@@ -50,29 +50,35 @@ fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     values.flat_map(|it| it.split(',')).map(str::trim)
 }
 
-fn remove_named_by_connection(headers: &mut HeaderMap) {
+/// Removes `Connection` and the headers that it names.
+fn remove_connection(headers: &mut HeaderMap) {
     let is_usual =
-        |it: &str| it.eq_ignore_ascii_case("keep-alive") || it.eq_ignore_ascii_case("close");
-    let named = connection_options(headers).filter(|it| !is_usual(it));
-    let named: Vec<HeaderName> = named.filter_map(|it| it.parse().ok()).collect();
-    for name in named {
-        headers.remove(name);
+        |it: &[u8]| it.eq_ignore_ascii_case(b"keep-alive") || it.eq_ignore_ascii_case(b"close");
+    if !headers.get_all(CONNECTION).iter().all(|it| is_usual(it.as_bytes())) {
+        let named = connection_options(headers).filter(|it| !is_usual(it.as_bytes()));
+        let named: Vec<HeaderName> = named.filter_map(|it| it.parse().ok()).collect();
+        for name in named {
+            headers.remove(name);
+        }
     }
+    headers.remove(CONNECTION);
 }
 
 pub(super) fn clean_request(headers: &mut HeaderMap, is_from_trusted_proxy: bool) {
-    // Keep `TE: trailers`: gRPC requires it, and it is not specific to this connection.
-    let accepts_trailers = headers.get(TE).is_some_and(|it| it == "trailers");
-    remove_named_by_connection(headers);
     // hyper answers `Expect: 100-continue` when the body is first read.
-    remove_where(headers, |it| {
-        is_hop_by_hop(it) || it == "expect" || is_reserved(it, is_from_trusted_proxy)
-    });
-    if accepts_trailers {
-        headers.insert(TE, HeaderValue::from_static("trailers"));
+    let is_removed =
+        |it: &str| is_hop_by_hop(it) || it == "expect" || is_reserved(it, is_from_trusted_proxy);
+    if headers.keys().any(|it| is_removed(it.as_str())) {
+        // Keep `TE: trailers`: gRPC requires it, and it is not specific to this connection.
+        let accepts_trailers = headers.get(TE).is_some_and(|it| it == "trailers");
+        remove_connection(headers);
+        remove_where(headers, is_removed);
+        if accepts_trailers {
+            headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
     }
     // Over HTTP/2, browsers send each cookie as its own field. Backends expect one (RFC 9113, 8.2.3).
-    if headers.get_all(COOKIE).iter().nth(1).is_some() {
+    if headers.len() > headers.keys_len() && headers.get_all(COOKIE).iter().nth(1).is_some() {
         let cookies: Vec<&[u8]> =
             headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::try_from(cookies.join(b"; ".as_slice()));
@@ -85,7 +91,7 @@ pub(super) fn clean_response(headers: &mut HeaderMap) {
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
-    remove_named_by_connection(headers);
+    remove_connection(headers);
     remove_where(headers, is_hop_by_hop);
 }
 

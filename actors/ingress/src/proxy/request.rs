@@ -39,7 +39,7 @@ impl ProxyRequest {
         replacements: &Replacements,
         client: &Arc<ClientConnection>,
         settings: &ProxySettings,
-    ) -> Result<Self, StatusCode> {
+    ) -> Result<Box<Self>, StatusCode> {
         if head.method == Method::CONNECT {
             return Err(StatusCode::METHOD_NOT_ALLOWED);
         }
@@ -59,7 +59,7 @@ impl ProxyRequest {
         headers::clean_request(&mut headers, origin.is_from_trusted_proxy);
         forwarded::set_headers(&mut headers, &origin, client, &authority, &host_header);
         let (client, method, uri) = (client.clone(), head.method, head.uri);
-        Ok(Self {
+        Ok(Box::new(Self {
             client,
             origin,
             method,
@@ -69,7 +69,7 @@ impl ProxyRequest {
             host_header,
             headers,
             upgrade,
-        })
+        }))
     }
 
     /// Returns the host in lowercase, without a port or a final dot.

@@ -99,7 +99,7 @@ enum Content {
 pub(crate) struct ResponseBody {
     content: Content,
     /// Completed when the body is dropped.
-    pub(super) record: Option<RequestRecord>,
+    pub(super) record: Option<Box<RequestRecord>>,
 }
 
 impl ResponseBody {

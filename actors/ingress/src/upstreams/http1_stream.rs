@@ -4,7 +4,7 @@
 //!   the request has begun.
 //! - A request target that hyper cannot represent is sent in place of the one that hyper writes.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -28,13 +28,6 @@ impl Http1Stream {
         self.n_to_skip = n_replaced;
         self.stream.write_all(start).await
     }
-
-    /// One task both reads and writes, so waking the writer resumes the reader.
-    fn allow_reads(&mut self, context: &Context<'_>) {
-        if !std::mem::replace(&mut self.has_written, true) {
-            context.waker().wake_by_ref();
-        }
-    }
 }
 
 impl AsyncRead for Http1Stream {
@@ -50,36 +43,23 @@ impl AsyncRead for Http1Stream {
     }
 }
 
+/// Without vectored writes, hyper sends one buffer with `send`, which is cheaper than `writev` for a small request.
 impl AsyncWrite for Http1Stream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.allow_reads(context);
+        // One task both reads and writes, so waking the writer resumes the reader.
+        if !std::mem::replace(&mut self.has_written, true) {
+            context.waker().wake_by_ref();
+        }
         let n_skipped = self.n_to_skip.min(bytes.len());
         if n_skipped == 0 {
             return Pin::new(&mut self.stream).poll_write(context, bytes);
         }
         self.n_to_skip -= n_skipped;
         Poll::Ready(Ok(n_skipped))
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        if self.n_to_skip > 0 {
-            let first = slices.iter().find(|it| !it.is_empty());
-            return self.poll_write(context, first.map_or(&[][..], |it| it));
-        }
-        self.allow_reads(context);
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
