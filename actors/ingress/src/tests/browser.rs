@@ -1,7 +1,11 @@
 //! Logs in to a site with several cookies in Chromium, which uses HTTP/2 and sends each cookie as its own field.
 
+use std::process::Command;
+
+use nix::sched::{CloneFlags, unshare};
+
 use super::backend::{Message, MockBackend};
-use super::harness::{Cluster, run};
+use super::harness::{Cluster, has_program, run};
 
 const FORM: &str = "<form method=post action=/login><input name=user value=ada></form><script>document.forms[0].submit()</script>";
 
@@ -24,8 +28,15 @@ fn site(request: &Message) -> Option<String> {
 }
 
 #[test]
-#[ignore = "needs Debian's chromium; run with: cargo test -p kactor-ingress -- --ignored chromium"]
 fn chromium_logs_in_with_several_cookies() {
+    if !has_program("chromium") || !has_program("ip") {
+        return;
+    }
+    // Chromium aborts its requests when an address of the machine changes, which the container tests cause. Those need
+    // the same privilege as this call.
+    if unshare(CloneFlags::CLONE_NEWNET).is_ok() {
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+    }
     run(|env| async move {
         let mut cluster = Cluster::default();
         cluster.service("shop", &[MockBackend::start_with(&env, "shop", None, site).await.port]);
@@ -36,6 +47,9 @@ fn chromium_logs_in_with_several_cookies() {
             "--headless",
             "--no-sandbox",
             "--disable-gpu",
+            "--disable-dev-shm-usage",
+            "--disable-component-update",
+            "--no-first-run",
             "--disable-background-networking",
             "--no-proxy-server",
         ]);
@@ -43,6 +57,7 @@ fn chromium_logs_in_with_several_cookies() {
         command.arg(format!("--user-data-dir={}", profile.path().display()));
         command.arg("--host-resolver-rules=MAP shop.test 127.0.0.1, MAP * ~NOTFOUND");
         command.arg(format!("https://shop.test:{}/", served.https.address().port()));
+        command.env("HOME", profile.path());
         let output = command.kill_on_drop(true).output().await.expect("failed to run chromium");
         let page = String::from_utf8_lossy(&output.stdout);
         assert!(
