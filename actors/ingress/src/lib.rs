@@ -35,6 +35,7 @@ mod upstreams;
 mod url_template;
 mod withdrawal;
 mod workers;
+mod write_batcher;
 
 pub use config::{ProxyConfig, ProxySettings};
 pub use controller::{IngressConfig, start};

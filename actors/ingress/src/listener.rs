@@ -197,6 +197,7 @@ impl AcceptLoop {
         let timeout = config.settings.client_timeout.unwrap_or(CLIENT_TIMEOUT);
         let established = Box::pin(establish(
             &self.env,
+            self.proxy.batcher(executor),
             &config,
             &self.clients,
             self.entrypoint,

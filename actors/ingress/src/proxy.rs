@@ -32,6 +32,7 @@ use crate::request_line::Replacements;
 use crate::sync::locked;
 use crate::tls::IngressTlsError;
 use crate::upstreams::Upstreams;
+use crate::write_batcher::WriteBatcher;
 
 mod access;
 mod active_config;
@@ -120,6 +121,10 @@ impl IngressProxy {
 
     pub(crate) fn config(&self) -> Arc<ActiveConfig> {
         locked(&self.shards[0].config).clone()
+    }
+
+    pub(crate) fn batcher(&self, executor: u8) -> &WriteBatcher {
+        &self.shards[usize::from(executor)].upstreams.batcher
     }
 
     /// Renders the proxy's metrics in the Prometheus text format. All names start with `kactor_ingress_`.

@@ -26,6 +26,7 @@ use self::http1_stream::Http1Stream;
 use crate::request_body::RequestBody;
 use crate::route_table::BackendProtocol;
 use crate::sync::locked;
+use crate::write_batcher::WriteBatcher;
 
 mod connect;
 mod http1_connection;
@@ -86,12 +87,15 @@ struct PoolState {
 pub(crate) struct Upstreams {
     pub env: Env,
     pub executor: Executor,
+    /// Also used by the executor's client connections.
+    pub batcher: WriteBatcher,
     state: Mutex<PoolState>,
 }
 
 impl Upstreams {
     pub fn new(env: &Env, executor: Executor) -> Arc<Self> {
-        Arc::new(Self { env: env.clone(), executor, state: Mutex::default() })
+        let batcher = WriteBatcher::start(env, executor);
+        Arc::new(Self { env: env.clone(), executor, batcher, state: Mutex::default() })
     }
 
     pub async fn send(
@@ -143,7 +147,7 @@ impl Upstreams {
         endpoint: Endpoint<'_>,
         start: Option<(Vec<u8>, usize)>,
     ) -> io::Result<Box<PooledConnection>> {
-        let mut stream = Http1Stream::new(connect(&self.env, endpoint).await?);
+        let mut stream = Http1Stream::new(connect(&self.env, &self.batcher, endpoint).await?);
         if let Some((start, n_replaced)) = start {
             stream.replace_start(&start, n_replaced).await?;
         }
@@ -185,7 +189,7 @@ impl Upstreams {
         key: PoolKey,
         endpoint: Endpoint<'_>,
     ) -> io::Result<http2::SendRequest<RequestBody>> {
-        let stream = connect(&self.env, endpoint).await?;
+        let stream = connect(&self.env, &self.batcher, endpoint).await?;
         let mut builder =
             http2::Builder::new(HyperExecutor { env: self.env.clone(), executor: self.executor });
         builder

@@ -19,6 +19,7 @@ use crate::route_table::{BackendProtocol, Entrypoint, is_in_networks};
 use crate::sockets;
 use crate::tls::ClientIdentity;
 use crate::upstreams::{Endpoint, Stream, connect};
+use crate::write_batcher::WriteBatcher;
 
 /// Maximum size of a PROXY protocol header or a ClientHello.
 const PREAMBLE_BYTES_MAX: usize = 64 * 1024;
@@ -40,6 +41,7 @@ pub(super) enum Established {
 
 pub(super) async fn establish(
     env: &Env,
+    batcher: &WriteBatcher,
     config: &ActiveConfig,
     clients: &ClientLimiter,
     entrypoint: Entrypoint,
@@ -52,12 +54,13 @@ pub(super) async fn establish(
     }
     let slot = clients.admit(address, &config.settings);
     let slot = slot.ok_or_else(|| io::Error::other("the client has too many connections"))?;
-    Ok((negotiate(env, config, entrypoint, (stream, buffer), address).await?, slot))
+    Ok((negotiate(env, batcher, config, entrypoint, (stream, buffer), address).await?, slot))
 }
 
 /// `buffer` has what was already read from the stream.
 async fn negotiate(
     env: &Env,
+    batcher: &WriteBatcher,
     config: &ActiveConfig,
     entrypoint: Entrypoint,
     (mut stream, mut buffer): (TcpStream, Vec<u8>),
@@ -68,7 +71,7 @@ async fn negotiate(
         sockets::original_destination(&stream, local_address).unwrap_or(local_address);
     if entrypoint == Entrypoint::Http {
         return Ok(Established::Http {
-            stream: Box::new(stream),
+            stream: Box::new(batcher.wrap(stream)),
             unread: buffer.into(),
             address,
             local_address,
@@ -80,6 +83,7 @@ async fn negotiate(
     let name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
     match config.routes_at(destination).decide_tls(name.trim_end_matches('.'), local_address) {
         TlsDecision::Terminate(tls, validator) => {
+            let stream = batcher.wrap(stream);
             let stream = StartHandshake::from_parts(hello, stream).into_stream(tls.clone()).await?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let now = UnixTime::since_unix_epoch(Duration::from_millis(env.wall().0));
@@ -102,7 +106,7 @@ async fn negotiate(
                     tls: None,
                     connect_timeout: None,
                 };
-                match connect(env, endpoint).await {
+                match connect(env, batcher, endpoint).await {
                     Ok(mut backend) => {
                         backend.write_all(&buffer).await?;
                         return Ok(Established::Passthrough { client: stream, backend });

@@ -13,13 +13,13 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use x509_parser::extensions::GeneralName;
 
 use super::{IngressTlsError, ServerCertificate, parse_roots};
 use crate::route_table::{BackendProtocol, BackendTls, BackendTrust, SubjectAltName};
+use crate::write_batcher::BatchedSocket;
 
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
@@ -70,10 +70,10 @@ impl BackendConnector {
 
     pub async fn connect(
         &self,
-        stream: TcpStream,
+        stream: BatchedSocket,
         address: IpAddr,
         protocol: BackendProtocol,
-    ) -> io::Result<TlsStream<TcpStream>> {
+    ) -> io::Result<TlsStream<BatchedSocket>> {
         let connector = match protocol {
             BackendProtocol::Http1 => &self.http1,
             BackendProtocol::Http2 => &self.http2,

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 use crate::route_table::BackendProtocol;
 use crate::sockets;
 use crate::tls::BackendConnector;
+use crate::write_batcher::WriteBatcher;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -30,10 +31,15 @@ pub(crate) struct Endpoint<'a> {
     pub connect_timeout: Option<Duration>,
 }
 
-pub(crate) async fn connect(env: &Env, endpoint: Endpoint<'_>) -> io::Result<Box<dyn Stream>> {
+pub(crate) async fn connect(
+    env: &Env,
+    batcher: &WriteBatcher,
+    endpoint: Endpoint<'_>,
+) -> io::Result<Box<dyn Stream>> {
     let connected = pin!(async {
         let stream = TcpStream::connect(endpoint.address).await?;
         sockets::configure(&stream)?;
+        let stream = batcher.wrap(stream);
         let stream: Box<dyn Stream> = match endpoint.tls {
             Some(tls) => {
                 Box::new(tls.connect(stream, endpoint.address.ip(), endpoint.protocol).await?)

@@ -91,3 +91,70 @@ impl Http1Connection {
         self.driver.is_some() && self.sender.is_ready()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::pin::pin;
+
+    use futures::FutureExt;
+    use http::Request;
+    use tokio::io::{AsyncWriteExt, DuplexStream};
+
+    use super::*;
+    use crate::tests::harness::run;
+
+    const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+
+    /// Returns a connection that has finished one exchange, and the backend's end of it.
+    async fn used_connection() -> (Http1Connection, DuplexStream) {
+        let (near, mut backend) = tokio::io::duplex(1024);
+        let mut connection =
+            Http1Connection::handshake(Http1Stream::new(Box::new(near))).await.unwrap();
+        backend.write_all(RESPONSE).await.unwrap();
+        let mut response = pin!(connection.sender.send_request(Request::new(RequestBody::empty())));
+        poll_fn(|context| connection.poll_output(context, |it| response.poll_unpin(it)))
+            .await
+            .unwrap();
+        assert!(connection.release());
+        (connection, backend)
+    }
+
+    #[test]
+    fn only_the_backends_response_wakes_the_task() {
+        run(|_| async {
+            let (mut connection, mut backend) = used_connection().await;
+            let task = Arc::<WakeRelay>::default();
+            let (waker, was_woken) =
+                (Waker::from(task.clone()), || task.is_woken.swap(false, Ordering::Relaxed));
+            let mut response =
+                pin!(connection.sender.send_request(Request::new(RequestBody::empty())));
+            let mut poll = || {
+                connection.poll_output(&Context::from_waker(&waker), |it| response.poll_unpin(it))
+            };
+            assert!(poll().is_pending() && !was_woken());
+            backend.write_all(RESPONSE).await.unwrap();
+            assert!(was_woken());
+            assert!(matches!(poll(), Poll::Ready(Ok(_))));
+            assert!(connection.release() && !was_woken());
+        });
+    }
+
+    #[test]
+    fn request_is_returned_if_the_backend_closed_or_wrote_while_idle() {
+        run(|_| async {
+            for unexpected in [b"", RESPONSE] {
+                let (mut connection, mut backend) = used_connection().await;
+                backend.write_all(unexpected).await.unwrap();
+                backend.shutdown().await.unwrap();
+                let mut response =
+                    pin!(connection.sender.try_send_request(Request::new(RequestBody::empty())));
+                let result = poll_fn(|context| {
+                    connection.poll_output(context, |it| response.poll_unpin(it))
+                })
+                .await;
+                assert!(result.is_err_and(|it| it.message().is_some()));
+            }
+        });
+    }
+}

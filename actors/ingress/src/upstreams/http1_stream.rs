@@ -43,7 +43,6 @@ impl AsyncRead for Http1Stream {
     }
 }
 
-/// Without vectored writes, hyper sends one buffer with `send`, which is cheaper than `writev` for a small request.
 impl AsyncWrite for Http1Stream {
     fn poll_write(
         mut self: Pin<&mut Self>,
