@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     // started or any flag is parsed.
     let argv: Vec<String> = std::env::args().skip(1).collect();
     match argv.first().map(String::as_str) {
-        Some("shim") => return kactor_embedded::shim_main(&argv[1..]),
+        Some("shim") => return kactor_embedded::shim_main(&argv[1..], heap::trim),
         Some("pause") => return kactor_docker::pause_main(),
         Some(kactor_host::dataplane::COMMAND) => return dataplane::main(&argv[1..]),
         Some(upgrade_trial::COMMAND) => return upgrade_trial::supervisor_main(&argv[1..]),

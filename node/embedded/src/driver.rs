@@ -6,6 +6,7 @@
 //! asynchronous.
 
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,8 +25,9 @@ use kactor_images::error::driver_error;
 use kactor_images::registry::hosts::RegistryHosts;
 use kactor_images::{ImageStore, archive};
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Command, Env, Executor};
+use kactor_runtime::env::{Env, Executor};
 use kactor_volumes::usage;
+use tokio::io::AsyncReadExt;
 
 use crate::apparmor;
 use crate::cgroups::{Hierarchy, pod_path};
@@ -37,6 +39,7 @@ use crate::sealed_executable::SealedExecutable;
 mod connection;
 mod declared_volumes;
 mod image_volume;
+mod launcher_client;
 mod pid_target;
 mod prepare;
 mod pulls;
@@ -81,9 +84,10 @@ pub struct EmbeddedConfig {
 /// The first Linux version with `mount_setattr`, which every container mount needs.
 pub const LINUX_MIN: (u32, u32) = (5, 12);
 
-/// How many times to poll for a starting shim, at `SHIM_POLL_INTERVAL`.
-const SHIM_START_TRIES: u32 = 1000;
-const SHIM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The limit for forking a shim, and again for its setup.
+const SHIM_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// An exiting shim closes its socket before it releases its lock.
+const SHIM_EXIT_DELAY: Duration = Duration::from_millis(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before reconnecting to a shim that closed the watch connection.
@@ -105,6 +109,8 @@ struct EmbeddedDriverInner {
     hierarchy: Hierarchy,
     shim: ShimProgram,
     shim_executable: SealedExecutable,
+    /// The socket to the most recent shim launcher, which may have exited.
+    launcher: Mutex<Option<UnixStream>>,
     /// The capabilities that this process can grant.
     bounding_set: BTreeSet<String>,
     env: Env,
@@ -152,7 +158,7 @@ impl EmbeddedDriver {
                 .or_else(|_| std::fs::create_dir_all(&dir))
                 .map_err(|it| io_error(&format!("creating {}", dir.display()), it))?;
         }
-        let shim_executable = SealedExecutable::open(&config.shim.program)
+        let shim_executable = SealedExecutable::open(&config.shim.program, &layout.empty_dir())
             .map_err(|it| io_error("opening the shim binary", it))?;
         let bounding_set = kactor_drivers::capabilities::bounding_set()
             .map_err(|it| io_error("reading the capability bounding set", it))?;
@@ -165,6 +171,7 @@ impl EmbeddedDriver {
                 hierarchy,
                 shim: config.shim,
                 shim_executable,
+                launcher: Mutex::default(),
                 bounding_set,
                 env,
                 events: DriverEventPublisher::default(),
@@ -222,34 +229,29 @@ impl EmbeddedDriver {
     }
 
     async fn start_shim(&self, id: &SandboxId) -> Result<(), DriverError> {
+        const OPERATION: &str = "starting the pod's shim";
+        let io_error = |it| DriverError::io(OPERATION, it);
         let pod = self.inner.layout.pod(id);
-        let mut args = self.inner.shim.args.clone();
-        args.extend(["--pod".to_owned(), pod.state_dir.display().to_string()]);
-        self.blocking(move |inner| {
-            let program = inner.shim_executable.path();
-            let program = program.map_err(|it| DriverError::io("copying the shim binary", it))?;
-            let command = Command { program, args, env: Vec::new(), dir: None };
-            let started = inner.env.processes.spawn_detached(&command);
-            started.map_err(|it| DriverError::io("starting the pod's shim", it)).map(|_| ())
-        })
-        .await?;
-        for _ in 0..SHIM_START_TRIES {
-            if let Ok(mut connection) = ShimConnection::open(&pod, id) {
-                return match connection.call(&ShimRequest::Hello, &self.inner.env).await? {
-                    ShimReply::Hello { .. } => Ok(()),
-                    other => Err(connection.unexpected_reply_error(&other)),
-                };
+        let error_file = pod.shim_error();
+        let progress =
+            self.blocking(move |inner| inner.launch_shim(&pod).map_err(io_error)).await?;
+        progress.set_nonblocking(true).map_err(io_error)?;
+        let mut progress = tokio::net::UnixStream::from_std(progress).map_err(io_error)?;
+        futures::select_biased! {
+            _closed = progress.read_u8().fuse() => {}
+            () = self.inner.env.sleep(SHIM_START_TIMEOUT).fuse() => {
+                let limit_ms = SHIM_START_TIMEOUT.as_millis() as u64;
+                return Err(DriverError::Timeout { operation: OPERATION.to_owned(), limit_ms });
             }
-            if let Ok(reason) = std::fs::read_to_string(pod.shim_error()) {
-                return Err(DriverError::Runtime {
-                    operation: "starting the pod's shim".to_owned(),
-                    reason,
-                });
-            }
-            self.inner.env.sleep(SHIM_POLL_INTERVAL).await;
         }
-        let limit_ms = (SHIM_POLL_INTERVAL * SHIM_START_TRIES).as_millis() as u64;
-        Err(DriverError::Timeout { operation: "starting the pod's shim".to_owned(), limit_ms })
+        if let Ok(reason) = std::fs::read_to_string(error_file) {
+            return Err(DriverError::Runtime { operation: OPERATION.to_owned(), reason });
+        }
+        let mut connection = self.connect(id)?;
+        match connection.call(&ShimRequest::Hello, &self.inner.env).await? {
+            ShimReply::Hello { .. } => Ok(()),
+            other => Err(connection.unexpected_reply_error(&other)),
+        }
     }
 
     fn connect(&self, id: &SandboxId) -> Result<ShimConnection, DriverError> {
@@ -343,7 +345,7 @@ impl EmbeddedDriverInner {
     async fn watch(&self, id: SandboxId) {
         loop {
             self.watch_once(&id).await;
-            self.env.sleep(SHIM_POLL_INTERVAL).await; // An exiting shim closes its socket before it releases its lock.
+            self.env.sleep(SHIM_EXIT_DELAY).await;
             // If the shim is still alive, it closed the connection. Reconnect so that exits keep being reported.
             if !status::is_shim_alive(&self.layout.pod(&id)) {
                 break;

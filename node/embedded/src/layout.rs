@@ -18,6 +18,11 @@ impl NodeLayout {
         self.state_dir.join("pods")
     }
 
+    /// The second layer of the overlay that shims run from.
+    pub fn empty_dir(&self) -> PathBuf {
+        self.run_dir.join("empty")
+    }
+
     pub fn pod(&self, id: &SandboxId) -> PodLayout {
         PodLayout {
             state_dir: self.pods().join(&id.0),

@@ -1,49 +1,62 @@
-//! The shim's executable: a sealed in-memory copy of kactor's, without debug sections.
+//! The shims' executable: kactor's own, in a form that cannot be written to.
 //!
-//! If the shim ran from the file itself, a container process could overwrite it through `/proc/<shim>/exe`
-//! (CVE-2019-5736), and a package upgrade would replace it under running shims. A write-sealed memfd has neither
-//! problem. All shims of one agent share its pages.
+//! A container's process is a fork of the shim until it executes its command. If the shim ran from the file itself, the
+//! container could keep `/proc/self/exe` open and overwrite the file later (CVE-2019-5736). Shims therefore run from a
+//! read-only overlay of the file or, where that is refused, from a write-sealed copy in memory.
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use kactor_images::elf;
 
-/// An immutable in-memory copy of an executable. The copy is created on first use, so that a node without pods needs
-/// no memory for it. It then exists as long as this value or a process that runs it.
+mod overlay;
+
+pub(crate) use overlay::path_of;
+
+/// An executable and its read-only form. If that is a copy, it is created on first use, so that a node without pods
+/// needs no memory for it.
 #[derive(Debug)]
 pub struct SealedExecutable {
-    /// Kept open, so that the same version is copied even if an upgrade has replaced the file.
+    /// Kept open, so that the same version is used even if an upgrade has replaced the file.
     source: File,
     /// The length of the part of `source` that is needed to run it.
     loaded_bytes: u64,
-    memfd: Mutex<Option<OwnedFd>>,
+    sealed: Mutex<Option<File>>,
 }
 
 impl SealedExecutable {
-    /// Opens the executable at `path` and checks its headers.
-    pub fn open(path: &Path) -> io::Result<Self> {
+    /// Opens the executable at `path` and checks its headers. `empty_dir` is created for the overlay.
+    pub fn open(path: &Path, empty_dir: &Path) -> io::Result<Self> {
         let source = File::open(path)?;
         let loaded_bytes = elf::read_loaded_bytes(&path.display().to_string(), &source)
             .map_err(io::Error::other)?;
-        Ok(Self { source, loaded_bytes, memfd: Mutex::default() })
+        // The overlay finds the file by name, so it must be mounted before an upgrade replaces the file.
+        let sealed = overlay::reopen(&source, empty_dir).inspect_err(|error| {
+            tracing::info!(%error, "failed to mount an overlay of the binary; shims will run from a copy in memory");
+        });
+        Ok(Self { source, loaded_bytes, sealed: Mutex::new(sealed.ok()) })
     }
 
-    /// Returns a path from which any child process can execute the copy. Blocks while the copy is being created.
-    pub fn path(&self) -> io::Result<PathBuf> {
-        let mut memfd = self.memfd.lock().unwrap_or_else(PoisonError::into_inner);
-        let fd = match memfd.as_ref() {
-            Some(it) => it.as_raw_fd(),
-            None => memfd.insert(self.copy_and_seal()?).as_raw_fd(),
-        };
-        Ok(PathBuf::from(format!("/proc/{}/fd/{fd}", std::process::id())))
+    /// Returns a path from which a child process can execute the unprotected file.
+    pub fn source_path(&self) -> String {
+        path_of(&self.source)
     }
 
-    fn copy_and_seal(&self) -> io::Result<OwnedFd> {
+    /// Returns the read-only form. Blocks while a copy is being created.
+    pub fn sealed_file(&self) -> io::Result<File> {
+        let mut sealed = self.sealed.lock().unwrap_or_else(PoisonError::into_inner);
+        match sealed.as_ref() {
+            Some(it) => it.try_clone(),
+            None => sealed.insert(self.copy_and_seal()?).try_clone(),
+        }
+    }
+
+    /// Copies the executable without its debug sections.
+    fn copy_and_seal(&self) -> io::Result<File> {
         const SEALS: i32 =
             libc::F_SEAL_WRITE | libc::F_SEAL_SHRINK | libc::F_SEAL_GROW | libc::F_SEAL_SEAL;
         let mut memfd = File::from(new_memfd()?);
@@ -55,7 +68,7 @@ impl SealedExecutable {
         if unsafe { libc::fcntl(memfd.as_raw_fd(), libc::F_ADD_SEALS, SEALS) } != 0 {
             return Err(io::Error::last_os_error());
         }
-        Ok(memfd.into())
+        Ok(memfd)
     }
 }
 
@@ -87,27 +100,33 @@ fn clear_section_table(executable: &File) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
+    use std::os::unix::fs::MetadataExt;
 
     use super::*;
+
+    fn open_without_overlay(path: &Path) -> SealedExecutable {
+        SealedExecutable::open(path, Path::new("/dev/null/empty")).unwrap()
+    }
 
     #[test]
     fn copies_opened_file_on_first_use_even_if_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("program");
         std::fs::copy("/bin/sh", &program).unwrap();
-        let sealed = SealedExecutable::open(&program).unwrap();
-        assert!(sealed.memfd.lock().unwrap().is_none());
+        let sealed = open_without_overlay(&program);
+        assert!(sealed.sealed.lock().unwrap().is_none());
         std::fs::remove_file(&program).unwrap();
         std::fs::write(&program, "new version").unwrap();
-        let path = sealed.path().unwrap();
-        assert!(std::fs::read(&path).unwrap().starts_with(b"\x7fELF"));
-        assert_eq!(sealed.path().unwrap(), path, "the copy is reused");
+        let copy = sealed.sealed_file().unwrap();
+        assert!(std::fs::read(path_of(&copy)).unwrap().starts_with(b"\x7fELF"));
+        let inode = |file: File| file.metadata().unwrap().ino();
+        assert_eq!(inode(sealed.sealed_file().unwrap()), inode(copy), "the copy is reused");
     }
 
     #[test]
     fn sealed_copy_runs_and_is_not_writable() {
-        let sealed = SealedExecutable::open(Path::new("/bin/sh")).unwrap();
-        let path = sealed.path().unwrap();
+        let copy = open_without_overlay(Path::new("/bin/sh")).sealed_file().unwrap();
+        let path = path_of(&copy);
         let output = std::process::Command::new(&path).args(["-c", "echo hi"]).output().unwrap();
         assert_eq!(output.stdout, b"hi\n");
         let written = std::fs::OpenOptions::new()

@@ -26,16 +26,23 @@ use crate::protocol::{ProcessExit, ShimConfig, ShimErrorKind, ShimReply, ShimReq
 mod console;
 mod container;
 mod error_capture;
+mod error_context;
 mod execute;
+mod guard;
+mod launcher;
 mod log;
 mod mount_hook;
 mod mount_plan;
 mod namespaces;
 mod poll;
+mod process;
 mod requests;
 mod stdio;
 
 use container::ShimContainer;
+use error_context::with_context;
+pub(crate) use guard::GUARD_FLAG;
+use launcher::{LAUNCHER_FLAG, LaunchRequest};
 use poll::{PollEvent, PollSet};
 
 /// Maximum number of concurrent connections. Further ones are closed.
@@ -46,27 +53,31 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(8);
 /// How often the shim wakes up while a record is unsaved or the host is shutting down.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs the hidden command `kactor shim --pod DIR`. Returns only when the pod terminates or fails to start.
-pub fn shim_main(args: &[String]) -> ExitCode {
-    let [flag, dir] = args else {
-        eprintln!("usage: shim --pod DIR (kactor starts this itself)");
-        return ExitCode::from(2);
-    };
-    if flag == mount_plan::HOOK_FLAG {
-        return mount_hook::main(&ContainerLayout::new(PathBuf::from(dir)));
-    }
-    if flag != "--pod" {
-        eprintln!("usage: shim --pod DIR (kactor starts this itself)");
-        return ExitCode::from(2);
-    }
-    let dir = PathBuf::from(dir);
-    match Shim::start(&dir).and_then(Shim::run) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            let _ = fs::write(dir.join("shim.err"), error.to_string());
-            ExitCode::FAILURE
+/// Runs the hidden command `kactor shim`: the guard, the launcher with its shims, or the mount hook. `trim_heap`
+/// returns the allocator's free memory to the kernel. No other thread may have been started, because this forks.
+pub fn shim_main(args: &[String], trim_heap: fn()) -> ExitCode {
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    match args[..] {
+        [GUARD_FLAG, pods_dir, cgroup] => guard::main(pods_dir, cgroup),
+        [LAUNCHER_FLAG, pods_dir, _] => launcher::main(pods_dir, |it| run_shim(it, trim_heap)),
+        [mount_plan::HOOK_FLAG, dir] => mount_hook::main(&ContainerLayout::new(PathBuf::from(dir))),
+        _ => {
+            eprintln!("shim is an internal command (kactor starts this itself)");
+            ExitCode::from(2)
         }
     }
+}
+
+/// Returns only when the pod terminates or fails to start.
+fn run_shim(request: LaunchRequest, trim_heap: fn()) -> ExitCode {
+    let dir = Path::new(&request.pod_dir);
+    let record_error = |error: io::Error| {
+        let _ = fs::write(dir.join("shim.err"), error.to_string());
+        ExitCode::FAILURE
+    };
+    let shim = Shim::start(dir, trim_heap).map_err(record_error);
+    drop(request.progress); // The driver now finds either the socket or the error.
+    shim.and_then(|it| it.run().map_err(record_error)).err().unwrap_or(ExitCode::SUCCESS)
 }
 
 /// Returns the Unix time in milliseconds.
@@ -89,6 +100,7 @@ struct Shim {
     n_consoles: u64,
     /// The host is shutting down, and containers have `SHUTDOWN_GRACE` to exit.
     is_terminating: bool,
+    trim_heap: fn(),
     /// Held for as long as this process lives.
     _lock: File,
 }
@@ -115,13 +127,8 @@ enum ExitSubscription {
     All,
 }
 
-fn with_context(action: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
-    let action = action.to_string();
-    move |error| io::Error::new(error.kind(), format!("{action}: {error}"))
-}
-
 impl Shim {
-    fn start(dir: &Path) -> io::Result<Self> {
+    fn start(dir: &Path, trim_heap: fn()) -> io::Result<Self> {
         exit_on_panic();
         error_capture::start_capture();
         let lock =
@@ -136,19 +143,12 @@ impl Shim {
             );
             return Err(io::Error::other(message));
         }
-        // SAFETY: the calls take integers and a NUL-terminated name, and affect only this process.
-        unsafe {
-            // Use runc's umask for containers and their mount points, not the one inherited from kactor's parent
-            // process.
-            libc::umask(0o022);
-            libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0);
-            libc::prctl(libc::PR_SET_NAME, c"kactor-shim".as_ptr(), 0, 0, 0);
-        }
-        for cgroup in &launch.cgroups {
-            let file = cgroup.join("cgroup.procs");
-            fs::write(&file, "0")
-                .map_err(with_context(format_args!("joining {}", cgroup.display())))?;
-        }
+        // Use runc's umask for containers and their mount points, not the one inherited from kactor's parent process.
+        // SAFETY: the call takes an integer and affects only this process.
+        unsafe { libc::umask(0o022) };
+        process::become_subreaper();
+        process::set_name(c"kactor-shim");
+        process::join_cgroups(&launch.cgroups)?;
         let layout = PodLayout { state_dir: dir.to_owned(), run_dir: launch.run_dir.clone() };
         // Bind sockets by relative name, because the full path may exceed the socket address limit.
         std::env::set_current_dir(&layout.run_dir)
@@ -170,6 +170,7 @@ impl Shim {
             pause_pid: pause,
             n_consoles: 0,
             is_terminating: false,
+            trim_heap,
             _lock: lock,
         })
     }
@@ -274,7 +275,13 @@ impl Shim {
 
     fn handle_request(&mut self, id: u64, body: &[u8]) {
         match ShimRequest::decode(body) {
-            Ok(request) => requests::handle(self, id, request),
+            Ok(request) => {
+                let is_start = matches!(request, ShimRequest::Start { .. });
+                requests::handle(self, id, request);
+                if is_start {
+                    (self.trim_heap)(); // The shim may now be idle for the rest of the pod's life.
+                }
+            }
             Err(error_reply) => self.reply(id, &error_reply, &[]),
         }
     }
@@ -387,10 +394,7 @@ fn decode_wait_status(status: i32) -> ProcessExit {
 
 /// Exits on panic instead of unwinding. libcontainer forks, and a child that unwound would continue as a second shim.
 fn exit_on_panic() {
-    std::panic::set_hook(Box::new(|_| {
-        // SAFETY: `_exit` terminates the process, so no state is used afterward.
-        unsafe { libc::_exit(70) }
-    }));
+    std::panic::set_hook(Box::new(|_| process::exit(70)));
 }
 
 /// Returns the read and write ends of a close-on-exec pipe.

@@ -17,6 +17,11 @@ use kactor_images::busybox::{self, BUSYBOX};
 use kactor_images::{ImageStore, ImageStoreLimits};
 use kactor_runtime::env::{Env, HostRuntime};
 
+#[path = "suite/node.rs"]
+mod node;
+#[path = "suite/shim_processes.rs"]
+mod shim_processes;
+
 /// Returns why this host cannot run the suite, if it cannot.
 fn skip_reason() -> Option<String> {
     // SAFETY: geteuid has no preconditions.

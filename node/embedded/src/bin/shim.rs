@@ -4,5 +4,5 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    kactor_embedded::shim_main(&args)
+    kactor_embedded::shim_main(&args, || {})
 }

@@ -23,7 +23,7 @@ use super::log::{ContainerLogWriter, LineBuffer};
 use super::mount_plan::{HOOK_FLAG, has_dev_volume, runtime_spec};
 use super::poll::{PollEvent, PollSet, is_writable};
 use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
-use super::{now_ms, pipe, set_nonblocking};
+use super::{now_ms, pipe, process, set_nonblocking};
 use crate::cgroups::parse_keyed_value;
 use crate::device_filter;
 use crate::layout::{ContainerLayout, read_json, write_json};
@@ -209,8 +209,7 @@ impl ShimContainer {
 
     fn write_runtime_bundle(&self, spec: Value) -> io::Result<PathBuf> {
         // The hook is this executable, with another flag and directory in place of `--pod DIR`.
-        let mut args: Vec<String> = std::env::args().collect();
-        args.truncate(args.len().saturating_sub(2));
+        let mut args = process::command_prefix();
         args.extend([HOOK_FLAG.to_owned(), self.layout.dir.display().to_string()]);
         let bundle = self.layout.runtime_bundle();
         fs::create_dir_all(&bundle)?;

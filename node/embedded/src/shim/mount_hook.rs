@@ -19,9 +19,9 @@ use libcontainer::rootfs::utils::{is_bind, parse_mount};
 use libcontainer::syscall::linux::MountAttr;
 use serde_json::Value;
 
+use super::error_context::with_context;
 use super::mount_plan::{is_hook_device, is_hook_mount};
 use super::namespaces::{join_user_namespace, mount};
-use super::with_context;
 use crate::layout::{ContainerLayout, read_json};
 
 // linux/mount.h

@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::with_context;
+use super::error_context::with_context;
 use crate::layout::PodLayout;
 use crate::protocol::{IDS_PER_POD, NamespaceScope, PidScope, ShimConfig};
 

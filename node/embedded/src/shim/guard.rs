@@ -1,0 +1,65 @@
+//! The guard: a process that keeps kactor's binary from being overwritten in place while shims run from it.
+//!
+//! The kernel refuses writes to a running program (ETXTBSY), but not to the file below an overlay. `cp` onto the binary
+//! would therefore crash every shim. The guard runs from the file itself and never enters a container. It starts the
+//! launcher, and exits with its last descendant. Shims do not depend on it otherwise.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
+
+use super::error_context::with_context;
+use super::launcher::{LAUNCHER_FLAG, report_error};
+use super::process;
+use crate::cgroups::Hierarchy;
+use crate::sealed_executable::path_of;
+
+/// `kactor shim --guard PODS_DIR CGROUP` runs the guard. Its stdin is the socket for the launcher, and its stdout is
+/// the sealed executable. `PODS_DIR` identifies the node in `ps`.
+pub const GUARD_FLAG: &str = "--guard";
+
+/// The space that the launcher's command line reserves for a shim's: the maximum length of a file name.
+const POD_NAME_BYTES_MAX: usize = 255;
+
+pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
+    let (Ok(socket), Ok(sealed)) =
+        (process::take_stream(io::stdin()), process::take_stream(io::stdout()))
+    else {
+        return ExitCode::FAILURE;
+    };
+    let socket = UnixStream::from(socket);
+    if let Err(error) = start(&socket, sealed.into(), pods_dir, cgroup) {
+        return report_error(&socket, &error);
+    }
+    drop(socket); // The driver must see it close when the launcher exits.
+    // SAFETY: a null status pointer is allowed. No signal handler can interrupt the call.
+    while unsafe { libc::wait(std::ptr::null_mut()) } > 0 {}
+    ExitCode::SUCCESS
+}
+
+fn start(socket: &UnixStream, sealed: File, pods_dir: &str, cgroup: &str) -> io::Result<()> {
+    // SAFETY: setsid has no preconditions.
+    if unsafe { libc::setsid() } < 0 {
+        return Err(with_context("creating a session")(io::Error::last_os_error()));
+    }
+    if process::fork()?.is_some() {
+        process::exit(0); // Leaves the guard to init, because it outlives kactor.
+    }
+    process::set_name(c"kactor-guard");
+    process::become_subreaper();
+    let hierarchy =
+        Hierarchy::detect()?.ok_or_else(|| io::Error::other("no cgroups are mounted"))?;
+    process::join_cgroups(&hierarchy.managed_dirs(cgroup))?;
+    let mut command = process::command_prefix().into_iter();
+    Command::new(path_of(&sealed))
+        .arg0(command.next().unwrap_or_default())
+        .args(command)
+        .args([LAUNCHER_FLAG, pods_dir, &" ".repeat(POD_NAME_BYTES_MAX)])
+        .stdin(OwnedFd::from(socket.try_clone()?))
+        .spawn()
+        .map(drop)
+        .map_err(with_context("executing the launcher"))
+}
