@@ -50,6 +50,8 @@ pub struct ContainerCgroupMounts {
     pub mount_points_dir: Option<PathBuf>,
     /// Paths under `/sys/fs/cgroup`, each with the host directory to mount there.
     pub mounts: Vec<(String, PathBuf)>,
+    /// A privileged container gets `mounts` too, instead of the cgroup mounts of libcontainer.
+    pub binds_if_privileged: bool,
     pub swap: Option<SwapAccounting>,
     pub has_hugetlb: bool,
 }
@@ -75,7 +77,7 @@ pub struct DeviceNode {
 pub const RUNTIME_NAME: &str = "embedded";
 
 /// The standard cgroup mount point.
-const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+pub const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// Docker's default set.
 const DEFAULT_CAPABILITIES: &[&str] = &[
@@ -360,12 +362,13 @@ fn mounts(input: &RuntimeSpecInput<'_>) -> Result<Vec<Value>, DriverError> {
 /// read-only.
 fn cgroup_mounts(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
     let common_options = ["nosuid", "noexec", "nodev", "relatime"];
-    if input.container.security.privileged {
+    let privileged = input.container.security.privileged;
+    if privileged && !input.cgroup_mounts.binds_if_privileged {
         let options = common_options.iter().chain(&["rw"]).copied().collect::<Vec<_>>();
         return vec![mount(CGROUP_ROOT, "cgroup", "cgroup", &options)];
     }
-    let options =
-        ["bind"].iter().chain(&common_options).chain(&["ro"]).copied().collect::<Vec<_>>();
+    let access: &[&str] = if privileged { &["rprivate", "rw"] } else { &["ro"] };
+    let options = ["bind"].iter().chain(&common_options).chain(access).copied().collect::<Vec<_>>();
     let bind = |name: &str, source: &Path| {
         let target = Path::new(CGROUP_ROOT).join(name).display().to_string();
         mount(target.trim_end_matches('/'), "bind", &source.display().to_string(), &options)

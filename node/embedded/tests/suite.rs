@@ -17,6 +17,8 @@ use kactor_images::busybox::{self, BUSYBOX};
 use kactor_images::{ImageStore, ImageStoreLimits};
 use kactor_runtime::env::{Env, HostRuntime};
 
+#[path = "suite/cgroup_mounts.rs"]
+mod cgroup_mounts;
 #[path = "suite/node.rs"]
 mod node;
 #[path = "suite/shim_processes.rs"]

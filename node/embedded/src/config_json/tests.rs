@@ -51,6 +51,7 @@ fn build_with_devices(
             mount_points_dir: Some(PathBuf::from("/run/pod/cgroup")),
             mounts: vec![("memory".to_owned(), PathBuf::from("/sys/fs/cgroup/memory/web.0"))],
             swap: Some(SwapAccounting::Combined),
+            binds_if_privileged: false,
             has_hugetlb: true,
         },
         masked_paths: vec!["/sys/thermal".to_owned()],

@@ -1,5 +1,6 @@
 //! Prepares the directories, cgroups and launch files of sandboxes and containers before the shim is involved.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -7,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
 use kactor_drivers::{
-    ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, SandboxSpec, Seccomp, Security,
-    Stdin, Terminal,
+    ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, Propagation, SandboxSpec, Seccomp,
+    Security, Stdin, Terminal,
 };
 use kactor_drivers::{devices, validation};
 use kactor_images::error::driver_error;
@@ -21,9 +22,9 @@ use super::user_namespace::bind_idmapped;
 use super::{EmbeddedDriverInner, declared_volumes};
 use crate::apparmor::AppArmorConfinement;
 use crate::cdi;
-use crate::cgroups::Hierarchy;
+use crate::cgroups::{self, Hierarchy};
 use crate::config_json::{
-    ContainerCgroupMounts, DeviceNode, NamespacePaths, RUNTIME_NAME, RuntimeSpecInput,
+    CGROUP_ROOT, ContainerCgroupMounts, DeviceNode, NamespacePaths, RUNTIME_NAME, RuntimeSpecInput,
     build_config_json, has_seccomp_filter,
 };
 use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json};
@@ -191,7 +192,7 @@ impl EmbeddedDriverInner {
                 IpcMode::Pod => pod.shm(),
                 IpcMode::Host => PathBuf::from("/dev/shm"),
             },
-            cgroup_mounts: self.cgroup_mounts(sandbox, pod, &cgroup)?,
+            cgroup_mounts: self.cgroup_mounts(spec, sandbox, pod, &cgroup)?,
             masked_paths: thermal_throttle_paths(),
             apparmor_profile: apparmor.profile,
         };
@@ -210,6 +211,7 @@ impl EmbeddedDriverInner {
     /// Determines how the container's cgroup is mounted. libcontainer creates the cgroup itself before it mounts.
     fn cgroup_mounts(
         &self,
+        spec: &ContainerSpec,
         sandbox: &SandboxSpec,
         pod: &PodLayout,
         cgroup: &str,
@@ -224,7 +226,13 @@ impl EmbeddedDriverInner {
                     .map_err(io_error(format!("creating {}", mount_point.display())))?;
             }
         }
+        // libcontainer binds a cgroup v1 hierarchy once for each mount of it on the host. With a Bidirectional volume
+        // the first bind mount is shared, so the second would propagate to the host and block the cgroup's removal.
+        let binds_if_privileged = mount_points_dir.is_some()
+            && spec.mounts.iter().any(|it| it.propagation == Propagation::Bidirectional)
+            && is_any_hierarchy_mounted_twice().map_err(io_error("listing cgroup mounts"))?;
         Ok(ContainerCgroupMounts {
+            binds_if_privileged,
             mount_points_dir,
             mounts,
             swap: self.hierarchy.swap_accounting(&self.cgroup(sandbox)),
@@ -264,6 +272,13 @@ impl EmbeddedDriverInner {
             has_cpuset: spec.cpus.is_some(),
         }
     }
+}
+
+/// Like libcontainer, considers only the mounts under `CGROUP_ROOT`, and identifies them by their last component.
+fn is_any_hierarchy_mounted_twice() -> io::Result<bool> {
+    let mount_points = cgroups::mount_points()?;
+    let mut names = BTreeSet::new();
+    Ok(mount_points.iter().any(|it| it.starts_with(CGROUP_ROOT) && !names.insert(it.file_name())))
 }
 
 /// Compiles the container's `Localhost` seccomp profile. Empty if it has none.

@@ -24,6 +24,8 @@ use crate::layout::{ContainerLayout, NodeLayout, PodLayout, container_dir_name};
 /// kernel.
 const POLLS_MAX: u32 = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// A cgroup that stays busy may be a mount point, because a privileged container's mounts can propagate to the host.
+const POLLS_PER_UNMOUNT: u32 = 50;
 
 const QOS_CLASSES: [QosClass; 3] =
     [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
@@ -117,7 +119,12 @@ fn wait_for_shim_exit(pod: &PodLayout) -> bool {
 
 /// Kills all processes in a cgroup until it is empty, then removes it.
 fn destroy_cgroup(hierarchy: &Hierarchy, path: &str) -> Result<(), DriverError> {
-    for _ in 0..POLLS_MAX {
+    for poll in 1..=POLLS_MAX {
+        if poll % POLLS_PER_UNMOUNT == 0 {
+            for dir in hierarchy.dirs(path) {
+                let _ = unmount_tree(&dir); // Fails for a mount that was unmounted together with its peer.
+            }
+        }
         let pids = hierarchy.pids(path);
         if pids.is_empty() {
             match hierarchy.remove(path) {
