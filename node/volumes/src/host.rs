@@ -347,9 +347,10 @@ fn unmount(dir: &Path, should_unmount: fn(&Path, &Path) -> bool) -> io::Result<(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?,
     };
-    let mountinfo = fs::read("/proc/self/mountinfo")?;
-    let is_selected = |it: &Path| it.starts_with(&dir) && should_unmount(it, &dir);
-    for path in mount_points(&mountinfo).iter().filter(|it| is_selected(it)).rev() {
+    let mut paths = mount_points(&fs::read("/proc/self/mountinfo")?);
+    paths.retain(|it| it.starts_with(&dir) && should_unmount(it, &dir));
+    paths.sort(); // Parents before children.
+    for path in paths.iter().rev() {
         umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
     }
     Ok(())
@@ -366,15 +367,12 @@ pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     Ok(mount_points(&fs::read("/proc/self/mountinfo")?).contains(&parent.join(name)))
 }
 
-/// Returns the mount points, parents before children. Stacked mounts appear once each.
+/// Returns the mount points. Stacked mounts appear once each.
 fn mount_points(mountinfo: &[u8]) -> Vec<PathBuf> {
     use std::os::unix::ffi::OsStringExt;
     let lines = mountinfo.split(|it| *it == b'\n');
     let points = lines.filter_map(|it| it.split(|it| *it == b' ').nth(4));
-    let mut paths: Vec<PathBuf> =
-        points.map(|it| PathBuf::from(std::ffi::OsString::from_vec(unescape(it)))).collect();
-    paths.sort();
-    paths
+    points.map(|it| PathBuf::from(std::ffi::OsString::from_vec(unescape(it)))).collect()
 }
 
 /// Whether a memory file system is mounted at `path`, which then has a different device number than its parent.
@@ -506,6 +504,6 @@ mod tests {
     #[test]
     fn parses_escaped_mount_points() {
         let mountinfo = b"1 1 0:1 / /a\\040b\\134c rw - tmpfs t rw\n2 1 0:1 / / rw - tmpfs t rw\n";
-        assert_eq!(mount_points(mountinfo), [Path::new("/"), Path::new(r"/a b\c")]);
+        assert_eq!(mount_points(mountinfo), [Path::new(r"/a b\c"), Path::new("/")]);
     }
 }

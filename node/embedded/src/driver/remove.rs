@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use kactor_drivers::{ContainerId, DriverError, QosClass, SandboxId};
 use kactor_images::rootfs;
+use kactor_runtime::env::tree;
 
 use super::EmbeddedDriverInner;
 use super::status::is_shim_alive;
@@ -165,8 +166,12 @@ fn unmount(path: &Path) -> Result<(), DriverError> {
 
 /// Removes a directory tree. Mounts inside it belong to the host or a volume, so they are unmounted and never emptied.
 fn remove_dir(dir: &Path) -> Result<(), DriverError> {
+    // Reading the mount table is slow on a full node, and is rarely needed: the removal fails at a mount point.
+    if tree::remove(dir).is_ok() {
+        return Ok(());
+    }
     unmount_tree(dir)?;
-    match kactor_runtime::env::tree::remove(dir) {
+    match tree::remove(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(DriverError::io(format!("removing {}", dir.display()), error))
         }
@@ -201,5 +206,29 @@ pub fn purge_node(node_id: &str, state_dir: &Path, run_dir: &Path) -> Result<(),
     match hierarchy {
         Some(hierarchy) => purge(&layout, &hierarchy, node_id),
         None => Ok(()), // Without cgroups the driver never started.
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remove_dir_keeps_the_content_of_mounts() {
+        // SAFETY: geteuid has no preconditions.
+        if unsafe { libc::geteuid() } != 0 {
+            return kactor_skip::skip("requires root");
+        }
+        let temp = tempfile::tempdir().unwrap();
+        let path = |name: &str| temp.path().join(name);
+        fs::create_dir(path("host")).unwrap();
+        fs::write(path("host/file"), "kept").unwrap();
+        for target in ["pod", "pod/deep/volume"].map(path) {
+            fs::create_dir_all(&target).unwrap();
+            let mut mount = std::process::Command::new("mount");
+            assert!(mount.arg("--bind").args([path("host"), target]).status().unwrap().success());
+            remove_dir(&path("pod")).unwrap();
+            assert!(!path("pod").exists() && path("host/file").exists());
+        }
     }
 }
