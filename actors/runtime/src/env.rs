@@ -70,7 +70,7 @@ pub trait Entropy: Send + Sync {
     fn fill(&self, out: &mut [u8]);
 }
 
-/// Describes a child process to start, such as the shim.
+/// Describes a child process to start, such as the dataplane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
     pub program: PathBuf,

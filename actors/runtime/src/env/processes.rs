@@ -2,7 +2,7 @@
 //! rather than kactor. A process whose output is captured gets its own process group, so it can be killed with its
 //! children.
 //!
-//! A pod's shim must survive a crash or upgrade of kactor. std's `Command` does the first fork and the exec (and
+//! The dataplane must survive a crash or upgrade of kactor. std's `Command` does the first fork and the exec (and
 //! reports a failed exec); its `pre_exec` hook does the second fork and sends the grandchild's PID back through a pipe.
 
 use std::fs::File;
