@@ -46,7 +46,8 @@ install_python_client() {
   if cmp -s "$requirements" "$venv/requirements.txt"; then return; fi
   rm -rf "$venv"
   if python3 -m venv "$venv" &&
-    "$venv/bin/pip" install -q --disable-pip-version-check --require-hashes --only-binary :all: -r "$requirements"; then
+    "$venv/bin/pip" install -q --disable-pip-version-check --no-compile --require-hashes --only-binary :all: \
+      -r "$requirements"; then
     cp "$requirements" "$venv/requirements.txt"
   else
     echo "failed to install the Python client into $venv"

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use kactor_tests::harness::TestHosts;
 
-use crate::cluster::workload::Workload;
+use crate::cluster::workload::{Workload, is_full_run};
 
 pub const CLIENTS: usize = 6;
 
 /// Returns how often to repeat a fault: at most three times, or `full` times with `KACTOR_CLUSTER_FULL=1`.
 pub fn repetitions(full: usize) -> usize {
-    if std::env::var("KACTOR_CLUSTER_FULL").is_ok_and(|it| it == "1") { full } else { full.min(3) }
+    if is_full_run() { full } else { full.min(3) }
 }
 
 #[track_caller]

@@ -28,6 +28,16 @@ const KEYS: usize = 4;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two requests of a client. Without it, the clients would take all CPU time from the hosts.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause while the test waits for something else, such as an election or a certificate's renewal.
+const BACKGROUND_REQUEST_INTERVAL: Duration = Duration::from_millis(120);
+/// How long the clients keep the full rate after the test has checked their progress. Tests inject a fault right after
+/// such a check, so the fault meets the full load.
+const FULL_RATE_TIME: Duration = Duration::from_millis(1500);
+
+/// Whether `KACTOR_CLUSTER_FULL=1` asks for all repetitions and for the full load throughout.
+pub fn is_full_run() -> bool {
+    std::env::var("KACTOR_CLUSTER_FULL").is_ok_and(|it| it == "1")
+}
 
 /// The history recorded by all clients.
 struct History {
@@ -35,6 +45,7 @@ struct History {
     request_timeout: Duration,
     next_value: AtomicU64,
     stop: AtomicBool,
+    progress_checked_at: Mutex<Duration>,
     calls: Vec<Mutex<Vec<RegisterCall>>>,
     /// The acknowledged writes: revision to value.
     acknowledged: Mutex<BTreeMap<u64, u64>>,
@@ -142,6 +153,7 @@ impl Workload {
             request_timeout,
             next_value: AtomicU64::new(1),
             stop: AtomicBool::new(false),
+            progress_checked_at: Mutex::default(),
             calls: (0..KEYS).map(|_| Mutex::default()).collect(),
             acknowledged: Mutex::default(),
             watched: Mutex::default(),
@@ -154,8 +166,9 @@ impl Workload {
         Self { runtime, history, tasks, watcher, clients }
     }
 
-    /// Returns the number of writes acknowledged so far.
+    /// Returns the number of writes acknowledged so far, and raises the load for `FULL_RATE_TIME`.
     pub fn acknowledged(&self) -> usize {
+        *self.history.progress_checked_at.lock().unwrap() = self.history.now();
         self.history.acknowledged.lock().unwrap().len()
     }
 
@@ -280,7 +293,16 @@ impl History {
             if !succeeded {
                 host_index += 1;
             }
-            tokio::time::sleep(REQUEST_INTERVAL).await;
+            tokio::time::sleep(self.request_interval()).await;
+        }
+    }
+
+    fn request_interval(&self) -> Duration {
+        let full_rate_until = *self.progress_checked_at.lock().unwrap() + FULL_RATE_TIME;
+        if is_full_run() || self.now() < full_rate_until {
+            REQUEST_INTERVAL
+        } else {
+            BACKGROUND_REQUEST_INTERVAL
         }
     }
 
