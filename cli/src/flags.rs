@@ -57,7 +57,7 @@ pub enum Command {
         after_help = "Examples:\n  kactor up --demo\n  kactor up --runtime hollow --listen 127.0.0.1:7443 --data-dir /tmp/k --kubeconfig /tmp/k.yaml\n  kactor up --pod-cidr 10.42.0.0/16 --service-cidr 10.43.0.0/16\n  kactor up --join 192.0.2.1:6443 --token …    add this host to an existing cluster\n  kactor up --peer 192.0.2.9:6443              reconnect after the addresses of all hosts changed"
     )]
     Up(UpArgs),
-    /// Print the settings in force and where each came from, or check a configuration file.
+    /// Print the effective settings and where each came from, or check a configuration file.
     #[command(
         after_help = "Examples:\n  kactor config                       the running host's settings\n  kactor config --config new.yaml     check a file before you install it"
     )]
@@ -98,7 +98,7 @@ pub enum Command {
         after_help = "Examples:\n  kactor support-bundle\n  kactor support-bundle /tmp/outage.tar.gz"
     )]
     SupportBundle(monitoring::SupportBundleArgs),
-    /// Open the cluster's web page through a one-time sign-in link.
+    /// Open the cluster's web UI through a one-time sign-in link.
     #[command(after_help = "Examples:\n  kactor ui\n  kactor ui --context edge -n shop --no-open")]
     Ui(ui::UiArgs),
     /// Inspect the running kactor interactively.
@@ -114,7 +114,7 @@ pub enum Command {
     WhatIf(WhatIfArgs),
     #[command(flatten)]
     History(history::HistoryCommand),
-    /// Run an isolated copy of the cluster or of a snapshot on hollow nodes, and print its kubeconfig. Needs no root.
+    /// Run an isolated copy of the cluster or a snapshot with simulated nodes, and print its kubeconfig. Needs no root.
     #[command(
         after_help = "Examples:\n  kactor fork --write-kubeconfig fork.yaml    copy this host's cluster; Ctrl-C discards the copy\n  kactor fork --context prod > fork.yaml\n  kactor fork --from-snapshot cluster.snapshot --write-kubeconfig fork.yaml"
     )]
@@ -125,7 +125,7 @@ pub enum Command {
     /// Back up the cluster to a file, or restore it on an empty host.
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
-    /// Replace the encryption key of Secrets or the signing key of service account tokens, without downtime.
+    /// Rotate the cluster CA, the encryption key of Secrets or the signing key of service account tokens.
     #[command(subcommand)]
     Rotate(RotateCommand),
     /// Run deterministic cluster simulations with virtual time and seeded faults. Needs no root, network or containers.
@@ -198,14 +198,14 @@ pub enum InspectCommand {
         #[command(flatten)]
         connect: InspectArgs,
     },
-    /// Name the cause of an object's state and what would fix it, or check whether traffic passes.
+    /// Show the root cause of an object's state and suggest a fix, or check connectivity.
     #[command(
         after_help = "Examples:\n  kactor why pod/default/web-0\n  kactor why deployment/web -v   (namespace default)\n  kactor why pod/client --to service/web:80"
     )]
     Why {
         object: String,
         /// Check whether this pod can connect to service/[NAMESPACE/]NAME:PORT or pod/[NAMESPACE/]NAME:PORT. Append /udp
-        /// for UDP. Exits with 1 unless the traffic passes.
+        /// for UDP. Exits with 1 unless it can connect.
         #[arg(long, value_name = "DESTINATION")]
         to: Option<kactor_why::Destination>,
         /// Also show the history: the writes to the object, and what each actor decided.

@@ -56,7 +56,7 @@ pub fn restart(reason: UpgradeRestart) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::from(EXIT_CONFIRMED));
     };
     print_progress(&format!(
-        "upgrade: running the new binary on trial for up to {timeout_seconds} s"
+        "upgrade: starting a trial run of the new binary for up to {timeout_seconds} s"
     ));
     // The exec releases every socket, lock and thread that the host may have left behind.
     let error = Command::new(paths.running())

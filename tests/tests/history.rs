@@ -208,7 +208,7 @@ fn check_deleted_namespace(kubectl: &Kubectl, admin: &Client, reader: &Client) {
 
     admin.prints("history ns/test --brief", &["deletion requested by", "deleted by system:"]);
     let plan = admin.ok("undo namespace/test --yes");
-    assert!(plan.contains("the data in deleted volume gone cannot be brought back"), "{plan}");
+    assert!(plan.contains("the data in deleted volume gone cannot be restored"), "{plan}");
     assert!(!plan.contains("pods/") && !plan.contains("replicasets"), "{plan}");
     kubectl.ok(&words("rollout status deploy/web"));
     assert_eq!(kubectl.field("service/web", ".spec.clusterIP"), cluster_ip);

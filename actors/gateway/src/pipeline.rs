@@ -439,7 +439,7 @@ impl ApiServer {
     }
 }
 
-/// The web page's `why` waits for requests that need seats, so it is limited as a stream and holds no seat itself.
+/// The web UI's `why` waits for requests that need seats, so it is limited as a stream and holds no seat itself.
 fn is_why(route: &Route) -> bool {
     matches!(route, Route::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Why)))
 }

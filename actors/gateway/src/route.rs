@@ -99,7 +99,7 @@ pub enum SystemEndpoint {
     Ui(UiEndpoint),
 }
 
-/// An endpoint of the web page. Its handler checks the caller itself.
+/// An endpoint of the web UI. Its handler checks the caller itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UiEndpoint {
     /// `/ui/PATH`

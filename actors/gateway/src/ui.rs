@@ -1,4 +1,4 @@
-//! The server side of the web page: its files, sign-in links, sessions and `why`.
+//! The server side of the web UI: its files, sign-in links, sessions and `why`.
 //!
 //! A session is not an identity of its own. It is bound to the credential that created its link, and that credential is
 //! authenticated again on every request, which then passes through authorization and audit like any other.
@@ -55,14 +55,14 @@ const PAGE_HEADERS: [(&str, &str); 6] = [
 /// Without `allow-same-origin`, a browser gives the document an origin of its own.
 const SANDBOX: &str = "sandbox allow-downloads allow-forms allow-modals allow-popups allow-scripts";
 
-/// A file of the web page.
+/// A file of the web UI.
 #[derive(Debug, Clone, Copy)]
 pub struct UiFile {
     pub content_type: &'static str,
     pub bytes: &'static [u8],
 }
 
-/// The content of the web page.
+/// The content of the web UI.
 pub trait WebUi: Send + Sync {
     /// Returns the file at `/ui/PATH`.
     fn file(&self, path: &str) -> Option<UiFile>;
@@ -133,7 +133,7 @@ pub(crate) fn sandbox_stream(reply: &mut Reply) {
 }
 
 impl ApiServer {
-    /// Serves the web page. Later calls have no effect.
+    /// Serves the web UI. Later calls have no effect.
     pub fn set_web_ui(&self, web_ui: Arc<dyn WebUi>) {
         let _ = self.web_ui.set(web_ui);
     }

@@ -1,4 +1,4 @@
-//! Runs an isolated copy of a cluster in memory, on hollow nodes.
+//! Runs an isolated copy of a cluster in memory, with simulated nodes.
 //!
 //! `kactor fork` serves the copy over HTTPS. `kactor sim run --from-snapshot` runs it on virtual time, once for each
 //! host that is lost.

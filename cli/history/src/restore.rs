@@ -33,7 +33,7 @@ pub(crate) fn prepare(key: &Key, old: &Value, volume: Option<&Value>) -> (Value,
             // With the UID of a deleted claim, the volume would be released again at once.
             json::remove(&mut object, "spec.claimRef.uid");
             json::remove(&mut object, "spec.claimRef.resourceVersion");
-            Some("if its storage was deleted with it, the data cannot be brought back")
+            Some("if its storage was deleted with it, the data cannot be restored")
         }
         ("", "pods") => {
             let mut managers = json::list(old, "metadata.managedFields").iter();
@@ -91,11 +91,9 @@ fn prepare_claim(mut claim: Value, volume: Option<&Value>) -> (Value, Vec<String
         )
     } else if was_bound_by_controller {
         json::remove(&mut claim, "spec.volumeName");
-        format!(
-            "the data in deleted volume {name} cannot be brought back; the claim gets a new volume"
-        )
+        format!("the data in deleted volume {name} cannot be restored; the claim gets a new volume")
     } else {
-        format!("the data in deleted volume {name} cannot be brought back; the claim waits for it")
+        format!("the data in deleted volume {name} cannot be restored; the claim waits for it")
     };
     (claim, vec![warning])
 }
@@ -204,8 +202,8 @@ mod tests {
         let claim = json!({ "metadata": metadata, "spec": { "volumeName": "pv-1" } });
         for (policy, volume_name, warning) in [
             (Some("Retain"), "pv-1", "was retained"),
-            (Some("Delete"), "", "cannot be brought back"),
-            (None, "", "cannot be brought back"),
+            (Some("Delete"), "", "cannot be restored"),
+            (None, "", "cannot be restored"),
         ] {
             let volume =
                 policy.map(|it| json!({ "spec": { "persistentVolumeReclaimPolicy": it } }));

@@ -1,4 +1,4 @@
-//! `kactor ui`: creates a one-time sign-in link for the web page, and opens it.
+//! `kactor ui`: creates a one-time sign-in link for the web UI, and opens it.
 
 use std::io::IsTerminal;
 use std::process::{Command, ExitCode, Stdio};
@@ -18,7 +18,7 @@ pub fn run(args: &UiArgs) -> anyhow::Result<ExitCode> {
     let client = args.connect.client()?;
     let response = block_on(async { client.post(LINK_PATH, &json!({})).await })?;
     if matches!(response.code, 403..=405) {
-        bail!("{} does not serve the web page; upgrade kactor on that host", client.address());
+        bail!("{} does not serve the web UI; upgrade kactor on that host", client.address());
     }
     let link = response.json().context("failed to create a sign-in link")?;
     let field = |name: &str| {

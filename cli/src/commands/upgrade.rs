@@ -82,7 +82,8 @@ async fn select_hosts<'a>(
         }
         let ready_host = async || {
             let status = client.host_status(&name).await?;
-            let on_trial = status.is_on_trial.then_some("it is on trial for another upgrade");
+            let on_trial =
+                status.is_on_trial.then_some("its trial run for another upgrade has not finished");
             if let Some(reason) = on_trial.or(status.unready_reason.as_deref()) {
                 return Err(unavailable(&name, reason));
             }

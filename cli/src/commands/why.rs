@@ -55,7 +55,7 @@ fn last_rejection(history: &[TraceEventRow]) -> Option<&str> {
     (!["404", "409"].contains(&code)).then_some(message)
 }
 
-/// Runs `kactor why POD --to DESTINATION`. Exits with 1 unless the traffic passes.
+/// Runs `kactor why POD --to DESTINATION`. Exits with 1 unless it can connect.
 pub async fn check_traffic(
     client: &ApiClient,
     key: &str,

@@ -66,9 +66,9 @@ pub enum HistoryCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Revert the last change that a user made to an object, or bring back a deleted object or namespace.
+    /// Revert the last change that a user made to an object, or restore a deleted object or namespace.
     #[command(
-        after_help = "Prints its plan and what it cannot bring back, then asks for confirmation.\n\nExamples:\n  kactor undo deployment/web\n  kactor undo namespace/shop --dry-run\n  kactor undo configmap/settings --revision 825 --yes"
+        after_help = "Prints its plan and what it cannot restore, then asks for confirmation.\n\nExamples:\n  kactor undo deployment/web\n  kactor undo namespace/shop --dry-run\n  kactor undo configmap/settings --revision 825 --yes"
     )]
     Undo(UndoArgs),
 }

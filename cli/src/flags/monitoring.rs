@@ -15,7 +15,7 @@ pub struct MonitoringFlags {
     /// Export traces of requests and reconciles to this OpenTelemetry collector, by OTLP/HTTP (usually port 4318).
     #[arg(long, value_name = "URL", value_parser = otlp::parse_endpoint)]
     pub otlp_endpoint: Option<Url>,
-    /// With --otlp-endpoint: the share of traces to export, from 0 to 1.
+    /// With --otlp-endpoint: the fraction of traces to export, from 0 to 1.
     #[arg(long, value_name = "RATIO", default_value = "1", value_parser = parse_ratio)]
     pub trace_sample_ratio: f64,
 }

@@ -65,7 +65,7 @@ pub struct ScenarioArgs {
 pub struct SimRunArgs {
     #[command(flatten)]
     pub scenario_args: ScenarioArgs,
-    /// Instead of running a scenario, lose each host of this snapshot's cluster in turn, and report what would be
+    /// Instead of running a scenario, fail each host of this snapshot's cluster in turn, and report what would be
     /// unavailable, for how long and why. --lasts sets the time per host (default: 15m).
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "scenario", "hosts", "chaos", "hours", "model_log", "seeds", "trace", "jobs"])]
     pub from_snapshot: Option<PathBuf>,

@@ -22,10 +22,10 @@ pub struct UpgradeArgs {
     /// Send the binary to the hosts and verify it there, but restart nothing.
     #[arg(long)]
     pub dry_run: bool,
-    /// How long a host has to prove the new binary healthy before it rolls back.
+    /// How long a host may take to become healthy with the new binary before it rolls back.
     #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = clap::value_parser!(u32).range(1..=i64::from(TRIAL_SECONDS_MAX)))]
     pub timeout: u32,
-    /// How long a host must stay healthy with the new binary before that is installed.
+    /// How long a host must stay healthy with the new binary before the upgrade is committed.
     #[arg(long, value_name = "SECONDS", default_value = "10")]
     pub min_ready: u32,
     /// Data directory of the control host to send the requests to.

@@ -1,4 +1,4 @@
-//! The web page: embeds the files of `web/`, and connects the page's `why` to `kactor_why`.
+//! The web UI: embeds the files of `web/`, and connects the page's `why` to `kactor_why`.
 
 use kactor_gateway::{UiFile, UiSessionClient, WebUi};
 use kactor_streams::BoxFuture;
@@ -46,7 +46,7 @@ const _: () = {
         n_bytes += FILES[index].1.len();
         index += 1;
     }
-    assert!(n_bytes <= 1_000_000, "the web page must not exceed 1 MB");
+    assert!(n_bytes <= 1_000_000, "the web UI must not exceed 1 MB");
 };
 
 /// The page that is compiled into the binary.

@@ -109,7 +109,7 @@ pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) ->
     if ready.is_empty()
         && let Some(finding) = pod::explain_worst(cluster, &pods).await
     {
-        return finding.at(service, format!("none of its {} pods is ready", pods.len()));
+        return finding.at(service, format!("0/{} pods are ready", pods.len()));
     }
     let policies = cluster.list(Resource::NETWORK_POLICIES, namespace).await.unwrap_or_default();
     let mut hint = None;

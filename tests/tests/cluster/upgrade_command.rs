@@ -211,7 +211,7 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
     let flags = ["--min-ready", "14", "--timeout", "15"];
     let mut command = BackgroundProcess::start(&mut upgrade_command(control, &new, &flags));
     command.wait_for("host-1: restarting");
-    wait_for_output(control, "on trial for up to 15 s");
+    wait_for_output(control, "trial run of the new binary for up to 15 s");
     drop(command);
     wait_for_output(control, "not confirmed as healthy within 15 s");
     hosts.host(0).wait_ready();

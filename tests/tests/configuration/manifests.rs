@@ -165,7 +165,11 @@ fn control_hosts_share_objects_and_report_different_settings() {
         setting(&stdout_of(b.kactor(&["config", "-o", "json"])), "tls-san"),
         "api.example.com (saved)"
     );
-    wait_for_problems(&a, "Settings", &["differ in --disable (host-b: ingress; host-a: not set)"]);
+    wait_for_problems(
+        &a,
+        "Settings",
+        &["have different values for --disable (host-b: ingress; host-a: not set)"],
+    );
     wait_for_config_maps(&kubectl, "a=x b=x shared=x");
 
     fs::remove_file(dir_a.join("app.yaml")).unwrap();

@@ -1,4 +1,4 @@
-# The contents of a namespace that the history test deletes and brings back.
+# The contents of a namespace that the history test deletes and restores.
 apiVersion: v1
 kind: Secret
 metadata: {name: db}

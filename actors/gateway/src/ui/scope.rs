@@ -1,4 +1,4 @@
-//! Which requests a session of the web page may send. RBAC applies in addition.
+//! Which requests a session of the web UI may send. RBAC applies in addition.
 
 use http::header::UPGRADE;
 use http::{Method, Request};
@@ -23,14 +23,14 @@ pub(super) fn forbidden(message: &str) -> Status {
 pub(crate) fn check_session_scope(http: &Request<()>, route: &Route) -> Result<(), Status> {
     let headers = http.headers();
     if headers.get("sec-fetch-site").is_some_and(|it| it != "same-origin") {
-        return Err(forbidden("a web page session cannot be used from another site"));
+        return Err(forbidden("a web UI session cannot be used from another site"));
     }
     let is_get = http.method() == Method::GET;
     let is_read = match route {
         Route::Resource { resource, rest, .. } => {
             let is_secret = resource.group.is_empty() && resource.resource == "secrets";
             if is_secret && http.extensions().get::<Subrequest>().is_none() {
-                return Err(forbidden("the web page does not show Secrets; use kubectl"));
+                return Err(forbidden("the web UI does not show Secrets; use kubectl"));
             }
             is_get
                 && rest.is_empty()
@@ -50,7 +50,7 @@ pub(crate) fn check_session_scope(http: &Request<()>, route: &Route) -> Result<(
     let is_impersonating = headers.keys().any(|it| it.as_str().starts_with("impersonate-"));
     // An upgraded connection would stay open after the session has ended.
     if !is_read || is_impersonating || headers.contains_key(UPGRADE) {
-        return Err(forbidden("a web page session can only read objects and logs; use kubectl"));
+        return Err(forbidden("a web UI session can only read objects and logs; use kubectl"));
     }
     Ok(())
 }

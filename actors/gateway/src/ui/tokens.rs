@@ -1,4 +1,4 @@
-//! The sign-in links and sessions of the web page. They are kept only in this host's memory.
+//! The sign-in links and sessions of the web UI. They are kept only in this host's memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -95,7 +95,7 @@ impl UiTokens {
         }
         if records.len() >= TOKENS_MAX && !user.is_in_group(GROUP_MASTERS) {
             let message =
-                format!("this host already has {TOKENS_MAX} web page sessions; try another host");
+                format!("this host already has {TOKENS_MAX} web UI sessions; try another host");
             return Err(Status::too_many_requests(message, 60));
         }
         let (user, credential) = (user.name.clone(), credential.clone());

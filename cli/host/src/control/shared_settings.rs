@@ -110,7 +110,8 @@ fn describe_differences(published: &SettingsByHost, hosts: &BTreeMap<String, u64
             hosts_by_value.iter().map(|(value, hosts)| format!("{}: {value}", hosts.join(", ")));
         (hosts_by_value.len() > 1).then(|| {
             format!(
-                "the control hosts differ in --{name} ({}); set the same value on each and restart it",
+                "the control hosts have different values for --{name} ({}); \
+                 set the same value on each and restart it",
                 groups.collect::<Vec<_>>().join("; ")
             )
         })

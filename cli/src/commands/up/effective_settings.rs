@@ -60,7 +60,7 @@ pub(super) fn apply(env: &Env, config: &mut HostConfig, args: &UpArgs) -> anyhow
 fn report(env: &Env, config: &HostConfig, args: &UpArgs) -> anyhow::Result<Vec<Setting>> {
     let (dir, domain) = (&config.dir, &config.saved.cluster_domain);
     let tls_sans: Vec<String> = config.saved.tls_sans.iter().map(ToString::to_string).collect();
-    // Each entry has the name, the value in force, and whether that value is a saved one.
+    // Each entry has the name, the effective value, and whether that value is a saved one.
     let mut derived = vec![
         ("data-dir", dir.root().display().to_string(), false),
         (

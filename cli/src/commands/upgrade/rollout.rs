@@ -65,7 +65,9 @@ impl Rollout {
             let status = self.client.host_status(&host.name).await?;
             let is_restored = status.sha256 == host.status.sha256;
             match &status.unready_reason {
-                _ if status.is_on_trial => Err(unavailable(&host.name, "it is still on trial")),
+                _ if status.is_on_trial => {
+                    Err(unavailable(&host.name, "its trial run has not finished"))
+                }
                 Some(reason) if is_restored => Err(unavailable(&host.name, reason)),
                 _ => Ok(status),
             }
