@@ -207,7 +207,7 @@ pub enum InspectCommand {
         /// Check whether this pod can connect to service/[NAMESPACE/]NAME:PORT or pod/[NAMESPACE/]NAME:PORT. Append /udp
         /// for UDP. Exits with 1 unless it can connect.
         #[arg(long, value_name = "DESTINATION")]
-        to: Option<kactor_why::Destination>,
+        to: Option<kactor_why::TrafficDestination>,
         /// Also show the history: the writes to the object, and what each actor decided.
         #[arg(short, long)]
         verbose: bool,

@@ -52,8 +52,10 @@ fn start(world: &Rc<SimWorld>, host: &SimHost, incarnation: Incarnation) -> Acto
             move || LogActor { system: system.clone(), len: 0 }
         })
         .expect("a new system has no actors");
-    let restart =
-        RestartPolicy { on_exhausted: ExhaustionPolicy::GiveUp, ..RestartPolicy::ESSENTIAL };
+    let restart = SupervisionPolicy {
+        on_exhausted: ExhaustionPolicy::GiveUp,
+        ..SupervisionPolicy::ESSENTIAL
+    };
     for nth in 0..N_SENDERS {
         let (sender_system, log, trace) = (system.clone(), log.clone(), world.trace().clone());
         let sender = move || SenderActor {

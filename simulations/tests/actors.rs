@@ -74,11 +74,11 @@ fn run(seed: u64) -> (Vec<Outcomes>, Vec<(u64, u64)>, u32) {
         let name = HostId::new("n1").unwrap();
         let system = ActorSystem::new(env.clone(), name, Incarnation(1), LocalDelivery::Serialized);
         let handled = HandledSteps::default();
-        let restart = RestartPolicy {
+        let restart = SupervisionPolicy {
             restarts_max: 10_000,
             backoff_max: Duration::from_millis(400),
             on_exhausted: ExhaustionPolicy::GiveUp,
-            ..RestartPolicy::ESSENTIAL
+            ..SupervisionPolicy::ESSENTIAL
         };
         let flaky = system
             .start(

@@ -16,8 +16,8 @@ use crate::api::Api;
 use crate::api_services::AggregatedApi;
 use crate::egress::{CallError, EgressResponse, ExtensionRequest};
 use crate::request::{
-    ApiResponseBody, ApplyConflicts, Body, DryRun, GROUP_MASTERS, Operation, Options, PatchType,
-    Propagation, Request, Response, User,
+    ApiResponseBody, ApplyConflicts, Body, DeletionPropagation, DryRun, GROUP_MASTERS, Operation,
+    Options, PatchType, Request, Response, User,
 };
 
 /// The user for the aggregator's own requests.
@@ -221,9 +221,9 @@ fn delete_options(options: &Options) -> Value {
         "dryRun": (options.dry_run == DryRun::All).then_some(["All"]),
         "gracePeriodSeconds": options.grace_period_seconds,
         "propagationPolicy": options.propagation.map(|it| match it {
-            Propagation::Orphan => "Orphan",
-            Propagation::Background => "Background",
-            Propagation::Foreground => "Foreground",
+            DeletionPropagation::Orphan => "Orphan",
+            DeletionPropagation::Background => "Background",
+            DeletionPropagation::Foreground => "Foreground",
         }),
         "preconditions": {
             "uid": options.preconditions.uid,

@@ -21,7 +21,8 @@ use crate::commit::{CommitOutcome, Transaction, WritePlan};
 use crate::invalid_field::invalid_options;
 use crate::kind_rules::KindRules;
 use crate::request::{
-    ApiResponseBody, DryRun, Options, Preconditions, Propagation, Request, Response, ResponseFormat,
+    ApiResponseBody, DeletionPropagation, DryRun, Options, Preconditions, Request, Response,
+    ResponseFormat,
 };
 use crate::selection::Selection;
 use crate::webhooks::{AdmissionAttributes, AdmissionOperation};
@@ -435,12 +436,12 @@ fn check_option_types(body: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-fn parse_propagation(body: &Value) -> Result<Option<Propagation>, Status> {
+fn parse_propagation(body: &Value) -> Result<Option<DeletionPropagation>, Status> {
     let orphan = json::get(body, "orphanDependents").as_bool();
     match json::text(body, "propagationPolicy") {
         "" => Ok(orphan.map(|it| match it {
-            true => Propagation::Orphan,
-            false => Propagation::Background,
+            true => DeletionPropagation::Orphan,
+            false => DeletionPropagation::Background,
         })),
         policy if orphan.is_some() => Err(invalid_options(
             "DeleteOptions",
@@ -449,9 +450,9 @@ fn parse_propagation(body: &Value) -> Result<Option<Propagation>, Status> {
                 "Invalid value: {policy:?}: orphanDependents and deletionPropagation cannot be both set"
             ),
         )),
-        "Orphan" => Ok(Some(Propagation::Orphan)),
-        "Foreground" => Ok(Some(Propagation::Foreground)),
-        "Background" => Ok(Some(Propagation::Background)),
+        "Orphan" => Ok(Some(DeletionPropagation::Orphan)),
+        "Foreground" => Ok(Some(DeletionPropagation::Foreground)),
+        "Background" => Ok(Some(DeletionPropagation::Background)),
         other => Err(invalid_options(
             "DeleteOptions",
             "propagationPolicy",

@@ -107,8 +107,8 @@ pub use kactor_objects::status::{Status, StatusReason};
 pub use key_rotation::{RotatedKey, RotationProgress, RotationStep};
 pub use keyring::{KeyringError, RotationPhase};
 pub use request::{
-    ApiResponseBody, ApplyConflicts, Body, Bookmarks, Caller, DryRun, FieldValidation,
-    IncludeObject, InitialEvents, Operation, Options, PatchType, Preconditions, Propagation,
+    ApiResponseBody, ApplyConflicts, Body, Bookmarks, Caller, DeletionPropagation, DryRun,
+    FieldValidation, IncludeObject, InitialEvents, Operation, Options, PatchType, Preconditions,
     Request, Resource, Response, ResponseFormat, User, VersionMatch, WatchRequest,
 };
 pub use resource_metrics::source::{ContainerKey, MetricsSource, NodeUsage, UsageSample};

@@ -240,7 +240,7 @@ pub enum VersionMatch {
 
 /// The `propagationPolicy` of a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Propagation {
+pub enum DeletionPropagation {
     Orphan,
     Background,
     Foreground,
@@ -298,7 +298,7 @@ pub struct Options {
     pub resource_version: Option<String>,
     pub version_match: Option<VersionMatch>,
     pub grace_period_seconds: Option<i64>,
-    pub propagation: Option<Propagation>,
+    pub propagation: Option<DeletionPropagation>,
     pub preconditions: Preconditions,
     pub format: ResponseFormat,
     /// For in-process callers only: preconditions on other keys that the caller's decision depends on, such as a node's

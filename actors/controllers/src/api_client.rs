@@ -366,11 +366,11 @@ impl ControllerClient {
     }
 }
 
-fn propagation_of(propagation: PropagationPolicy) -> api::Propagation {
+fn propagation_of(propagation: PropagationPolicy) -> api::DeletionPropagation {
     match propagation {
-        PropagationPolicy::Background => api::Propagation::Background,
-        PropagationPolicy::Foreground => api::Propagation::Foreground,
-        PropagationPolicy::Orphan => api::Propagation::Orphan,
+        PropagationPolicy::Background => api::DeletionPropagation::Background,
+        PropagationPolicy::Foreground => api::DeletionPropagation::Foreground,
+        PropagationPolicy::Orphan => api::DeletionPropagation::Orphan,
     }
 }
 

@@ -7,7 +7,7 @@ use futures::future::LocalBoxFuture;
 use kactor_api::Api;
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, TraceId};
-use kactor_view::leader::{BatchItem, Request};
+use kactor_view::leader::{BatchItem, LeaderRequest};
 use kactor_view::reflector::SharedCache;
 
 use crate::api_client::{ControllerClient, PlanResults};
@@ -40,7 +40,7 @@ pub(crate) struct PlanFinished {
     pub results: PlanResults,
 }
 
-impl Request for SendPlan {
+impl LeaderRequest for SendPlan {
     type Outcome = PlanFinished;
 
     fn send(self, trace: TraceId) -> LocalBoxFuture<'static, PlanFinished> {

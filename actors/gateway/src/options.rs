@@ -4,8 +4,8 @@
 //! pkg/apis/meta/v1/validation, pkg/apis/meta/internalversion/validation). Unknown parameters are ignored.
 
 use kactor_api::{
-    ApplyConflicts, Bookmarks, DryRun, FieldValidation, InitialEvents, Options, Propagation,
-    ResponseFormat, VersionMatch,
+    ApplyConflicts, Bookmarks, DeletionPropagation, DryRun, FieldValidation, InitialEvents,
+    Options, ResponseFormat, VersionMatch,
 };
 use kactor_api::{Status, StatusReason};
 use kactor_objects::status::{StatusCause, StatusDetails};
@@ -210,12 +210,12 @@ fn field_validation(query: &Query, verb: OptionsVerb) -> Result<FieldValidation,
     }
 }
 
-fn propagation(query: &Query, verb: OptionsVerb) -> Result<Option<Propagation>, Status> {
+fn propagation(query: &Query, verb: OptionsVerb) -> Result<Option<DeletionPropagation>, Status> {
     let orphan = query.get("orphanDependents").map(|_| query.flag("orphanDependents"));
     match query.get("propagationPolicy") {
         None | Some("") => Ok(orphan.map(|it| match it {
-            true => Propagation::Orphan,
-            false => Propagation::Background,
+            true => DeletionPropagation::Orphan,
+            false => DeletionPropagation::Background,
         })),
         Some(_) if orphan.is_some() => Err(invalid(
             verb,
@@ -223,9 +223,9 @@ fn propagation(query: &Query, verb: OptionsVerb) -> Result<Option<Propagation>, 
             "FieldValueInvalid",
             "Invalid value: orphanDependents and deletionPropagation cannot be both set",
         )),
-        Some("Orphan") => Ok(Some(Propagation::Orphan)),
-        Some("Background") => Ok(Some(Propagation::Background)),
-        Some("Foreground") => Ok(Some(Propagation::Foreground)),
+        Some("Orphan") => Ok(Some(DeletionPropagation::Orphan)),
+        Some("Background") => Ok(Some(DeletionPropagation::Background)),
+        Some("Foreground") => Ok(Some(DeletionPropagation::Foreground)),
         Some(other) => Err(unsupported(
             verb,
             "propagationPolicy",

@@ -1,15 +1,15 @@
 //! Translates the annotations of an Ingress, mostly those of ingress-nginx, into the parts of its routes. Pure.
 //!
-//! No annotation of an ingress controller is passed over silently. One that is invalid or not implemented becomes a
-//! `Finding`, which blocks the Ingress if the annotation may restrict access. Values are parsed into types and never
-//! copied into configuration text, so none can add a header or a rule.
+//! No annotation of an ingress controller is silently ignored. One that is invalid or not implemented becomes an
+//! `AnnotationProblem`, which blocks the Ingress if the annotation may restrict access. Values are parsed into types and
+//! never copied into configuration text, so none can add a header or a rule.
 
 use std::collections::BTreeMap;
 
 use http::{HeaderName, StatusCode};
 
 use self::reader::Reader;
-pub(crate) use self::reader::{Finding, NGINX_PREFIX};
+pub(crate) use self::reader::{AnnotationProblem, NGINX_PREFIX};
 pub(crate) use self::unsupported::{is_controller_annotation, may_restrict_access};
 use crate::object_data::ObjectData;
 use crate::route_table::{
@@ -55,7 +55,7 @@ pub(crate) struct IngressOptions {
     pub is_passthrough: bool,
     /// Client certificates were asked for, whether or not the settings are valid.
     pub wants_client_certificates: bool,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<AnnotationProblem>,
 }
 
 impl IngressOptions {
@@ -121,7 +121,9 @@ pub(crate) fn is_canary(annotations: &BTreeMap<String, String>) -> bool {
 }
 
 /// Returns the rules of a canary Ingress, with a backend that has its weight and no endpoints.
-pub(crate) fn parse_canary(annotations: &BTreeMap<String, String>) -> (Canary, Vec<Finding>) {
+pub(crate) fn parse_canary(
+    annotations: &BTreeMap<String, String>,
+) -> (Canary, Vec<AnnotationProblem>) {
     let mut reader = Reader::new(annotations);
     (parse_canary_rules(&mut reader), reader.findings)
 }

@@ -13,7 +13,7 @@ use crate::client_limiter::ClientSlot;
 use crate::request_line::RequestLineScanner;
 use crate::route_table::Entrypoint;
 use crate::sync::locked;
-use crate::tls::ClientIdentity;
+use crate::tls::TlsClientIdentity;
 
 pub(crate) struct ClientConnection {
     /// The peer's address, or the one in its PROXY protocol header.
@@ -28,7 +28,7 @@ pub(crate) struct ClientConnection {
     /// The index of the HTTP executor that serves the connection.
     pub executor: u8,
     /// Set if the TLS handshake asked for a client certificate.
-    pub identity: Option<ClientIdentity>,
+    pub identity: Option<TlsClientIdentity>,
     pub clock: Arc<dyn Clock>,
     /// How long the proxy waits for this client.
     pub timeout: Duration,

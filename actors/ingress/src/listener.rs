@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use self::client_stream::ClientStream;
-use self::handshake::{Established, establish};
+use self::handshake::{EstablishedConnection, establish};
 use crate::client::{Activity, ClientConnection, address_text};
 use crate::client_limiter::ClientLimiter;
 use crate::proxy::IngressProxy;
@@ -214,12 +214,19 @@ impl AcceptLoop {
             };
         drop(config); // A long connection must not keep old routes in memory.
         match established {
-            Established::Passthrough { mut client, mut backend } => {
+            EstablishedConnection::Passthrough { mut client, mut backend } => {
                 let copied = pin!(tokio::io::copy_bidirectional(&mut client, &mut backend));
                 // An error cannot be reported to either side.
                 select(copied, pin!(self.wait_for(DrainState::Forced))).await;
             }
-            Established::Http { stream, unread, address, local_address, destination, identity } => {
+            EstablishedConnection::Http {
+                stream,
+                unread,
+                address,
+                local_address,
+                destination,
+                identity,
+            } => {
                 let client = Arc::new(ClientConnection {
                     address,
                     address_text: address_text(address),
@@ -270,23 +277,23 @@ impl AcceptLoop {
                     return;
                 }
                 ending = endings.next() => match ending {
-                    Some(Ending::Graceful) => http.as_mut().graceful_shutdown(),
-                    Some(Ending::Immediate) | None => return,
+                    Some(CloseMode::Graceful) => http.as_mut().graceful_shutdown(),
+                    Some(CloseMode::Immediate) | None => return,
                 },
             }
         }
     }
 
     /// Returns the reasons for which the proxy ends a connection.
-    fn endings<'a>(&'a self, client: &'a ClientConnection) -> [BoxFuture<'a, Ending>; 4] {
+    fn endings<'a>(&'a self, client: &'a ClientConnection) -> [BoxFuture<'a, CloseMode>; 4] {
         [
             Box::pin(async {
                 client.wait_until_idle(client.timeout).await;
-                Ending::Graceful
+                CloseMode::Graceful
             }),
             Box::pin(async {
                 client.wait_until_idle(client.timeout + CLOSE_DELAY).await;
-                Ending::Immediate
+                CloseMode::Immediate
             }),
             Box::pin(async {
                 self.wait_for(DrainState::Lingering).await;
@@ -295,17 +302,17 @@ impl AcceptLoop {
                 if !is_http2 {
                     self.wait_for(DrainState::Graceful).await;
                 }
-                Ending::Graceful
+                CloseMode::Graceful
             }),
             Box::pin(async {
                 self.wait_for(DrainState::Forced).await;
-                Ending::Immediate
+                CloseMode::Immediate
             }),
         ]
     }
 }
 
-enum Ending {
+enum CloseMode {
     /// Requests in flight may finish.
     Graceful,
     Immediate,

@@ -17,12 +17,12 @@ use hyper::body::{Body, Incoming};
 use kactor_runtime::env::{Env, Executor};
 use tokio::sync::Semaphore;
 
-use self::access::Authenticator;
+use self::access::RouteAuthenticator;
 pub(crate) use self::active_config::{ActiveConfig, TlsDecision};
 use self::active_config::{ActiveRoute, Compiler};
 use self::basic_auth::PasswordVerifier;
 use self::forward::Forwarder;
-use self::record::{LogEntry, REQUEST_ID, RequestRecord};
+use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
 use self::response::{ProxyResponse, empty_response, status_response};
 use crate::client::ClientConnection;
@@ -83,7 +83,7 @@ pub struct IngressProxy {
 }
 
 /// A request whose route is known.
-struct Routed<'a> {
+struct RoutedRequest<'a> {
     shard: &'a Shard,
     config: &'a ActiveConfig,
     active: &'a ActiveRoute,
@@ -163,8 +163,9 @@ impl IngressProxy {
         if let Ok(request) = &mut request {
             request.headers.entry(&REQUEST_ID).or_insert_with(|| shard.next_request_id());
             let is_logged = active.and_then(|it| it.route.policies.has_access_log);
-            record.log =
-                is_logged.unwrap_or(config.settings.has_access_log).then(|| LogEntry::new(request));
+            record.log = is_logged
+                .unwrap_or(config.settings.has_access_log)
+                .then(|| AccessLogEntry::new(request));
         }
         let mut response = match (&mut request, active) {
             (Ok(request), Some(active)) => {
@@ -173,7 +174,8 @@ impl IngressProxy {
                     .cors
                     .as_ref()
                     .map(|it| cors::response_headers(it, &request.method, &request.headers));
-                let routed = Routed { shard, config: &config, active, upload: upload.as_ref() };
+                let routed =
+                    RoutedRequest { shard, config: &config, active, upload: upload.as_ref() };
                 let mut cookies = Vec::new();
                 let response =
                     self.serve_route(routed, request, body, &mut record, &mut cookies).await;
@@ -205,7 +207,7 @@ impl IngressProxy {
 
     async fn serve_route(
         &self,
-        Routed { shard, config, active, upload }: Routed<'_>,
+        RoutedRequest { shard, config, active, upload }: RoutedRequest<'_>,
         request: &mut ProxyRequest,
         body: Incoming,
         record: &mut RequestRecord,
@@ -236,7 +238,8 @@ impl IngressProxy {
             return Ok(empty_response(StatusCode::NO_CONTENT));
         }
         if access::has_authentication(&route.policies) {
-            let authenticator = Authenticator { config, upstreams, passwords: &self.passwords };
+            let authenticator =
+                RouteAuthenticator { config, upstreams, passwords: &self.passwords };
             if let Some(refusal) = Box::pin(authenticator.refusal(active, request, cookies)).await {
                 return Ok(refusal);
             }

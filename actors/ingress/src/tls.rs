@@ -16,7 +16,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 
 pub(crate) use self::backends::BackendConnector;
-pub(crate) use self::clients::{ClientIdentity, ClientValidator};
+pub(crate) use self::clients::{ClientValidator, TlsClientIdentity};
 
 mod backends;
 mod clients;

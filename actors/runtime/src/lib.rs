@@ -28,7 +28,7 @@ pub use recorder::{
     DEAD_LETTERS_MAX, TRACE_EVENTS_MAX, TRACE_EVENTS_PER_KEY_MAX, TraceEvent, TraceEventLog,
 };
 pub use remote::Transport;
-pub use supervise::{ChildSpec, ExhaustionPolicy, RestartPolicy, StepPanic, StopOrder};
+pub use supervise::{ChildSpec, ExhaustionPolicy, StepPanic, StopOrder, SupervisionPolicy};
 pub use system::{
     ActorDown, ActorStartError, ActorSystem, DownReason, LocalDelivery, PeerDown, TooManyWatches,
     traced,
@@ -45,7 +45,7 @@ pub mod prelude {
 
     pub use crate::{
         ActorMessage, ActorRef, ActorSystem, Ask, ChildSpec, Inspect, Recipient, ReplySender,
-        RequestSender, RestartPolicy, StopOrder, Tell, TraceContext, annotate,
+        RequestSender, StopOrder, SupervisionPolicy, Tell, TraceContext, annotate,
     };
 }
 

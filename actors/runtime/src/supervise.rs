@@ -32,7 +32,7 @@ pub struct ChildSpec {
     pub parent: Option<Cow<'static, str>>,
     pub executor: Executor,
     pub mailbox_len_max: u32,
-    pub restart: RestartPolicy,
+    pub restart: SupervisionPolicy,
     pub stop_order: StopOrder,
 }
 
@@ -46,7 +46,7 @@ pub enum StopOrder {
 
 /// How often and how quickly a failed actor is restarted.
 #[derive(Debug, Clone, Copy)]
-pub struct RestartPolicy {
+pub struct SupervisionPolicy {
     /// Maximum number of restarts within `window`; one more failure exhausts them.
     pub restarts_max: u32,
     pub window: Duration,
@@ -66,10 +66,10 @@ pub enum ExhaustionPolicy {
     Escalate,
 }
 
-impl RestartPolicy {
+impl SupervisionPolicy {
     /// For essential actors: up to ten restarts per minute with a backoff from 100 ms to 10 s; then the failure
     /// escalates.
-    pub const ESSENTIAL: RestartPolicy = RestartPolicy {
+    pub const ESSENTIAL: SupervisionPolicy = SupervisionPolicy {
         restarts_max: 10,
         window: Duration::from_secs(60),
         backoff_min: Duration::from_millis(100),
@@ -78,8 +78,10 @@ impl RestartPolicy {
     };
     /// For actors that are one of many, such as pod actors: the same limits as `ESSENTIAL`, but then the actor stays
     /// down.
-    pub const NON_ESSENTIAL: RestartPolicy =
-        RestartPolicy { on_exhausted: ExhaustionPolicy::GiveUp, ..RestartPolicy::ESSENTIAL };
+    pub const NON_ESSENTIAL: SupervisionPolicy = SupervisionPolicy {
+        on_exhausted: ExhaustionPolicy::GiveUp,
+        ..SupervisionPolicy::ESSENTIAL
+    };
 
     /// Returns the backoff after `failure_count` failures within the window.
     pub fn backoff(&self, failure_count: u32) -> Duration {
@@ -89,7 +91,7 @@ impl RestartPolicy {
 }
 
 impl ChildSpec {
-    /// A root actor with `RestartPolicy::ESSENTIAL` and a mailbox of 256 messages.
+    /// A root actor with `SupervisionPolicy::ESSENTIAL` and a mailbox of 256 messages.
     pub fn new(name: impl Into<Cow<'static, str>>, executor: Executor) -> Self {
         let name = name.into();
         Self {
@@ -97,7 +99,7 @@ impl ChildSpec {
             parent: None,
             executor,
             mailbox_len_max: 256,
-            restart: RestartPolicy::ESSENTIAL,
+            restart: SupervisionPolicy::ESSENTIAL,
             stop_order: StopOrder::Normal,
         }
     }
@@ -114,7 +116,7 @@ impl ChildSpec {
         Self { mailbox_len_max, ..self }
     }
 
-    pub fn restart(self, restart: RestartPolicy) -> Self {
+    pub fn restart(self, restart: SupervisionPolicy) -> Self {
         Self { restart, ..self }
     }
 }
@@ -122,7 +124,7 @@ impl ChildSpec {
 /// Runs the actor of `cell`, restarting it after failures.
 pub(crate) async fn supervise<A: Inspect>(
     mut guard: ShutdownGuard<A>,
-    restart: RestartPolicy,
+    restart: SupervisionPolicy,
     factory: impl Fn() -> A,
 ) {
     let (system, cell) = (guard.system.clone(), guard.cell.clone());

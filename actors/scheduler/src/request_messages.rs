@@ -8,7 +8,7 @@ use kactor_api::{Api, Status};
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
 use kactor_view::events::ObjectEvent;
-use kactor_view::leader::{BatchItem, Request};
+use kactor_view::leader::{BatchItem, LeaderRequest};
 use serde_json::Value;
 
 use crate::api_client::SchedulerClient;
@@ -136,7 +136,7 @@ impl PodRequest {
     }
 }
 
-impl Request for SendRequest {
+impl LeaderRequest for SendRequest {
     type Outcome = RequestFinished;
 
     fn send(self, trace: TraceId) -> LocalBoxFuture<'static, RequestFinished> {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
-    BatchKind, CHANGES_PER_BATCH_MAX, NodeWatchKind, ObjectChange, ObjectsChanged, WatchPosition,
+    BatchKind, CHANGES_PER_BATCH_MAX, NodeWatchChange, NodeWatchKind, ObjectsChanged, WatchPosition,
 };
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::Env;
@@ -75,7 +75,7 @@ struct CachedNode {
 struct NodeUpdate {
     /// Whether this is a full list rather than a delta.
     is_full_list: bool,
-    changes: Vec<ObjectChange>,
+    changes: Vec<NodeWatchChange>,
     synced_to: WatchPosition,
 }
 
@@ -186,7 +186,7 @@ impl NodeCacheState {
         !deleted.is_empty()
     }
 
-    fn apply_change(&mut self, change: ObjectChange) -> bool {
+    fn apply_change(&mut self, change: NodeWatchChange) -> bool {
         let Some(full_object) = change.object else {
             self.mark_deleted(&change.name, change.revision);
             return true;
@@ -281,9 +281,9 @@ impl NodeCacheState {
 
 impl CachedNode {
     /// Returns the change as it is sent to the node named `receiver`.
-    fn change_for(&self, name: &str, receiver: &str) -> ObjectChange {
+    fn change_for(&self, name: &str, receiver: &str) -> NodeWatchChange {
         let is_receiver = name == receiver;
-        ObjectChange {
+        NodeWatchChange {
             namespace: String::new(),
             name: name.to_owned(),
             uid: self.uid.clone(),
@@ -353,7 +353,7 @@ mod tests {
         WatchPosition { restore_epoch: 1, revision: Revision(revision) }
     }
 
-    fn node(name: &str, revision: u64, address: &str, ready: bool) -> ObjectChange {
+    fn node(name: &str, revision: u64, address: &str, ready: bool) -> NodeWatchChange {
         let object = json!({
             "metadata": {"name": name, "uid": format!("uid-{name}"), "resourceVersion": revision.to_string()},
             "spec": {"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]},
@@ -365,14 +365,14 @@ mod tests {
         let object = Some(object.to_string().into());
         let uid = Uid::from(format!("uid-{name}").as_str());
         let (namespace, name, revision) = (String::new(), name.to_owned(), Revision(revision));
-        ObjectChange { namespace, name, uid, revision, object }
+        NodeWatchChange { namespace, name, uid, revision, object }
     }
 
-    fn deleted(name: &str, revision: u64) -> ObjectChange {
-        ObjectChange { object: None, ..node(name, revision, "", false) }
+    fn deleted(name: &str, revision: u64) -> NodeWatchChange {
+        NodeWatchChange { object: None, ..node(name, revision, "", false) }
     }
 
-    fn batch(kind: BatchKind, synced_to: u64, changes: Vec<ObjectChange>) -> ObjectsChanged {
+    fn batch(kind: BatchKind, synced_to: u64, changes: Vec<NodeWatchChange>) -> ObjectsChanged {
         ObjectsChanged {
             watch: NodeWatchKind::Nodes,
             kind,
@@ -394,7 +394,7 @@ mod tests {
     fn update_names(state: &NodeCacheState, from: u64, receiver: &str) -> Vec<String> {
         let update = state.update_since(Some(position_at(from)), receiver, false);
         let changes = update.map(|it| it.changes).unwrap_or_default();
-        let label = |it: &ObjectChange| match &it.object {
+        let label = |it: &NodeWatchChange| match &it.object {
             None => format!("({})", it.name),
             Some(object) if object.windows(10).any(|it| it == b"conditions") => {
                 it.name.to_uppercase()

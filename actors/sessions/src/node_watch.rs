@@ -20,7 +20,7 @@ use kactor_protocol::TraceId;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::node::{
-    BatchKind, CHANGES_PER_BATCH_MAX, LOCAL_PV_NODE_LABEL, NodeWatchKind, ObjectChange,
+    BatchKind, CHANGES_PER_BATCH_MAX, LOCAL_PV_NODE_LABEL, NodeWatchChange, NodeWatchKind,
     ObjectsChanged, WatchPosition,
 };
 use kactor_protocol::time::Deadline;
@@ -103,7 +103,7 @@ pub fn restore_epoch(api: &Api) -> u64 {
 /// The batch that is being collected.
 #[derive(Default)]
 struct PendingWatchBatch {
-    changes: Vec<ObjectChange>,
+    changes: Vec<NodeWatchChange>,
     bytes: usize,
     /// The revision of the last event, even if that was only a bookmark.
     last_revision: Option<Revision>,
@@ -288,7 +288,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
     async fn send(
         &self,
         kind: BatchKind,
-        changes: Vec<ObjectChange>,
+        changes: Vec<NodeWatchChange>,
         position: WatchPosition,
     ) -> bool {
         let batch = ObjectsChanged { watch: self.watch_kind, kind, position, changes };
@@ -334,9 +334,9 @@ fn is_initial_events_end(event: &WatchEvent) -> bool {
 }
 
 /// Returns `None` for bookmarks and errors.
-fn to_object_change(event: &WatchEvent) -> Option<ObjectChange> {
+fn to_object_change(event: &WatchEvent) -> Option<NodeWatchChange> {
     let (key, uid) = event.object_id.as_ref()?;
-    Some(ObjectChange {
+    Some(NodeWatchChange {
         namespace: key.namespace().to_owned(),
         name: key.name().to_owned(),
         uid: uid.clone(),

@@ -11,7 +11,7 @@ use kactor_api::Api;
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
-    BatchKind, CHANGES_PER_BATCH_MAX, NodeWatchKind, ObjectChange, ObjectsChanged, WatchPosition,
+    BatchKind, CHANGES_PER_BATCH_MAX, NodeWatchChange, NodeWatchKind, ObjectsChanged, WatchPosition,
 };
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::Env;
@@ -128,7 +128,7 @@ fn build_batches(
     current: &EncodedChunks,
     watch_position: WatchPosition,
 ) -> Vec<ObjectsChanged> {
-    let change = |name: &String, chunk: Option<&Bytes>| ObjectChange {
+    let change = |name: &String, chunk: Option<&Bytes>| NodeWatchChange {
         namespace: String::new(),
         name: name.clone(),
         uid: Uid::from(name.as_str()),
@@ -165,7 +165,7 @@ fn build_batches(
 }
 
 /// Splits changes into parts that fit in a frame. Always returns at least one.
-fn split_into_batches(changes: impl Iterator<Item = ObjectChange>) -> Vec<Vec<ObjectChange>> {
+fn split_into_batches(changes: impl Iterator<Item = NodeWatchChange>) -> Vec<Vec<NodeWatchChange>> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for change in changes {
         let len = change.object.as_ref().map_or(0, Bytes::len);
@@ -195,7 +195,7 @@ mod tests {
     /// Formats each batch as its kind, its revision and its names, with deletions in parentheses.
     fn describe_batches(previous: Option<&EncodedChunks>, current: &EncodedChunks) -> Vec<String> {
         let position = WatchPosition { restore_epoch: 1, revision: Revision(9) };
-        let label = |it: &ObjectChange| match &it.object {
+        let label = |it: &NodeWatchChange| match &it.object {
             Some(_) => it.name.clone(),
             None => format!("({})", it.name),
         };

@@ -140,7 +140,7 @@ impl SessionsActor {
         let child = ChildSpec::new(session_name(&node), Executor::Control)
             .with_parent(NAME)
             .with_mailbox_capacity(SESSION_MAILBOX_CAPACITY)
-            .restart(RestartPolicy::NON_ESSENTIAL);
+            .restart(SupervisionPolicy::NON_ESSENTIAL);
         let factory = move || SessionActor::new(context.clone(), node.clone(), agent_slot.clone());
         let session =
             self.system.start(child, factory).map_err(|it| not_serving(it.to_string()))?;

@@ -19,4 +19,4 @@ mod request_actor;
 
 pub use batch::{Batch, BatchItem, Traced};
 pub use messages::{LeadershipChanged, Resync, subscribe_actor};
-pub use request_actor::{Request, RequestActorHandle};
+pub use request_actor::{LeaderRequest, RequestActorHandle};

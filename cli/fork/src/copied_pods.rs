@@ -11,7 +11,7 @@ use std::time::Duration;
 use kactor_drivers::hollow::{COMPLETES_ANNOTATION, HollowDriver};
 use kactor_model::well_known::APPARMOR_CONTAINER_PREFIX;
 use kactor_model::{json, meta};
-use kactor_protocol::node::ObjectChange;
+use kactor_protocol::node::NodeWatchChange;
 use serde_json::Value;
 
 use crate::source::{SourceCluster, is_ready};
@@ -50,7 +50,7 @@ impl CopiedPods {
     pub fn into_filter(
         self,
         driver: Arc<HollowDriver>,
-    ) -> impl Fn(ObjectChange) -> Option<ObjectChange> + Send + Sync + 'static {
+    ) -> impl Fn(NodeWatchChange) -> Option<NodeWatchChange> + Send + Sync + 'static {
         self.0.values().filter_map(|it| it.address).for_each(|it| driver.reserve_address(it));
         let hidden = Mutex::new(self.0);
         move |change| {
@@ -68,7 +68,7 @@ impl CopiedPods {
             }
             let Some(mut pod) = pod else { return Some(change) };
             adapt_to_hollow_node(&mut pod);
-            Some(ObjectChange { object: Some(pod.to_string().into()), ..change })
+            Some(NodeWatchChange { object: Some(pod.to_string().into()), ..change })
         }
     }
 }

@@ -11,8 +11,8 @@ use crate::frame::{ChangeKind, ChangeRecord};
 use crate::history::History;
 use crate::render::{displayed, unified_diff};
 use crate::response::{
-    ChangedObject, Coverage, DiffResponse, Gap, HistoryEntry, HistoryResponse, ObjectResponse,
-    Operation,
+    ChangedObject, Coverage, DiffResponse, Gap, HistoryEntry, HistoryOperation, HistoryResponse,
+    ObjectResponse,
 };
 use crate::segments::{MatchLimit, SearchResult, SegmentEntry};
 use crate::target::{authorize, display_name};
@@ -47,9 +47,9 @@ pub(crate) fn describe(change: &ChangeRecord) -> HistoryEntry {
         client: author.client,
         impersonator: author.impersonator,
         operation: match change.kind {
-            ChangeKind::Create => Operation::Create,
-            ChangeKind::Update => Operation::Update,
-            ChangeKind::MarkDeleted | ChangeKind::Delete => Operation::Delete,
+            ChangeKind::Create => HistoryOperation::Create,
+            ChangeKind::Update => HistoryOperation::Update,
+            ChangeKind::MarkDeleted | ChangeKind::Delete => HistoryOperation::Delete,
         },
         pending: change.kind == ChangeKind::MarkDeleted,
         diff: String::new(),
@@ -185,10 +185,10 @@ impl History {
         Some(ChangedObject {
             object: display_name(&first.change.key),
             operation: match (first.change.before, last.change.after) {
-                _ if diff.is_empty() => Operation::None,
-                (None, _) => Operation::Create,
-                (_, None) => Operation::Delete,
-                _ => Operation::Update,
+                _ if diff.is_empty() => HistoryOperation::None,
+                (None, _) => HistoryOperation::Create,
+                (_, None) => HistoryOperation::Delete,
+                _ => HistoryOperation::Update,
             },
             time: last.change.time.rfc3339_micro(),
             short_lived: first.change.before.is_none() && last.change.after.is_none(),

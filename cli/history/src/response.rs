@@ -5,7 +5,7 @@ use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum Operation {
+pub enum HistoryOperation {
     Create,
     Update,
     Delete,
@@ -38,7 +38,7 @@ pub struct HistoryEntry {
     pub user: String,
     pub client: String,
     pub impersonator: String,
-    pub operation: Operation,
+    pub operation: HistoryOperation,
     /// The deletion was only requested, and the object waits for finalizers or a grace period.
     pub pending: bool,
     pub diff: String,
@@ -66,7 +66,7 @@ pub struct ObjectResponse {
 #[serde(default, rename_all = "camelCase")]
 pub struct ChangedObject {
     pub object: String,
-    pub operation: Operation,
+    pub operation: HistoryOperation,
     /// The time of the last change.
     pub time: String,
     /// The object was both created and deleted within the period.
@@ -90,7 +90,7 @@ pub struct DiffResponse {
 #[serde(default)]
 pub struct UndoStep {
     pub object: String,
-    pub operation: Operation,
+    pub operation: HistoryOperation,
     pub diff: String,
     /// What will differ from the original, or cannot be restored.
     pub warnings: Vec<String>,

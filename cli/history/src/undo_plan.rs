@@ -14,7 +14,7 @@ use crate::frame::{ChangeKind, ChangeRecord};
 use crate::history::History;
 use crate::queries::{MATCHES_MAX, coverage, describe};
 use crate::render::{unified_diff, without_unrecorded_fields};
-use crate::response::{Operation, UndoResponse, UndoStep};
+use crate::response::{HistoryOperation, UndoResponse, UndoStep};
 use crate::restore::{self, merge_patch_between, without_identity};
 use crate::segments::{MatchLimit, SegmentEntry};
 use crate::target::{authorize, display_name, is_namespace};
@@ -215,7 +215,8 @@ impl History {
             let stored =
                 self.api.store().get(key).filter(|it| self.decode(it).as_ref() == Some(current));
             meta::set_resource_version(&mut patch, stored.map_or(Revision(1), |it| it.modified));
-            let step = UndoStep { operation: Operation::Update, diff, ..UndoStep::default() };
+            let step =
+                UndoStep { operation: HistoryOperation::Update, diff, ..UndoStep::default() };
             plan.add(key, current, WriteBody::Patch(patch), step);
         }
         Ok(())
@@ -243,7 +244,8 @@ impl History {
             });
         }
         let diff = if is_alone { unified_diff(None, Some(&object)) } else { String::new() };
-        let step = UndoStep { operation: Operation::Create, diff, warnings, ..UndoStep::default() };
+        let step =
+            UndoStep { operation: HistoryOperation::Create, diff, warnings, ..UndoStep::default() };
         let body = WriteBody::Create { object, old_metadata: old["metadata"].clone() };
         plan.add(key, old, body, step);
     }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use kactor_history::response::{
-    Coverage, DiffResponse, HistoryEntry, HistoryResponse, ObjectResponse, Operation, UndoResponse,
+    Coverage, DiffResponse, HistoryEntry, HistoryOperation, HistoryResponse, ObjectResponse,
+    UndoResponse,
 };
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
@@ -116,7 +117,7 @@ fn whole_seconds(time: &str) -> String {
 
 fn describe_change(entry: &HistoryEntry) -> String {
     let action = match entry.operation {
-        Operation::Delete if entry.pending => "deletion requested",
+        HistoryOperation::Delete if entry.pending => "deletion requested",
         operation => past_tense(operation),
     };
     let HistoryEntry { revision, user, client, impersonator, .. } = entry;
@@ -132,12 +133,12 @@ fn describe_change(entry: &HistoryEntry) -> String {
     escape(&text).into_owned()
 }
 
-fn past_tense(operation: Operation) -> &'static str {
+fn past_tense(operation: HistoryOperation) -> &'static str {
     match operation {
-        Operation::Create => "created",
-        Operation::Update => "updated",
-        Operation::Delete => "deleted",
-        Operation::None => "changed and changed back",
+        HistoryOperation::Create => "created",
+        HistoryOperation::Update => "updated",
+        HistoryOperation::Delete => "deleted",
+        HistoryOperation::None => "changed and changed back",
     }
 }
 
@@ -179,7 +180,9 @@ fn print_diff(diff: &DiffResponse, is_brief: bool, is_full: bool) {
             "{}",
             escape(&format!("{time} {} {action} by {}", it.object, it.users.join(", ")))
         );
-        if !it.diff.is_empty() && (is_full || (!is_brief && it.operation == Operation::Update)) {
+        if !it.diff.is_empty()
+            && (is_full || (!is_brief && it.operation == HistoryOperation::Update))
+        {
             print_text(&format!("{}\n", it.diff));
         }
     }
@@ -214,7 +217,7 @@ fn undo(args: &UndoArgs) -> anyhow::Result<ExitCode> {
     }
     let has_failed = |it: &UndoResponse| it.steps.iter().any(|it| it.error.is_some());
     // Within a namespace, the other objects may still be restored.
-    let can_apply = response.steps.iter().any(|it| it.operation != Operation::None)
+    let can_apply = response.steps.iter().any(|it| it.operation != HistoryOperation::None)
         && !response.steps.iter().any(|it| {
             it.error.is_some()
                 && (response.steps.len() == 1 || it.object.starts_with("namespaces/"))
@@ -241,9 +244,9 @@ fn print_plan(plan: &UndoResponse) {
     println!("undoing {}", describe_change(&plan.change));
     for step in &plan.steps {
         let verb = match step.operation {
-            Operation::Create => "create",
-            Operation::Update => "update",
-            Operation::Delete | Operation::None => "skip",
+            HistoryOperation::Create => "create",
+            HistoryOperation::Update => "update",
+            HistoryOperation::Delete | HistoryOperation::None => "skip",
         };
         println!("{verb} {}", escape(&step.object));
         print_text(&step.diff);
@@ -268,7 +271,7 @@ fn print_result(plan: &UndoResponse, result: &UndoResponse) {
         if let Some(error) = &step.error {
             eprintln!("error: failed to restore {}: {}", escape(&step.object), escape(error));
             n_failed += 1;
-        } else if result.applied && step.operation != Operation::None {
+        } else if result.applied && step.operation != HistoryOperation::None {
             n_written += 1;
         }
     }

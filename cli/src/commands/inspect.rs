@@ -18,7 +18,7 @@ use kactor_protocol::inspection::{
 };
 use kactor_protocol::{ActorName, Timestamp, TraceId};
 use kactor_runtime::env::Env;
-use kactor_why::Verdict;
+use kactor_why::HealthVerdict;
 use serde_json::Value;
 
 use super::{checksum, peer_connections, raft, related_traces, why};
@@ -168,7 +168,8 @@ async fn print_why(
         return Ok(());
     }
     let mut sections: Vec<String> = explanation.iter().map(why::render).collect();
-    if verbose || explanation.as_ref().is_none_or(|it| it.finding.verdict == Verdict::Unknown) {
+    if verbose || explanation.as_ref().is_none_or(|it| it.finding.verdict == HealthVerdict::Unknown)
+    {
         let state = match explanation {
             Some(_) => why::render_state(&why::current_state(client, key).await),
             None => String::new(),

@@ -8,7 +8,9 @@ use kactor_host::admin_api::WHAT_IF_PATH;
 use kactor_host::client::ApiClient;
 use kactor_host::terminal::escape;
 use kactor_protocol::inspection::TraceEventRow;
-use kactor_why::{ApiReadError, ApiReader, Destination, Explanation, ObjectRef, Verdict};
+use kactor_why::{
+    ApiReadError, ApiReader, Explanation, HealthVerdict, ObjectRef, TrafficDestination,
+};
 use serde_json::{Value, json};
 
 use crate::flags::OutputFormat;
@@ -59,7 +61,7 @@ fn last_rejection(history: &[TraceEventRow]) -> Option<&str> {
 pub async fn check_traffic(
     client: &ApiClient,
     key: &str,
-    destination: &Destination,
+    destination: &TrafficDestination,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     let source = ObjectRef::from_key(key);
@@ -71,7 +73,7 @@ pub async fn check_traffic(
         OutputFormat::Json => print::json(&json!({ "Why": { "explanation": explanation } })),
         OutputFormat::Text => print!("{}", render(&explanation)),
     }
-    let passes = explanation.finding.verdict == Verdict::Healthy;
+    let passes = explanation.finding.verdict == HealthVerdict::Healthy;
     Ok(if passes { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -3,7 +3,7 @@
 use kactor_model::{Quantity, json, meta};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Resource};
+use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;
 use crate::object::{some_of, title};
 use crate::service;
@@ -72,7 +72,7 @@ fn text_between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
 async fn explain_webhook(cluster: &Cluster<'_>, name: &str, error: &str) -> Finding {
     let detail = error.rsplit_once(&format!("{name}\": ")).map_or(error, |(_, it)| it);
     let blocked = format!("The webhook {name} blocks requests because it cannot be called");
-    for resource in [Resource::MUTATING_WEBHOOKS, Resource::VALIDATING_WEBHOOKS] {
+    for resource in [ApiResourceType::MUTATING_WEBHOOKS, ApiResourceType::VALIDATING_WEBHOOKS] {
         for configuration in &cluster.list(resource, "").await.unwrap_or_default() {
             let webhooks = json::list(configuration, "webhooks");
             let Some(webhook) = webhooks.iter().find(|it| it["name"] == name) else { continue };

@@ -25,12 +25,12 @@ pub struct ApiReadError {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Resource<'a> {
+pub(crate) struct ApiResourceType<'a> {
     pub api_version: &'a str,
     pub plural: &'a str,
 }
 
-impl Resource<'static> {
+impl ApiResourceType<'static> {
     pub const API_SERVICES: Self = Self::new("apiregistration.k8s.io/v1", "apiservices");
     pub const CLAIMS: Self = Self::new("v1", "persistentvolumeclaims");
     pub const CONFIG_MAPS: Self = Self::new("v1", "configmaps");
@@ -51,7 +51,7 @@ impl Resource<'static> {
         Self::new("admissionregistration.k8s.io/v1", "validatingwebhookconfigurations");
 }
 
-impl<'a> Resource<'a> {
+impl<'a> ApiResourceType<'a> {
     pub const fn new(api_version: &'a str, plural: &'a str) -> Self {
         Self { api_version, plural }
     }
@@ -118,7 +118,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub async fn get(&self, resource: Resource<'_>, namespace: &str, name: &str) -> Lookup {
+    pub async fn get(&self, resource: ApiResourceType<'_>, namespace: &str, name: &str) -> Lookup {
         if name.is_empty() {
             return Lookup::Missing; // The request would return the whole list.
         }
@@ -126,13 +126,13 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns `None` if the list cannot be read.
-    pub async fn list(&self, resource: Resource<'_>, namespace: &str) -> Option<Vec<Value>> {
+    pub async fn list(&self, resource: ApiResourceType<'_>, namespace: &str) -> Option<Vec<Value>> {
         self.query(resource, namespace, "").await
     }
 
     pub async fn select(
         &self,
-        resource: Resource<'_>,
+        resource: ApiResourceType<'_>,
         namespace: &str,
         selector: &Selector,
     ) -> Option<Vec<Value>> {
@@ -145,7 +145,7 @@ impl<'a> Cluster<'a> {
 
     async fn query(
         &self,
-        resource: Resource<'_>,
+        resource: ApiResourceType<'_>,
         namespace: &str,
         query: &str,
     ) -> Option<Vec<Value>> {
@@ -188,7 +188,8 @@ impl<'a> Cluster<'a> {
         );
         let namespace = json::opt_text(object, "metadata.namespace").unwrap_or("default");
         let query = format!("&fieldSelector={}", encode(&selector));
-        let mut events = self.query(Resource::EVENTS, namespace, &query).await.unwrap_or_default();
+        let mut events =
+            self.query(ApiResourceType::EVENTS, namespace, &query).await.unwrap_or_default();
         // Drop the Events of an earlier object with this name. A node uses its name as the UID in its Events.
         let own = ["", meta::uid(object), meta::name(object)];
         events.retain(|it| own.contains(&json::text(it, "involvedObject.uid")));

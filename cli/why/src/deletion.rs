@@ -3,7 +3,7 @@
 use kactor_model::{json, meta};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Resource};
+use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;
 use crate::object::{condition, kubectl_name, message, some_of, title};
 use crate::{conditions, pod, service};
@@ -33,7 +33,8 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Finding {
 }
 
 async fn explain_claim_in_use(cluster: &Cluster<'_>, claim: &Value) -> Finding {
-    let pods = cluster.list(Resource::PODS, meta::namespace(claim)).await.unwrap_or_default();
+    let pods =
+        cluster.list(ApiResourceType::PODS, meta::namespace(claim)).await.unwrap_or_default();
     let uses_claim = |it: &&Value| pod::claim_names(it).iter().any(|it| it == meta::name(claim));
     let users: Vec<&str> = pods.iter().filter(uses_claim).map(meta::name).collect();
     match users.is_empty() {
@@ -48,7 +49,7 @@ async fn explain_claim_in_use(cluster: &Cluster<'_>, claim: &Value) -> Finding {
 pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) -> Finding {
     let this = title(namespace);
     if let Some(failure) = condition(namespace, "NamespaceDeletionDiscoveryFailure", "True") {
-        let apis = cluster.list(Resource::API_SERVICES, "").await.unwrap_or_default();
+        let apis = cluster.list(ApiResourceType::API_SERVICES, "").await.unwrap_or_default();
         let finding = match apis.iter().find(|it| condition(it, "Available", "False").is_some()) {
             Some(api) => {
                 let finding = service::explain_api_service(cluster, api).await;
@@ -85,7 +86,8 @@ async fn first_remaining(cluster: &Cluster<'_>, namespace: &Value, message: &str
     let (plural, group) =
         names.filter_map(|(it, _)| it.split_once('.')).min_by_key(|it| *it != ("pods", ""))?;
     for version in cluster.api_versions(group).await? {
-        let objects = cluster.list(Resource::new(&version, plural), meta::name(namespace)).await;
+        let objects =
+            cluster.list(ApiResourceType::new(&version, plural), meta::name(namespace)).await;
         if let Some(objects) = objects {
             return objects.into_iter().min_by_key(|it| meta::finalizers(it).is_empty());
         }

@@ -3,7 +3,7 @@
 use kactor_model::{json, meta};
 use serde_json::Value;
 
-use crate::cluster::{ApiReader, Cluster, Lookup, Resource};
+use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
 use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::object::{ObjectRef, message};
@@ -42,7 +42,7 @@ pub(crate) async fn find(cluster: &Cluster<'_>, target: &ObjectRef) -> Lookup {
         return Lookup::Unreadable;
     };
     for version in &versions {
-        let resource = Resource::new(version, &target.resource);
+        let resource = ApiResourceType::new(version, &target.resource);
         match cluster.get(resource, &target.namespace, &target.name).await {
             Lookup::Missing => {}
             lookup => return lookup,
@@ -88,7 +88,8 @@ async fn explain_missing(
     rejection: Option<&str>,
 ) -> Finding {
     let namespace = &target.namespace;
-    if !namespace.is_empty() && cluster.get(Resource::NAMESPACES, "", namespace).await.is_missing()
+    if !namespace.is_empty()
+        && cluster.get(ApiResourceType::NAMESPACES, "", namespace).await.is_missing()
     {
         return Finding::problem(
             format!("Namespace {namespace} does not exist, so {target} does not exist either."),

@@ -7,7 +7,7 @@ use crate::object;
 
 /// Ordered by how much attention the object needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub enum Verdict {
+pub enum HealthVerdict {
     Healthy,
     /// The objects that would tell could not be read.
     Unknown,
@@ -18,7 +18,7 @@ pub enum Verdict {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    pub verdict: Verdict,
+    pub verdict: HealthVerdict,
     pub cause: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
@@ -34,29 +34,29 @@ pub struct ChainLink {
 }
 
 impl Finding {
-    fn new(verdict: Verdict, cause: String) -> Self {
+    fn new(verdict: HealthVerdict, cause: String) -> Self {
         Self { verdict, cause, fix: None, chain: Vec::new() }
     }
 
     pub(crate) fn healthy(cause: String) -> Self {
-        Self::new(Verdict::Healthy, cause)
+        Self::new(HealthVerdict::Healthy, cause)
     }
 
     pub(crate) fn unknown(cause: String) -> Self {
-        Self::new(Verdict::Unknown, cause)
+        Self::new(HealthVerdict::Unknown, cause)
     }
 
     pub(crate) fn waiting(cause: String) -> Self {
-        Self::new(Verdict::Waiting, cause)
+        Self::new(HealthVerdict::Waiting, cause)
     }
 
     pub(crate) fn problem(cause: String, fix: impl Into<String>) -> Self {
-        Self::new(Verdict::Problem, cause).with_fix(fix)
+        Self::new(HealthVerdict::Problem, cause).with_fix(fix)
     }
 
     /// A problem whose message comes from another component, so that no fix is known.
     pub(crate) fn reported(cause: String) -> Self {
-        Self::new(Verdict::Problem, cause)
+        Self::new(HealthVerdict::Problem, cause)
     }
 
     pub(crate) fn with_fix(self, fix: impl Into<String>) -> Self {
@@ -74,6 +74,6 @@ impl Finding {
     }
 
     pub(crate) fn is_problem(&self) -> bool {
-        self.verdict == Verdict::Problem
+        self.verdict == HealthVerdict::Problem
     }
 }

@@ -4,8 +4,8 @@ use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Resource};
-use crate::finding::{Finding, Verdict};
+use crate::cluster::{ApiResourceType, Cluster};
+use crate::finding::{Finding, HealthVerdict};
 use crate::object::{message, some_of, title};
 use crate::{conditions, service};
 
@@ -44,7 +44,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     }
     let secrets = json::list(ingress, "spec.tls").iter().take(REFERENCES_MAX);
     for name in secrets.filter_map(|it| json::opt_text(it, "secretName")).collect::<Vec<_>>() {
-        if cluster.get(Resource::SECRETS, namespace, name).await.is_missing() {
+        if cluster.get(ApiResourceType::SECRETS, namespace, name).await.is_missing() {
             return Finding::problem(
                 format!("Secret {name} does not exist, so {this} has no certificate."),
                 "Create it with `kubectl create secret tls`. If cert-manager issues it, ask `kactor why` about the Certificate.",
@@ -81,7 +81,7 @@ fn last_edit(object: &Value) -> Option<Timestamp> {
 /// Returns `None` if the Ingress belongs to the built-in controller, or if the classes cannot be read.
 async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding> {
     let this = title(ingress);
-    let classes = cluster.list(Resource::INGRESS_CLASSES, "").await?;
+    let classes = cluster.list(ApiResourceType::INGRESS_CLASSES, "").await?;
     let choices = match classes.is_empty() {
         true => "Install an ingress controller".to_owned(),
         false => format!(
@@ -170,9 +170,9 @@ async fn explain_backends(
         let finding = service::explain_backend(cluster, namespace, service, port).await;
         let finding = finding.at(object, format!("its backend {service} is unavailable"));
         match finding.verdict {
-            Verdict::Problem => return Some(finding),
-            Verdict::Healthy => {}
-            Verdict::Waiting | Verdict::Unknown => worst = worst.or(Some(finding)),
+            HealthVerdict::Problem => return Some(finding),
+            HealthVerdict::Healthy => {}
+            HealthVerdict::Waiting | HealthVerdict::Unknown => worst = worst.or(Some(finding)),
         }
         examined.push(backend);
     }

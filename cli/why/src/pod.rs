@@ -5,8 +5,8 @@ use std::cmp::Reverse;
 use kactor_model::{json, meta};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Lookup, Resource};
-use crate::finding::{Finding, Verdict};
+use crate::cluster::{ApiResourceType, Cluster, Lookup};
+use crate::finding::{Finding, HealthVerdict};
 use crate::object::{condition, kubectl_name, message, title};
 use crate::{conditions, node};
 
@@ -68,7 +68,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         _ => explain_unready(cluster, pod).await,
     };
     match (phase, finding.verdict) {
-        ("Running", Verdict::Problem | Verdict::Waiting) if !is_ready(pod) => {
+        ("Running", HealthVerdict::Problem | HealthVerdict::Waiting) if !is_ready(pod) => {
             finding.at(pod, "Running, not ready")
         }
         _ => finding.at(pod, phase),
@@ -76,7 +76,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
 }
 
 async fn explain_node_problem(cluster: &Cluster<'_>, pod: &Value, name: &str) -> Option<Finding> {
-    match cluster.get(Resource::NODES, "", name).await {
+    match cluster.get(ApiResourceType::NODES, "", name).await {
         Lookup::Found(node) => {
             let state = node::describe_unavailable_node(pod, &node)?;
             Some(node::explain_unavailable(&node)?.at(pod, state))

@@ -6,7 +6,7 @@ use kactor_model::labels::Selector;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Lookup, Resource};
+use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
 use crate::network_policy::{self, Direction, container_ports, named_port, protocol_of};
 use crate::object::{condition, message, some_of, title};
@@ -46,7 +46,7 @@ pub(crate) async fn explain_backend(
     name: &str,
     port: &Value,
 ) -> Finding {
-    let service = match cluster.get(Resource::SERVICES, namespace, name).await {
+    let service = match cluster.get(ApiResourceType::SERVICES, namespace, name).await {
         Lookup::Found(service) => service,
         Lookup::Missing => return explain_missing(namespace, name),
         Lookup::Unreadable => return Finding::unknown(format!("Failed to read Service {name}.")),
@@ -82,7 +82,7 @@ pub(crate) fn explain_missing_port(service: &Value, port: &str) -> Finding {
 pub(crate) async fn endpoint_slices(cluster: &Cluster<'_>, service: &Value) -> Option<Vec<Value>> {
     let selector =
         Selector::from_map(&json!({ "kubernetes.io/service-name": meta::name(service) }));
-    cluster.select(Resource::ENDPOINT_SLICES, meta::namespace(service), &selector).await
+    cluster.select(ApiResourceType::ENDPOINT_SLICES, meta::namespace(service), &selector).await
 }
 
 pub(crate) fn ready_endpoints(slice: &Value) -> impl Iterator<Item = &Value> {
@@ -98,7 +98,7 @@ pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) ->
     if selector.is_everything() {
         return explain_without_selector(cluster, service).await;
     }
-    let Some(mut pods) = cluster.select(Resource::PODS, namespace, &selector).await else {
+    let Some(mut pods) = cluster.select(ApiResourceType::PODS, namespace, &selector).await else {
         return Finding::unknown(format!("Failed to list the pods of {this}."));
     };
     pods.retain(|it| !pod::has_finished(it));
@@ -111,7 +111,8 @@ pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) ->
     {
         return finding.at(service, format!("0/{} pods are ready", pods.len()));
     }
-    let policies = cluster.list(Resource::NETWORK_POLICIES, namespace).await.unwrap_or_default();
+    let policies =
+        cluster.list(ApiResourceType::NETWORK_POLICIES, namespace).await.unwrap_or_default();
     let mut hint = None;
     for port in json::list(service, "spec.ports") {
         if let Some(finding) = explain_port(service, port, &ready, &policies) {
@@ -145,7 +146,7 @@ pub(crate) async fn explain_empty_selection(
     selector: &Selector,
 ) -> Finding {
     let namespace = meta::namespace(object);
-    let pods = cluster.list(Resource::PODS, namespace).await.unwrap_or_default();
+    let pods = cluster.list(ApiResourceType::PODS, namespace).await.unwrap_or_default();
     let labels_of = |pod: &Value| {
         let keys = selector.requirements().iter().map(|it| it.key());
         let labels = keys.filter_map(|key| Some(format!("{key}={}", meta::label(pod, key)?)));

@@ -4,7 +4,7 @@ use kactor_model::labels::Selector;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
-use crate::cluster::{ApiReader, Cluster, LIST_ITEMS_MAX, Lookup, Resource};
+use crate::cluster::{ApiReader, ApiResourceType, Cluster, LIST_ITEMS_MAX, Lookup};
 use crate::object::ObjectRef;
 use crate::{explain, node, pod, workloads};
 
@@ -50,7 +50,7 @@ async fn pod_state(cluster: &Cluster<'_>, pod: &Value) -> Value {
         state["scheduler"] = json!([]);
     } else if pod["status"]["reason"].is_string() {
         // The node evicted or rejected the pod.
-        let node = cluster.get(Resource::NODES, "", node_name).await.found();
+        let node = cluster.get(ApiResourceType::NODES, "", node_name).await.found();
         state["node"] = json!(node.map(|it| describe_node(node_name, &it)));
     } else {
         state["node"] = json!(node_problem(cluster, pod).await);
@@ -68,7 +68,7 @@ async fn object_state(cluster: &Cluster<'_>, object: &Value) -> Option<Value> {
         state["state"] = json!(autoscaler_state(object));
     }
     let Some(selector) = pod_selector(object) else { return Some(state) };
-    let pods = cluster.select(Resource::PODS, meta::namespace(object), &selector).await?;
+    let pods = cluster.select(ApiResourceType::PODS, meta::namespace(object), &selector).await?;
     state["pods"] = summarize_pods(&pods);
     for row in json::each_mut(&mut state, "pods.first") {
         let Some(pod) = pods.iter().find(|it| row["name"] == meta::name(it)) else { continue };
@@ -85,7 +85,8 @@ async fn node_problem(cluster: &Cluster<'_>, pod: &Value) -> Option<String> {
     if pod::has_finished(pod) {
         return None;
     }
-    let node = cluster.get(Resource::NODES, "", json::text(pod, "spec.nodeName")).await.found()?;
+    let node =
+        cluster.get(ApiResourceType::NODES, "", json::text(pod, "spec.nodeName")).await.found()?;
     node::describe_unavailable_node(pod, &node)
 }
 

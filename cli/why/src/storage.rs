@@ -3,7 +3,7 @@
 use kactor_model::{json, meta};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Lookup, Resource};
+use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
 use crate::object::{kubectl_name, message, some_of, title};
 
@@ -47,7 +47,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
             ),
         );
     };
-    let class = match cluster.get(Resource::STORAGE_CLASSES, "", class_name).await {
+    let class = match cluster.get(ApiResourceType::STORAGE_CLASSES, "", class_name).await {
         Lookup::Found(class) => class,
         Lookup::Unreadable => Value::Null,
         Lookup::Missing => {
@@ -93,7 +93,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
 }
 
 async fn class_choices(cluster: &Cluster<'_>) -> String {
-    match cluster.list(Resource::STORAGE_CLASSES, "").await {
+    match cluster.list(ApiResourceType::STORAGE_CLASSES, "").await {
         Some(classes) if !classes.is_empty() => {
             format!(" (available: {})", some_of(classes.iter().map(meta::name)))
         }

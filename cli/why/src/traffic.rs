@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
-use crate::cluster::{ApiReader, Cluster, Lookup, Resource};
+use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
 use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::network_policy::{self, Connection, Direction, Peer, protocol_of};
@@ -26,7 +26,7 @@ enum DestinationKind {
 
 /// Where traffic goes: `service/NAME:PORT` or `pod/NAMESPACE/NAME:PORT/udp`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination {
+pub struct TrafficDestination {
     kind: DestinationKind,
     /// `None` means the namespace of the source.
     namespace: Option<String>,
@@ -41,7 +41,7 @@ pub struct Destination {
 )]
 pub struct DestinationError;
 
-impl std::str::FromStr for Destination {
+impl std::str::FromStr for TrafficDestination {
     type Err = DestinationError;
 
     fn from_str(text: &str) -> Result<Self, DestinationError> {
@@ -75,7 +75,7 @@ impl std::str::FromStr for Destination {
 pub async fn check_traffic(
     reader: &dyn ApiReader,
     source: &ObjectRef,
-    destination: &Destination,
+    destination: &TrafficDestination,
 ) -> Explanation {
     let cluster = Cluster::new(reader);
     let finding = check(&cluster, source, destination).await.unwrap_or_else(|it| it);
@@ -88,7 +88,7 @@ type CheckResult<T> = Result<T, Finding>;
 async fn check(
     cluster: &Cluster<'_>,
     source: &ObjectRef,
-    to: &Destination,
+    to: &TrafficDestination,
 ) -> CheckResult<Finding> {
     let source = running_pod(cluster, &source.namespace, &source.name).await?;
     let namespace = to.namespace.as_deref().unwrap_or(meta::namespace(&source.pod));
@@ -102,7 +102,7 @@ async fn check(
 }
 
 async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> CheckResult<Peer> {
-    let pod = match cluster.get(Resource::PODS, namespace, name).await {
+    let pod = match cluster.get(ApiResourceType::PODS, namespace, name).await {
         Lookup::Found(pod) => pod,
         Lookup::Missing => {
             let cause = format!("Pod {name} does not exist in the namespace {namespace}.");
@@ -123,7 +123,7 @@ async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> Chec
 
 async fn peer(cluster: &Cluster<'_>, pod: Value, addresses: Vec<IpAddr>) -> CheckResult<Peer> {
     let name = meta::namespace(&pod);
-    match cluster.get(Resource::NAMESPACES, "", name).await {
+    match cluster.get(ApiResourceType::NAMESPACES, "", name).await {
         Lookup::Found(it) => {
             Ok(Peer { namespace_labels: meta::labels(&it).clone(), pod, addresses })
         }
@@ -152,7 +152,7 @@ impl TrafficCheck<'_> {
     }
 
     async fn service(&self, namespace: &str, name: &str, port: i64) -> CheckResult<Finding> {
-        let service = match self.cluster.get(Resource::SERVICES, namespace, name).await {
+        let service = match self.cluster.get(ApiResourceType::SERVICES, namespace, name).await {
             Lookup::Found(service) => service,
             Lookup::Unreadable => {
                 return Err(Finding::unknown(format!("Failed to read Service {name}.")));
@@ -277,7 +277,7 @@ impl TrafficCheck<'_> {
         }
         // An ipBlock matches cluster DNS by its Service address, or by the pod CIDR of the client's node.
         let service =
-            self.cluster.get(Resource::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await.found();
+            self.cluster.get(ApiResourceType::SERVICES, DNS_NAMESPACE, DNS_SERVICE).await.found();
         let address = service.and_then(|it| json::text(&it, "spec.clusterIP").parse().ok());
         let addresses = self.source.addresses.iter().copied().chain(address).collect();
         let server = json!({
@@ -323,7 +323,8 @@ impl TrafficCheck<'_> {
                 continue;
             }
             let namespace = meta::namespace(subject);
-            let Some(policies) = self.cluster.list(Resource::NETWORK_POLICIES, namespace).await
+            let Some(policies) =
+                self.cluster.list(ApiResourceType::NETWORK_POLICIES, namespace).await
             else {
                 return Err(Finding::unknown(format!(
                     "Failed to list the NetworkPolicies in {namespace}."

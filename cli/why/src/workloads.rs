@@ -4,7 +4,7 @@ use kactor_model::labels::Selector;
 use kactor_model::{json, meta};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Resource};
+use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;
 use crate::object::{condition, kubectl_name, message, title};
 use crate::{admission, pod, service};
@@ -18,7 +18,7 @@ pub(crate) fn selector_of(object: &Value) -> Selector {
 }
 
 async fn pods_of(cluster: &Cluster<'_>, object: &Value) -> Option<Vec<Value>> {
-    cluster.select(Resource::PODS, meta::namespace(object), &selector_of(object)).await
+    cluster.select(ApiResourceType::PODS, meta::namespace(object), &selector_of(object)).await
 }
 
 fn count(object: &Value, path: &str) -> i64 {
@@ -161,7 +161,8 @@ pub(crate) async fn explain_cron_job(cluster: &Cluster<'_>, cron_job: &Value) ->
         return Finding::waiting(format!("{this} is suspended, so it starts no Jobs."))
             .with_fix("Set spec.suspend to false.");
     }
-    let jobs = cluster.list(Resource::JOBS, meta::namespace(cron_job)).await.unwrap_or_default();
+    let jobs =
+        cluster.list(ApiResourceType::JOBS, meta::namespace(cron_job)).await.unwrap_or_default();
     let is_own = |job: &&Value| {
         json::list(job, "metadata.ownerReferences")
             .iter()

@@ -17,8 +17,8 @@ use kactor_pod::termination::{TerminationReason, shutdown_rejection};
 use kactor_ports::{NetworkWatchSink, NoResponseError, SessionClient};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
-    ApiReply, ApiTarget, ApiVerb, CallApi, Heartbeat, NodeWatchKind, ObjectChange, ObjectsChanged,
-    StartNodeWatch, StartNodeWatchReply, WatchPosition,
+    ApiReply, ApiTarget, ApiVerb, CallApi, Heartbeat, NodeWatchChange, NodeWatchKind,
+    ObjectsChanged, StartNodeWatch, StartNodeWatchReply, WatchPosition,
 };
 use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::Executor;
@@ -78,7 +78,7 @@ pub struct AgentActor {
     /// Pods that have an actor, by UID.
     pods: BTreeMap<String, PodEntry>,
     /// Pods that wait for an older pod with the same name to be removed, by (namespace, name).
-    waiting_for_name: BTreeMap<(String, String), ObjectChange>,
+    waiting_for_name: BTreeMap<(String, String), NodeWatchChange>,
     pending_admission: pending_admission::PendingAdmission,
     /// The latest JSON of every pod on this node, by UID. The kubelet API lists these.
     pod_objects: BTreeMap<String, Bytes>,
@@ -291,7 +291,7 @@ impl AgentActor {
         }
     }
 
-    fn pod_changed(&mut self, change: ObjectChange, ctx: &mut Context<Self>) {
+    fn pod_changed(&mut self, change: NodeWatchChange, ctx: &mut Context<Self>) {
         let Some(change) = self.deps.filter_pod(change) else { return };
         let uid = change.uid.as_str().to_owned();
         let Some(json) = &change.object else {
@@ -319,7 +319,7 @@ impl AgentActor {
 
     fn add_or_update_pod(
         &mut self,
-        change: ObjectChange,
+        change: NodeWatchChange,
         pod: Arc<Pod>,
         status: StatusJson,
         ctx: &mut Context<Self>,
@@ -377,7 +377,7 @@ impl AgentActor {
         let child = ChildSpec::new(format!("pod/{}/{}", key.0, key.1), Executor::Node)
             .with_parent(self_ref.address().name.as_str().to_owned())
             .with_mailbox_capacity(POD_MAILBOX_CAPACITY)
-            .restart(RestartPolicy::NON_ESSENTIAL);
+            .restart(SupervisionPolicy::NON_ESSENTIAL);
         let update = latest.clone();
         let factory =
             move || PodActor::new(deps.clone(), system.clone(), on_finished.clone(), update.get());
@@ -395,7 +395,7 @@ impl AgentActor {
     }
 
     /// The pod was deleted without this node's confirmation, so its containers are killed immediately.
-    fn pod_deleted(&mut self, change: &ObjectChange, ctx: &mut Context<Self>) {
+    fn pod_deleted(&mut self, change: &NodeWatchChange, ctx: &mut Context<Self>) {
         let key = (change.namespace.clone(), change.name.clone());
         if self.waiting_for_name.get(&key).is_some_and(|it| it.uid == change.uid) {
             self.waiting_for_name.remove(&key);
@@ -421,7 +421,7 @@ impl AgentActor {
 
     fn reject_pod(
         &mut self,
-        change: &ObjectChange,
+        change: &NodeWatchChange,
         status: &StatusJson,
         rejection: &TerminationReason,
         ctx: &mut Context<Self>,
@@ -479,7 +479,7 @@ impl AgentActor {
         }
     }
 
-    fn object_changed(&mut self, watch_kind: NodeWatchKind, change: &ObjectChange) {
+    fn object_changed(&mut self, watch_kind: NodeWatchKind, change: &NodeWatchChange) {
         let is_this_node =
             watch_kind == NodeWatchKind::Nodes && change.name == self.deps.config.node_name;
         if !is_this_node && !self.network.uses_objects() {
@@ -510,7 +510,7 @@ impl AgentActor {
     }
 }
 
-fn pod_trace_key(change: &ObjectChange) -> String {
+fn pod_trace_key(change: &NodeWatchChange) -> String {
     format!("//pods/{}/{}", change.namespace, change.name)
 }
 
@@ -598,7 +598,7 @@ impl AgentActor {
         if watch_kind == NodeWatchKind::Pods {
             self.restore_epoch = position.restore_epoch;
         }
-        let is_this_node = |it: &ObjectChange| it.name == self.deps.config.node_name;
+        let is_this_node = |it: &NodeWatchChange| it.name == self.deps.config.node_name;
         let affects_this_node = watch_kind == NodeWatchKind::Nodes
             && (matches!(outcome, BatchOutcome::Complete { .. })
                 || changes.iter().any(is_this_node));

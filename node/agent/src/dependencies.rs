@@ -14,7 +14,7 @@ use kactor_ports::{
     PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, ServiceLinkProvider,
     StaticPodSource, TerminationCounts,
 };
-use kactor_protocol::node::ObjectChange;
+use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
@@ -37,7 +37,7 @@ use crate::volumes::local_volume_quota::QuotaTracker;
 use crate::volumes::local_volumes::ActiveReclaims;
 
 /// Maps a change of a pod to the one that the agent acts on, if any.
-pub type PodFilter = Arc<dyn Fn(ObjectChange) -> Option<ObjectChange> + Send + Sync>;
+pub type PodFilter = Arc<dyn Fn(NodeWatchChange) -> Option<NodeWatchChange> + Send + Sync>;
 
 /// The dependencies that all pod actors of a node share.
 #[derive(Clone)]
@@ -79,7 +79,7 @@ pub struct AgentDependencies {
 }
 
 impl AgentDependencies {
-    pub(crate) fn filter_pod(&self, change: ObjectChange) -> Option<ObjectChange> {
+    pub(crate) fn filter_pod(&self, change: NodeWatchChange) -> Option<NodeWatchChange> {
         match &self.pod_filter {
             Some(filter) => filter(change),
             None => Some(change),

@@ -4,7 +4,7 @@
 //! `OutOfpods`, `NodePorts`, `SysctlForbidden` or `PodOSNotSupported`, and its controller creates a replacement.
 
 use kactor_model::well_known::OS_LABEL;
-use kactor_protocol::node::ObjectChange;
+use kactor_protocol::node::NodeWatchChange;
 use kactor_protocol::time::Timestamp;
 use serde_json::{Value, json};
 
@@ -126,7 +126,7 @@ pub fn insufficient_resource(
 
 /// Builds the Event for a rejected pod. `time_and_suffix` holds the Event's timestamp and a unique suffix for its name.
 pub fn rejection_event(
-    pod: &ObjectChange,
+    pod: &NodeWatchChange,
     rejection: &TerminationReason,
     node: &str,
     time_and_suffix: (Timestamp, u64),

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
-use kactor_protocol::store::{CommitResult, Key, Propose, WriteEffect, WriteOutcome};
+use kactor_protocol::store::{CommitResult, Key, Propose, StoreWriteOutcome, WriteEffect};
 use kactor_protocol::time::Timestamp;
 
 use crate::checksum::{Checksums, ObjectChecksum, RangeChecksum, hash_object};
@@ -112,7 +112,7 @@ impl ClusterState {
         for step in steps {
             let (key, put) = match step {
                 WriteStep::Unchanged(revision) => {
-                    outcomes.push(WriteOutcome { revision, effect: WriteEffect::Unchanged });
+                    outcomes.push(StoreWriteOutcome { revision, effect: WriteEffect::Unchanged });
                     continue;
                 }
                 WriteStep::Put { key, value, expires_at } => (key, Some((value, expires_at))),
@@ -130,7 +130,7 @@ impl ClusterState {
                 derived: DerivedData::default(),
             });
             changes.push(Arc::new(self.write(key, revision, current)));
-            outcomes.push(WriteOutcome { revision, effect: WriteEffect::Changed });
+            outcomes.push(StoreWriteOutcome { revision, effect: WriteEffect::Changed });
         }
         let committed = CommitResult { revision: self.revision, outcomes };
         ApplyResult {

@@ -9,7 +9,7 @@
 use kactor_protocol::ids::{LeaderEpoch, Revision, Uid};
 use kactor_protocol::store::WriteEffect;
 use kactor_protocol::store::{
-    Guard, GuardFailure, Key, Precondition, Propose, ProposeError, Value, Write, WriteOutcome,
+    Guard, GuardFailure, Key, Precondition, Propose, ProposeError, StoreWriteOutcome, Value, Write,
 };
 use kactor_protocol::time::Timestamp;
 
@@ -20,7 +20,7 @@ use crate::state::ClusterState;
 /// The effect of a valid transaction.
 pub(crate) enum TransactionPlan {
     /// The transaction was already committed, with these outcomes.
-    Retried(Vec<WriteOutcome>),
+    Retried(Vec<StoreWriteOutcome>),
     New(Vec<WriteStep>),
 }
 
@@ -187,7 +187,7 @@ fn check_uid(key: &Key, expected: &Uid, current: &StoredObject) -> Result<(), Pr
 }
 
 /// Returns the outcomes of the transaction if it was already committed.
-fn detect_retry(state: &ClusterState, writes: &[Write]) -> Option<Vec<WriteOutcome>> {
+fn detect_retry(state: &ClusterState, writes: &[Write]) -> Option<Vec<StoreWriteOutcome>> {
     let deletes_count_as_retries = state.feature_level() < LEVEL_STRICT_DELETES;
     let is_conditional = |it: &&Write| match it {
         Write::Put { precondition, .. } => *precondition != Precondition::None,
@@ -201,7 +201,7 @@ fn detect_retry(state: &ClusterState, writes: &[Write]) -> Option<Vec<WriteOutco
     if !conditional.all(|it| state.history(it.key()).is_some_and(|h| was_applied(it, h))) {
         return None;
     }
-    let outcome = |it: &Write| WriteOutcome {
+    let outcome = |it: &Write| StoreWriteOutcome {
         revision: state.history(it.key()).map_or(state.revision(), |it| it.newest.revision),
         effect: WriteEffect::Unchanged,
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, Revision, Uid};
 use kactor_protocol::store::{
-    CommitResult, Key, Precondition, Propose, Value, Write, WriteEffect, WriteOutcome,
+    CommitResult, Key, Precondition, Propose, StoreWriteOutcome, Value, Write, WriteEffect,
 };
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, CommandOutcome, StoredObject};
@@ -163,7 +163,8 @@ pub fn put(key: &Key, uid: &str, body: &str) -> Write {
 
 /// Builds the acknowledgment of writes at these revisions.
 pub fn committed(revisions: &[u64]) -> CommitResult {
-    let outcome = |it: &u64| WriteOutcome { revision: Revision(*it), effect: WriteEffect::Changed };
+    let outcome =
+        |it: &u64| StoreWriteOutcome { revision: Revision(*it), effect: WriteEffect::Changed };
     CommitResult {
         revision: Revision(revisions.last().copied().unwrap_or(0)),
         outcomes: revisions.iter().map(outcome).collect(),

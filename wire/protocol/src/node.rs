@@ -204,11 +204,11 @@ pub struct ObjectsChanged {
     pub watch: NodeWatchKind,
     pub kind: BatchKind,
     pub position: WatchPosition,
-    pub changes: Vec<ObjectChange>,
+    pub changes: Vec<NodeWatchChange>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ObjectChange {
+pub struct NodeWatchChange {
     pub namespace: String,
     pub name: String,
     pub uid: Uid,

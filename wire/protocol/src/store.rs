@@ -294,12 +294,12 @@ pub struct CommitResult {
     /// The store's revision after the transaction.
     pub revision: Revision,
     /// One for each write, in order.
-    pub outcomes: Vec<WriteOutcome>,
+    pub outcomes: Vec<StoreWriteOutcome>,
 }
 
 /// The result of one write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriteOutcome {
+pub struct StoreWriteOutcome {
     /// The key's current revision, or the revision of its deletion.
     pub revision: Revision,
     pub effect: WriteEffect,

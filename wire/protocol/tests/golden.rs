@@ -116,8 +116,8 @@ fn store_examples(out: &mut Examples) {
 
 fn propose_replies(out: &mut Examples, revision: Revision, uid: Uid) {
     let outcomes = vec![
-        WriteOutcome { revision, effect: WriteEffect::Changed },
-        WriteOutcome { revision, effect: WriteEffect::Unchanged },
+        StoreWriteOutcome { revision, effect: WriteEffect::Changed },
+        StoreWriteOutcome { revision, effect: WriteEffect::Unchanged },
     ];
     out.reply::<Propose>("committed", &Ok(CommitResult { revision, outcomes }));
     let guard = |failure| ProposeError::GuardFailed { key: key("web"), failure };

@@ -7,7 +7,7 @@ use kactor_objects::registry::Kind;
 use serde_json::Value;
 
 use crate::kind_rules::KindRules;
-use crate::request::Propagation;
+use crate::request::DeletionPropagation;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -17,27 +17,27 @@ const FOREGROUND: &str = "foregroundDeletion";
 pub(super) fn effective_policy(
     kind: &Kind,
     object: &Value,
-    requested: Option<Propagation>,
-) -> Option<Propagation> {
+    requested: Option<DeletionPropagation>,
+) -> Option<DeletionPropagation> {
     let finalizers = meta::finalizers(object);
     let has_gc_finalizer = finalizers.iter().any(|it| *it == ORPHAN || *it == FOREGROUND);
     let is_undecided = !has_gc_finalizer && !meta::is_terminating(object);
     let orphans_by_default = is_undecided && KindRules::of(kind).orphans_by_default;
-    requested.or_else(|| orphans_by_default.then_some(Propagation::Orphan))
+    requested.or_else(|| orphans_by_default.then_some(DeletionPropagation::Orphan))
 }
 
 /// Returns the kind's warning about its default propagation policy, or an empty string if there is none.
-pub(super) fn warning(kind: &Kind, requested: Option<Propagation>) -> &'static str {
+pub(super) fn warning(kind: &Kind, requested: Option<DeletionPropagation>) -> &'static str {
     if requested.is_none() { KindRules::of(kind).default_propagation_warning } else { "" }
 }
 
 /// Sets the policy's finalizer. Without a policy, the finalizers are unchanged.
-pub(super) fn set_finalizers(object: &mut Value, propagation: Option<Propagation>) {
+pub(super) fn set_finalizers(object: &mut Value, propagation: Option<DeletionPropagation>) {
     let (orphan, foreground) = match propagation {
         None => return,
-        Some(Propagation::Orphan) => (true, false),
-        Some(Propagation::Foreground) => (false, true),
-        Some(Propagation::Background) => (false, false),
+        Some(DeletionPropagation::Orphan) => (true, false),
+        Some(DeletionPropagation::Foreground) => (false, true),
+        Some(DeletionPropagation::Background) => (false, false),
     };
     for (finalizer, is_needed) in [(ORPHAN, orphan), (FOREGROUND, foreground)] {
         if is_needed {
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn jobs_and_replication_controllers_orphan_by_default() {
-        let background = Some(Propagation::Background);
+        let background = Some(DeletionPropagation::Background);
         for (group, kind, metadata, requested, expected) in [
             ("batch", "Job", json!({}), None, json!(["orphan"])),
             ("batch", "Job", json!({}), background, json!(null)),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::call::{AdmissionAttributes, AdmissionOperation};
 use super::webhook::AdmissionPhase;
-use crate::request::{FieldValidation, Options, Propagation};
+use crate::request::{DeletionPropagation, FieldValidation, Options};
 use crate::user_info::to_user_info;
 
 /// Limits per response. Anything beyond them is dropped.
@@ -113,9 +113,9 @@ fn options(attributes: &AdmissionAttributes<'_>) -> Value {
         options["gracePeriodSeconds"] = json!(seconds);
     }
     let policy = attributes.options.propagation.map(|it| match it {
-        Propagation::Orphan => "Orphan",
-        Propagation::Background => "Background",
-        Propagation::Foreground => "Foreground",
+        DeletionPropagation::Orphan => "Orphan",
+        DeletionPropagation::Background => "Background",
+        DeletionPropagation::Foreground => "Foreground",
     });
     if let Some(policy) = policy {
         options["propagationPolicy"] = json!(policy);

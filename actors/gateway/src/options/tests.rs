@@ -27,9 +27,9 @@ fn parses_options_per_verb() {
     let delete =
         read("gracePeriodSeconds=0&propagationPolicy=Foreground", OptionsVerb::Delete).unwrap();
     assert_eq!(delete.grace_period_seconds, Some(0));
-    assert_eq!(delete.propagation, Some(Propagation::Foreground));
+    assert_eq!(delete.propagation, Some(DeletionPropagation::Foreground));
     let orphan = read("orphanDependents=true", OptionsVerb::Delete).unwrap();
-    assert_eq!(orphan.propagation, Some(Propagation::Orphan));
+    assert_eq!(orphan.propagation, Some(DeletionPropagation::Orphan));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use http::{HeaderName, Method, Uri};
 
 use super::References;
 use super::reader::Reader;
-use super::values::{self, Expected, Parsed};
+use super::values::{self, ExpectedFormat, Parsed};
 use crate::object_data::ObjectData;
 use crate::passwords::{PasswordHash, SUPPORTED_HASHES};
 use crate::route_table::{
@@ -34,7 +34,7 @@ pub(super) fn apply(
     policies.rate_limit = rate_limit(reader);
     let satisfies_any = reader.strict("satisfy", |it| match it {
         "any" | "all" => Ok(it == "any"),
-        _ => Err(Expected("any or all")),
+        _ => Err(ExpectedFormat("any or all")),
     });
     policies.satisfies_any = satisfies_any == Some(true);
     client_certificates(reader, route, references)
@@ -57,10 +57,10 @@ pub(super) fn secret(
 fn basic_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Option<BasicAuth> {
     let (has_type, has_secret) = (reader.has("auth-type"), reader.has("auth-secret"));
     let realm = reader.lenient("auth-realm", values::printable).unwrap_or_default();
-    reader.strict("auth-type", |it| (it == "basic").then_some(()).ok_or(Expected("basic")));
+    reader.strict("auth-type", |it| (it == "basic").then_some(()).ok_or(ExpectedFormat("basic")));
     let is_map = reader.strict("auth-secret-type", |it| match it {
         "auth-file" | "auth-map" => Ok(it == "auth-map"),
-        _ => Err(Expected("auth-file or auth-map")),
+        _ => Err(ExpectedFormat("auth-file or auth-map")),
     });
     match (has_type, has_secret) {
         (true, false) => reader.block("auth-type", "needs auth-secret"),
@@ -109,7 +109,7 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
     }
     let method = reader.strict("auth-method", |it| {
         let method = it.to_ascii_uppercase().parse().ok().filter(|it| it != Method::CONNECT);
-        method.ok_or(Expected("an HTTP method"))
+        method.ok_or(ExpectedFormat("an HTTP method"))
     });
     let parameter = reader
         .strict("auth-signin-redirect-param", values::token)
@@ -119,9 +119,9 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
     let response_headers =
         reader.strict("auth-response-headers", |it| values::list(it, copyable_header));
     let url = reader.strict("auth-url", |it| match url_template::host_source(it) {
-        HostSource::Mixed => {
-            Err(Expected("a URL whose host is a name, or exactly $host and followed by a path"))
-        }
+        HostSource::Mixed => Err(ExpectedFormat(
+            "a URL whose host is a name, or exactly $host and followed by a path",
+        )),
         _ => values::url(it),
     })?;
     Some(ExternalAuth {
@@ -138,7 +138,7 @@ fn copyable_header(text: &str) -> Parsed<HeaderName> {
     let name = values::header_name(text)?;
     match name.as_str() {
         "connection" | "content-length" | "host" | "transfer-encoding" | "upgrade" => {
-            Err(Expected(
+            Err(ExpectedFormat(
                 "headers other than Connection, Content-Length, Host, Transfer-Encoding and Upgrade",
             ))
         }
@@ -200,7 +200,7 @@ fn client_certificates(
         "optional" => Ok(Some(ClientValidationMode::Optional)),
         "optional_no_ca" => Ok(Some(ClientValidationMode::AllowInvalid)),
         "off" => Ok(None),
-        _ => Err(Expected("on, off, optional or optional_no_ca")),
+        _ => Err(ExpectedFormat("on, off, optional or optional_no_ca")),
     });
     let depth = reader.strict("auth-tls-verify-depth", values::number).unwrap_or(1);
     let passes = reader.lenient("auth-tls-pass-certificate-to-upstream", values::boolean);
@@ -242,7 +242,7 @@ pub(super) fn entrypoints(reader: &mut Reader<'_>) -> Vec<Entrypoint> {
         values::list(it, |it| match it {
             "web" => Ok(Entrypoint::Http),
             "websecure" => Ok(Entrypoint::Https),
-            _ => Err(Expected("web, websecure or both")),
+            _ => Err(ExpectedFormat("web, websecure or both")),
         })
     });
     let needs_tls =

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::values::Expected;
+use super::values::ExpectedFormat;
 
 pub(crate) const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
 /// A problem with one or more annotations.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub(crate) struct AnnotationProblem {
     /// The Ingress must not be served.
     pub is_blocking: bool,
     /// Names the annotation. It never quotes the value, which may be confidential.
@@ -17,7 +17,7 @@ pub(crate) struct Finding {
 
 pub(super) struct Reader<'a> {
     pub unread: BTreeMap<&'a str, &'a str>,
-    pub findings: Vec<Finding>,
+    pub findings: Vec<AnnotationProblem>,
 }
 
 /// A name without a prefix is one of ingress-nginx.
@@ -39,7 +39,7 @@ impl<'a> Reader<'a> {
     pub fn strict<T>(
         &mut self,
         name: &str,
-        parse: impl FnOnce(&'a str) -> Result<T, Expected>,
+        parse: impl FnOnce(&'a str) -> Result<T, ExpectedFormat>,
     ) -> Option<T> {
         self.read(name, true, parse)
     }
@@ -48,7 +48,7 @@ impl<'a> Reader<'a> {
     pub fn lenient<T>(
         &mut self,
         name: &str,
-        parse: impl FnOnce(&'a str) -> Result<T, Expected>,
+        parse: impl FnOnce(&'a str) -> Result<T, ExpectedFormat>,
     ) -> Option<T> {
         self.read(name, false, parse)
     }
@@ -65,16 +65,17 @@ impl<'a> Reader<'a> {
         &mut self,
         name: &str,
         is_blocking: bool,
-        parse: impl FnOnce(&'a str) -> Result<T, Expected>,
+        parse: impl FnOnce(&'a str) -> Result<T, ExpectedFormat>,
     ) -> Option<T> {
         let parsed = parse(self.unread.remove(full_name(name).as_str())?);
-        let report =
-            |it: Expected| self.report(name, is_blocking, &format!("has an invalid value: {it}"));
+        let report = |it: ExpectedFormat| {
+            self.report(name, is_blocking, &format!("has an invalid value: {it}"))
+        };
         parsed.map_err(report).ok()
     }
 
     fn report(&mut self, name: &str, is_blocking: bool, problem: &str) {
         let message = format!("annotation {} {problem}", full_name(name));
-        self.findings.push(Finding { is_blocking, message });
+        self.findings.push(AnnotationProblem { is_blocking, message });
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::reader::Reader;
-use super::values::{self, Expected, Parsed};
+use super::values::{self, ExpectedFormat, Parsed};
 use super::{References, access};
 use crate::route_table::{
     BackendProtocol, BackendTls, BackendTrust, CookieAffinity, Cors, CorsDialect, Timeouts,
@@ -36,11 +36,11 @@ pub(super) fn backend_protocol(
         "HTTPS" => Ok((BackendProtocol::Http1, true)),
         "GRPC" => Ok((BackendProtocol::Http2, false)),
         "GRPCS" => Ok((BackendProtocol::Http2, true)),
-        _ => Err(Expected("HTTP, HTTPS, GRPC or GRPCS")),
+        _ => Err(ExpectedFormat("HTTP, HTTPS, GRPC or GRPCS")),
     });
     let switch = |it: &str| match it {
         "on" | "off" => Ok(it == "on"),
-        _ => Err(Expected("on or off")),
+        _ => Err(ExpectedFormat("on or off")),
     };
     let verifies = reader.strict("proxy-ssl-verify", switch) == Some(true);
     reader.lenient("proxy-ssl-server-name", switch); // A name is always sent.
@@ -67,7 +67,11 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
         .unwrap_or_else(|| "INGRESSCOOKIE".to_owned());
     let path = reader.lenient("session-cookie-path", |it| {
         values::path(it).and_then(|it| {
-            if it.contains(';') { Err(Expected("a path without a semicolon")) } else { Ok(it) }
+            if it.contains(';') {
+                Err(ExpectedFormat("a path without a semicolon"))
+            } else {
+                Ok(it)
+            }
         })
     });
     let domain =
@@ -78,10 +82,11 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
         ["None", "Lax", "Strict"]
             .into_iter()
             .find(|it| it.eq_ignore_ascii_case(text))
-            .ok_or(Expected("None, Lax or Strict"))
+            .ok_or(ExpectedFormat("None, Lax or Strict"))
     });
     let is_always_secure = reader.lenient("session-cookie-secure", values::boolean) == Some(true);
-    reader.lenient("affinity", |it| (it == "cookie").then_some(()).ok_or(Expected("cookie")))?;
+    reader
+        .lenient("affinity", |it| (it == "cookie").then_some(()).ok_or(ExpectedFormat("cookie")))?;
     let attributes = [
         path.map(|it| format!("; Path={it}")),
         domain.map(|it| format!("; Domain={it}")),
@@ -125,6 +130,7 @@ fn origin(text: &str) -> Parsed<String> {
             && values::host(host.strip_prefix("*.").unwrap_or(host)).is_ok()
             && port.parse::<u16>().is_ok()
     });
-    let expected = Expected("* or origins such as https://app.example.com, separated by commas");
+    let expected =
+        ExpectedFormat("* or origins such as https://app.example.com, separated by commas");
     (is_origin || matches!(text, "*" | "null")).then(|| text.to_owned()).ok_or(expected)
 }

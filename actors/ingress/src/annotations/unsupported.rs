@@ -4,7 +4,7 @@
 //! The second question is answered from the words in the name, so that it also covers annotations that are not known
 //! here. A wrong yes stops an Ingress and says why; a wrong no would publish what its author meant to protect.
 
-use super::reader::{Finding, NGINX_PREFIX, Reader};
+use super::reader::{AnnotationProblem, NGINX_PREFIX, Reader};
 
 /// The prefixes of ingress controllers. Subdomains count too.
 const CONTROLLER_DOMAINS: &[&str] = &[
@@ -121,7 +121,7 @@ pub(crate) fn may_restrict_access(name: &str) -> bool {
 }
 
 /// Returns the reader's findings, and one for each annotation of a controller that was not read.
-pub(super) fn finish(reader: Reader<'_>) -> Vec<Finding> {
+pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
     let Reader { unread, mut findings } = reader;
     let is_satisfied = |name: &str, value| {
         name.strip_prefix(NGINX_PREFIX).is_some_and(|it| ALREADY_SATISFIED.contains(&(it, value)))
@@ -138,7 +138,7 @@ pub(super) fn finish(reader: Reader<'_>) -> Vec<Finding> {
                 [name] => format!("annotation {name} is not supported{remark}"),
                 _ => format!("annotations {} are not supported{remark}", it.join(", ")),
             };
-            Finding { is_blocking, message }
+            AnnotationProblem { is_blocking, message }
         }));
     }
     findings

@@ -15,28 +15,28 @@ const SECONDS_MAX: u32 = 366 * 24 * 3600;
 /// What a valid value looks like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected {0}")]
-pub(crate) struct Expected(pub &'static str);
+pub(crate) struct ExpectedFormat(pub &'static str);
 
-pub(crate) type Parsed<T> = Result<T, Expected>;
+pub(crate) type Parsed<T> = Result<T, ExpectedFormat>;
 
 /// Accepts what Go's `strconv.ParseBool` does.
 pub(crate) fn boolean(text: &str) -> Parsed<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "t" | "1" => Ok(true),
         "false" | "f" | "0" => Ok(false),
-        _ => Err(Expected("true or false")),
+        _ => Err(ExpectedFormat("true or false")),
     }
 }
 
 pub(crate) fn number(text: &str) -> Parsed<u32> {
-    text.parse().map_err(|_| Expected("a whole number"))
+    text.parse().map_err(|_| ExpectedFormat("a whole number"))
 }
 
 pub(crate) fn seconds(text: &str) -> Parsed<Duration> {
     let count = number(text.strip_suffix('s').unwrap_or(text)).ok().filter(|it| *it > 0);
     count
         .map(|it| Duration::from_secs(it.min(SECONDS_MAX).into()))
-        .ok_or(Expected("a positive number of seconds"))
+        .ok_or(ExpectedFormat("a positive number of seconds"))
 }
 
 pub(crate) fn size(text: &str) -> Parsed<u64> {
@@ -45,43 +45,43 @@ pub(crate) fn size(text: &str) -> Parsed<u64> {
     let parse = |(suffix, unit): (&str, u64)| {
         text.strip_suffix(suffix)?.parse::<u64>().ok()?.checked_mul(unit)
     };
-    units.into_iter().find_map(parse).ok_or(Expected("a size such as 0, 512k, 8m or 2g"))
+    units.into_iter().find_map(parse).ok_or(ExpectedFormat("a size such as 0, 512k, 8m or 2g"))
 }
 
 /// Parses a list that is separated by commas, and has at least one item.
 pub(super) fn list<T>(text: &str, parse: impl Fn(&str) -> Parsed<T>) -> Parsed<Vec<T>> {
     let items = text.split(',').map(str::trim).filter(|it| !it.is_empty());
     let items = items.map(parse).collect::<Parsed<Vec<T>>>()?;
-    if items.is_empty() { Err(Expected("at least one item")) } else { Ok(items) }
+    if items.is_empty() { Err(ExpectedFormat("at least one item")) } else { Ok(items) }
 }
 
 pub(crate) fn networks(text: &str) -> Parsed<Vec<IpNet>> {
     list(text, |it| {
         let network = it.parse().or_else(|_| it.parse().map(|it: IpAddr| it.into()));
-        network.map_err(|_| Expected("IP addresses or CIDRs, separated by commas"))
+        network.map_err(|_| ExpectedFormat("IP addresses or CIDRs, separated by commas"))
     })
 }
 
 pub(super) fn header_name(text: &str) -> Parsed<HeaderName> {
-    text.parse().map_err(|_| Expected("a header name"))
+    text.parse().map_err(|_| ExpectedFormat("a header name"))
 }
 
 /// A token of RFC 9110, such as a method or the name of a cookie.
 pub(super) fn token(text: &str) -> Parsed<String> {
     let is_token = text.parse::<Method>().is_ok();
-    is_token.then(|| text.to_owned()).ok_or(Expected("a name without spaces or separators"))
+    is_token.then(|| text.to_owned()).ok_or(ExpectedFormat("a name without spaces or separators"))
 }
 
 pub(super) fn printable(text: &str) -> Parsed<String> {
     let is_valid = !text.chars().any(char::is_control);
-    is_valid.then(|| text.to_owned()).ok_or(Expected("text without control characters"))
+    is_valid.then(|| text.to_owned()).ok_or(ExpectedFormat("text without control characters"))
 }
 
 pub(super) fn host(text: &str) -> Parsed<String> {
     let is_label =
         |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
     let is_valid = text.len() <= 253 && text.split('.').all(is_label);
-    is_valid.then(|| text.to_ascii_lowercase()).ok_or(Expected("a host name"))
+    is_valid.then(|| text.to_ascii_lowercase()).ok_or(ExpectedFormat("a host name"))
 }
 
 /// Host names and wildcards, separated by commas or spaces.
@@ -93,7 +93,10 @@ pub(super) fn hosts(text: &str) -> Parsed<Vec<String>> {
 
 pub(super) fn authority(text: &str) -> Parsed<HeaderValue> {
     let is_valid = text.parse::<Authority>().is_ok() && !text.contains(['@', '$']);
-    text.parse().ok().filter(|_| is_valid).ok_or(Expected("a host name, with or without a port"))
+    text.parse()
+        .ok()
+        .filter(|_| is_valid)
+        .ok_or(ExpectedFormat("a host name, with or without a port"))
 }
 
 pub(super) fn path(text: &str) -> Parsed<String> {
@@ -102,11 +105,11 @@ pub(super) fn path(text: &str) -> Parsed<String> {
         && text.bytes().all(|it| it.is_ascii_graphic());
     is_valid
         .then(|| text.to_owned())
-        .ok_or(Expected("a path that starts with a slash, without variables"))
+        .ok_or(ExpectedFormat("a path that starts with a slash, without variables"))
 }
 
 pub(super) fn rewrite_target(text: &str) -> Parsed<String> {
-    let expected = Expected("a path, in which only $1 to $9 may stand for groups");
+    let expected = ExpectedFormat("a path, in which only $1 to $9 may stand for groups");
     let mut target = String::new();
     for byte in printable(text)?.bytes() {
         match byte.is_ascii_graphic() {
@@ -124,14 +127,14 @@ pub(super) fn rewrite_target(text: &str) -> Parsed<String> {
 
 pub(super) fn url(text: &str) -> Parsed<String> {
     let expected =
-        Expected("an http or https URL whose variables are among those in docs/ingress.md");
+        ExpectedFormat("an http or https URL whose variables are among those in docs/ingress.md");
     url_template::sample(text).map(|_| text.to_owned()).ok_or(expected)
 }
 
 pub(super) fn redirect_code(text: &str) -> Parsed<StatusCode> {
     let code =
         text.parse::<StatusCode>().ok().filter(|it| matches!(it.as_u16(), 300..=303 | 307 | 308));
-    code.ok_or(Expected("a redirect status such as 301 or 308"))
+    code.ok_or(ExpectedFormat("a redirect status such as 301 or 308"))
 }
 
 pub(super) fn exact_value(text: &str) -> Parsed<ValueMatch> {
@@ -139,7 +142,7 @@ pub(super) fn exact_value(text: &str) -> Parsed<ValueMatch> {
 }
 
 pub(super) fn pattern(text: &str) -> Parsed<Pattern> {
-    let expected = Expected("a regular expression without lookaround or backreferences");
+    let expected = ExpectedFormat("a regular expression without lookaround or backreferences");
     Pattern::new(text, PatternScope::Anywhere).map_err(|_| expected)
 }
 
@@ -152,7 +155,7 @@ pub(super) fn secret_name<'a>(text: &'a str, namespace: &str) -> Parsed<&'a str>
     let name = text.strip_prefix(namespace).and_then(|it| it.strip_prefix('/')).unwrap_or(text);
     host(name)
         .map(|_| name)
-        .map_err(|_| Expected("the name of a Secret in the namespace of the Ingress"))
+        .map_err(|_| ExpectedFormat("the name of a Secret in the namespace of the Ingress"))
 }
 
 #[cfg(test)]

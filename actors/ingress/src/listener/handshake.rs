@@ -17,21 +17,21 @@ use crate::client_limiter::{ClientLimiter, ClientSlot};
 use crate::proxy::{ActiveConfig, TlsDecision};
 use crate::route_table::{BackendProtocol, Entrypoint, is_in_networks};
 use crate::sockets;
-use crate::tls::ClientIdentity;
+use crate::tls::TlsClientIdentity;
 use crate::upstreams::{Endpoint, Stream, connect};
 use crate::write_batcher::WriteBatcher;
 
 /// Maximum size of a PROXY protocol header or a ClientHello.
 const PREAMBLE_BYTES_MAX: usize = 64 * 1024;
 
-pub(super) enum Established {
+pub(super) enum EstablishedConnection {
     Http {
         stream: Box<dyn Stream>,
         unread: Bytes,
         address: IpAddr,
         local_address: IpAddr,
         destination: IpAddr,
-        identity: Option<ClientIdentity>,
+        identity: Option<TlsClientIdentity>,
     },
     Passthrough {
         client: TcpStream,
@@ -47,7 +47,7 @@ pub(super) async fn establish(
     entrypoint: Entrypoint,
     mut stream: TcpStream,
     mut address: IpAddr,
-) -> io::Result<(Established, ClientSlot)> {
+) -> io::Result<(EstablishedConnection, ClientSlot)> {
     let mut buffer = Vec::new();
     if is_in_networks(address, &config.settings.proxy_protocol_peers) {
         address = read_proxy_header(&mut stream, &mut buffer).await?.unwrap_or(address);
@@ -65,12 +65,12 @@ async fn negotiate(
     entrypoint: Entrypoint,
     (mut stream, mut buffer): (TcpStream, Vec<u8>),
     address: IpAddr,
-) -> io::Result<Established> {
+) -> io::Result<EstablishedConnection> {
     let local_address = stream.local_addr()?.ip().to_canonical();
     let destination =
         sockets::original_destination(&stream, local_address).unwrap_or(local_address);
     if entrypoint == Entrypoint::Http {
-        return Ok(Established::Http {
+        return Ok(EstablishedConnection::Http {
             stream: Box::new(batcher.wrap(stream)),
             unread: buffer.into(),
             address,
@@ -88,7 +88,7 @@ async fn negotiate(
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let now = UnixTime::since_unix_epoch(Duration::from_millis(env.wall().0));
             let identity = validator.map(|it| it.identify(chain, now));
-            Ok(Established::Http {
+            Ok(EstablishedConnection::Http {
                 stream: Box::new(stream),
                 unread: Bytes::new(),
                 address,
@@ -109,7 +109,7 @@ async fn negotiate(
                 match connect(env, batcher, endpoint).await {
                     Ok(mut backend) => {
                         backend.write_all(&buffer).await?;
-                        return Ok(Established::Passthrough { client: stream, backend });
+                        return Ok(EstablishedConnection::Passthrough { client: stream, backend });
                     }
                     Err(cause) => error = cause,
                 }

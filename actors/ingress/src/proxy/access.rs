@@ -60,13 +60,13 @@ pub(super) fn check_source(policies: &Policies, request: &ProxyRequest) -> Resul
     }
 }
 
-pub(super) struct Authenticator<'a> {
+pub(super) struct RouteAuthenticator<'a> {
     pub config: &'a ActiveConfig,
     pub upstreams: &'a Arc<Upstreams>,
     pub passwords: &'a PasswordVerifier,
 }
 
-impl Authenticator<'_> {
+impl RouteAuthenticator<'_> {
     /// Returns the response for a request that is refused. `cookies` gets those that an auth server sets.
     pub async fn refusal(
         &self,

@@ -148,18 +148,18 @@ impl RouteSet {
 }
 
 /// Values that survive a change of the configuration for as long as some route uses them.
-struct Retained<K, V> {
+struct ReloadCache<K, V> {
     previous: BTreeMap<K, V>,
     current: BTreeMap<K, V>,
 }
 
-impl<K, V> Default for Retained<K, V> {
+impl<K, V> Default for ReloadCache<K, V> {
     fn default() -> Self {
         Self { previous: BTreeMap::new(), current: BTreeMap::new() }
     }
 }
 
-impl<K: Ord + Clone, V: Clone> Retained<K, V> {
+impl<K: Ord + Clone, V: Clone> ReloadCache<K, V> {
     fn try_get<E>(&mut self, key: &K, create: impl FnOnce(&K) -> Result<V, E>) -> Result<V, E> {
         if let Some(value) = self.current.get(key) {
             return Ok(value.clone());
@@ -182,31 +182,31 @@ impl<K: Ord + Clone, V: Clone> Retained<K, V> {
 /// Compiles configurations. Keys are not parsed again, and metrics, rate limits and TLS sessions continue.
 pub(super) struct Compiler {
     shared_server: TlsServer,
-    gateway_servers: Retained<String, TlsServer>,
+    gateway_servers: ReloadCache<String, TlsServer>,
     /// The first turn of every counter. It is random, so that frequent changes do not favor the first endpoint.
     seed: u64,
     n_connectors: u64,
-    certificates: Retained<KeyPair, ServerCertificate>,
+    certificates: ReloadCache<KeyPair, ServerCertificate>,
     /// Keyed by `TlsServer::gateway` too, because a validator presents that server's certificates.
-    validators: Retained<(String, ClientValidation), Arc<ClientValidator>>,
-    connectors: Retained<BackendTls, Arc<BackendConnector>>,
+    validators: ReloadCache<(String, ClientValidation), Arc<ClientValidator>>,
+    connectors: ReloadCache<BackendTls, Arc<BackendConnector>>,
     /// All routes of one object share a limiter.
-    limiters: Retained<(String, RateLimit), Arc<RateLimiter>>,
-    metrics: Retained<RouteLabels, Arc<RouteMetrics>>,
+    limiters: ReloadCache<(String, RateLimit), Arc<RateLimiter>>,
+    metrics: ReloadCache<RouteLabels, Arc<RouteMetrics>>,
 }
 
 impl Compiler {
     pub fn new() -> Result<Self, IngressTlsError> {
         Ok(Self {
             shared_server: TlsServer::new("", CertificateResolver::new()?)?,
-            gateway_servers: Retained::default(),
+            gateway_servers: ReloadCache::default(),
             seed: 0,
             n_connectors: 0,
-            certificates: Retained::default(),
-            validators: Retained::default(),
-            connectors: Retained::default(),
-            limiters: Retained::default(),
-            metrics: Retained::default(),
+            certificates: ReloadCache::default(),
+            validators: ReloadCache::default(),
+            connectors: ReloadCache::default(),
+            limiters: ReloadCache::default(),
+            metrics: ReloadCache::default(),
         })
     }
 

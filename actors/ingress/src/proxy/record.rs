@@ -18,7 +18,7 @@ pub(super) static REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id
 /// nginx's code for a client that went away before the response.
 const CLIENT_CLOSED: u16 = 499;
 
-pub(super) struct LogEntry {
+pub(super) struct AccessLogEntry {
     client: IpAddr,
     method: Method,
     host: Authority,
@@ -27,7 +27,7 @@ pub(super) struct LogEntry {
     request_id: Option<HeaderValue>,
 }
 
-impl LogEntry {
+impl AccessLogEntry {
     pub fn new(request: &ProxyRequest) -> Box<Self> {
         Box::new(Self {
             client: request.origin.address,
@@ -45,7 +45,7 @@ pub(super) struct RequestRecord {
     pub started_at: Duration,
     is_busy: bool,
     pub metrics: Arc<RouteMetrics>,
-    pub log: Option<Box<LogEntry>>,
+    pub log: Option<Box<AccessLogEntry>>,
     pub permit: Option<ConcurrencyPermit>,
     pub endpoint: Option<SocketAddr>,
     pub status: u16,

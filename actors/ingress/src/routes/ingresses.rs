@@ -18,7 +18,9 @@ use super::ingress_hosts::{HostClaims, covers, describe};
 use super::{
     Routing, RoutingInputs, RoutingObjects, UNAVAILABLE, creation_time, gateways, key_of, settings,
 };
-use crate::annotations::{self, Finding, HttpsRedirect, IngressOptions, NGINX_PREFIX, References};
+use crate::annotations::{
+    self, AnnotationProblem, HttpsRedirect, IngressOptions, NGINX_PREFIX, References,
+};
 use crate::object_data::ObjectData;
 use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
 use crate::route_table::{
@@ -253,7 +255,7 @@ impl IngressBuilder<'_> {
         &self,
         options: &IngressOptions,
         claims: &HostClaims,
-    ) -> Option<Finding> {
+    ) -> Option<AnnotationProblem> {
         let mut hosts: Vec<String> =
             json::list(self.ingress, "/spec/rules").iter().map(rule_host).collect();
         if hosts.is_empty() {
@@ -267,7 +269,7 @@ impl IngressBuilder<'_> {
                 "annotation {NGINX_PREFIX}auth-tls-secret is not allowed for the host {host}, which belongs to the \
                  older {owner} of another namespace"
             );
-            Some(Finding { is_blocking: true, message })
+            Some(AnnotationProblem { is_blocking: true, message })
         })
     }
 
@@ -526,8 +528,8 @@ impl IngressBuilder<'_> {
         self.routing.report_problem(self.key, EventSeverity::Warning, reason, message);
     }
 
-    fn report_findings(&mut self, findings: &[Finding], effect: &str) {
-        for Finding { is_blocking, message } in findings {
+    fn report_findings(&mut self, findings: &[AnnotationProblem], effect: &str) {
+        for AnnotationProblem { is_blocking, message } in findings {
             match is_blocking {
                 true => {
                     self.warn("NotServed", format!("{effect}: {message}; correct or remove it"))
@@ -593,13 +595,13 @@ fn lists_exactly(ingress: &Value, host: &str) -> bool {
 fn uninherited<'a>(
     canary: &'a Annotations,
     inherited: &'a Annotations,
-) -> impl Iterator<Item = Finding> + 'a {
+) -> impl Iterator<Item = AnnotationProblem> + 'a {
     let differs = |(name, value): &(&String, &String)| {
         annotations::is_controller_annotation(name)
             && !name.strip_prefix(NGINX_PREFIX).is_some_and(|it| it.starts_with("canary"))
             && inherited.get(*name) != Some(*value)
     };
-    canary.iter().filter(differs).map(|(name, _)| Finding {
+    canary.iter().filter(differs).map(|(name, _)| AnnotationProblem {
         is_blocking: annotations::may_restrict_access(name),
         message: format!("annotation {name} has no effect on a canary, and the primary Ingress does not have the same value"),
     })

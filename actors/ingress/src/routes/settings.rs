@@ -5,7 +5,7 @@
 use kactor_protocol::store::Key;
 use kactor_view::events::{EventSeverity, ObjectEvent};
 
-use crate::annotations::values::{self, Expected, Parsed};
+use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::config::ProxySettings;
 use crate::object_data::ObjectData;
 
@@ -52,7 +52,7 @@ impl Settings {
             }
             "ssl-redirect" => self.redirects_to_https = Some(values::boolean(value)?),
             _ => {
-                return Err(Expected(
+                return Err(ExpectedFormat(
                     "trusted-proxies, proxy-protocol-peers, access-log, proxy-body-size, client-timeout, \
                      connections-per-client or ssl-redirect",
                 ));

@@ -46,7 +46,7 @@ impl ClientValidator {
         self: &Arc<Self>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> ClientIdentity {
+    ) -> TlsClientIdentity {
         let certificate = chain.split_first().map(|(leaf, intermediates)| {
             let is_valid = self.verifier.mode != ClientValidationMode::AllowInvalid
                 || self.verifier.verify_chain(leaf, intermediates, now).is_ok();
@@ -55,7 +55,7 @@ impl ClientValidator {
             let (subject, issuer) = names.unwrap_or_default();
             ClientCertificate { is_valid, subject, issuer, der: leaf.to_vec() }
         });
-        ClientIdentity { validator: self.clone(), certificate }
+        TlsClientIdentity { validator: self.clone(), certificate }
     }
 }
 
@@ -134,12 +134,12 @@ struct ClientCertificate {
 }
 
 /// The outcome of a handshake that asked for a client certificate.
-pub(crate) struct ClientIdentity {
+pub(crate) struct TlsClientIdentity {
     pub validator: Arc<ClientValidator>,
     certificate: Option<ClientCertificate>,
 }
 
-impl ClientIdentity {
+impl TlsClientIdentity {
     pub fn valid_subject(&self) -> Option<&str> {
         self.certificate.as_ref().filter(|it| it.is_valid).map(|it| it.subject.as_str())
     }

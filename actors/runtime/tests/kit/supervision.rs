@@ -93,7 +93,7 @@ fn panic_in_step_returns_error_without_restart() {
 
 #[test]
 fn backoff_doubles_up_to_maximum() {
-    let restart = RestartPolicy {
+    let restart = SupervisionPolicy {
         backoff_min: Duration::from_millis(100),
         backoff_max: Duration::from_secs(1),
         ..FAST_RESTART
@@ -106,7 +106,7 @@ fn backoff_doubles_up_to_maximum() {
 #[test]
 fn escalation_restarts_parent_and_children() {
     block_on(async |system| {
-        let restart = RestartPolicy {
+        let restart = SupervisionPolicy {
             restarts_max: 0,
             on_exhausted: ExhaustionPolicy::Escalate,
             ..FAST_RESTART
@@ -147,7 +147,7 @@ fn escalation_restarts_parent_and_children() {
 #[test]
 fn escalation_from_root_fails_host() {
     block_on(async |system| {
-        let restart = RestartPolicy {
+        let restart = SupervisionPolicy {
             restarts_max: 0,
             on_exhausted: ExhaustionPolicy::Escalate,
             ..FAST_RESTART

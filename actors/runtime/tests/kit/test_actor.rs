@@ -250,7 +250,7 @@ impl Handler<Tell<Propose>> for TestActor {
     }
 }
 
-pub const FAST_RESTART: RestartPolicy = RestartPolicy {
+pub const FAST_RESTART: SupervisionPolicy = SupervisionPolicy {
     restarts_max: 2,
     window: Duration::from_secs(3600),
     backoff_min: Duration::from_millis(1),

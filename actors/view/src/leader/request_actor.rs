@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::batch::{Batch, BatchItem, LocalQueue, Traced, send_items};
 
 /// A unit of work that calls the API. The owner of the request actor limits how many are in flight.
-pub trait Request: BatchItem {
+pub trait LeaderRequest: BatchItem {
     type Outcome: BatchItem;
 
     /// Calls the API as part of `trace`.
@@ -39,7 +39,7 @@ impl<R> Default for RequestActorHandle<R> {
     }
 }
 
-impl<R: Request> RequestActorHandle<R> {
+impl<R: LeaderRequest> RequestActorHandle<R> {
     /// Adds the request to the next batch.
     pub fn send(&mut self, trace: TraceId, request: R) {
         self.n_in_flight += 1;
@@ -68,7 +68,7 @@ impl<R: Request> RequestActorHandle<R> {
         let name = format!("requests/{}", parent.trim_start_matches("controller/"));
         let child = ChildSpec::new(name, executor)
             .with_parent(parent)
-            .restart(RestartPolicy { restarts_max: 0, ..RestartPolicy::ESSENTIAL });
+            .restart(SupervisionPolicy { restarts_max: 0, ..SupervisionPolicy::ESSENTIAL });
         let owner = owner.recipient::<Batch<R::Outcome>>();
         Box::pin(async move {
             let mut requests = queue.next().await;
@@ -85,7 +85,7 @@ impl<R: Request> RequestActorHandle<R> {
 
 type PendingOutcome<O> = LocalBoxFuture<'static, Traced<O>>;
 
-struct RequestActor<R: Request> {
+struct RequestActor<R: LeaderRequest> {
     owner: Recipient<Batch<R::Outcome>>,
     /// Requests that have arrived and have not been polled yet.
     incoming: Rc<LocalQueue<PendingOutcome<R::Outcome>>>,
@@ -93,13 +93,13 @@ struct RequestActor<R: Request> {
     n_finished: Rc<Cell<u64>>,
 }
 
-impl<R: Request> RequestActor<R> {
+impl<R: LeaderRequest> RequestActor<R> {
     fn new(owner: Recipient<Batch<R::Outcome>>) -> Self {
         Self { owner, incoming: Rc::default(), n_received: 0, n_finished: Rc::default() }
     }
 }
 
-impl<R: Request> Actor for RequestActor<R> {
+impl<R: LeaderRequest> Actor for RequestActor<R> {
     type Context = Context<Self>;
 
     /// Runs two futures, so that requests make progress while the owner is busy.
@@ -124,7 +124,7 @@ impl<R: Request> Actor for RequestActor<R> {
     }
 }
 
-impl<R: Request> Inspect for RequestActor<R> {
+impl<R: LeaderRequest> Inspect for RequestActor<R> {
     const KIND: &'static str = "Requests";
 
     fn state(&self) -> Value {
@@ -132,7 +132,7 @@ impl<R: Request> Inspect for RequestActor<R> {
     }
 }
 
-impl<R: Request> Handler<Tell<Batch<R>>> for RequestActor<R> {
+impl<R: LeaderRequest> Handler<Tell<Batch<R>>> for RequestActor<R> {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<Batch<R>>, _: &mut Context<Self>) {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kactor_api::request::GROUP_MASTERS;
 use kactor_api::{
-    Api, ApplyConflicts, Body, Caller, FieldValidation, Operation, Options, PatchType,
-    Preconditions, Propagation, Request, Resource, Status, StatusReason, User,
+    Api, ApplyConflicts, Body, Caller, DeletionPropagation, FieldValidation, Operation, Options,
+    PatchType, Preconditions, Request, Resource, Status, StatusReason, User,
 };
 use kactor_protocol::{Deadline, TraceId};
 use serde_json::Value;
@@ -44,7 +44,7 @@ impl InternalClient {
     /// Deletes the object with this UID. Its dependents are deleted in the background.
     pub async fn delete(&self, resource: Resource, uid: &str) -> Result<(), Status> {
         let options = Options {
-            propagation: Some(Propagation::Background),
+            propagation: Some(DeletionPropagation::Background),
             preconditions: Preconditions { uid: Some(uid.to_owned()), resource_version: None },
             ..Options::default()
         };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kactor_model::{json, meta};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, Lookup, Resource};
+use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
 use crate::object::{some_of, title};
 use crate::storage;
@@ -25,7 +25,7 @@ pub(crate) fn claim_names(pod: &Value) -> Vec<String> {
 pub(super) async fn explain_claim_problem(cluster: &Cluster<'_>, pod: &Value) -> Option<Finding> {
     let (this, namespace) = (title(pod), meta::namespace(pod));
     for name in claim_names(pod).iter().take(REFERENCES_MAX) {
-        let finding = match cluster.get(Resource::CLAIMS, namespace, name).await {
+        let finding = match cluster.get(ApiResourceType::CLAIMS, namespace, name).await {
             Lookup::Found(claim) if meta::is_terminating(&claim) => Finding::problem(
                 format!("{this} uses {}, which is being deleted.", title(&claim)),
                 "Create the claim again once it is gone.",
@@ -60,8 +60,8 @@ pub(super) async fn explain_missing_configuration(
     let (this, namespace) = (title(pod), meta::namespace(pod));
     for ((source, name), keys) in required_configuration(pod).into_iter().take(REFERENCES_MAX) {
         let (resource, kind) = match source {
-            Source::ConfigMap => (Resource::CONFIG_MAPS, "ConfigMap"),
-            Source::Secret => (Resource::SECRETS, "Secret"),
+            Source::ConfigMap => (ApiResourceType::CONFIG_MAPS, "ConfigMap"),
+            Source::Secret => (ApiResourceType::SECRETS, "Secret"),
         };
         match cluster.get(resource, namespace, name).await {
             Lookup::Found(object) => {

@@ -1,7 +1,7 @@
 //! Failures of nodes, containers and volumes.
 
 use super::FakeApi;
-use crate::Verdict;
+use crate::HealthVerdict;
 use crate::object::shell_word;
 
 const POD: &str = "//pods/default/a";
@@ -97,7 +97,7 @@ fn names_cause_and_fix() {
     ];
     for (key, objects, cause, fix) in cases {
         let finding = FakeApi::new(&objects).why(key).finding;
-        assert_eq!(finding.verdict, Verdict::Problem, "{finding:?}");
+        assert_eq!(finding.verdict, HealthVerdict::Problem, "{finding:?}");
         assert!(finding.cause.contains(cause), "expected {cause:?} in {finding:?}");
         assert!(finding.fix.as_ref().unwrap().contains(fix), "expected {fix:?} in {finding:?}");
     }
@@ -122,7 +122,7 @@ fn old_warning_does_not_make_a_ready_pod_a_problem() {
     let pod = pod_with("ready: true, state: {running: {}}")
         .replace("phase: Running,", "phase: Running, conditions: [{type: Ready, status: 'True'}],");
     let explanation = FakeApi::new(&(pod + &pod_event("FailedMount", "timeout"))).why(POD);
-    assert_eq!(explanation.finding.verdict, Verdict::Healthy);
+    assert_eq!(explanation.finding.verdict, HealthVerdict::Healthy);
     assert_eq!(explanation.warnings, ["FailedMount: timeout"]);
 }
 

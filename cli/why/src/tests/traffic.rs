@@ -3,7 +3,7 @@
 use futures::executor::block_on;
 
 use super::FakeApi;
-use crate::{Destination, Finding, ObjectRef, Verdict, check_traffic};
+use crate::{Finding, HealthVerdict, ObjectRef, TrafficDestination, check_traffic};
 
 const OBJECTS: &str = "
 - {kind: Pod, name: client, labels: {app: client}, spec: {nodeName: n1}, status: {podIPs: [{ip: 10.1.0.2}]}}
@@ -52,7 +52,7 @@ fn ingress_rules_decide_by_peer_and_target_port() {
     ] {
         let finding =
             check(&(OBJECTS.to_owned() + &policy("web", "Ingress", rules)), "service/web:80");
-        assert_eq!(finding.verdict == Verdict::Healthy, passes, "{rules}: {finding:?}");
+        assert_eq!(finding.verdict == HealthVerdict::Healthy, passes, "{rules}: {finding:?}");
         assert_eq!(
             finding.cause.starts_with("NetworkPolicy p blocks"),
             !passes,
@@ -107,6 +107,6 @@ fn invalid_destinations_are_rejected() {
         "pod/a:80/icmp",
         "pod/a/b/c:80",
     ] {
-        assert!(text.parse::<Destination>().is_err(), "{text}");
+        assert!(text.parse::<TrafficDestination>().is_err(), "{text}");
     }
 }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use kactor_protocol::node::ObjectChange;
+use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::prelude::*;
 
 use super::AgentActor;
 
 pub(super) trait NotifyDeleted {
-    fn notify_deleted(&mut self, change: ObjectChange);
+    fn notify_deleted(&mut self, change: NodeWatchChange);
 }
 
 impl NotifyDeleted for Context<AgentActor> {
-    fn notify_deleted(&mut self, change: ObjectChange) {
+    fn notify_deleted(&mut self, change: NodeWatchChange) {
         self.run_later(Duration::ZERO, move |actor, ctx| actor.pod_deleted(&change, ctx));
     }
 }

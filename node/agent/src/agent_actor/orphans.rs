@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::future::join;
 use kactor_protocol::ErrorChain;
-use kactor_protocol::node::ObjectChange;
+use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::prelude::*;
 
 use super::notify_deleted::NotifyDeleted;
@@ -20,7 +20,7 @@ impl AgentActor {
         self.pod_objects.retain(|uid, _| listed.contains(uid));
         for (uid, entry) in &self.pods {
             if !listed.contains(uid) {
-                let change = ObjectChange {
+                let change = NodeWatchChange {
                     namespace: entry.key.0.clone(),
                     name: entry.key.1.clone(),
                     uid: uid.as_str().into(),

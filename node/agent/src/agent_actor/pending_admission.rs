@@ -7,7 +7,7 @@ use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::SandboxId;
 use kactor_pod::admission::placement::{NodeConstraints, is_scheduled};
 use kactor_protocol::ErrorChain;
-use kactor_protocol::node::{ApiTarget, ObjectChange};
+use kactor_protocol::node::{ApiTarget, NodeWatchChange};
 use kactor_runtime::prelude::*;
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub(super) struct PendingAdmission {
     /// The node's labels and taints as last seen in the Node watch.
     pub constraints: Option<NodeConstraints>,
     /// The latest change of each pod that waits for the Node lookup, by UID.
-    pub pods: BTreeMap<String, ObjectChange>,
+    pub pods: BTreeMap<String, NodeWatchChange>,
     /// The UID of the pod that has just passed the check.
     approved: Option<String>,
 }
@@ -31,7 +31,7 @@ impl AgentActor {
     /// is passed to `pod_changed` again.
     pub(super) fn defer_admission(
         &mut self,
-        change: &ObjectChange,
+        change: &NodeWatchChange,
         ctx: &mut Context<Self>,
     ) -> bool {
         let (uid, pod) = (change.uid.as_str(), parse_object(change));
@@ -82,7 +82,7 @@ impl AgentActor {
     }
 }
 
-fn parse_object(change: &ObjectChange) -> Value {
+fn parse_object(change: &NodeWatchChange) -> Value {
     let json = change.object.as_deref().unwrap_or_default();
     serde_json::from_slice(json).unwrap_or_default()
 }

@@ -192,7 +192,7 @@ impl TestNode {
         let change = |it: &Value| {
             let name = it["metadata"]["name"].as_str().unwrap();
             let object = Some(it.to_string().into());
-            ObjectChange {
+            NodeWatchChange {
                 namespace: "d".to_owned(),
                 name: name.to_owned(),
                 uid: name.into(),

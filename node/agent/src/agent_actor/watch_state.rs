@@ -96,7 +96,7 @@ impl NodeWatchState {
 #[cfg(test)]
 mod tests {
     use kactor_protocol::Revision;
-    use kactor_protocol::node::{NodeWatchKind, ObjectChange};
+    use kactor_protocol::node::{NodeWatchChange, NodeWatchKind};
 
     use super::*;
 
@@ -105,7 +105,7 @@ mod tests {
     }
 
     fn batch(kind: BatchKind, position: WatchPosition, uids: &[&str]) -> ObjectsChanged {
-        let change = |uid: &&str| ObjectChange {
+        let change = |uid: &&str| NodeWatchChange {
             namespace: "default".to_owned(),
             name: (*uid).to_owned(),
             uid: (*uid).into(),

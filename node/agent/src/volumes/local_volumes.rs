@@ -10,7 +10,7 @@ use std::time::Duration;
 use kactor_model::well_known::PV_PROTECTION_FINALIZER;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
-    ApiTarget, ApiVerb, CallApi, LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, ObjectChange,
+    ApiTarget, ApiVerb, CallApi, LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, NodeWatchChange,
 };
 use serde_json::{Value, json};
 
@@ -80,7 +80,7 @@ fn reclaim_action(volume: &Value, node: &str) -> ReclaimAction {
 }
 
 /// Handles a change to one of this node's volumes: an expansion or a deletion.
-pub(crate) async fn handle_volume_change(ctx: VolumeContext, change: ObjectChange) {
+pub(crate) async fn handle_volume_change(ctx: VolumeContext, change: NodeWatchChange) {
     let volume: Option<Value> =
         change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
     let Some(volume) = volume else { return ctx.quotas.forget_volume(&change.name) };

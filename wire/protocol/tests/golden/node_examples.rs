@@ -80,7 +80,7 @@ fn watches(out: &mut Examples) {
         "unavailable",
         &StartNodeWatchReply::Unavailable { reason: "no leader".into() },
     );
-    let change = |object| ObjectChange {
+    let change = |object| NodeWatchChange {
         namespace: "default".into(),
         name: "web".into(),
         uid: Uid::from("0a1b"),
