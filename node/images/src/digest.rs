@@ -4,8 +4,8 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::str::FromStr;
 
+use ring::digest::{Context, SHA256, digest};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::error::ImageError;
 
@@ -16,7 +16,7 @@ pub struct Digest(String);
 
 impl Digest {
     pub fn of(bytes: &[u8]) -> Self {
-        Self::from_hash(Sha256::digest(bytes).as_slice())
+        Self::from_hash(digest(&SHA256, bytes).as_ref())
     }
 
     fn from_hash(hash: &[u8]) -> Self {
@@ -69,13 +69,13 @@ impl fmt::Display for Digest {
 /// Hashes and counts the bytes read from or written to the inner stream.
 pub struct HashingStream<T> {
     inner: T,
-    hash: Sha256,
+    hash: Context,
     n_bytes: u64,
 }
 
 impl<T> HashingStream<T> {
     pub fn new(inner: T) -> Self {
-        Self { inner, hash: Sha256::new(), n_bytes: 0 }
+        Self { inner, hash: Context::new(&SHA256), n_bytes: 0 }
     }
 
     pub fn n_bytes(&self) -> u64 {
@@ -83,7 +83,7 @@ impl<T> HashingStream<T> {
     }
 
     pub fn finish(self) -> (Digest, u64, T) {
-        (Digest::from_hash(self.hash.finalize().as_slice()), self.n_bytes, self.inner)
+        (Digest::from_hash(self.hash.finish().as_ref()), self.n_bytes, self.inner)
     }
 
     fn update(&mut self, bytes: &[u8]) {
