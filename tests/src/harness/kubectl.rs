@@ -163,8 +163,8 @@ impl Kubectl {
         command
             .args(args)
             .env("HOME", self.dir.join("home"))
-            // kubectl is short-lived, so collecting its garbage less often saves CPU time.
-            .env("GOGC", "800")
+            // kubectl is short-lived, so collecting its garbage only near a limit saves CPU time.
+            .envs([("GOGC", "off"), ("GOMEMLIMIT", "256MiB")])
             .env("KUBECONFIG", &self.kubeconfig)
             .env("KUBECACHEDIR", self.kubeconfig.with_extension("cache"));
         command

@@ -4,8 +4,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use super::wait::{PollTimeout, WAIT_TIMEOUT};
+
+const EXIT_POLL_MIN: Duration = Duration::from_millis(5);
+const EXIT_POLL_MAX: Duration = Duration::from_millis(100);
 
 /// The exit code and output of a process.
 #[derive(Debug, Clone)]
@@ -67,7 +71,8 @@ pub fn run_bytes(command: &mut Command, input: &[u8]) -> BinaryOutput {
             child.wait().expect("a child can be waited for");
             break None;
         }
-        std::thread::sleep(std::time::Duration::from_millis(5));
+        let waited = WAIT_TIMEOUT.saturating_sub(timeout.remaining());
+        std::thread::sleep((waited / 8).clamp(EXIT_POLL_MIN, EXIT_POLL_MAX));
     };
     writer.join().expect("the writer does not panic");
     let stdout = stdout.join().expect("the reader does not panic");

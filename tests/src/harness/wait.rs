@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 
 /// The timeout of every wait.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The poll interval grows with the time already waited. A poll often runs kubectl, which uses as much CPU time as the
-/// shortest interval, so a few waiting tests would otherwise starve the others.
+/// The poll interval grows with the time already waited.
 const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(600);
+/// The longest extra pause after an expensive check. A check often runs kubectl, which uses more CPU time than the
+/// shortest interval, so a few waiting tests would otherwise starve the others.
+const BACKOFF_MAX: Duration = Duration::from_millis(800);
 
 /// A timeout for a polling loop.
 #[derive(Clone, Copy)]
@@ -52,6 +54,7 @@ impl PollTimeout {
 pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
     let timeout = PollTimeout::new(WAIT_TIMEOUT);
     loop {
+        let remaining_before = timeout.remaining();
         match check() {
             Ok(value) => return value,
             Err(last_state) if timeout.is_expired() => {
@@ -60,7 +63,11 @@ pub fn wait_until<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -
                     WAIT_TIMEOUT.as_secs()
                 )
             }
-            Err(_) => timeout.pause(),
+            Err(_) => {
+                let check_time = remaining_before.saturating_sub(timeout.remaining());
+                sleep((check_time * 2).min(BACKOFF_MAX));
+                timeout.pause();
+            }
         }
     }
 }
