@@ -62,6 +62,14 @@ impl NetlinkConnection {
         Err(invalid_reply())
     }
 
+    /// Returns the reply to a request for one object.
+    pub(super) fn get<T>(
+        &mut self,
+        replies: impl Stream<Item = Result<T, rtnetlink::Error>>,
+    ) -> io::Result<T> {
+        self.execute(pin!(replies).try_next())?.ok_or_else(invalid_reply)
+    }
+
     /// Collects all entries of a dump, which must not have a filter.
     pub(super) fn dump<T>(
         &mut self,

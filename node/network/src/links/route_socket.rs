@@ -160,7 +160,17 @@ impl RouteSocket {
     }
 
     pub(super) fn link(&mut self, name: &str) -> Result<Option<NetworkInterface>, LinkError> {
-        Ok(self.links()?.into_iter().find(|it| it.name == name))
+        if name.len() >= libc::IFNAMSIZ {
+            return Ok(None);
+        }
+        let request = self.handle.link().get().match_name(name);
+        match self.connection.get(request.execute()) {
+            Ok(reply) => Ok(Some(read_link(reply))),
+            Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
+            Err(source) => {
+                Err(LinkError::Failed { action: format!("look up link {name}"), source })
+            }
+        }
     }
 
     pub(super) fn require_index(&mut self, name: &str) -> Result<u32, LinkError> {
