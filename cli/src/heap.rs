@@ -1,15 +1,10 @@
-//! The global allocator, and a task that returns free memory to the kernel after bursts of work.
+//! A task that returns free memory to the kernel after bursts of work.
 //!
-//! mimalloc releases memory only while a thread keeps allocating, so an idle thread never does. mimalloc also disables
-//! transparent huge pages for the process, because each huge page would add 2 MiB to every shim; they are enabled again
-//! for containers (`shim/execute.rs`).
+//! mimalloc releases memory only while a thread keeps allocating, so an idle thread never does.
 
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor};
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// `Executor::Blocking` passes tasks to its four threads in turn. A thread that is missed is trimmed in a later round.
@@ -32,7 +27,7 @@ pub async fn trim_periodically(env: Env) {
             .chain(kactor_gateway::bulk_executors(&env));
         for executor in executors.into_iter().chain(BLOCKING_EXECUTORS).chain(http_executors) {
             // Each thread has its own heap.
-            env.run_on(executor, async { mimalloc::collect(false) }).await;
+            env.run_on(executor, async { kactor_allocator::collect(false) }).await;
         }
         trim();
     }
@@ -40,7 +35,7 @@ pub async fn trim_periodically(env: Env) {
 
 /// Returns memory that no thread's heap holds to the kernel. This is slow, so it must not run on a busy executor.
 pub fn trim() {
-    mimalloc::collect(true);
+    kactor_allocator::collect(true);
 }
 
 #[cfg(test)]

@@ -50,12 +50,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("simulations/world", &["actors/runtime", "wire/protocol"]),
     ("cli/history", &["actors/api", "actors/runtime", "raft/state", "raft/store", "wire"]),
     ("cli/fork", &["cli/host", "cli/ui", "simulations", "node", "actors", "raft", "wire"]),
+    ("cli/allocator", &[]),
     ("cli/why", &["wire/model", "wire/protocol"]),
     ("cli/ui", &["cli/why", "actors/gateway", "wire"]),
     ("cli/host", &["cli/history", "cli/ui", "cli/why", "node", "actors", "raft", "wire"]),
     (
         "cli",
         &[
+            "cli/allocator",
             "cli/fork",
             "cli/history",
             "cli/host",
