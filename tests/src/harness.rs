@@ -42,3 +42,8 @@ fn lock_directory(kind: &str) -> std::path::PathBuf {
     std::fs::create_dir_all(&directory).expect("failed to create the lock directory");
     directory
 }
+
+/// Whether `KACTOR_CLUSTER_FULL=1` asks for the full repetitions, sizes and load of the long tests.
+pub fn is_full_run() -> bool {
+    std::env::var("KACTOR_CLUSTER_FULL").is_ok_and(|it| it == "1")
+}

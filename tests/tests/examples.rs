@@ -11,9 +11,11 @@ use std::path::Path;
 use kactor_tests::harness::kubectl::{kubectl_binaries, newest_kubectl};
 use kactor_tests::harness::process::ProcessOutput;
 use kactor_tests::harness::{
-    Kubectl, NodeRuntime, TestCluster, TestHosts, busybox, postgresql, skip, wait_until,
+    Kubectl, NodeRuntime, TestCluster, TestHosts, busybox, is_full_run, postgresql, skip,
+    wait_until,
 };
 use kactor_tests::tidy::root;
+use serde_json::json;
 
 const BUSYBOX: &str = "busybox:1.36";
 const POSTGRES: &str = "postgres:16";
@@ -171,28 +173,20 @@ fn web_service_scales_up_under_load() {
 }
 
 #[test]
-fn job_with_2000_completions_finishes_on_hollow_nodes() {
+fn large_indexed_job_finishes_on_hollow_nodes() {
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     cluster.spawn_with(&["--hollow-nodes", "10"]);
     cluster.wait_ready();
     let Some(kubectl) = baseline_kubectl(&cluster) else { return };
-    let completes =
-        r#"{"spec":{"template":{"metadata":{"annotations":{"kactor.io/completes":"true"}}}}}"#;
+    let completions: u32 = if is_full_run() { 2000 } else { 400 };
+    let template = json!({"metadata": {"annotations": {"kactor.io/completes": "true"}}});
+    let patch = json!({"spec": {"completions": completions, "template": template}}).to_string();
     let file = example("batch.yaml");
-    let job = kubectl.ok(&[
-        "patch",
-        "--local",
-        "--type=merge",
-        "-f",
-        &file,
-        "-p",
-        completes,
-        "-o",
-        "yaml",
-    ]);
+    let job =
+        kubectl.ok(&["patch", "--local", "--type=merge", "-f", &file, "-p", &patch, "-o", "yaml"]);
     kubectl.apply(&job);
     // Wait in steps, so that the timeout restarts as long as the Job makes progress on a busy machine.
-    for n_completions in (200..=2000).step_by(200) {
+    for n_completions in (200..=completions).step_by(200) {
         wait_until("more pods succeed", || {
             let output = kubectl.field("job/batch", ".status.succeeded");
             if output.parse().is_ok_and(|it: u32| it >= n_completions) {
@@ -203,8 +197,11 @@ fn job_with_2000_completions_finishes_on_hollow_nodes() {
         });
     }
     kubectl.ok(&["wait", "--for=condition=Complete", "job/batch", "--timeout=100s"]);
-    assert_eq!(kubectl.field("job/batch", ".status.completedIndexes"), "0-1999");
-    assert_eq!(kubectl.field("job/batch", ".status.succeeded"), "2000");
+    assert_eq!(
+        kubectl.field("job/batch", ".status.completedIndexes"),
+        format!("0-{}", completions - 1)
+    );
+    assert_eq!(kubectl.field("job/batch", ".status.succeeded"), completions.to_string());
 }
 
 /// Returns a pod on `node` that logs one line.

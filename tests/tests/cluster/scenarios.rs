@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kactor_tests::harness::TestHosts;
+use kactor_tests::harness::{TestHosts, is_full_run};
 
-use crate::cluster::workload::{Workload, is_full_run};
+use crate::cluster::workload::Workload;
 
 pub const CLIENTS: usize = 6;
 

@@ -15,7 +15,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kactor_simulations::linearizability::{LinearizabilityResult, RegisterCall, RegisterOp, check};
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
-use kactor_tests::harness::{TestHosts, wait_until};
+use kactor_tests::harness::{TestHosts, is_full_run, wait_until};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, WatchEvent, WatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config};
@@ -33,11 +33,6 @@ const BACKGROUND_REQUEST_INTERVAL: Duration = Duration::from_millis(120);
 /// How long the clients keep the full rate after the test has checked their progress. Tests inject a fault right after
 /// such a check, so the fault meets the full load.
 const FULL_RATE_TIME: Duration = Duration::from_millis(1500);
-
-/// Whether `KACTOR_CLUSTER_FULL=1` asks for all repetitions and for the full load throughout.
-pub fn is_full_run() -> bool {
-    std::env::var("KACTOR_CLUSTER_FULL").is_ok_and(|it| it == "1")
-}
 
 /// The history recorded by all clients.
 struct History {
