@@ -77,11 +77,11 @@ impl RuntimeNode {
         wait_until("all pods have settled", || {
             let list = self.kubectl.json(&["get", "pods"]);
             let pods = list["items"].as_array().unwrap();
-            if let Some(pod) = pods.iter().find(|it| !has_settled(it)) {
-                // Listing many pods is costly. This `kubectl wait` always times out, which spaces the polls a second
-                // apart.
+            if let Some(pod) = pods.iter().rfind(|it| !has_settled(it)) {
+                // Listing many pods is costly, so watch the last one before the next poll. It may never succeed.
                 let name = pod["metadata"]["name"].as_str().unwrap();
-                self.kubectl.run(&["wait", "--for=delete", "--timeout=1s", "pod", name]);
+                let succeeded = "--for=jsonpath={.status.phase}=Succeeded";
+                self.kubectl.run(&["wait", succeeded, "--timeout=3s", "pod", name]);
                 return Err(format!("{name}: {}", pod["status"]));
             }
             let entry = |it: &Value| {
