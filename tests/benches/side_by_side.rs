@@ -83,7 +83,10 @@ fn main() -> ExitCode {
         _ => args.iter().map(String::as_str).collect(),
     };
     if let Some(unknown) = selected.iter().find(|it| !parts.contains(it)) {
-        eprintln!("unknown part {unknown:?}; expected `all`, or some of: {}", parts.join(", "));
+        eprintln!(
+            "unknown benchmark {unknown:?}; expected `all`, or some of: {}",
+            parts.join(", ")
+        );
         return ExitCode::from(2);
     }
     let dir = results_dir();

@@ -77,11 +77,11 @@ fn broken_links_are_detected() {
 }
 
 #[test]
-fn lines_outside_tables_and_code_blocks_are_not_too_long() {
+fn lines_outside_code_blocks_are_not_too_long() {
     let mut long = Vec::new();
     for file in tidy::files(&["*.md"]) {
         for (number, line) in prose_lines(&file.text) {
-            if line.chars().count() > COLUMNS_MAX && !line.trim_start().starts_with('|') {
+            if line.chars().count() > COLUMNS_MAX {
                 long.push(format!("{}:{number}", file.path));
             }
         }

@@ -20,8 +20,8 @@ pub fn svg(figures: &[Figure]) -> String {
     let mut svg = format!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" width="860" height="{}" font-family="sans-serif" font-size="12">
 <rect width="100%" height="100%" fill="#fff"/>
-<text x="12" y="20" font-size="14" font-weight="bold">How many times as fast or as small as its peer kactor is</text>
-<text x="12" y="38">A black mark is a goal for the ratio. An orange bar is a figure that misses its goal.</text>
+<text x="12" y="20" font-size="14" font-weight="bold">kactor relative to Kubernetes (higher is better)</text>
+<text x="12" y="38">A black mark is a goal for the ratio. An orange bar misses its goal.</text>
 "##,
         bottom + 10
     );

@@ -94,7 +94,8 @@ pub fn compare(kactor: Vec<Figure>, peer: &[Figure]) -> Vec<Figure> {
 
 /// Returns a Markdown table with aligned columns.
 pub fn table(figures: &[Figure]) -> String {
-    let mut rows = vec![["figure", "kactor", "peer", "ratio", "goal", "result"].map(str::to_owned)];
+    let mut rows =
+        vec![["metric", "kactor", "Kubernetes", "ratio", "goal", "result"].map(str::to_owned)];
     rows.extend(figures.iter().map(|it| {
         let goal = it.goal.map(|goal| match goal {
             Goal::Value(value) => it.format(value),

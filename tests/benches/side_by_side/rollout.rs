@@ -45,7 +45,7 @@ pub async fn measure() -> Vec<Figure> {
     let growth = usage::resident_mb(&pids) - before;
     figures.extend([
         Figure::new("rollout: memory before", before, Unit::Megabytes),
-        Figure::new("rollout: memory above that, a minute after deletion", growth, Unit::Megabytes)
+        Figure::new("rollout: memory growth one minute after deletion", growth, Unit::Megabytes)
             .goal(Goal::Value(60.0)),
     ]);
     figures

@@ -30,7 +30,7 @@ pub async fn measure(n_hosts: usize) -> Vec<Figure> {
     let access = ClientAccess::plaintext(&follower.address);
     let puts = load::measure(&access, 64, etcd::put_request).await;
     // A create includes the API server's work, so this ratio is a lower bound for the store alone.
-    let name = format!("{}: those creates beside etcd's puts, 64 clients", cluster_name(n_hosts));
+    let name = format!("{}: ConfigMap creates vs. etcd puts, 64 clients", cluster_name(n_hosts));
     let figure = Figure::new(name, creates, Unit::PerSecond).peer(Some(puts));
     figures.insert(figures.len() - 1, figure.goal((n_hosts > 1).then_some(Goal::Ratio(2.0))));
     figures
@@ -86,7 +86,7 @@ fn failover_figures(mut durations: Vec<Duration>) -> Vec<Figure> {
     durations.sort();
     let n = durations.len();
     [("median", durations[n / 2]), ("slowest", durations[n - 1])]
-        .map(|(what, it)| Figure::duration(format!("failover beside etcd, {what} of {n}"), it))
+        .map(|(what, it)| Figure::duration(format!("failover vs. etcd, {what} of {n}"), it))
         .into()
 }
 
