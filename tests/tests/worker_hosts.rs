@@ -240,7 +240,7 @@ fn any_token_adds_workers_after_three_control_hosts() {
     let mut without_node = join(NodeRuntime::None, "host-d", &join_args);
     assert!(!without_node.wait_exit().success());
     assert!(
-        without_node.stderr().contains("a worker needs a node, and --runtime none has none"),
+        without_node.stderr().contains("a worker needs a node, and --runtime none starts no node"),
         "{}",
         without_node.stderr()
     );

@@ -53,7 +53,10 @@ enum ConversionError {
     NoReviewVersion,
     #[error("the webhook's clientConfig has no url or service")]
     NoTarget,
-    #[error("a simulation calls only the conversion webhooks of the cluster; apply the CRD first")]
+    #[error(
+        "a simulation calls only the conversion webhooks that are already configured in the cluster; apply the CRD \
+         first"
+    )]
     NotInCluster,
     #[error("Post \"{url}?timeout={}s\": {source}", TIMEOUT.as_secs())]
     Call { url: String, source: CallError },

@@ -414,9 +414,15 @@ impl RejoinActor {
         let sender = from.clone();
         let future = trace_context
             .propagate(async move { handler(records, hooks, (from, body), deadline).await });
-        ctx.spawn(future.into_actor(self).map(move |response, actor, _| { actor.n_in_flight -= 1; match response.as_ref().map(get_assignment) {
+        ctx.spawn(future.into_actor(self).map(move |response, actor, _| {
+            actor.n_in_flight -= 1;
+            match response.as_ref().map(get_assignment) {
                 Ok(Some(RejoinAssignment { replica, .. })) => {
-                    tracing::info!(host = %sender, replica = replica.0, "readmitted host with a new replica");
+                    tracing::info!(
+                        host = %sender,
+                        replica = replica.0,
+                        "allowed a host to rejoin the cluster as a new Raft replica"
+                    );
                     actor.n_readmitted += 1;
                 }
                 Ok(None) => {}

@@ -65,7 +65,7 @@ pub async fn bootstrap(api: &Api, endpoints: &ApiEndpoints) {
             Ok(false) => delay = BOOTSTRAP_RETRY_DELAY,
             Err(status) => {
                 delay = (delay * 2).min(BOOTSTRAP_RETRY_DELAY_MAX);
-                tracing::info!(%status, "failed to write the default objects; will retry");
+                tracing::info!(%status, "failed to write the cluster's bootstrap objects; will retry");
             }
         }
         tokio::select! {

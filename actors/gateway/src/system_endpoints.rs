@@ -92,7 +92,11 @@ impl ApiServer {
                 let body = self.read_body(&request).await?;
                 let cluster_request: ClusterRequest = serde_json::from_slice(&body)
                     .map_err(|it| Status::bad_request(format!("invalid cluster request: {it}")))?;
-                tracing::info!(user = %request.caller.user.name, ?cluster_request, "received a cluster request");
+                tracing::info!(
+                    user = %request.caller.user.name,
+                    ?cluster_request,
+                    "received a cluster administration request"
+                );
                 Ok(reply::json(
                     200,
                     &self.cluster_handler.handle_request(cluster_request, request.deadline).await?,

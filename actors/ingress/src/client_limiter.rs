@@ -41,8 +41,8 @@ impl ClientLimiter {
                 tracing::warn!(
                     client = %address,
                     limit,
-                    "refusing connections from a client that has too many; if it is a proxy, add it to \
-                     trusted-proxies in the ConfigMap kube-system/ingress-settings"
+                    "refusing connections from a client that has reached its connection limit; if the client is a \
+                     proxy, add it to trusted-proxies in the ConfigMap kube-system/ingress-settings"
                 );
             }
             return None;

@@ -16,7 +16,9 @@ const CLUSTER_MAX: RouteCost = RouteCost { routes: 50_000, bytes: 100 << 20 };
 pub(crate) enum LimitExceeded {
     #[error("{subject} more than {limit} routes (hosts times paths times ports)")]
     Routes { subject: &'static str, limit: usize },
-    #[error("{subject} more than {limit} MiB for the copies of paths, passwords and certificates")]
+    #[error(
+        "{subject} more than {limit} MiB of route table memory for paths, passwords and certificates"
+    )]
     Bytes { subject: &'static str, limit: usize },
 }
 

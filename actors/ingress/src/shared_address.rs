@@ -163,10 +163,20 @@ pub(crate) async fn write(api: &Api, ObjectWrite { resource, operation, name, bo
         // Timeouts and write conflicts between hosts are transient.
         match status.code {
             400 | 403 | 422 => {
-                tracing::warn!(resource = resource.1, name, %status, "failed to write an object for a load balancer address of the ingress; will retry");
+                tracing::warn!(
+                    resource = resource.1,
+                    name,
+                    %status,
+                    "failed to write an API object that the ingress load balancer address needs; will retry"
+                );
             }
             _ => {
-                tracing::debug!(resource = resource.1, name, %status, "failed to write an object; will retry")
+                tracing::debug!(
+                    resource = resource.1,
+                    name,
+                    %status,
+                    "failed to write an API object that the ingress load balancer address needs; will retry"
+                )
             }
         }
     }

@@ -229,7 +229,7 @@ impl ActorSystem {
             tracing::error!(
                 actor = actor.as_ref().map(|it| it.as_str()),
                 message,
-                "caught a panic in an actor step"
+                "caught a panic in an actor"
             );
             if let Some(entry) = actor.and_then(|it| self.entry(&it)) {
                 entry.info().stats().last_error = Some(message.clone());

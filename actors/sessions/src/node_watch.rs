@@ -309,7 +309,12 @@ pub(crate) async fn deliver(
             Ok(()) => return true,
             Err(rejection) if is_transient(&rejection) => env.sleep(RESEND_DELAY).await,
             Err(rejection) => {
-                tracing::debug!(node, watch = ?batch.watch, %rejection, "stopping a node watch because the node rejected a batch");
+                tracing::debug!(
+                    node,
+                    watch = ?batch.watch,
+                    %rejection,
+                    "stopping a node watch because the node rejected a batch of watch events"
+                );
                 return false;
             }
         }

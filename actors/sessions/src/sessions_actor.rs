@@ -183,7 +183,7 @@ impl SessionsActor {
         let idle: Vec<String> =
             self.open.iter().filter(|(_, it)| is_idle(it)).map(|(node, _)| node.clone()).collect();
         for node in idle {
-            tracing::debug!(node, "closing idle session");
+            tracing::debug!(node, "closing a node's idle control plane session");
             self.close(&node, ctx, |_| {});
         }
     }

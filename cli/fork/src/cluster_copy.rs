@@ -61,7 +61,8 @@ impl ClusterCopy {
         let options = ApiOptions { client_cas: Some(pki.client_cas()), ..ApiOptions::default() };
         let api = Api::with_options(store.clone(), env.clone(), config, options)?;
         let bootstrapped = api.bootstrap(system.deadline(BOOTSTRAP_TIMEOUT)).await;
-        bootstrapped.map_err(|it| anyhow!("failed to update the default objects: {it}"))?;
+        bootstrapped
+            .map_err(|it| anyhow!("failed to update the cluster's bootstrap objects: {it}"))?;
 
         let (streams, observer) =
             (SessionStreams::new(system.clone()), ControlPlaneObserver::default());

@@ -65,8 +65,8 @@ pub fn identity(env: &Env, dir: &DataDir) -> anyhow::Result<Option<ReplicaIdenti
     let (store, root) = (dir.store(), dir.root());
     match (&identity, keys_cluster) {
         (Some(stored), Some(expected)) if stored.cluster != expected => bail!(
-            "the store in {} belongs to cluster {}, but the keys in {} belong to cluster {expected}; \
-                 nothing was changed. Restore the directory that belongs here, or use another --data-dir",
+            "the store in {} belongs to cluster {}, but the keys in {} belong to cluster {expected}; nothing was \
+             changed. Restore the store and the keys from the same cluster, or use another --data-dir",
             store.display(),
             stored.cluster,
             dir.pki().display()

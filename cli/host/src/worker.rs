@@ -281,8 +281,8 @@ pub(super) fn get_node_request(host: &HostId) -> CallApi {
 pub fn unsupported_options(runtime: RuntimeKind, n_nodes: u32) -> Option<&'static str> {
     if runtime == RuntimeKind::None {
         return Some(
-            "a worker needs a node, and --runtime none has none; use --runtime embedded (requires root), \
-                 docker, cri or hollow",
+            "a worker needs a node, and --runtime none starts no node; use --runtime embedded (requires root), \
+             docker, cri or hollow (simulated pods)",
         );
     }
     let reason = "--hollow-nodes is supported only on control hosts; a worker has exactly one node";

@@ -93,7 +93,8 @@ impl RotationClient {
                 self.send(RotationStep::Continue(key)).await
             };
             state = next.await.context(
-                "the rotation is unfinished, which is safe; run the command again to complete it",
+                "the rotation is unfinished, but the cluster is in a safe state; run the command again to complete \
+                 the rotation",
             )?;
             n_rewritten += state.rewritten;
             progress.show(&format!("rewrote {n_rewritten} Secrets so far"));

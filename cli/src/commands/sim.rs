@@ -202,7 +202,11 @@ fn shrink_scenario(args: &SimShrinkArgs) -> anyhow::Result<ExitCode> {
         });
     drop((progress, std::panic::take_hook()));
     let Some(shrunk) = shrunk else {
-        bail!("{} passes with seed {}, so there is nothing to shrink", scenario.name, args.seed);
+        bail!(
+            "{} passes with seed {}, so there is nothing to shrink; only a failing scenario can be minimized",
+            scenario.name,
+            args.seed
+        );
     };
     std::fs::write(&args.out, shrunk.scenario.to_yaml())
         .with_context(|| format!("failed to write the scenario {}", args.out.display()))?;

@@ -153,7 +153,9 @@ async fn roll_back(rollout: &Rollout, attempted: &[Target<'_>]) -> anyhow::Error
         }
     }
     if failed.is_empty() {
-        return anyhow!("the upgrade failed; all hosts run the binary that they ran before it");
+        return anyhow!(
+            "the upgrade failed; all hosts run the binary that they ran before the upgrade"
+        );
     }
     let failed = failed.join(", ");
     anyhow!(

@@ -579,14 +579,15 @@ impl AgentActor {
             BatchOutcome::Rejected => {
                 tracing::debug!(
                     ?watch_kind,
-                    "rejected a watch batch older than the node's current position"
+                    "rejected watch events older than the last revision that the node has seen"
                 );
                 return;
             }
             BatchOutcome::StaleList => {
                 tracing::warn!(
                     ?watch_kind,
-                    "watch relisted at a revision older than the node's current position; restarting the watch"
+                    "watch relisted at a revision older than the last revision that the node has seen; restarting \
+                     the watch"
                 );
                 return self.start_watch(watch_kind, ctx);
             }

@@ -110,7 +110,7 @@ fn try_overlay(
         Ok(layers) if !layers.is_empty() => layers,
         // This process is not permitted to create whiteout devices.
         Err(ImageError::Io { source, .. }) if source.raw_os_error() == Some(libc::EPERM) => {
-            tracing::warn!(error = %source, "failed to unpack for overlayfs; copying the layers");
+            tracing::warn!(error = %source, "failed to unpack the image for overlayfs; copying the layers instead");
             return Ok(false);
         }
         Ok(_) => return Ok(false),
@@ -124,7 +124,7 @@ fn try_overlay(
     match mount_layers(&dir.join("rootfs"), layers, &upper, &work) {
         Ok(()) => Ok(true),
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "failed to mount overlayfs; copying the layers");
+            tracing::warn!(%error, dir = %dir.display(), "failed to mount overlayfs; copying the layers instead");
             Ok(false)
         }
     }

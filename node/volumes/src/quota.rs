@@ -60,7 +60,7 @@ pub enum QuotaUnavailable {
     )]
     HasFiles,
     #[error(
-        "all of the directory's candidate project IDs are in use; a new PVC would get different ones"
+        "all of the directory's candidate project IDs are in use; a new PVC would get different candidate IDs"
     )]
     NoFreeProjectId,
 }

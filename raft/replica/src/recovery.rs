@@ -188,7 +188,10 @@ impl JournalReplay {
             open::open::<RecoveryError>(&env.disk, dir, SEGMENT_BYTES, state_db).await?;
         if let Some(error) = data_loss {
             // No other replica is available, so use what is left.
-            tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "this host lost data; recovering from what remains");
+            tracing::warn!(
+                error = %kactor_protocol::ErrorChain(&error),
+                "this host lost data; recovering from the remaining data"
+            );
         }
         let last_applied = loaded.as_ref().and_then(|it| it.meta.last_applied);
         let applied_index = last_applied.map(|it| it.index);

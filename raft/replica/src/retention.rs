@@ -83,7 +83,7 @@ impl RaftLog {
         if n_sealed > hold.segments_max || self.disk_space.is_low() {
             tracing::debug!(
                 n_sealed,
-                "the log is growing faster than the snapshot transfer; purging anyway"
+                "the Raft log is too large to keep until the snapshot transfer finishes; purging old entries"
             );
             return purge_index;
         }

@@ -41,7 +41,7 @@ fn completes_names_survives_interrupts_and_remembers_lines() {
     }
 
     terminal.type_in("down --purge\r");
-    terminal.wait_for("the REPL only reads; run `kactor down` in a shell");
+    terminal.wait_for("the REPL is read-only; run `kactor down` in a shell");
     wait_for_prompt(&mut terminal);
 
     // The command blocks on the pipe, which can be opened for writing only once the command has opened it.

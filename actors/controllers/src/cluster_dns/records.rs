@@ -23,7 +23,7 @@ pub(super) enum DnsRecordsError {
     Name { key: &'static str, name: String },
     #[error(r#"rewrites is not JSON like {{"git.example": "git.tools.svc.cluster.local"}}: {0}"#)]
     Json(serde_json::Error),
-    #[error("rewrites, {0}: the target can only be a wildcard if the name is one")]
+    #[error("rewrites, {0}: the target can only be a wildcard if the name is also a wildcard")]
     WildcardTarget(String),
     #[error("{0} is in both hosts and rewrites; remove one")]
     Duplicate(String),
@@ -137,7 +137,7 @@ mod tests {
             hosts: invalid name "a.*.example": expected one like git.example or *.apps.example
             rewrites is not JSON like {"git.example": "git.tools.svc.cluster.local"}: expected value at line 1 column 1
             rewrites: invalid name "": expected one like git.example or *.apps.example
-            rewrites, git.example: the target can only be a wildcard if the name is one
+            rewrites, git.example: the target can only be a wildcard if the name is also a wildcard
             git.example is in both hosts and rewrites; remove one
             hosts and rewrites take 90025 bytes as JSON; at most 65536 are allowed
         "#]]

@@ -132,7 +132,11 @@ pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
     let (restricting, others): (Vec<&str>, Vec<&str>) =
         names.map(|it| it.0).partition(|it| may_restrict_access(it));
     for (names, is_blocking) in [(restricting, true), (others, false)] {
-        let remark = if is_blocking { ", and may restrict access" } else { "" };
+        let remark = if is_blocking {
+            ", so serving the Ingress could bypass an access restriction"
+        } else {
+            ""
+        };
         findings.extend(names.chunks(NAMES_PER_FINDING_MAX).map(|it| {
             let message = match it {
                 [name] => format!("annotation {name} is not supported{remark}"),

@@ -94,7 +94,7 @@ pub(super) const BACKEND_TLS_POLICY: FieldTable = FieldTable {
 };
 
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{0} is not supported and may restrict access")]
+#[error("{0} is not supported, and ignoring it could bypass an access restriction")]
 pub(super) struct RestrictingField(String);
 
 impl FieldTable {

@@ -38,10 +38,12 @@ enum AuthError {
     #[error("the URL is invalid for this request")]
     InvalidUrl,
     #[error(
-        "the host has no address that may be used; loopback, link-local and Service addresses may not"
+        "the auth-url host has no allowed address; loopback, link-local and Service addresses are not allowed"
     )]
     NoAddress,
-    #[error("the URL leads to this ingress, which has no route for it that is open to the client")]
+    #[error(
+        "the auth-url points to this ingress proxy, but matches no route that the client may access"
+    )]
     NoRoute,
     #[error("the request failed or was answered with {0}")]
     Status(StatusCode),
@@ -64,7 +66,7 @@ impl AuthCheck<'_> {
         cookies: &mut Vec<HeaderValue>,
     ) -> Option<ProxyResponse> {
         let failure = |error: AuthError| {
-            tracing::debug!(route = self.source, error = %ErrorChain(&error), "failed to ask the auth-url server");
+            tracing::debug!(route = self.source, error = %ErrorChain(&error), "request to the auth-url server failed");
             Some(status_response(StatusCode::INTERNAL_SERVER_ERROR))
         };
         let (answer, body) = match self.ask(request).await {

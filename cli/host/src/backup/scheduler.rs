@@ -66,7 +66,10 @@ impl SnapshotScheduler {
     ) -> Arc<Self> {
         let env = store.env();
         let last_success = LastSnapshot::read(data_dir).unwrap_or_else(|error| {
-            tracing::warn!(error = %error_chain(&error), "ignoring the record of the last snapshot");
+            tracing::warn!(
+                error = %error_chain(&error),
+                "failed to read the record of the last snapshot; ignoring the record"
+            );
             None
         });
         if config.s3.is_some() && config.recipients.is_empty() {

@@ -41,7 +41,10 @@ impl SnapshotFileWriter {
             .with_context(context)?;
         // A file left by an earlier save can be reused; one that is being written is locked.
         if out.try_lock().is_err() {
-            bail!("another save is writing {}; wait for it, or choose another file", tmp.display());
+            bail!(
+                "another snapshot is being written to {}; wait for it to finish, or choose another file",
+                tmp.display()
+            );
         }
         out.set_permissions(std::fs::Permissions::from_mode(0o600)).with_context(context)?;
         out.set_len(0).with_context(context)?;

@@ -55,7 +55,7 @@ impl CaRotation {
         env.clone().spawn(Executor::Control, async move {
             loop {
                 if let Err(status) = self.follow_record().await {
-                    tracing::debug!(%status, "failed to use the cluster's current CAs; will retry");
+                    tracing::debug!(%status, "failed to sync this host with the cluster's current CAs; will retry");
                 }
                 env.sleep(CHECK_INTERVAL).await;
             }

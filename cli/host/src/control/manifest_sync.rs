@@ -253,7 +253,11 @@ impl ManifestSync {
             if id.is_prerequisite()
                 && let Some(object) = defined.find(|it| id.contains(it))
             {
-                tracing::info!(%id, %object, "not pruning an object that contains one that a manifest defines");
+                tracing::info!(
+                    %id,
+                    %object,
+                    "not pruning a Namespace or CRD because a manifest still defines one of its objects"
+                );
                 next.pruning.insert(id.clone());
                 continue;
             }

@@ -54,7 +54,10 @@ pub async fn reserve_when_possible(env: Env, dir: DataDir) {
                 Ok(()) => return,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => {
-                    tracing::info!(error = %ErrorChain(&error), "failed to reserve space for a start on a full disk");
+                    tracing::info!(
+                        error = %ErrorChain(&error),
+                        "failed to reserve the disk space that lets kactor start when the disk is full"
+                    );
                     return;
                 }
             }

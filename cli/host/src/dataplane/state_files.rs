@@ -48,7 +48,7 @@ pub fn encode<T: SavedState>(state: &T) -> Box<RawValue> {
 fn try_decode<T: SavedState>(text: &str) -> anyhow::Result<T> {
     let envelope: StateEnvelope<&RawValue> = serde_json::from_str(text)?;
     if envelope.format > T::FORMAT {
-        bail!("it has format {}, which needs a newer kactor", envelope.format);
+        bail!("the file has format {}, which needs a newer kactor", envelope.format);
     }
     Ok(serde_json::from_str(envelope.state.get())?)
 }
@@ -58,7 +58,7 @@ pub fn decode<T: SavedState>(text: &str) -> Option<T> {
     let log = |error: &anyhow::Error| {
         tracing::warn!(
             error = %ErrorChain(&**error),
-            "failed to parse the saved {}; waiting for `kactor up` to send the current one",
+            "failed to parse the saved {}; waiting for `kactor up` to send the current version",
             T::NAME
         );
     };

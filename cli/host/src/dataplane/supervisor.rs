@@ -154,7 +154,7 @@ impl Supervisor {
             env: Vec::new(),
             dir: Some("/".into()),
         });
-        let pid = Pid::from_raw(pid.context("failed to start it")?.cast_signed());
+        let pid = Pid::from_raw(pid.context("failed to start the process")?.cast_signed());
         let deadline = self.env.monotonic() + START_TIMEOUT;
         loop {
             self.env.sleep(START_POLL_INTERVAL).await;
@@ -164,12 +164,12 @@ impl Supervisor {
                 return Ok(connection);
             }
             if pid_files::has_exited(pid) {
-                bail!("it exited during its start");
+                bail!("the process exited during startup");
             }
             if self.env.monotonic() > deadline {
                 // Otherwise every attempt would leave a process that waits for this one.
                 let _ = kill(pid, Signal::SIGKILL);
-                bail!("it did not start within {} s", START_TIMEOUT.as_secs());
+                bail!("the process did not start within {} s", START_TIMEOUT.as_secs());
             }
         }
     }
@@ -187,9 +187,9 @@ impl Supervisor {
     ) -> anyhow::Result<T> {
         tokio::select! {
             biased;
-            reply = connection.request(request) => reply.context("a request to it failed"),
+            reply = connection.request(request) => reply.context("a request to the process failed"),
             () = self.env.sleep(REPLY_TIMEOUT) => {
-                bail!("it did not respond within {} s", REPLY_TIMEOUT.as_secs())
+                bail!("the process did not respond within {} s", REPLY_TIMEOUT.as_secs())
             }
         }
     }
@@ -214,7 +214,7 @@ impl Supervisor {
             };
             request = tokio::select! {
                 biased;
-                () = connection.closed() => bail!("it exited"),
+                () = connection.closed() => bail!("the process exited"),
                 DesiredIngress { generation, spec } = changed => {
                     ingress_generation = generation;
                     DataplaneRequest::Ingress(spec)

@@ -136,7 +136,7 @@ impl CredentialProvider {
     fn new(entry: ProviderEntry, bin_dir: &Path) -> anyhow::Result<Self> {
         ensure!(
             !entry.name.contains('/'),
-            "the name must be that of a file in {}",
+            "the provider name must match a file in {}",
             bin_dir.display()
         );
         ensure!(!entry.match_images.is_empty(), "matchImages must not be empty");
@@ -146,7 +146,7 @@ impl CredentialProvider {
         );
         ensure!(
             entry.token_attributes.is_none(),
-            "tokenAttributes is not supported; give the plugin credentials of the node instead"
+            "tokenAttributes is not supported; configure the plugin with the node's credentials instead"
         );
         let default_cache_duration = parse_go_duration(&entry.default_cache_duration)
             .context("defaultCacheDuration must be a duration such as 12h")?;
@@ -225,7 +225,7 @@ impl CredentialProvider {
                 .collect();
             tracing::warn!(provider = self.name, stderr, "credential provider plugin failed");
             let status = output.code.map_or("a signal".to_owned(), |it| format!("exit code {it}"));
-            bail!("it ended with {status}; the node's log has its output");
+            bail!("the plugin ended with {status}; the node's log has its output");
         }
         // serde's error may quote a password.
         let response: ProviderResponse = serde_json::from_slice(&output.stdout).map_err(|it| {
@@ -269,7 +269,7 @@ providers:
         let dir = tempfile::tempdir().unwrap();
         for (from, to, expected) in [
             ("name: sh", "name: absent-plugin", "/bin/absent-plugin is not an executable file"),
-            ("name: sh", "name: ../bin/sh", "must be that of a file in /bin"),
+            ("name: sh", "name: ../bin/sh", "must match a file in /bin"),
             ("12h", "12 hours", "defaultCacheDuration"),
             ("['*.example']", "[]", "matchImages"),
             ("matchImages", "matchImage", "line 5"),

@@ -115,7 +115,7 @@ fn insert<T>(
     value: anyhow::Result<T>,
 ) -> anyhow::Result<()> {
     let host = parse_key(key)?;
-    ensure!(!entries.contains_key(&host), "another entry is also for {host}; merge the two");
+    ensure!(!entries.contains_key(&host), "duplicate entry for {host}; merge the two entries");
     entries.insert(host, value?);
     Ok(())
 }
@@ -274,7 +274,7 @@ auths:
             ),
             ("mirrors:\n  a.io:\n    rewrite: {'(': b}\n", &["a.io", "regular expression"]),
             ("mirrors:\n  '*.io':\n", &["*.io", "expected HOST"]),
-            ("mirrors:\n  docker.io:\n  index.docker.io:\n", &["also for docker.io"]),
+            ("mirrors:\n  docker.io:\n  index.docker.io:\n", &["duplicate entry for docker.io"]),
             ("configs:\n  a.io:\n    auth: u:hunter2\n", &["line 3"]),
             ("configs:\n  a.io:\n    auth: {password: hunter2, user: u}\n", &["user", "line 3"]),
             ("configs:\n  a.io:\n    auth: {password: hunter2}\n", &["a.io", "together"]),

@@ -58,8 +58,8 @@ impl NodeIp {
         let local: Vec<IpAddr> = interfaces.filter_map(|it| to_ip(it.address?)).collect();
         if let Some(foreign) = self.addresses().find(|it| !local.contains(it)) {
             bail!(
-                "--node-ip {foreign} is not an address of this host (`ip address` lists them); for an address \
-                 that a router translates, use --node-external-ip"
+                "--node-ip {foreign} is not an address of this host (`ip address` lists them); for an external NAT \
+                 address, use --node-external-ip"
             );
         }
         Ok(())

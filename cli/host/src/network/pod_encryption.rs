@@ -35,8 +35,8 @@ pub fn validate(
 ) -> anyhow::Result<()> {
     ensure!(
         network == PodNetwork::BuiltIn || !is_on(&Env::host(), dir, requested),
-        "--pod-encryption is on, but with --network cni the plugins carry pod traffic: use \
-             --pod-encryption off with the plugins' own encryption, or use --network own"
+        "--pod-encryption is on, but with --network cni the plugins carry pod traffic: use --pod-encryption off \
+         and enable encryption in the CNI plugin, or switch to kactor's built-in pod network (--network own)"
     );
     Ok(())
 }
@@ -55,8 +55,9 @@ pub async fn apply(
         // A joining host learns the CIDRs only now. If one of its own networks overlapped them, it would drop all
         // traffic from that network.
         let host_networks = cidrs::host_networks(&data_dir_id(dir));
-        cidrs::validate(pod_cidr, service_cidr, &host_networks)
-            .context("--pod-encryption on would cut this host off from one of its own networks")?;
+        cidrs::validate(pod_cidr, service_cidr, &host_networks).context(
+            "--pod-encryption on would block traffic from a network that this host is connected to",
+        )?;
     }
     let written = encryption::write(&*env.disk, &network_dir(dir), networks.as_deref()).await;
     written.context("failed to save --pod-encryption")

@@ -82,8 +82,8 @@ pub fn validate(
     if !needs_network(runtime) {
         if requested == Some(PodNetwork::Cni) {
             bail!(
-                "--network cni requires real containers, which --runtime hollow and none do not run; use \
-                     --runtime embedded (requires root)"
+                "--network cni requires real containers, which --runtime hollow (simulated pods) and --runtime \
+                 none do not run; use --runtime embedded (requires root)"
             );
         }
         return Ok(PodNetwork::BuiltIn);

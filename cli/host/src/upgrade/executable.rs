@@ -48,13 +48,15 @@ pub fn architecture(mut file: impl Read) -> anyhow::Result<&'static str> {
     let mut header = [0; 20];
     // The magic number, then 64 bits and little endian.
     if file.read_exact(&mut header).is_err() || !header.starts_with(b"\x7fELF\x02\x01") {
-        bail!("it is not a 64-bit Linux executable");
+        bail!("the file is not a 64-bit Linux executable");
     }
     Ok(match u16::from_le_bytes([header[18], header[19]]) {
         62 => "amd64",
         183 => "arm64",
         243 => "riscv64",
-        machine => bail!("it is built for an unsupported architecture (ELF machine {machine})"),
+        machine => {
+            bail!("the binary is built for an unsupported architecture (ELF machine {machine})")
+        }
     })
 }
 

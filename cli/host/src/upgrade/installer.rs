@@ -116,7 +116,10 @@ impl Installer {
             UpgradeRequest::Status => {}
             // If an earlier confirmation has taken effect, there is nothing left to do.
             UpgradeRequest::Confirm { sha256 } => {
-                ensure!(sha256 == self.running_sha256()?, "it is running another binary");
+                ensure!(
+                    sha256 == self.running_sha256()?,
+                    "the host is not running the expected binary"
+                );
                 if is_on_trial {
                     self.restart.send_replace(Some(UpgradeRestart::Confirmed));
                 }
@@ -130,7 +133,7 @@ impl Installer {
                 let staged = self.staged(id)?;
                 ensure!(!staged.is_verified, "the staged binary is already complete");
                 let end = offset.saturating_add(data.len() as u64);
-                ensure!(end <= staged.size_bytes, "the binary is larger than announced");
+                ensure!(end <= staged.size_bytes, "the binary is larger than its declared size");
                 let file = OpenOptions::new().write(true).open(&paths.staged);
                 file.and_then(|it| it.write_all_at(&data, offset))
                     .with_context(|| format!("failed to write {}", paths.staged.display()))?;
@@ -191,13 +194,17 @@ impl Installer {
     /// Asks this host's own server, as `kactor status` does, which also proves that it accepts connections.
     async fn check_ready(&self) -> anyhow::Result<()> {
         let status = ApiClient::for_data_dir(&self.dir)?.status().await?;
-        ensure!(status.is_serving, "{}", status.summary.as_deref().unwrap_or("it is starting"));
+        ensure!(
+            status.is_serving,
+            "{}",
+            status.summary.as_deref().unwrap_or("the host is starting")
+        );
         let problems = status.listed_problems();
         if let Some(problem) = problems.iter().find(|it| it.kind == ProblemKind::Dataplane) {
             bail!("{}", problem.message);
         }
         let is_registered = !self.has_node || startup::is_registered(&self.system).await;
-        ensure!(is_registered, "its node has not registered yet");
+        ensure!(is_registered, "the host's Node has not registered yet");
         Ok(())
     }
 
@@ -279,7 +286,7 @@ impl Installer {
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(
             !stderr.contains(&format!("subcommand '{CHECK_COMMAND}'")),
-            "the binary is older than `kactor upgrade`; install it manually"
+            "the binary is too old to support `kactor upgrade`; install it manually"
         );
         ensure!(output.code == Some(0), "the binary cannot run here: {}", stderr.trim());
         serde_json::from_slice(&output.stdout).ok().context("the binary is not kactor")

@@ -50,7 +50,7 @@ impl Grammar {
             command = command.find_subcommand(name).expect("clap has matched this subcommand");
             matches = inner;
         }
-        ensure!(!command.is_hide_set(), "the REPL only reads; run `kactor{path}` in a shell");
+        ensure!(!command.is_hide_set(), "the REPL is read-only; run `kactor{path}` in a shell");
         let has_flag = |id: &str| command.get_arguments().any(|it| it.get_id() == id);
         let is_given =
             |id: &str| has_flag(id) && matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -149,8 +149,8 @@ mod tests {
             ("why -otext -n a -- pod/b", "why|-otext|-n|a|--context=c|--|pod/b"),
             ("whatif drain n", "whatif|drain|n|--context=c|--namespace=shop|--output=json"),
             ("snapshot inspect \"a b\"", "snapshot|inspect|a b|--output=json"),
-            ("token create", "the REPL only reads; run `kactor token create` in a shell"),
-            ("down --purge", "the REPL only reads; run `kactor down` in a shell"),
+            ("token create", "the REPL is read-only; run `kactor token create` in a shell"),
+            ("down --purge", "the REPL is read-only; run `kactor down` in a shell"),
             ("status --context d", "pass --kubeconfig and --context to `kactor repl` itself"),
             ("why 'pod", "the closing ' is missing"),
         ] {

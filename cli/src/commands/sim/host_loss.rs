@@ -28,7 +28,7 @@ pub fn run(file: &Path, args: &SimRunArgs) -> anyhow::Result<ExitCode> {
     let time_limit = args.scenario_args.lasts.as_deref().map(parse_duration).transpose();
     let time_limit =
         time_limit.map_err(|it| anyhow!("--lasts: {it}"))?.unwrap_or(TIME_LIMIT_DEFAULT);
-    ensure!(time_limit <= TIME_LIMIT_MAX, "--lasts is at most 6h with --from-snapshot");
+    ensure!(time_limit <= TIME_LIMIT_MAX, "--lasts must be at most 6h with --from-snapshot");
     let env = Env::host();
     let (snapshot, state) = source::read_local(file, args.age_identity.as_deref())?;
     let source = block_on(SourceCluster::from_snapshot(&env, &snapshot.header, &state))?;

@@ -99,8 +99,9 @@ impl SnapshotDecoder {
         }
         if self.start.starts_with(age::MAGIC.as_bytes()) {
             let identities = self.identities.take();
-            let identities = identities
-                .context("it is encrypted; pass the private key with --age-identity FILE")?;
+            let identities = identities.context(
+                "the snapshot is encrypted; pass the private key with --age-identity FILE",
+            )?;
             self.decryptor = Some(Decryptor::new(identities));
         }
         self.decode(&self.start.clone())

@@ -74,7 +74,7 @@ pub(super) fn preflight(
     if let Some(runtime) = container_runtime.filter(|_| !nix::unistd::geteuid().is_root()) {
         bail!(
             "--runtime {runtime} runs containers and requires root; run as root, or use --runtime hollow \
-                 or none"
+             (simulated pods) or none (control plane only)"
         );
     }
     if container_runtime.is_some()
@@ -84,12 +84,14 @@ pub(super) fn preflight(
     }
     if args.demo && options.runtime == RuntimeKind::None {
         bail!(
-            "--demo runs pods, but --runtime none has no node; use --runtime embedded (requires root) or hollow"
+            "--demo runs pods, but --runtime none has no node; use --runtime embedded (requires root) or hollow \
+             (simulated pods)"
         );
     }
     if args.hollow_nodes > 1 && options.runtime != RuntimeKind::Hollow {
         bail!(
-            "--hollow-nodes {} requires --runtime hollow: a host has only one node that runs real containers",
+            "--hollow-nodes {} requires --runtime hollow (simulated pods): a host has only one node that runs real \
+             containers",
             args.hollow_nodes
         );
     }

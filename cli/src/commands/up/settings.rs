@@ -23,9 +23,9 @@ pub(super) fn with_peers(
     }
     let Some(identity) = identity.filter(HostIdentity::has_other_hosts) else {
         bail!(
-            "--peer gives the new address of another host in this cluster, but this data directory knows \
-                 no other hosts; to join a cluster, use --join and --token (`kactor token create` on a control \
-                 host prints both)"
+            "--peer gives the new address of another host in this cluster, but this data directory lists no other \
+             hosts; to join a cluster, use --join and --token (`kactor token create` on a control host prints \
+             both)"
         );
     };
     let peers = args.peer.iter().map(|it| join::resolve("--peer", it));

@@ -40,8 +40,8 @@ pub(super) fn check_feature_level(cluster: &ControlStatus, new: &BinaryInfo) -> 
     let level = cluster.feature_level.cluster.max(supported.unwrap_or(0));
     ensure!(
         new.feature_level_max >= level,
-        "the cluster is at feature level {level}, but kactor {} only supports up to {}; the only way back to it \
-         is to restore a snapshot from before the upgrade",
+        "the cluster is at feature level {level}, but kactor {} only supports up to {}; the only way to downgrade \
+         to that version is to restore a snapshot from before the upgrade",
         new.version,
         new.feature_level_max
     );

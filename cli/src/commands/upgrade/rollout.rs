@@ -134,7 +134,7 @@ impl Rollout {
             bail!("{reason}");
         }
         if host.was_node_ready && !self.client.is_node_ready(&host.name).await? {
-            bail!("its Node is not Ready");
+            bail!("the host's Node is not Ready");
         }
         Ok(())
     }

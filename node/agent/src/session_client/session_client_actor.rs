@@ -195,7 +195,7 @@ impl SessionClientActor {
         {
             self.watched.insert(host.clone());
         }
-        tracing::info!(%host, "the node's session moved to another control host");
+        tracing::info!(%host, "the node opened a new session with a control host");
         self.n_sessions += 1;
         self.current.send_replace(Some(SessionHandle::new(
             &self.system,

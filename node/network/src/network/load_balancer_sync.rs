@@ -85,7 +85,8 @@ impl NodeNetwork {
                         if let Err(error) = announced::announce(*it) {
                             tracing::warn!(
                                 error = %ErrorChain(&error),
-                                "failed to announce a load balancer address; neighbors may learn of it late"
+                                "failed to announce a load balancer address; ARP and NDP caches on the network may \
+                                 be stale for a while"
                             );
                         }
                     }

@@ -67,9 +67,9 @@ impl SavedRoutes {
 
 #[derive(Debug, thiserror::Error)]
 enum RestoreError {
-    #[error("failed to read the file")]
+    #[error("failed to read the saved routes file")]
     Read(#[from] io::Error),
-    #[error("failed to parse the file")]
+    #[error("failed to parse the saved routes file")]
     Parse(#[from] serde_json::Error),
     #[error("the file has format {0}, which needs a newer kactor")]
     NewerFormat(u32),

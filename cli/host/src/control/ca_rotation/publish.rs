@@ -72,7 +72,7 @@ async fn patch_data(api: &Api, key: &Key, data: Value) -> Result<bool, Status> {
         Ok(()) => Ok(true),
         Err(status) if status.code == 503 => Err(status),
         Err(status) => {
-            tracing::warn!(%key, %status, "failed to write the cluster's current CAs to an object");
+            tracing::warn!(%key, %status, "failed to update the cluster CA bundle in an API object");
             Ok(false)
         }
     }
