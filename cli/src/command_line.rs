@@ -13,7 +13,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use kactor_host::admin_api::settings::Setting;
 
 use crate::config_file::{self, ConfigFile, EntryValue};
-use crate::flags::{Cli, Command};
+use crate::flags::{Cli, CliCommand};
 
 mod file_flags;
 mod settings;
@@ -53,7 +53,8 @@ fn parse_up(argv: Vec<OsString>, given: &ArgMatches, files: &[ConfigFile]) -> an
         }
     })?;
     let mut cli = Cli::from_arg_matches(&matches)?;
-    if let (Command::Up(args), Some(matches)) = (&mut cli.command, matches.subcommand_matches("up"))
+    if let (CliCommand::Up(args), Some(matches)) =
+        (&mut cli.command, matches.subcommand_matches("up"))
     {
         args.settings = settings::describe(&up, matches, &from_files);
         let used = files.iter().filter(|it| !it.entries.is_empty());

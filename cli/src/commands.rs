@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::CommandFactory;
 
 use crate::command_line::add_locations;
-use crate::flags::{Cli, Command};
+use crate::flags::{Cli, CliCommand};
 
 mod checksum;
 mod config;
@@ -36,34 +36,34 @@ mod version;
 mod whatif;
 mod why;
 
-pub fn run(command: Command) -> anyhow::Result<ExitCode> {
-    if !matches!(command, Command::Up(_) | Command::Fork(_) | Command::DemoServer(_)) {
+pub fn run(command: CliCommand) -> anyhow::Result<ExitCode> {
+    if !matches!(command, CliCommand::Up(_) | CliCommand::Fork(_) | CliCommand::DemoServer(_)) {
         restore_default_sigpipe();
     }
     match command {
-        Command::Up(args) => up::run(&args).map_err(|it| add_locations(it, &args.settings)),
-        Command::Config(args) => config::run(&args),
-        Command::Down(args) => down::run(&args),
-        Command::Token(command) => token::run(&command),
-        Command::Upgrade(args) => upgrade::run(&args),
-        Command::Leave(args) => leave::run(&args),
-        Command::Status(args) => status::run(&args),
-        Command::Kubeconfig(args) => kubeconfig::run(&args),
-        Command::Doctor(args) => doctor::run(&args),
-        Command::SupportBundle(args) => support_bundle::run(&args),
-        Command::Ui(args) => ui::run(&args),
-        Command::Repl(args) => repl::run(&args),
-        Command::Inspection(command) => inspect::run(&command),
-        Command::WhatIf(args) => whatif::run(&args),
-        Command::History(command) => history::run(&command),
-        Command::Fork(args) => fork::run(&args),
-        Command::Image(command) => image::run(&command),
-        Command::Snapshot(command) => snapshot::run(&command),
-        Command::Rotate(command) => rotate::run(&command),
-        Command::Sim(command) => sim::run(&command),
-        Command::Recover(args) => recover::run(&args),
-        Command::Version(args) => version::run(args.output),
-        Command::Completion { shell } => {
+        CliCommand::Up(args) => up::run(&args).map_err(|it| add_locations(it, &args.settings)),
+        CliCommand::Config(args) => config::run(&args),
+        CliCommand::Down(args) => down::run(&args),
+        CliCommand::Token(command) => token::run(&command),
+        CliCommand::Upgrade(args) => upgrade::run(&args),
+        CliCommand::Leave(args) => leave::run(&args),
+        CliCommand::Status(args) => status::run(&args),
+        CliCommand::Kubeconfig(args) => kubeconfig::run(&args),
+        CliCommand::Doctor(args) => doctor::run(&args),
+        CliCommand::SupportBundle(args) => support_bundle::run(&args),
+        CliCommand::Ui(args) => ui::run(&args),
+        CliCommand::Repl(args) => repl::run(&args),
+        CliCommand::Inspection(command) => inspect::run(&command),
+        CliCommand::WhatIf(args) => whatif::run(&args),
+        CliCommand::History(command) => history::run(&command),
+        CliCommand::Fork(args) => fork::run(&args),
+        CliCommand::Image(command) => image::run(&command),
+        CliCommand::Snapshot(command) => snapshot::run(&command),
+        CliCommand::Rotate(command) => rotate::run(&command),
+        CliCommand::Sim(command) => sim::run(&command),
+        CliCommand::Recover(args) => recover::run(&args),
+        CliCommand::Version(args) => version::run(args.output),
+        CliCommand::Completion { shell } => {
             clap_complete::generate(
                 shell,
                 &mut visible_commands(),
@@ -72,8 +72,8 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
             );
             Ok(ExitCode::SUCCESS)
         }
-        Command::DemoServer(args) => demo::server::serve(&args),
-        Command::DemoClient(args) => demo::server::run_client(&args),
+        CliCommand::DemoServer(args) => demo::server::serve(&args),
+        CliCommand::DemoClient(args) => demo::server::run_client(&args),
     }
 }
 

@@ -46,12 +46,12 @@ pub struct Cli {
     #[arg(short, long, global = true)]
     pub verbose: bool,
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "there is only one value per process")]
-pub enum Command {
+pub enum CliCommand {
     /// Run the control plane and node on this host, in the foreground.
     #[command(
         after_help = "Examples:\n  kactor up --demo\n  kactor up --runtime hollow --listen 127.0.0.1:7443 --data-dir /tmp/k --kubeconfig /tmp/k.yaml\n  kactor up --pod-cidr 10.42.0.0/16 --service-cidr 10.43.0.0/16\n  kactor up --join 192.0.2.1:6443 --token …    add this host to an existing cluster\n  kactor up --peer 192.0.2.9:6443              reconnect after the addresses of all hosts changed"
@@ -580,7 +580,7 @@ mod tests {
     #[test]
     fn repl_commands_are_also_subcommands() {
         let cli = Cli::try_parse_from(["kactor", "why", "pod/web", "-o", "json"]).unwrap();
-        let Command::Inspection(command @ InspectCommand::Why { .. }) = cli.command else {
+        let CliCommand::Inspection(command @ InspectCommand::Why { .. }) = cli.command else {
             panic!("expected the why command")
         };
         assert_eq!(command.connect().output, OutputFormat::Json);

@@ -6,7 +6,7 @@ use kactor_host::format::error_chain;
 use kactor_host::terminal;
 use kactor_host::upgrade::installer::CHECK_COMMAND;
 
-use crate::flags::{Cli, Command};
+use crate::flags::{Cli, CliCommand};
 
 mod command_line;
 mod commands;
@@ -63,12 +63,12 @@ fn init_logging(cli: &Cli) {
     let default = match cli.command {
         _ if cli.verbose => "info,openraft=warn",
         // Faults are expected in a simulation, and its trace records them all.
-        Command::Sim(_) => "off",
+        CliCommand::Sim(_) => "off",
         // The ingress writes its access log only on request.
         _ => &format!("{},kactor_ingress::access=info", kactor_replica::LOG_FILTER),
     };
     match &cli.command {
-        Command::Up(args) => {
+        CliCommand::Up(args) => {
             let (flags, filter) = (&args.monitoring, logging::filter(default));
             kactor_host::logging::init(filter, flags.log_format, flags.otlp_endpoint.is_some());
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::{FutureExt, join_all};
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_store::{Store, WatchClosed, WatchItem};
 
@@ -86,7 +86,7 @@ fn conditional_write(store: &Store, key: Key, text: &str) -> Write {
         None => (Precondition::Absent, Uid::from(text)),
     };
     let body = serde_json::json!({ "value": text }).to_string().into();
-    let value = Value { storage_version: 1, flags: 0, uid, body };
+    let value = StoreValue { storage_version: 1, flags: 0, uid, body };
     Write::Put { key, precondition, value, expires_at: None }
 }
 

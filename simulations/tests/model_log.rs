@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_protocol::HostId;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_simulations::model_log::{ModelLog, ModelReplica, ModelTimings};
 use kactor_simulations::{SimRng, SimWorld};
@@ -60,7 +60,7 @@ fn key(name: &str) -> Key {
 
 fn put(name: &str, precondition: Precondition, body: &str) -> Propose {
     let body = Bytes::copy_from_slice(body.as_bytes());
-    let value = Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
+    let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
     Propose::single_write(Write::Put { key: key(name), precondition, value, expires_at: None })
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::{Command, Executor, OpenMode};
+use kactor_runtime::env::{Executor, OpenMode, ProcessSpec};
 use kactor_simulations::SimWorld;
 
 #[test]
@@ -90,7 +90,7 @@ fn hosts_have_independent_rngs() {
 #[test]
 fn spawning_a_process_is_unsupported() {
     SimWorld::run(1, |world| async move {
-        let ls = Command { program: "/bin/ls".into(), args: vec![], env: vec![], dir: None };
+        let ls = ProcessSpec { program: "/bin/ls".into(), args: vec![], env: vec![], dir: None };
         let error = world.host("n1").env().processes.spawn_detached(&ls).unwrap_err();
         assert_eq!(error.kind(), std::io::ErrorKind::Unsupported);
     });

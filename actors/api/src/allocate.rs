@@ -17,7 +17,7 @@ use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_objects::{FieldError, FieldPath, json, meta};
 use kactor_protocol::ids::Uid;
-use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_runtime::env::Env;
 use serde_json::{Value, json};
 

@@ -20,8 +20,8 @@ use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_objects::status::Status;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::store::{
-    Guard, Key, Precondition, Propose, ProposeError, Retry, TRANSACTION_BYTES_MAX,
-    Value as StoreValue, Write,
+    Guard, Key, Precondition, Propose, ProposeError, Retry, StoreValue, TRANSACTION_BYTES_MAX,
+    Write,
 };
 use kactor_protocol::time::Deadline;
 use kactor_store::StoredObject;

@@ -8,7 +8,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::{Guard, GuardFailure, Key, Precondition, ProposeError, Value, Write};
+use kactor_protocol::store::{
+    Guard, GuardFailure, Key, Precondition, ProposeError, StoreValue, Write,
+};
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_store::StoredObject;
@@ -176,7 +178,7 @@ impl Keyring {
 
     /// Returns a stored object's body, decrypted if it is encrypted.
     pub fn decrypt(&self, stored: &StoredObject) -> Result<Bytes, KeyringError> {
-        let Value { flags, body, .. } = &stored.value;
+        let StoreValue { flags, body, .. } = &stored.value;
         match key_id(*flags) {
             None => Ok(body.clone()),
             Some(_) => Ok(self.current()?.cipher.decrypt(&stored.key, *flags, body)?),
@@ -221,7 +223,7 @@ impl Keyring {
         Ok(Write::Put {
             key: self.key.clone(),
             precondition: old.revision.map_or(Precondition::Absent, Precondition::Revision),
-            value: Value { storage_version: FORMAT, flags, uid, body },
+            value: StoreValue { storage_version: FORMAT, flags, uid, body },
             expires_at: None,
         })
     }

@@ -210,7 +210,7 @@ mod tests {
     use std::time::Duration;
 
     use kactor_protocol::ids::Uid;
-    use kactor_protocol::store::{Key, Precondition, Propose, Value as StoreValue, Write};
+    use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
     use kactor_protocol::time::Deadline;
     use kactor_runtime::env::Env;
     use kactor_store::Store;

@@ -12,7 +12,7 @@ use kactor_objects::registry::{Kind, Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_schema::decode::{DEPTH_MAX, depth};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kactor_protocol::Timestamp;
 use kactor_protocol::ids::{TraceId, Uid};
-use kactor_protocol::store::{Key, KeyError, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, KeyError, Precondition, Propose, StoreValue, Write};
 use kactor_store::Command;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ impl ClusterOrigin {
     /// The command that writes this record into a state that is not being served yet.
     pub fn command(&self, uid: Uid) -> Result<Command, KeyError> {
         let body = serde_json::to_vec(self).expect("the record serializes to JSON");
-        let value = Value { storage_version: 1, flags: 0, uid, body: Bytes::from(body) };
+        let value = StoreValue { storage_version: 1, flags: 0, uid, body: Bytes::from(body) };
         let write = Write::Put {
             key: Self::key()?,
             precondition: Precondition::None,

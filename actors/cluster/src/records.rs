@@ -12,7 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
 use kactor_protocol::store::{
-    CommitResult, Guard, Key, KeyError, Precondition, Propose, ProposeError, Retry, Value, Write,
+    CommitResult, Guard, Key, KeyError, Precondition, Propose, ProposeError, Retry, StoreValue,
+    Write,
 };
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Timestamp};
@@ -460,7 +461,7 @@ impl ClusterRecords {
             None => (self.store.env().random_uuid().into(), Precondition::Absent),
         };
         let body = serde_json::to_vec(record).expect("records always serialize to JSON");
-        let value = Value { storage_version: FORMAT, flags: 0, uid, body: Bytes::from(body) };
+        let value = StoreValue { storage_version: FORMAT, flags: 0, uid, body: Bytes::from(body) };
         Write::Put { key, precondition, value, expires_at: None }
     }
 

@@ -17,7 +17,7 @@ use crate::classify::is_watch;
 use crate::cluster_handler::{ClusterHandler, HostMembership};
 use crate::query::{PlusDecoding, Query, decode};
 use crate::request_audit;
-use crate::route::Route;
+use crate::route::ApiRoute;
 use crate::tls::ClientIdentity;
 
 /// A browser cannot set headers on a WebSocket, so Kubernetes accepts the token as a subprotocol.
@@ -145,11 +145,11 @@ pub fn impersonated_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
 pub(crate) fn attributes(
     user: &User,
     http: &http::Request<()>,
-    route: &Route,
+    route: &ApiRoute,
     query: &Query,
 ) -> Attributes {
     let method = http.method();
-    let Route::Resource { resource, prefixed_watch, .. } = route else {
+    let ApiRoute::Resource { resource, prefixed_watch, .. } = route else {
         let verb = method.as_str().to_ascii_lowercase();
         return Attributes::path(
             user,

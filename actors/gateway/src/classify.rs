@@ -9,7 +9,7 @@ use kactor_objects::registry::Kind;
 use crate::in_flight::RequestKind;
 use crate::metrics::RequestLabels;
 use crate::query::Query;
-use crate::route::Route;
+use crate::route::ApiRoute;
 
 /// A request's metric labels and kind.
 pub(crate) struct RequestClass {
@@ -21,10 +21,10 @@ pub(crate) struct RequestClass {
 pub(crate) fn classify(
     find_kind: impl Fn(&Resource) -> Option<Arc<Kind>>,
     method: &Method,
-    route: &Route,
+    route: &ApiRoute,
     query: &Query,
 ) -> RequestClass {
-    let Route::Resource { resource, prefixed_watch, .. } = route else {
+    let ApiRoute::Resource { resource, prefixed_watch, .. } = route else {
         return RequestClass {
             labels: RequestLabels::other(metric_method(method)),
             kind: RequestKind::Read,

@@ -20,7 +20,7 @@ use kactor_runtime::env::Env;
 use crate::classify::RequestClass;
 use crate::http_request::HttpRequest;
 use crate::request_audit;
-use crate::route::Route;
+use crate::route::ApiRoute;
 use crate::user_limiter::UserLimits;
 
 mod levels;
@@ -169,13 +169,13 @@ impl SeatClaim {
         api: &Api,
         estimator: &WorkEstimator,
         request: &HttpRequest,
-        route: &Route,
+        route: &ApiRoute,
         class: &RequestClass,
     ) -> Option<Self> {
         let seats = estimator.seats_for(class, &request.query)?;
         let method;
         let (verb, target) = match route {
-            Route::Resource { resource, .. } => {
+            ApiRoute::Resource { resource, .. } => {
                 let is_watch = class.labels.verb == "WATCH";
                 (
                     request_audit::verb(&request.method, resource, is_watch),

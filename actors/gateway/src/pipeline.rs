@@ -38,7 +38,7 @@ use crate::reply::{self, Reply, ReplyBody};
 use crate::request_audit::{self, RequestAudit};
 use crate::request_body::RequestBody;
 use crate::resources;
-use crate::route::{Route, SystemEndpoint, UiEndpoint, parse_route};
+use crate::route::{ApiRoute, SystemEndpoint, UiEndpoint, parse_route};
 use crate::tls::ClientIdentity;
 use crate::ui;
 use crate::user_limiter::{LimitedResource, SMALL_BODY_BYTES, UserReservation};
@@ -188,7 +188,7 @@ impl ApiServer {
         self: &Arc<Self>,
         (mut http, body): (Request<()>, RequestBody),
         connection: Arc<ConnectionInfo>,
-        (route, query): (Route, Query),
+        (route, query): (ApiRoute, Query),
         (audit_id, class, acquired): (&str, &RequestClass, &RequestResources),
     ) -> Result<Reply, Status> {
         let kind = class.kind;
@@ -275,7 +275,7 @@ impl ApiServer {
             };
             // kactor's own endpoints, such as an image import, have no time limit.
             let is_bounded =
-                kind != RequestKind::LongRunning && !matches!(route, Route::SystemEndpoint(_));
+                kind != RequestKind::LongRunning && !matches!(route, ApiRoute::SystemEndpoint(_));
             let _ = acquired.send_limit.set(match class.labels.verb {
                 "WATCH" => SendLimit::Stall(request.deadline.remaining(self.env.monotonic())),
                 _ if is_bounded => SendLimit::Until(request.deadline),
@@ -312,10 +312,10 @@ impl ApiServer {
         &self,
         user: &User,
         connection: &ConnectionInfo,
-        route: &Route,
+        route: &ApiRoute,
         class: &RequestClass,
     ) -> Result<UserReservation, Status> {
-        if *route == Route::SystemEndpoint(SystemEndpoint::Join) {
+        if *route == ApiRoute::SystemEndpoint(SystemEndpoint::Join) {
             let address = cluster_handler::client_key(connection.address.ip());
             return self
                 .user_limiter
@@ -334,7 +334,7 @@ impl ApiServer {
     /// A request for objects is authorized and reserves its memory before it takes a seat.
     async fn dispatch_with_seat(
         self: &Arc<Self>,
-        route: Route,
+        route: ApiRoute,
         request: HttpRequest,
         claim: Option<SeatClaim>,
         seat: &OnceLock<Seat>,
@@ -344,7 +344,7 @@ impl ApiServer {
             None => None,
         };
         // Join requests are unauthenticated, and would hold the seat while sending their body.
-        let claim = claim.filter(|_| route != Route::SystemEndpoint(SystemEndpoint::Join));
+        let claim = claim.filter(|_| route != ApiRoute::SystemEndpoint(SystemEndpoint::Join));
         let claim = claim.filter(|_| !is_why(&route));
         if let Some(acquired_seat) =
             self.fairness.acquire_seat(claim.as_ref(), request.deadline).await?
@@ -382,17 +382,17 @@ impl ApiServer {
 
     async fn dispatch(
         self: &Arc<Self>,
-        route: Route,
+        route: ApiRoute,
         request: HttpRequest,
     ) -> Result<Reply, Status> {
         match route {
-            Route::Resource { resource, prefixed_watch, rest } => {
+            ApiRoute::Resource { resource, prefixed_watch, rest } => {
                 if let Some(it) = self.api.aggregated_api(&resource.group, &resource.version) {
                     return aggregated::serve(self, request, &it, (resource, prefixed_watch)).await;
                 }
                 resources::serve(self, request, resource, prefixed_watch, &rest).await
             }
-            Route::Discovery(endpoint) => {
+            ApiRoute::Discovery(endpoint) => {
                 self.authorize_path(&request).await?;
                 if let Some(it) = self.discovery.aggregated_api_for(&endpoint) {
                     return aggregated::forward_with_deadline(self, request, &it).await;
@@ -400,14 +400,14 @@ impl ApiServer {
                 self.discovery.serve(&endpoint, &request.headers, &request.query).await
             }
             // A joining host has no identity yet. The token is its authorization, and the CA certificate is public.
-            Route::SystemEndpoint(system @ (SystemEndpoint::Ca | SystemEndpoint::Join)) => {
+            ApiRoute::SystemEndpoint(system @ (SystemEndpoint::Ca | SystemEndpoint::Join)) => {
                 self.serve_unauthenticated(system, request).await
             }
-            Route::SystemEndpoint(SystemEndpoint::Ui(endpoint)) => {
+            ApiRoute::SystemEndpoint(SystemEndpoint::Ui(endpoint)) => {
                 Box::pin(self.serve_ui(endpoint, request)).await
             }
             // Imported images are available to all pods, so every node may read them.
-            Route::SystemEndpoint(SystemEndpoint::Registry { digest })
+            ApiRoute::SystemEndpoint(SystemEndpoint::Registry { digest })
                 if matches!(request.method, Method::GET | Method::HEAD) =>
             {
                 if !request.caller.user.is_in_group(GROUP_NODES) {
@@ -416,14 +416,14 @@ impl ApiServer {
                 embedded_registry::serve(self, request, digest).await
             }
             // The backend authorizes each object, so the path needs no permission of its own.
-            Route::SystemEndpoint(SystemEndpoint::History(endpoint)) => {
+            ApiRoute::SystemEndpoint(SystemEndpoint::History(endpoint)) => {
                 self.serve_history(endpoint, request).await
             }
-            Route::SystemEndpoint(system) => {
+            ApiRoute::SystemEndpoint(system) => {
                 self.authorize_path(&request).await?;
                 self.serve_system(system, request).await
             }
-            Route::Unknown => {
+            ApiRoute::Unknown => {
                 self.authorize_path(&request).await?;
                 Err(Status::path_not_found())
             }
@@ -440,8 +440,8 @@ impl ApiServer {
 }
 
 /// The web UI's `why` waits for requests that need seats, so it is limited as a stream and holds no seat itself.
-fn is_why(route: &Route) -> bool {
-    matches!(route, Route::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Why)))
+fn is_why(route: &ApiRoute) -> bool {
+    matches!(route, ApiRoute::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Why)))
 }
 
 /// Records the end of a stream when it is dropped with the stream's body.

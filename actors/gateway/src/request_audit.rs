@@ -16,7 +16,7 @@ use crate::in_flight::RequestKind;
 use crate::listener::ConnectionInfo;
 use crate::query::Query;
 use crate::reply::Reply;
-use crate::route::Route;
+use crate::route::ApiRoute;
 
 /// Returns the request's origin, if auditing is enabled.
 pub(crate) fn origin(
@@ -70,11 +70,11 @@ impl RequestAudit {
         api: &Api,
         caller: &Caller,
         (method, path): (&Method, &str),
-        (route, query): (&Route, &Query),
+        (route, query): (&ApiRoute, &Query),
     ) -> Option<Arc<Self>> {
         let origin = caller.origin.clone()?;
         let (resource, verb) = match route {
-            Route::Resource { resource, prefixed_watch, .. } => {
+            ApiRoute::Resource { resource, prefixed_watch, .. } => {
                 let is_watch_request = is_watch(method, resource, *prefixed_watch, query);
                 (Some(resource.clone()), verb(method, resource, is_watch_request).to_owned())
             }

@@ -20,7 +20,7 @@ use crate::pretty;
 use crate::protobuf;
 use crate::proxy;
 use crate::reply::{self, Reply, ReplyBody};
-use crate::route::Route;
+use crate::route::ApiRoute;
 use crate::upgrade;
 use crate::user_limiter::SMALL_BODY_BYTES;
 use crate::watch;
@@ -34,9 +34,9 @@ const INLINE_BYTES_MAX: usize = 2 * SMALL_BODY_BYTES;
 pub(crate) fn object_resource<'a>(
     api_server: &ApiServer,
     http_request: &HttpRequest,
-    route: &'a Route,
+    route: &'a ApiRoute,
 ) -> Option<&'a Resource> {
-    let Route::Resource { resource, prefixed_watch: false, rest } = route else { return None };
+    let ApiRoute::Resource { resource, prefixed_watch: false, rest } = route else { return None };
     let is_not_object_request = is_proxy(resource)
         || !rest.is_empty()
         || is_stream(resource)

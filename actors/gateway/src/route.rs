@@ -11,7 +11,7 @@ use crate::query::{PlusDecoding, decode};
 const SEGMENTS_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Route {
+pub enum ApiRoute {
     Resource {
         resource: Resource,
         /// `/api/v1/watch/…`, the deprecated way to request a watch.
@@ -25,7 +25,7 @@ pub enum Route {
     Unknown,
 }
 
-impl Route {
+impl ApiRoute {
     /// Whether the route bypasses authentication and authorization.
     pub fn is_public(&self) -> bool {
         matches!(
@@ -130,7 +130,7 @@ impl HealthEndpoint {
 }
 
 /// Parses a path as it appears in the URL, still percent-encoded.
-pub fn parse_route(path: &str) -> Route {
+pub fn parse_route(path: &str) -> ApiRoute {
     let segments: Vec<String> = path
         .split('/')
         .filter(|it| !it.is_empty())
@@ -138,15 +138,15 @@ pub fn parse_route(path: &str) -> Route {
         .map(|it| decode(it, PlusDecoding::Literal))
         .collect();
     if segments.len() > SEGMENTS_MAX {
-        return Route::Unknown;
+        return ApiRoute::Unknown;
     }
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     match parts.as_slice() {
-        [] => Route::Discovery(DiscoveryEndpoint::Paths),
-        ["api"] => Route::Discovery(DiscoveryEndpoint::CoreVersions),
-        ["apis"] => Route::Discovery(DiscoveryEndpoint::Groups),
+        [] => ApiRoute::Discovery(DiscoveryEndpoint::Paths),
+        ["api"] => ApiRoute::Discovery(DiscoveryEndpoint::CoreVersions),
+        ["apis"] => ApiRoute::Discovery(DiscoveryEndpoint::Groups),
         ["api", version] => resource_list_route("", version),
-        ["apis", group] => Route::Discovery(DiscoveryEndpoint::Group((*group).to_owned())),
+        ["apis", group] => ApiRoute::Discovery(DiscoveryEndpoint::Group((*group).to_owned())),
         ["apis", group, version] => resource_list_route(group, version),
         ["api", version, rest @ ..] => resource_route("", version, rest),
         ["apis", group, version, rest @ ..] => resource_route(group, version, rest),
@@ -154,63 +154,63 @@ pub fn parse_route(path: &str) -> Route {
     }
 }
 
-fn resource_list_route(group: &str, version: &str) -> Route {
-    Route::Discovery(DiscoveryEndpoint::Resources {
+fn resource_list_route(group: &str, version: &str) -> ApiRoute {
+    ApiRoute::Discovery(DiscoveryEndpoint::Resources {
         group: group.to_owned(),
         version: version.to_owned(),
     })
 }
 
-fn non_resource_route(segments: &[&str]) -> Route {
+fn non_resource_route(segments: &[&str]) -> ApiRoute {
     let health = |probe, check: &[&str]| {
         let check = (!check.is_empty()).then(|| check.join("/"));
-        Route::SystemEndpoint(SystemEndpoint::Health { probe, check })
+        ApiRoute::SystemEndpoint(SystemEndpoint::Health { probe, check })
     };
-    let ui = |it| Route::SystemEndpoint(SystemEndpoint::Ui(it));
+    let ui = |it| ApiRoute::SystemEndpoint(SystemEndpoint::Ui(it));
     match segments {
         ["healthz", check @ ..] => health(HealthEndpoint::Healthz, check),
         ["livez", check @ ..] => health(HealthEndpoint::Livez, check),
         ["readyz", check @ ..] => health(HealthEndpoint::Readyz, check),
-        ["version"] => Route::Discovery(DiscoveryEndpoint::Version),
-        ["openapi", "v2"] => Route::Discovery(DiscoveryEndpoint::OpenApiV2),
-        ["openapi", "v3"] => Route::Discovery(DiscoveryEndpoint::OpenApiV3Index),
+        ["version"] => ApiRoute::Discovery(DiscoveryEndpoint::Version),
+        ["openapi", "v2"] => ApiRoute::Discovery(DiscoveryEndpoint::OpenApiV2),
+        ["openapi", "v3"] => ApiRoute::Discovery(DiscoveryEndpoint::OpenApiV3Index),
         ["openapi", "v3", path @ ..] => {
-            Route::Discovery(DiscoveryEndpoint::OpenApiV3(path.join("/")))
+            ApiRoute::Discovery(DiscoveryEndpoint::OpenApiV3(path.join("/")))
         }
         [".well-known", "openid-configuration"] => {
-            Route::Discovery(DiscoveryEndpoint::OpenIdConfiguration)
+            ApiRoute::Discovery(DiscoveryEndpoint::OpenIdConfiguration)
         }
-        ["openid", "v1", "jwks"] => Route::Discovery(DiscoveryEndpoint::KeySet),
-        ["metrics"] => Route::SystemEndpoint(SystemEndpoint::Metrics),
-        ["metrics", "slis"] => Route::SystemEndpoint(SystemEndpoint::SliMetrics),
+        ["openid", "v1", "jwks"] => ApiRoute::Discovery(DiscoveryEndpoint::KeySet),
+        ["metrics"] => ApiRoute::SystemEndpoint(SystemEndpoint::Metrics),
+        ["metrics", "slis"] => ApiRoute::SystemEndpoint(SystemEndpoint::SliMetrics),
         ["kactor", "v1", "registry", "imported", collection @ ("manifests" | "blobs"), name] => {
             let digest = (*collection == "blobs").then(|| (*name).to_owned());
-            Route::SystemEndpoint(SystemEndpoint::Registry { digest })
+            ApiRoute::SystemEndpoint(SystemEndpoint::Registry { digest })
         }
-        ["kactor", "v1", "insight"] => Route::SystemEndpoint(SystemEndpoint::Inspect),
-        ["kactor", "v1", "whatif"] => Route::SystemEndpoint(SystemEndpoint::WhatIf),
-        ["kactor", "v1", "history", name @ ..] if name.len() <= 1 => {
-            Route::SystemEndpoint(SystemEndpoint::History(name.first().map(|it| (*it).to_owned())))
-        }
-        ["kactor", "v1", "status"] => Route::SystemEndpoint(SystemEndpoint::Status),
-        ["kactor", "v1", "images"] => Route::SystemEndpoint(SystemEndpoint::Images),
-        ["kactor", "v1", "snapshot"] => Route::SystemEndpoint(SystemEndpoint::Snapshot),
-        ["kactor", "v1", "cluster"] => Route::SystemEndpoint(SystemEndpoint::Cluster),
-        ["kactor", "v1", "upgrade"] => Route::SystemEndpoint(SystemEndpoint::Upgrade),
-        ["kactor", "v1", "ca"] => Route::SystemEndpoint(SystemEndpoint::Ca),
-        ["kactor", "v1", "join"] => Route::SystemEndpoint(SystemEndpoint::Join),
+        ["kactor", "v1", "insight"] => ApiRoute::SystemEndpoint(SystemEndpoint::Inspect),
+        ["kactor", "v1", "whatif"] => ApiRoute::SystemEndpoint(SystemEndpoint::WhatIf),
+        ["kactor", "v1", "history", name @ ..] if name.len() <= 1 => ApiRoute::SystemEndpoint(
+            SystemEndpoint::History(name.first().map(|it| (*it).to_owned())),
+        ),
+        ["kactor", "v1", "status"] => ApiRoute::SystemEndpoint(SystemEndpoint::Status),
+        ["kactor", "v1", "images"] => ApiRoute::SystemEndpoint(SystemEndpoint::Images),
+        ["kactor", "v1", "snapshot"] => ApiRoute::SystemEndpoint(SystemEndpoint::Snapshot),
+        ["kactor", "v1", "cluster"] => ApiRoute::SystemEndpoint(SystemEndpoint::Cluster),
+        ["kactor", "v1", "upgrade"] => ApiRoute::SystemEndpoint(SystemEndpoint::Upgrade),
+        ["kactor", "v1", "ca"] => ApiRoute::SystemEndpoint(SystemEndpoint::Ca),
+        ["kactor", "v1", "join"] => ApiRoute::SystemEndpoint(SystemEndpoint::Join),
         ["kactor", "v1", "ui", "link"] => ui(UiEndpoint::Link),
         ["kactor", "v1", "ui", "session"] => ui(UiEndpoint::Session),
         ["kactor", "v1", "ui", "why"] => ui(UiEndpoint::Why),
         ["ui", path @ ..] => ui(UiEndpoint::File(path.join("/"))),
-        _ => Route::Unknown,
+        _ => ApiRoute::Unknown,
     }
 }
 
 /// The subresources of a Namespace. Any other third segment is a resource inside the namespace.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
-fn resource_route(group: &str, version: &str, segments: &[&str]) -> Route {
+fn resource_route(group: &str, version: &str, segments: &[&str]) -> ApiRoute {
     let (prefixed_watch, segments) = match segments {
         ["watch", rest @ ..] => (true, rest),
         remaining => (false, remaining),
@@ -222,14 +222,14 @@ fn resource_route(group: &str, version: &str, segments: &[&str]) -> Route {
         remaining => (None, remaining.to_vec()),
     };
     let Some((plural, segments)) = segments.split_first() else {
-        return Route::Unknown;
+        return ApiRoute::Unknown;
     };
     let mut resource = Resource::new(group, version, plural);
     resource.namespace = namespace;
     resource.name = segments.first().map(|it| (*it).to_owned());
     resource.subresource = segments.get(1).map(|it| (*it).to_owned());
     let rest = segments.iter().skip(2).map(|it| (*it).to_owned()).collect();
-    Route::Resource { resource, prefixed_watch, rest }
+    ApiRoute::Resource { resource, prefixed_watch, rest }
 }
 
 #[cfg(test)]

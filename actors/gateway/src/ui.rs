@@ -22,7 +22,7 @@ use crate::http_request::{HttpRequest, method_not_allowed};
 use crate::listener::ConnectionInfo;
 use crate::reply::{self, Reply, ReplyBody};
 use crate::request_body::RequestBody;
-use crate::route::{Route, SystemEndpoint, UiEndpoint};
+use crate::route::{ApiRoute, SystemEndpoint, UiEndpoint};
 use crate::tls::ClientIdentity;
 
 mod scope;
@@ -104,7 +104,7 @@ impl UiSessionClient {
 /// Returns the request's link or session token. Keeps what the handlers need before authentication removes it.
 pub(crate) fn take_token(
     http: &mut Request<()>,
-    route: &Route,
+    route: &ApiRoute,
     connection: &ConnectionInfo,
 ) -> Option<UiToken> {
     let authorization = http.headers().get(AUTHORIZATION).cloned();
@@ -113,7 +113,7 @@ pub(crate) fn take_token(
         http.extensions_mut().insert(token.clone());
         return Some(token);
     }
-    if *route == Route::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Link)) {
+    if *route == ApiRoute::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Link)) {
         http.extensions_mut().insert(Credential { peer: connection.peer.clone(), authorization });
     }
     None
@@ -143,7 +143,7 @@ impl ApiServer {
         &self,
         token: &UiToken,
         http: &Request<()>,
-        route: &Route,
+        route: &ApiRoute,
     ) -> Result<User, Status> {
         let is_link = is_sign_in(http.method(), route);
         self.authenticate_token(

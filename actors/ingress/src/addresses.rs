@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::shared_address::{self, ServingNodes};
 use crate::workers::find_node;
 
-pub(crate) struct HostAddresses {
+pub(crate) struct StatusAddresses {
     /// This host's address.
     pub local: IpAddr,
     pub is_serving: bool,
@@ -51,7 +51,7 @@ impl NodeAddresses {
     }
 }
 
-impl HostAddresses {
+impl StatusAddresses {
     fn merge<'a>(&self, current: impl Iterator<Item = &'a str>) -> BTreeSet<IpAddr> {
         let nodes = &self.nodes;
         if !nodes.shared.is_empty() {
@@ -124,7 +124,7 @@ mod tests {
             (false, false, vec![first], vec![first], vec![first]),
         ] {
             let status = json!({"loadBalancer": {"ingress": entries(&current)}});
-            let addresses = HostAddresses {
+            let addresses = StatusAddresses {
                 local: first,
                 is_serving,
                 is_leader,
@@ -158,7 +158,7 @@ mod tests {
                 shared: shared.into_iter().collect(),
             };
             let (local, peers) = (ip("192.0.2.1"), Vec::new());
-            let addresses = HostAddresses { local, is_serving: true, is_leader, peers, nodes };
+            let addresses = StatusAddresses { local, is_serving: true, is_leader, peers, nodes };
             let merged = addresses.merge(current.into_iter());
             let merged: Vec<String> = merged.iter().map(ToString::to_string).collect();
             assert_eq!(merged.join(" "), expected);

@@ -11,7 +11,7 @@ use http::{HeaderName, StatusCode};
 use self::reader::Reader;
 pub(crate) use self::reader::{AnnotationProblem, NGINX_PREFIX};
 pub(crate) use self::unsupported::{is_controller_annotation, may_restrict_access};
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 use crate::route_table::{
     Backend, BackendProtocol, BackendTls, Canary, Entrypoint, PathRewrite, Route, UrlRedirect,
 };
@@ -28,7 +28,7 @@ pub(crate) trait References {
     fn namespace(&self) -> &str;
     fn cluster_domain(&self) -> &str;
     /// Returns a Secret of that namespace.
-    fn secret(&mut self, name: &str) -> Option<ObjectData>;
+    fn secret(&mut self, name: &str) -> Option<ReferencedData>;
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend;
 }
 

@@ -20,13 +20,13 @@ use kactor_view::reflector::{ChangeBatch, SharedCache};
 use kactor_view::{Condition, EndpointSlice, Node, Object, ObjectChange};
 use serde_json::{Value, json};
 
-use crate::addresses::{HostAddresses, NodeAddresses};
+use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::gateway_services;
 use crate::listeners::{IngressListen, IngressSpec, ListenerStatus, ProxyHandle};
 use crate::requests;
 use crate::route_table::Entrypoint;
 use crate::routes::{
-    self, CONTROLLER, ObjectData, Routing, RoutingInputs, RoutingObjects, WATCHED,
+    self, CONTROLLER, ReferencedData, Routing, RoutingInputs, RoutingObjects, WATCHED,
 };
 use crate::shared_address::{self, ObjectWrite, ServingNodes};
 use crate::sockets;
@@ -121,7 +121,7 @@ struct IngressController {
     /// The entries of `WATCHED` that changed since they were last listed.
     stale: BTreeSet<(&'static str, &'static str)>,
     /// The content of the referenced Secrets and ConfigMaps, and the revisions that were read.
-    data: BTreeMap<Key, ObjectData>,
+    data: BTreeMap<Key, ReferencedData>,
     data_revisions: BTreeMap<Key, Revision>,
     routing: Routing,
     listeners: ListenerStatus,
@@ -306,7 +306,7 @@ impl IngressController {
             let target = requests::resource(&key, "v1");
             match requests::read(&self.config.api, Operation::Get, target).await {
                 Ok(object) => {
-                    self.data.insert(key.clone(), ObjectData::parse(&key, &object));
+                    self.data.insert(key.clone(), ReferencedData::parse(&key, &object));
                     self.data_revisions.insert(key, revision);
                 }
                 // Keep using the current content until the next resync.
@@ -397,7 +397,7 @@ impl IngressController {
         for write in writes {
             shared_address::write(&self.config.api, write).await;
         }
-        let addresses = HostAddresses {
+        let addresses = StatusAddresses {
             local: (self.config.address)(),
             is_serving: !self.listeners.open.is_empty(),
             is_leader,

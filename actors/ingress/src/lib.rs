@@ -39,13 +39,13 @@ mod write_batcher;
 
 pub use config::{ProxyConfig, ProxySettings};
 pub use controller::{IngressConfig, start};
-pub use listener::Listener;
+pub use listener::ProxyListener;
 pub use listeners::{
     INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, ListenerStatus, ProxyHandle,
 };
 pub use proxy::IngressProxy;
 pub use route_table::{Entrypoint, Route};
-pub use routes::{IngressPorts, ObjectData};
+pub use routes::{IngressPorts, ReferencedData};
 pub use sockets::local_addresses;
 pub use tls::IngressTlsError;
 pub use withdrawal::withdraw_address;

@@ -61,7 +61,7 @@ enum DrainState {
 }
 
 /// A listening socket that is served until it is drained.
-pub struct Listener {
+pub struct ProxyListener {
     env: Env,
     address: SocketAddr,
     draining: watch::Sender<DrainState>,
@@ -70,7 +70,7 @@ pub struct Listener {
     connections: Arc<Semaphore>,
 }
 
-impl Listener {
+impl ProxyListener {
     /// Serves a socket that is already listening. Other processes may accept from the same socket.
     pub fn serve(
         env: &Env,

@@ -14,7 +14,7 @@ use kactor_runtime::env::{BoxFuture, Env, Executor};
 use serde::{Deserialize, Serialize};
 
 use crate::config::ProxyConfig;
-use crate::listener::Listener;
+use crate::listener::ProxyListener;
 use crate::proxy::IngressProxy;
 use crate::route_table::Entrypoint;
 use crate::routes::IngressPorts;
@@ -78,7 +78,7 @@ struct ServerState {
 }
 
 struct OpenListener {
-    listener: Listener,
+    listener: ProxyListener,
     /// A second descriptor of the listener's socket, for `export_sockets`.
     socket: TcpListener,
 }
@@ -177,7 +177,7 @@ impl IngressServer {
             Some(index) => state.adopted.swap_remove(index),
             None => sockets::listen(address)?,
         };
-        let listener = Listener::serve(&self.env, socket.try_clone()?, entrypoint, &proxy)?;
+        let listener = ProxyListener::serve(&self.env, socket.try_clone()?, entrypoint, &proxy)?;
         tracing::info!(address = %listener.address(), "ingress is listening");
         state.open.insert((entrypoint, address), OpenListener { listener, socket });
         Ok(())
@@ -197,7 +197,7 @@ impl IngressServer {
 
     /// Stops accepting permanently. Idle connections are closed after `linger`, and all others after `grace` more.
     pub async fn shut_down(&self, linger: Duration, grace: Duration) {
-        let listeners: Vec<Listener> = {
+        let listeners: Vec<ProxyListener> = {
             let mut state = self.state();
             state.is_shutting_down = true;
             state.adopted.clear();

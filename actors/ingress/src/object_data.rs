@@ -12,7 +12,7 @@ use crate::route_table::KeyPair;
 use crate::tls::{self, ServerCertificate};
 
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct ObjectData {
+pub struct ReferencedData {
     /// The entries that are UTF-8, without a byte order mark.
     entries: BTreeMap<String, String>,
     /// The names of the other entries.
@@ -21,7 +21,7 @@ pub struct ObjectData {
     has_ca_bundle: bool,
 }
 
-impl ObjectData {
+impl ReferencedData {
     /// Reads a Secret or a ConfigMap, as the API returns it.
     pub fn parse(key: &Key, object: &Value) -> Self {
         let decode = |value: &Value| match key.resource() {
@@ -79,7 +79,7 @@ impl ObjectData {
     }
 }
 
-impl fmt::Debug for ObjectData {
+impl fmt::Debug for ReferencedData {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_list().entries(self.entries.keys()).finish()
     }

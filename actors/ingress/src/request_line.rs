@@ -17,7 +17,7 @@ fn needs_escape(byte: u8) -> bool {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Phase {
+enum ParsePhase {
     /// Between two requests, or in the method.
     #[default]
     Method,
@@ -35,7 +35,7 @@ pub(crate) struct Replacements(Vec<(u16, u8)>);
 
 #[derive(Debug, Default)]
 pub(crate) struct RequestLineScanner {
-    phase: Phase,
+    phase: ParsePhase,
     replacements: Replacements,
 }
 
@@ -44,45 +44,45 @@ impl RequestLineScanner {
     pub fn scan(&mut self, bytes: &mut [u8]) {
         for byte in bytes {
             self.phase = match (self.phase, *byte) {
-                (Phase::Request | Phase::Opaque, _) => return,
-                (Phase::Method, b'A'..=b'Z' | b'-') => Phase::Method,
-                (Phase::Method, b' ') => Phase::Target(0),
-                (Phase::Target(0), b'/') => Phase::Target(1),
-                (Phase::Target(offset @ 1..), b'!'..) if offset < u16::MAX => {
+                (ParsePhase::Request | ParsePhase::Opaque, _) => return,
+                (ParsePhase::Method, b'A'..=b'Z' | b'-') => ParsePhase::Method,
+                (ParsePhase::Method, b' ') => ParsePhase::Target(0),
+                (ParsePhase::Target(0), b'/') => ParsePhase::Target(1),
+                (ParsePhase::Target(offset @ 1..), b'!'..) if offset < u16::MAX => {
                     if needs_escape(*byte) && self.replacements.0.len() < REPLACEMENTS_MAX {
                         self.replacements.0.push((offset, std::mem::replace(byte, PLACEHOLDER)));
                     }
-                    Phase::Target(offset + 1)
+                    ParsePhase::Target(offset + 1)
                 }
-                _ => Phase::Request,
+                _ => ParsePhase::Request,
             };
         }
     }
 
     /// Call this when hyper has parsed an HTTP/1 request, before it reads any more.
     pub fn start_request(&mut self) -> Replacements {
-        self.phase = Phase::Request;
+        self.phase = ParsePhase::Request;
         std::mem::take(&mut self.replacements)
     }
 
     /// Call this when a request has been read completely and its response is ready.
     pub fn finish_request(&mut self) {
-        if self.phase == Phase::Request {
-            self.phase = Phase::Method;
+        if self.phase == ParsePhase::Request {
+            self.phase = ParsePhase::Method;
         }
     }
 
     pub fn stop(&mut self) {
-        self.phase = Phase::Opaque;
+        self.phase = ParsePhase::Opaque;
     }
 
     pub fn is_stopped(&self) -> bool {
-        self.phase == Phase::Opaque
+        self.phase == ParsePhase::Opaque
     }
 
     /// Whether the client may still be sending a request.
     pub fn is_in_request(&self) -> bool {
-        matches!(self.phase, Phase::Target(_) | Phase::Request)
+        matches!(self.phase, ParsePhase::Target(_) | ParsePhase::Request)
     }
 }
 

@@ -32,7 +32,7 @@ mod policies;
 /// Sends a copy of `numerator` in `denominator` requests to a backend, and ignores its responses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mirror {
+pub struct RequestMirror {
     pub backend: Backend,
     pub numerator: u32,
     pub denominator: u32,
@@ -91,7 +91,7 @@ pub struct Route {
     pub response_headers: HeaderChanges,
     pub cors: Option<Cors>,
     pub timeouts: Timeouts,
-    pub mirrors: Vec<Mirror>,
+    pub mirrors: Vec<RequestMirror>,
     pub policies: Policies,
     pub backends: Vec<Backend>,
 }

@@ -16,7 +16,7 @@ use serde_json::Value;
 use self::backends::{BackendPort, NamespaceSlices};
 use crate::config::ProxyConfig;
 use crate::gateway_api::AddressRequest;
-pub use crate::object_data::ObjectData;
+pub use crate::object_data::ReferencedData;
 use crate::route_limits::RouteTotals;
 use crate::route_table::{BackendProtocol, Entrypoint, Route};
 
@@ -112,7 +112,7 @@ pub struct RoutingInputs<'a> {
     pub cache: &'a ClusterCache,
     pub objects: &'a RoutingObjects,
     /// The content of the Secrets and ConfigMaps that the previous build listed in `Routing::data_keys`.
-    pub data: &'a BTreeMap<Key, ObjectData>,
+    pub data: &'a BTreeMap<Key, ReferencedData>,
     /// The entrypoints that this host is listening on.
     pub open_entrypoints: &'a BTreeSet<Entrypoint>,
     pub ports: IngressPorts,
@@ -194,7 +194,7 @@ impl Routing {
         owner: (Timestamp, Key),
     ) {
         let data = self.read_data(inputs, secret.clone());
-        let Some(key_pair) = data.and_then(ObjectData::key_pair) else { return };
+        let Some(key_pair) = data.and_then(ReferencedData::key_pair) else { return };
         let host = host.to_lowercase();
         if let Some(other) = self.certificate_owners.get(&host).cloned() {
             if other.1.resource() == owner.1.resource() {
@@ -220,7 +220,11 @@ impl Routing {
     }
 
     /// Returns the content of a Secret or ConfigMap, and records the dependency on it.
-    fn read_data<'a>(&mut self, inputs: &RoutingInputs<'a>, key: Key) -> Option<&'a ObjectData> {
+    fn read_data<'a>(
+        &mut self,
+        inputs: &RoutingInputs<'a>,
+        key: Key,
+    ) -> Option<&'a ReferencedData> {
         let data = inputs.data.get(&key);
         self.data_keys.insert(key);
         data

@@ -20,7 +20,7 @@ use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kactor_runtime::env::{Env, Executor};
 
-pub(crate) use self::connect::{Endpoint, Stream, connect};
+pub(crate) use self::connect::{Stream, UpstreamEndpoint, connect};
 use self::http1_connection::Http1Connection;
 use self::http1_stream::Http1Stream;
 use crate::request_body::RequestBody;
@@ -100,7 +100,7 @@ impl Upstreams {
 
     pub async fn send(
         self: &Arc<Self>,
-        endpoint: Endpoint<'_>,
+        endpoint: UpstreamEndpoint<'_>,
         choice: ConnectionChoice<'_>,
         mut request: Box<Request<RequestBody>>,
     ) -> Result<Response<UpstreamBody>, UpstreamError> {
@@ -144,7 +144,7 @@ impl Upstreams {
     async fn connect_http1(
         &self,
         key: PoolKey,
-        endpoint: Endpoint<'_>,
+        endpoint: UpstreamEndpoint<'_>,
         start: Option<(Vec<u8>, usize)>,
     ) -> io::Result<Box<PooledConnection>> {
         let mut stream = Http1Stream::new(connect(&self.env, &self.batcher, endpoint).await?);
@@ -157,7 +157,7 @@ impl Upstreams {
     async fn send_http2(
         self: &Arc<Self>,
         key: PoolKey,
-        endpoint: Endpoint<'_>,
+        endpoint: UpstreamEndpoint<'_>,
         may_reuse: bool,
         mut request: Request<RequestBody>,
     ) -> Result<Response<UpstreamBody>, UpstreamError> {
@@ -187,7 +187,7 @@ impl Upstreams {
     async fn connect_http2(
         self: &Arc<Self>,
         key: PoolKey,
-        endpoint: Endpoint<'_>,
+        endpoint: UpstreamEndpoint<'_>,
     ) -> io::Result<http2::SendRequest<RequestBody>> {
         let stream = connect(&self.env, &self.batcher, endpoint).await?;
         let mut builder =

@@ -8,7 +8,7 @@ use kactor_api::Api;
 use kactor_runtime::env::Executor;
 use kactor_view::reflector::SharedCache;
 
-use crate::addresses::{HostAddresses, NodeAddresses};
+use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::controller::RESYNC_INTERVAL;
 use crate::requests;
 use crate::routes::{RoutingObjects, WATCHED};
@@ -29,7 +29,7 @@ pub fn withdraw_address(
         cache.wait_for_revision(api.store().revision()).await;
         loop {
             // Dead hosts are removed by the hosts that serve traffic, not by this one.
-            let addresses = HostAddresses {
+            let addresses = StatusAddresses {
                 local: address(),
                 is_serving: false,
                 is_leader: false,
@@ -48,7 +48,7 @@ async fn try_withdraw(
     api: &Api,
     cache: &SharedCache,
     adopted_classes: &[String],
-    addresses: &HostAddresses,
+    addresses: &StatusAddresses,
 ) -> bool {
     let mut routing_objects = RoutingObjects::adopting(adopted_classes.to_vec());
     for entry in WATCHED {

@@ -72,7 +72,7 @@ pub trait Entropy: Send + Sync {
 
 /// Describes a child process to start, such as the dataplane.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Command {
+pub struct ProcessSpec {
     pub program: PathBuf,
     pub args: Vec<String>,
     pub env: Vec<(String, String)>,
@@ -93,12 +93,12 @@ pub trait Processes: Send + Sync {
     /// The PID of the current process.
     fn id(&self) -> u32;
     /// Starts a daemonized process that outlives this one. Its standard streams are /dev/null.
-    fn spawn_detached(&self, command: &Command) -> io::Result<u32>;
+    fn spawn_detached(&self, command: &ProcessSpec) -> io::Result<u32>;
     /// Runs a process to completion with `input` as its stdin. Captures up to `output_bytes_max` bytes each of stdout
     /// and stderr and discards the rest. Dropping the future kills the process and its children.
     fn run(
         &self,
-        command: &Command,
+        command: &ProcessSpec,
         _input: Vec<u8>,
         _output_bytes_max: usize,
     ) -> BoxFuture<io::Result<ProcessOutput>> {

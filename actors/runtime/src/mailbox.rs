@@ -27,7 +27,7 @@ pub(crate) struct Envelope<A: Actor> {
     pub deadline: Option<Deadline>,
     pub queued_at: Duration,
     pub coalesce_key: Option<CoalesceKey>,
-    pub payload: Box<dyn Payload<A>>,
+    pub payload: Box<dyn MailboxPayload<A>>,
 }
 
 /// Messages replace each other if they have the same name, key and sending host. The host is included so that a message
@@ -35,7 +35,7 @@ pub(crate) struct Envelope<A: Actor> {
 pub(crate) type CoalesceKey = (&'static str, u64, Option<HostId>);
 
 /// The type-erased message in an envelope.
-pub(crate) trait Payload<A: Actor>: Send {
+pub(crate) trait MailboxPayload<A: Actor>: Send {
     fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context);
     /// Replies to an ask with an error. Does nothing for a tell.
     fn reject(self: Box<Self>, error: Rejection);
@@ -51,7 +51,7 @@ pub(crate) struct AskPayload<M: ActorMessage> {
     pub reply: ReplySender<M::Reply>,
 }
 
-impl<A, M> Payload<A> for TellPayload<M>
+impl<A, M> MailboxPayload<A> for TellPayload<M>
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
     M: ActorMessage,
@@ -75,7 +75,7 @@ where
     }
 }
 
-impl<A, M> Payload<A> for AskPayload<M>
+impl<A, M> MailboxPayload<A> for AskPayload<M>
 where
     A: Actor<Context = Context<A>> + Handler<Ask<M>>,
     M: ActorMessage,

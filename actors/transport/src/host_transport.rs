@@ -23,7 +23,7 @@ use kactor_runtime::{ActorSystem, Transport};
 use tokio::sync::oneshot;
 
 use crate::directory::{DirectoryHost, HostDirectory};
-use crate::peer_discovery::HostAddresses;
+use crate::peer_discovery::PeerAddresses;
 use crate::quic_env::QuicEnv;
 
 /// How long to wait for peers to receive the connection close.
@@ -93,7 +93,7 @@ pub struct HostTransport {
 struct FrameDispatcher {
     directory: HostDirectory,
     /// Addresses to dial instead of those in the directory.
-    address_overrides: watch::Sender<HostAddresses>,
+    address_overrides: watch::Sender<PeerAddresses>,
     /// Set by `attach` and cleared by `close`, which breaks the reference cycle between the transport and the actor
     /// system.
     system: Mutex<Option<ActorSystem>>,
@@ -170,12 +170,12 @@ impl HostTransport {
     }
 
     /// The hosts that this host dials, with their addresses in the directory.
-    pub(crate) fn dialed_hosts(&self) -> HostAddresses {
+    pub(crate) fn dialed_hosts(&self) -> PeerAddresses {
         self.dispatcher.dialed_hosts()
     }
 
     /// Overrides the addresses at which hosts are dialed.
-    pub(crate) fn set_address_overrides(&self, address_overrides: HostAddresses) {
+    pub(crate) fn set_address_overrides(&self, address_overrides: PeerAddresses) {
         self.dispatcher.address_overrides.send_if_modified(|it| {
             let changed = *it != address_overrides;
             *it = address_overrides;
@@ -260,7 +260,7 @@ async fn sync_with_directory(connections: ConnectionManager, dispatcher: Arc<Fra
 }
 
 impl FrameDispatcher {
-    fn dialed_hosts(&self) -> HostAddresses {
+    fn dialed_hosts(&self) -> PeerAddresses {
         let hosts = self.directory.hosts();
         let dialed = hosts.iter().filter(|(_, it)| it.entry.dial);
         dialed.filter_map(|(host, it)| Some((host.clone(), it.entry.address?))).collect()

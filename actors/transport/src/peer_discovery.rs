@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use kactor_protocol::HostId;
 
 /// An address for each host.
-pub(crate) type HostAddresses = BTreeMap<HostId, SocketAddr>;
+pub(crate) type PeerAddresses = BTreeMap<HostId, SocketAddr>;
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerSearch {
@@ -31,10 +31,10 @@ impl PeerSearch {
     /// of this host's current connections, and `reported` the addresses of other hosts' connections.
     pub fn next_round(
         &mut self,
-        recorded: &HostAddresses,
-        live: &HostAddresses,
+        recorded: &PeerAddresses,
+        live: &PeerAddresses,
         reported: &BTreeMap<HostId, BTreeSet<SocketAddr>>,
-    ) -> HostAddresses {
+    ) -> PeerAddresses {
         // An updated record takes precedence over earlier attempts.
         self.attempts
             .retain(|host, (recorded_address, _)| recorded.get(host) == Some(recorded_address));
@@ -82,12 +82,12 @@ mod tests {
     }
 
     /// Parses addresses: `a1` is host a at 192.0.2.1.
-    fn addresses(specs: &[&str]) -> HostAddresses {
+    fn addresses(specs: &[&str]) -> PeerAddresses {
         let address = |it: &&str| (host(&it[..1]), address_of(it[1..].parse().unwrap()));
         specs.iter().map(address).collect()
     }
 
-    fn describe(addresses: &HostAddresses) -> String {
+    fn describe(addresses: &PeerAddresses) -> String {
         let describe_one = |(host, it): (&HostId, &SocketAddr)| {
             format!("{host}{}", it.ip().to_string().rsplit('.').next().unwrap())
         };
@@ -128,7 +128,7 @@ mod tests {
         let (live, no_reports) = (addresses(&["a11"]), BTreeMap::new());
         assert_eq!(describe(&search.next_round(&addresses(&["a11"]), &live, &no_reports)), "");
         assert_eq!(
-            describe(&search.next_round(&HostAddresses::new(), &live, &no_reports)),
+            describe(&search.next_round(&PeerAddresses::new(), &live, &no_reports)),
             "",
             "the host left the cluster"
         );

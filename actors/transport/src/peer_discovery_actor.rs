@@ -17,7 +17,7 @@ use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
 use crate::host_transport::HostTransport;
-use crate::peer_discovery::{HostAddresses, PeerSearch};
+use crate::peer_discovery::{PeerAddresses, PeerSearch};
 
 /// The actor's registry name.
 pub const PEER_DISCOVERY: &str = "whereabouts";
@@ -29,7 +29,7 @@ pub struct PeerDiscoveryActor {
     system: ActorSystem,
     transport: Arc<HostTransport>,
     search: PeerSearch,
-    overrides: HostAddresses,
+    overrides: PeerAddresses,
 }
 
 impl PeerDiscoveryActor {
@@ -45,7 +45,7 @@ impl PeerDiscoveryActor {
                 system: actor_system.clone(),
                 transport: transport.clone(),
                 search: PeerSearch::new(hints.clone()),
-                overrides: HostAddresses::new(),
+                overrides: PeerAddresses::new(),
             })?;
         actor.accept_remote_asks::<FindHosts>();
         Ok(())
@@ -73,7 +73,7 @@ impl PeerDiscoveryActor {
 }
 
 /// Returns the addresses of this host's live connections.
-fn live_addresses(transport: &HostTransport) -> HostAddresses {
+fn live_addresses(transport: &HostTransport) -> PeerAddresses {
     let live = transport.status().into_iter().filter(|it| it.is_live);
     live.filter_map(|it| Some((it.host, it.address?))).collect()
 }
@@ -81,8 +81,8 @@ fn live_addresses(transport: &HostTransport) -> HostAddresses {
 /// Queries the connected hosts for the addresses of their connections.
 async fn query_connected_hosts(
     system: &ActorSystem,
-    recorded: &HostAddresses,
-    live: &HostAddresses,
+    recorded: &PeerAddresses,
+    live: &PeerAddresses,
 ) -> BTreeMap<HostId, BTreeSet<SocketAddr>> {
     let requests = recorded.keys().filter(|it| live.contains_key(*it)).map(|host| {
         let name = ActorName::new(PEER_DISCOVERY).expect("built-in actor names are valid");

@@ -7,7 +7,7 @@ use crate::api_services::{ApiService, ServiceReference};
 use crate::certificate_requests::CertificateRequest;
 use crate::definitions::CrdNames;
 use crate::devices::{DeviceAvailability, ResourceClaim};
-use crate::disks::Disk;
+use crate::disks::InlineDisk;
 use crate::meta::{Labels, Meta};
 use crate::network_policies::AddressGroups;
 use crate::nodes::Node;
@@ -43,6 +43,9 @@ pub use crate::workloads::DeploymentStrategy as Strategy;
 pub mod ending {
     pub use crate::termination::*;
 }
+
+#[deprecated(note = "renamed to `InlineDisk`")]
+pub type Disk = InlineDisk;
 
 #[deprecated(note = "renamed to `ServiceReference`")]
 pub type ServerPlace = ServiceReference;
@@ -102,7 +105,7 @@ impl DeviceAvailability {
     }
 }
 
-impl Disk {
+impl InlineDisk {
     #[deprecated(note = "renamed to `conflicts_with`")]
     pub fn excludes(&self, other: &Self) -> bool {
         self.conflicts_with(other)

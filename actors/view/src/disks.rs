@@ -4,21 +4,24 @@ use serde_json::Value;
 
 use crate::json;
 
+#[allow(deprecated)]
+pub use crate::deprecated::Disk;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Disk {
+pub struct InlineDisk {
     /// The disk's identifier, prefixed with its volume type.
     name: String,
     is_read_only: bool,
 }
 
-impl Disk {
+impl InlineDisk {
     /// Whether pods that use these two disks cannot share a node (kube-scheduler's VolumeRestrictions).
     pub fn conflicts_with(&self, other: &Self) -> bool {
         self.name == other.name && !(self.is_read_only && other.is_read_only)
     }
 }
 
-pub(crate) fn parse_pod_disks(body: &Value) -> Vec<Disk> {
+pub(crate) fn parse_pod_disks(body: &Value) -> Vec<InlineDisk> {
     let mut disks = Vec::new();
     for volume in json::list(body, "/spec/volumes").iter().filter_map(Value::as_object) {
         for (kind, source) in volume {
@@ -36,8 +39,9 @@ pub(crate) fn parse_pod_disks(body: &Value) -> Vec<Disk> {
                 _ => continue,
             };
             let is_read_only = json::is_true(source, "/readOnly") && kind != "awsElasticBlockStore";
-            disks
-                .extend(names.iter().map(|it| Disk { name: format!("{kind} {it}"), is_read_only }));
+            disks.extend(
+                names.iter().map(|it| InlineDisk { name: format!("{kind} {it}"), is_read_only }),
+            );
         }
     }
     disks

@@ -6,7 +6,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::devices::{self, DeviceClaim};
-use crate::disks::{self, Disk};
+use crate::disks::{self, InlineDisk};
 use crate::json;
 use crate::meta::Labels;
 use crate::nodes::{Taint, image_fingerprint};
@@ -127,7 +127,7 @@ pub struct PodSpec {
     /// The pod's PVCs. They can differ between pods with the same `fingerprint`.
     pub claims: Vec<PodClaim>,
     pub device_claims: Vec<DeviceClaim>,
-    pub disks: Vec<Disk>,
+    pub disks: Vec<InlineDisk>,
     /// Features that the node must list in `status.declaredFeatures`.
     pub features: Vec<&'static str>,
     /// Hash of the namespace, labels and inter-pod affinity. Pods with the same fingerprint affect other pods'

@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::{Key, Value as StoreValue};
+use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::{Timestamp, codec};
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kactor_api::{Api, Status};
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::Value as StoreValue;
+use kactor_protocol::store::StoreValue;
 use kactor_runtime::env::Executor;
 use kactor_store::{DerivedData, StoredObject};
 use serde_json::Value;

@@ -16,7 +16,7 @@ fn up(flags: &str, files: &[&str]) -> Result<UpArgs, String> {
     }
     let line = format!("kactor up {flags} --config {}", main.display());
     match parse(line.split_whitespace().map(OsString::from).collect()).map(|it| it.command) {
-        Ok(Command::Up(args)) => Ok(args),
+        Ok(CliCommand::Up(args)) => Ok(args),
         Ok(other) => panic!("{other:?}"),
         Err(error) => Err(format!("{error:#}").replace(&format!("{}/", temp.path().display()), "")),
     }

@@ -10,7 +10,7 @@ use kactor_host::data_dir::DataDir;
 use kactor_host::network::cidrs;
 use serde_json::json;
 
-use crate::flags::{Command, ConfigArgs, OutputFormat};
+use crate::flags::{CliCommand, ConfigArgs, OutputFormat};
 use crate::{command_line, print};
 
 pub fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
@@ -45,7 +45,7 @@ pub fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
 fn settings_from_files(args: &ConfigArgs) -> anyhow::Result<Vec<Setting>> {
     let mut argv: Vec<OsString> = vec!["kactor".into(), "up".into()];
     argv.extend(args.config.iter().flat_map(|it| ["--config".into(), it.into()]));
-    let Command::Up(up) = command_line::parse(argv)?.command else {
+    let CliCommand::Up(up) = command_line::parse(argv)?.command else {
         bail!("expected the `up` command")
     };
     let checked = up.kubelet.to_config().map(drop);

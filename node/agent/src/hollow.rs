@@ -19,7 +19,7 @@ use kactor_ports::{
     ServiceLinkProvider,
 };
 use kactor_protocol::node::NodeWatchKind;
-use kactor_volumes::content::Payload;
+use kactor_volumes::content::VolumePayload;
 use kactor_volumes::volume_spec::Volume;
 use serde_json::Value;
 
@@ -62,7 +62,7 @@ impl VolumeBackend for HollowBackends {
         &self,
         _: &Pod,
         volumes: &[Volume],
-        _: BTreeMap<String, Payload>,
+        _: BTreeMap<String, VolumePayload>,
         _: &str,
     ) -> Result<BTreeMap<String, PathBuf>, VolumeBackendError> {
         Ok(volumes

@@ -30,7 +30,7 @@ use crate::node::node_object::MachineInfo;
 use crate::node::unenforced_policies;
 use crate::session_client::RemoteSessionClient;
 use crate::session_client::session_client_actor::{self, SessionClientActor};
-use crate::streams::streams_actor::{self, StreamRoutes, StreamsActor};
+use crate::streams::streams_actor::{self, NodeStreamsActor, StreamRoutes};
 use crate::token_cache::TokenCache;
 use crate::volumes::backend::VolumeBackend;
 use crate::volumes::csi_node_info;
@@ -133,7 +133,7 @@ pub struct NodeSetup {
 /// A node's actors.
 pub struct NodeActors {
     pub agent: ActorRef<AgentActor>,
-    pub streams: ActorRef<StreamsActor>,
+    pub streams: ActorRef<NodeStreamsActor>,
 }
 
 /// Returns the name of one of a node's actors.
@@ -152,7 +152,7 @@ pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, 
         let child = ChildSpec::new(name, Executor::Node)
             .with_mailbox_capacity(streams_actor::STREAMS_MAILBOX_CAPACITY);
         system.start(child, move || {
-            StreamsActor::new(pod_streams.clone(), kubelet.clone(), routes.clone())
+            NodeStreamsActor::new(pod_streams.clone(), kubelet.clone(), routes.clone())
         })?
     };
     streams

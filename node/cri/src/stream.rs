@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use kactor_drivers::{DriverError, ExecSession, SessionWindow, Terminal, WindowSize};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
 use kactor_runtime::watch;
-use kactor_streams::spdy::{Spdy, SpdyError, SpdyEvent, SpdyHeaders, StreamId};
+use kactor_streams::spdy::{Spdy, SpdyError, SpdyEvent, SpdyHeaders, SpdyStreamId};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::net::TcpStream;
@@ -139,11 +139,11 @@ struct SessionPipes {
 
 struct SpdySession {
     spdy: Spdy,
-    error_stream: StreamId,
-    stdin: Option<StreamId>,
-    stdout: StreamId,
-    stderr: Option<StreamId>,
-    resize: Option<StreamId>,
+    error_stream: SpdyStreamId,
+    stdin: Option<SpdyStreamId>,
+    stdout: SpdyStreamId,
+    stderr: Option<SpdyStreamId>,
+    resize: Option<SpdyStreamId>,
     /// The `Status` received on the error stream.
     status_bytes: Vec<u8>,
 }

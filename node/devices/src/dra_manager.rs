@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::PluginTimeouts;
 use crate::error::DraError;
 use crate::messages::{
-    CdiDevice, ClaimRef, ClaimsRequest, NodePrepareResourcesResponse,
+    CdiDevice, ClaimsRequest, DraClaim, NodePrepareResourcesResponse,
     NodeUnprepareResourcesResponse,
 };
 use crate::pod_resources::messages::{ClaimResource, DynamicResource};
@@ -166,7 +166,7 @@ impl DraManager {
         let mut devices = Vec::new();
         for driver in &claim.drivers {
             const METHOD: &str = "NodePrepareResources";
-            let name = ClaimRef {
+            let name = DraClaim {
                 namespace: claim.namespace.clone(),
                 uid: claim.uid.clone(),
                 name: claim.name.clone(),
@@ -263,7 +263,7 @@ impl DraManager {
     async fn unprepare(&self, uid: &str, info: &ClaimInfo) -> Result<(), DraError> {
         const METHOD: &str = "NodeUnprepareResources";
         for driver in &info.drivers {
-            let name = ClaimRef {
+            let name = DraClaim {
                 namespace: info.namespace.clone(),
                 uid: uid.to_owned(),
                 name: info.name.clone(),
@@ -291,7 +291,7 @@ impl DraManager {
         &self,
         driver: &str,
         method: &'static str,
-        claim: ClaimRef,
+        claim: DraClaim,
     ) -> Result<A, DraError> {
         let request = ClaimsRequest { claims: vec![claim] };
         let path = format!("/k8s.io.kubelet.pkg.apis.dra.{SERVICE}/{method}");

@@ -128,12 +128,12 @@ pub struct CdiDevice {
 #[derive(Clone, PartialEq, Message)]
 pub struct ClaimsRequest {
     #[prost(message, repeated, tag = "1")]
-    pub claims: Vec<ClaimRef>,
+    pub claims: Vec<DraClaim>,
 }
 
 /// `dra.v1.Claim`
 #[derive(Clone, PartialEq, Message)]
-pub struct ClaimRef {
+pub struct DraClaim {
     #[prost(string, tag = "1")]
     pub namespace: String,
     #[prost(string, tag = "2")]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use kactor_drivers::features::has_apparmor;
 use kactor_drivers::{AppArmorProfile, ContainerSpec, DriverError};
-use kactor_runtime::env::{Command, Env};
+use kactor_runtime::env::{Env, ProcessSpec};
 
 const DEFAULT_PROFILE_NAME: &str = "kactor-default";
 const DEFAULT_PROFILE: &str = include_str!("apparmor/kactor-default");
@@ -73,7 +73,7 @@ async fn ensure_loaded(name: &str, env: &Env) -> Result<(), String> {
     let program =
         find_parser().ok_or("apparmor_parser is missing; install the package apparmor")?;
     let args = vec!["--replace".to_owned(), "--skip-cache".to_owned()];
-    let command = Command { program, args, env: Vec::new(), dir: None };
+    let command = ProcessSpec { program, args, env: Vec::new(), dir: None };
     let run = env.processes.run(&command, DEFAULT_PROFILE.into(), PARSER_OUTPUT_BYTES_MAX);
     let output = run.await.map_err(|it| format!("failed to run apparmor_parser: {it}"))?;
     match output.code {

@@ -22,7 +22,7 @@ struct CdiSpec {
     /// The device kind, in the form `VENDOR/CLASS`.
     kind: String,
     #[serde(default)]
-    devices: Vec<CdiDevice>,
+    devices: Vec<CdiDeviceSpec>,
     /// Edits that are applied once if any device of this file is requested.
     #[serde(default)]
     container_edits: ContainerEdits,
@@ -30,7 +30,7 @@ struct CdiSpec {
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct CdiDevice {
+struct CdiDeviceSpec {
     name: String,
     #[serde(default)]
     container_edits: ContainerEdits,

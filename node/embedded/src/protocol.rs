@@ -28,8 +28,8 @@ pub struct ShimConfig {
     #[serde(rename = "run")]
     pub run_dir: PathBuf,
     pub hostname: String,
-    pub network: NamespaceScope,
-    pub ipc: NamespaceScope,
+    pub network: NamespaceOwner,
+    pub ipc: NamespaceOwner,
     pub pid: PidScope,
     pub sysctls: BTreeMap<String, String>,
     /// The cgroup directories that the shim itself joins.
@@ -46,7 +46,7 @@ pub const IDS_PER_POD: u32 = 1 << 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum NamespaceScope {
+pub enum NamespaceOwner {
     Pod,
     Host,
 }

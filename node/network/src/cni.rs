@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_ports::{PodNetworkRequest, PortMapping};
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Command, Env};
+use kactor_runtime::env::{Env, ProcessSpec};
 use serde_json::{Map, Value};
 
 use self::config::{CniConfig, CniConfigError, plugin_type, select_file};
@@ -280,7 +280,7 @@ impl CniRunner {
         let program = dirs.iter().map(|it| it.join(&name)).find(|it| self.env.disk.exists(it));
         let program = program
             .ok_or_else(|| CniPluginError::NotFound { plugin: name.clone(), dirs: dirs.clone() })?;
-        let command = Command {
+        let command = ProcessSpec {
             program,
             args: Vec::new(),
             env: self.env_vars(operation, uid, record),

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_runtime::env::{Command, Env};
+use kactor_runtime::env::{Env, ProcessSpec};
 
 use crate::cidr::{Cidr, IpFamily};
 use crate::nft::foreign::{ForeignTable, Hook};
@@ -77,7 +77,7 @@ pub async fn legacy_problems(env: &Env, pod_traffic: &PodTraffic) -> Vec<String>
         if !loaded.is_ok_and(|it| it.lines().any(|it| it == "filter")) {
             continue;
         }
-        let save = Command {
+        let save = ProcessSpec {
             program: format!("{program}-save").into(),
             args: vec!["-t".to_owned(), "filter".to_owned()],
             env: Vec::new(),

@@ -465,13 +465,13 @@ pub struct KeyRef {
 pub struct EnvFrom {
     #[serde(default)]
     pub prefix: String,
-    pub config_map_ref: Option<ObjectRef>,
-    pub secret_ref: Option<ObjectRef>,
+    pub config_map_ref: Option<EnvSourceRef>,
+    pub secret_ref: Option<EnvSourceRef>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ObjectRef {
+pub struct EnvSourceRef {
     #[serde(default)]
     pub name: String,
     #[serde(default)]

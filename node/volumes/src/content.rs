@@ -24,7 +24,7 @@ pub struct PodSizeLimiter {
 
 /// Collects one volume's files. Limits are checked before each copy, since one key can be selected any number of times.
 struct PayloadBuilder<'a> {
-    files: Payload,
+    files: VolumePayload,
     bytes: usize,
     size_limiter: &'a mut PodSizeLimiter,
 }
@@ -46,7 +46,7 @@ pub struct TokenOwner {
     pub group: Option<u32>,
 }
 
-pub type Payload = BTreeMap<String, PayloadFile>;
+pub type VolumePayload = BTreeMap<String, PayloadFile>;
 
 /// The prefetched values that projections can resolve to.
 pub trait ProjectionResolver {
@@ -91,8 +91,8 @@ pub fn build_payload(
     default_mode: u32,
     objects: &dyn ProjectionResolver,
     size_limiter: &mut PodSizeLimiter,
-) -> Result<Payload, ContentError> {
-    let mut builder = PayloadBuilder { files: Payload::new(), bytes: 0, size_limiter };
+) -> Result<VolumePayload, ContentError> {
+    let mut builder = PayloadBuilder { files: VolumePayload::new(), bytes: 0, size_limiter };
     for source in sources {
         match source {
             Projection::ConfigMap { name, items, optional } => match objects.config_map(name) {

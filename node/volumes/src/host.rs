@@ -14,7 +14,7 @@ use std::sync::{Mutex, PoisonError};
 use kactor_runtime::env::tree;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::content::Payload;
+use crate::content::VolumePayload;
 use crate::file_system;
 use crate::local_dir;
 use crate::ownership::{self, FsGroupChangePolicy};
@@ -149,7 +149,7 @@ impl PodVolumes {
     pub fn write(
         &self,
         volume: &Volume,
-        files: &Payload,
+        files: &VolumePayload,
         version: &str,
     ) -> Result<WriteOutcome, VolumeError> {
         let path = self.path(volume);

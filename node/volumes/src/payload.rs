@@ -16,7 +16,7 @@ use std::sync::{Mutex, PoisonError};
 use kactor_runtime::env::tree;
 
 use crate::confined_dir::ConfinedDir;
-use crate::content::{Payload, PayloadFile};
+use crate::content::{PayloadFile, VolumePayload};
 
 const DATA_LINK: &str = "..data";
 const DATA_LINK_TMP: &str = "..data_tmp";
@@ -57,7 +57,7 @@ pub enum WriteOutcome {
 /// set. `group` is the pod's fsGroup, which owns the files.
 pub fn write(
     dir: &Path,
-    files: &Payload,
+    files: &VolumePayload,
     version: &str,
     group: Option<u32>,
 ) -> Result<WriteOutcome, PayloadError> {
@@ -130,7 +130,7 @@ fn write_file(
 }
 
 /// Whether the current set has exactly these files and contents.
-fn is_up_to_date(confined: &ConfinedDir, dir: &Path, files: &Payload) -> bool {
+fn is_up_to_date(confined: &ConfinedDir, dir: &Path, files: &VolumePayload) -> bool {
     let has_same_content = |(path, file): (&String, &PayloadFile)| {
         confined.read(&Path::new(DATA_LINK).join(path)).is_ok_and(|it| it == file.content)
     };
@@ -150,11 +150,11 @@ fn count_files(dir: &Path) -> usize {
     walked.map_or(usize::MAX, |()| n_files)
 }
 
-fn top_level_names(files: &Payload) -> BTreeSet<&str> {
+fn top_level_names(files: &VolumePayload) -> BTreeSet<&str> {
     files.keys().filter_map(|it| it.split('/').next()).collect()
 }
 
-fn link_names(dir: &Path, files: &Payload) -> Result<(), PayloadError> {
+fn link_names(dir: &Path, files: &VolumePayload) -> Result<(), PayloadError> {
     for name in top_level_names(files) {
         let link = dir.join(name);
         if link.symlink_metadata().is_err() {
@@ -192,7 +192,7 @@ fn remove_stale(dir: &Path, set_name: &str) -> Result<(), PayloadError> {
 mod tests {
     use super::*;
 
-    fn payload(entries: &[(&str, &str)]) -> Payload {
+    fn payload(entries: &[(&str, &str)]) -> VolumePayload {
         let file = |text: &str| PayloadFile { content: text.into(), mode: 0o640, user: None };
         entries.iter().map(|(path, text)| ((*path).to_owned(), file(text))).collect()
     }
@@ -210,7 +210,7 @@ mod tests {
     fn replaces_set_atomically_and_removes_old_one() {
         let dir = tempfile::tempdir().unwrap();
         let write =
-            |files: &Payload, version: &str| write(dir.path(), files, version, None).unwrap();
+            |files: &VolumePayload, version: &str| write(dir.path(), files, version, None).unwrap();
         assert_eq!(write(&payload(&[("a", "1"), ("d/b", "2")]), "one"), WriteOutcome::Changed);
         assert_eq!(fs::read_to_string(dir.path().join("d/b")).unwrap(), "2");
         assert_eq!(names(dir.path()), ["..data", "..one", "a", "d"]);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_protocol::ids::Uid;
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::state_db::SledStateDb;
@@ -23,7 +23,7 @@ fn put(client: usize, nth: u64) -> Propose {
         key: Key::new("", "bench", "default", &format!("c{client}-{}", nth % 100))
             .expect("the key is valid"),
         precondition: Precondition::None,
-        value: Value {
+        value: StoreValue {
             storage_version: 1,
             flags: 0,
             uid: Uid::from("u"),

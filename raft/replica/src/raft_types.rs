@@ -54,8 +54,8 @@ pub type LogId = openraft::LogId<CommittedLeaderId>;
 pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type Membership = openraft::Membership<u64, BasicNode>;
 pub type StoredMembership = openraft::StoredMembership<CommittedLeaderId, u64, BasicNode>;
-pub type Payload = EntryPayload<RaftCommand, u64, BasicNode>;
-pub type Entry = openraft::Entry<CommittedLeaderId, Payload>;
+pub type RaftPayload = EntryPayload<RaftCommand, u64, BasicNode>;
+pub type Entry = openraft::Entry<CommittedLeaderId, RaftPayload>;
 
 openraft::declare_raft_types!(
     /// openraft's type configuration.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, StoreValue, Write};
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_replica::data_dir::{DataDirError, DirLock, ReplicaIdentity};
 use kactor_replica::recovery::{self, RecoveryError};
@@ -55,7 +55,12 @@ fn put(name: &str, body: Vec<u8>) -> Write {
     Write::Put {
         key: Key::new("", "configmaps", "default", name).unwrap(),
         precondition: Precondition::None,
-        value: Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body: Bytes::from(body) },
+        value: StoreValue {
+            storage_version: 1,
+            flags: 0,
+            uid: Uid::from("u"),
+            body: Bytes::from(body),
+        },
         expires_at: None,
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_replica::data_dir::ReplicaIdentity;
 use kactor_replica::state_db::InMemoryStateDb;
@@ -58,7 +58,7 @@ fn put(nth: u64, text: &str) -> Write {
     Write::Put {
         key: key(nth),
         precondition: Precondition::None,
-        value: Value {
+        value: StoreValue {
             storage_version: 1,
             flags: 0,
             uid: Uid::from("u"),

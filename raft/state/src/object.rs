@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Value};
+use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
 
 use crate::derived::DerivedData;
@@ -14,7 +14,7 @@ use crate::derived::DerivedData;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredObject {
     pub key: Key,
-    pub value: Value,
+    pub value: StoreValue,
     /// The revision at which the object was created. It changes if the key is deleted and created again.
     pub created: Revision,
     /// The revision of this version: its `resourceVersion`.
@@ -65,8 +65,8 @@ impl KeyHistory {
 }
 
 /// Encodes a counter as decimal text with an empty UID, which distinguishes it from an object.
-pub(crate) fn counter_value(count: i64) -> Value {
-    Value {
+pub(crate) fn counter_value(count: i64) -> StoreValue {
+    StoreValue {
         storage_version: 0,
         flags: 0,
         uid: Uid::from(""),
@@ -75,7 +75,7 @@ pub(crate) fn counter_value(count: i64) -> Value {
 }
 
 /// Decodes a counter. Returns `None` if the value is an object.
-pub fn parse_counter(value: &Value) -> Option<i64> {
+pub fn parse_counter(value: &StoreValue) -> Option<i64> {
     if !value.uid.as_str().is_empty() {
         return None;
     }

@@ -4,7 +4,7 @@
 //! they are rebuilt from the versions, so they cannot become inconsistent.
 
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
-use kactor_protocol::store::{Key, Value};
+use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +37,7 @@ pub struct VersionRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectRecord {
     pub created: Revision,
-    pub value: Value,
+    pub value: StoreValue,
     pub expires_at: Option<Timestamp>,
 }
 

@@ -9,7 +9,8 @@
 use kactor_protocol::ids::{LeaderEpoch, Revision, Uid};
 use kactor_protocol::store::WriteEffect;
 use kactor_protocol::store::{
-    Guard, GuardFailure, Key, Precondition, Propose, ProposeError, StoreWriteOutcome, Value, Write,
+    Guard, GuardFailure, Key, Precondition, Propose, ProposeError, StoreValue, StoreWriteOutcome,
+    Write,
 };
 use kactor_protocol::time::Timestamp;
 
@@ -27,7 +28,7 @@ pub(crate) enum TransactionPlan {
 /// The effect of one write. Every variant except `Unchanged` consumes a revision.
 pub(crate) enum WriteStep {
     Unchanged(Revision),
-    Put { key: Key, value: Value, expires_at: Option<Timestamp> },
+    Put { key: Key, value: StoreValue, expires_at: Option<Timestamp> },
     Delete { key: Key },
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, CompactionPolicy};
 
@@ -36,7 +36,7 @@ impl Fixture {
         let write = Write::Put {
             key: Key::new("", "configmaps", "default", name).unwrap(),
             precondition: Precondition::None,
-            value: Value {
+            value: StoreValue {
                 storage_version: 1,
                 flags: 0,
                 uid: Uid::from("u"),

@@ -9,7 +9,9 @@ use std::path::Path;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kactor_protocol::ids::{ReplicaId, Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write, WriteEffect};
+use kactor_protocol::store::{
+    Key, Precondition, Propose, ProposeError, StoreValue, Write, WriteEffect,
+};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{
     ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX, MetaRecord, SnapshotWriter,
@@ -26,7 +28,7 @@ fn uid(name: &str) -> Uid {
 
 fn put(name: &str, precondition: Precondition, body: &'static str) -> Write {
     let body = Bytes::from_static(body.as_bytes());
-    let value = Value { storage_version: 1, flags: 0, uid: uid(name), body };
+    let value = StoreValue { storage_version: 1, flags: 0, uid: uid(name), body };
     Write::Put { key: key(name), precondition, value, expires_at: None }
 }
 

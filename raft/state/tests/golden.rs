@@ -10,7 +10,7 @@ use std::path::Path;
 use bytes::Bytes;
 use kactor_protocol::codec;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
-use kactor_protocol::store::{Guard, Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Guard, Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, SnapshotWriter, decode_snapshot};
 
@@ -37,7 +37,7 @@ fn check(name: &str, command: &Command) {
 
 fn transact() -> Command {
     let key = Key::new("apps", "deployments", "default", "web").unwrap();
-    let value = Value {
+    let value = StoreValue {
         storage_version: 1,
         flags: 2,
         uid: Uid::from("u1"),
@@ -75,7 +75,7 @@ fn snapshot_encoding_is_stable() {
     let put = |name: &str, body: &'static [u8]| Write::Put {
         key: key(name),
         precondition: Precondition::None,
-        value: Value {
+        value: StoreValue {
             storage_version: 1,
             flags: 0,
             uid: Uid::from("u"),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
-use kactor_protocol::store::{Guard, Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Guard, Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{
     ClusterState, Command, CommandOutcome, SnapshotError, SnapshotWriter, StoredObject,
@@ -38,7 +38,7 @@ fn write() -> impl Strategy<Value = Write> {
         |(k, precondition, u, body, expires)| Write::Put {
             key: key(k),
             precondition,
-            value: Value {
+            value: StoreValue {
                 storage_version: 1,
                 flags: 0,
                 uid: uid(u),
@@ -175,7 +175,8 @@ proptest! {
     #[test]
     fn retried_transaction_changes_nothing(commands in prop::collection::vec(command(), 0..30), create in 0..6_u8) {
         let (mut state, _) = apply_all(&commands);
-        let value = Value { storage_version: 1, flags: 0, uid: Uid::from("fresh"), body: Bytes::from_static(b"{}") };
+        let value =
+            StoreValue { storage_version: 1, flags: 0, uid: Uid::from("fresh"), body: Bytes::from_static(b"{}") };
         let propose = Propose {
             leader_epoch: None,
             guards: Vec::new(),
@@ -221,7 +222,12 @@ fn new_restore_epoch_compacts_history_and_jumps_revision() {
     let put = Write::Put {
         key: key(0),
         precondition: Precondition::Absent,
-        value: Value { storage_version: 1, flags: 0, uid: uid(1), body: Bytes::from_static(b"{}") },
+        value: StoreValue {
+            storage_version: 1,
+            flags: 0,
+            uid: uid(1),
+            body: Bytes::from_static(b"{}"),
+        },
         expires_at: None,
     };
     state.apply(1, Command::Transact { now: Timestamp(0), proposal: Propose::single_write(put) });

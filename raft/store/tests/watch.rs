@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::HostRuntime;
 use kactor_state::Command;
@@ -26,7 +26,7 @@ async fn put(store: &Store, key: &str, body: &'static str) -> Revision {
     let write = Write::Put {
         key: Key::parse(key).unwrap(),
         precondition: Precondition::None,
-        value: Value {
+        value: StoreValue {
             storage_version: 1,
             flags: 0,
             uid: Uid::from("u"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, Revision, Uid};
 use kactor_protocol::store::{
-    CommitResult, Key, Precondition, Propose, StoreWriteOutcome, Value, Write, WriteEffect,
+    CommitResult, Key, Precondition, Propose, StoreValue, StoreWriteOutcome, Write, WriteEffect,
 };
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, CommandOutcome, StoredObject};
@@ -157,7 +157,7 @@ pub fn key(name: &str) -> Key {
 
 pub fn put(key: &Key, uid: &str, body: &str) -> Write {
     let body = Bytes::copy_from_slice(body.as_bytes());
-    let value = Value { storage_version: 1, flags: 0, uid: Uid::from(uid), body };
+    let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from(uid), body };
     Write::Put { key: key.clone(), precondition: Precondition::None, value, expires_at: None }
 }
 

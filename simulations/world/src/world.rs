@@ -19,7 +19,7 @@ use futures::FutureExt;
 use futures::future::{AbortHandle, Abortable};
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{
-    Clock, Command, Env, Executor, LocalFuture, Processes, Spawner, TaskHandle,
+    Clock, Env, Executor, LocalFuture, ProcessSpec, Processes, Spawner, TaskHandle,
 };
 use tokio::runtime::LocalOptions;
 use tokio::time::Instant;
@@ -242,7 +242,7 @@ impl Processes for SimProcesses {
     }
 
     /// Always fails. Simulated pods run in the hollow container runtime, which starts no processes.
-    fn spawn_detached(&self, command: &Command) -> io::Result<u32> {
+    fn spawn_detached(&self, command: &ProcessSpec) -> io::Result<u32> {
         let program = command.program.display();
         Err(io::Error::new(
             io::ErrorKind::Unsupported,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_replica::data_dir::read_identity;
 use kactor_replica::state_db::{CheckpointMeta, SledStateDb, StateDb, StateDbError};
@@ -20,7 +20,7 @@ use super::*;
 const REVISIONS_LEFT: u64 = 125;
 
 fn put(name: &str) -> Write {
-    let value = Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body: "{}".into() };
+    let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body: "{}".into() };
     let key = Key::new("", "configmaps", "default", name).unwrap();
     Write::Put { key, precondition: Precondition::None, value, expires_at: None }
 }

@@ -123,7 +123,7 @@ impl<'de> Deserialize<'de> for Key {
 
 /// The value stored under a key. The store only interprets the UID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Value {
+pub struct StoreValue {
     /// The schema version of the body; readers convert from it.
     pub storage_version: u16,
     /// Flags defined by the writer (such as "encrypted"); opaque to the store.
@@ -183,7 +183,7 @@ pub enum Write {
     Put {
         key: Key,
         precondition: Precondition,
-        value: Value,
+        value: StoreValue,
         expires_at: Option<Timestamp>,
     },
     Delete {

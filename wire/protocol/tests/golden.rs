@@ -66,7 +66,7 @@ fn key(name: &str) -> Key {
 }
 
 fn store_examples(out: &mut Examples) {
-    let value = Value {
+    let value = StoreValue {
         storage_version: 1,
         flags: 3,
         uid: "0a1b".into(),

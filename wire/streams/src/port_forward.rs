@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::remote_command::StreamSessionError;
-use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, StreamId};
+use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, SpdyStreamId};
 use crate::websocket::{WebSocket, WebSocketMessage, WebSocketMessageKind};
 
 mod channel_forward;
@@ -30,20 +30,20 @@ const TUNNEL_OUTPUT_BYTES_MAX: usize = 256 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PortForwardEvent {
     Opened {
-        connection: StreamId,
+        connection: SpdyStreamId,
         port: u16,
     },
     Data {
-        connection: StreamId,
+        connection: SpdyStreamId,
         bytes: Bytes,
     },
     /// The client will send no more on this connection.
     Finished {
-        connection: StreamId,
+        connection: SpdyStreamId,
     },
     /// The client reset the connection.
     Reset {
-        connection: StreamId,
+        connection: SpdyStreamId,
     },
     /// The client ended the session.
     Closed,
@@ -56,11 +56,11 @@ pub trait ForwardSession: Send {
     fn next_event(&mut self) -> Option<PortForwardEvent>;
     /// Returns false while the output buffer is full because the client is slow.
     fn can_send(&self) -> bool;
-    fn send(&mut self, connection: StreamId, bytes: Bytes);
+    fn send(&mut self, connection: SpdyStreamId, bytes: Bytes);
     /// The pod closed the connection.
-    fn finish(&mut self, connection: StreamId);
+    fn finish(&mut self, connection: SpdyStreamId);
     /// Reports that the connection failed. The client prints the message.
-    fn fail(&mut self, connection: StreamId, message: &str);
+    fn fail(&mut self, connection: SpdyStreamId, message: &str);
     /// Returns the pending bytes for the client, which may be empty.
     fn take_bytes(&mut self) -> Bytes;
     /// Whether the server has ended the session and all output has been taken.
@@ -72,9 +72,9 @@ pub struct PortForward {
     spdy: Spdy,
     tunnel: Option<WebSocket>,
     /// Unpaired error streams, by request ID.
-    unpaired: BTreeMap<String, StreamId>,
+    unpaired: BTreeMap<String, SpdyStreamId>,
     /// Maps each data stream to its error stream.
-    pairs: BTreeMap<StreamId, StreamId>,
+    pairs: BTreeMap<SpdyStreamId, SpdyStreamId>,
     events: VecDeque<PortForwardEvent>,
 }
 
@@ -128,18 +128,18 @@ impl ForwardSession for PortForward {
         buffered < TUNNEL_OUTPUT_BYTES_MAX && self.spdy.can_send()
     }
 
-    fn send(&mut self, connection: StreamId, bytes: Bytes) {
+    fn send(&mut self, connection: SpdyStreamId, bytes: Bytes) {
         self.spdy.send(connection, bytes);
     }
 
-    fn finish(&mut self, connection: StreamId) {
+    fn finish(&mut self, connection: SpdyStreamId) {
         self.spdy.finish(connection);
         if let Some(error_stream) = self.pairs.remove(&connection) {
             self.spdy.finish(error_stream);
         }
     }
 
-    fn fail(&mut self, connection: StreamId, message: &str) {
+    fn fail(&mut self, connection: SpdyStreamId, message: &str) {
         if let Some(error_stream) = self.pairs.remove(&connection) {
             self.spdy.send(error_stream, Bytes::from(message.to_owned()));
             self.spdy.finish(error_stream);
@@ -187,7 +187,7 @@ impl PortForward {
         }
     }
 
-    fn handle_opened(&mut self, stream: StreamId, headers: &SpdyHeaders) {
+    fn handle_opened(&mut self, stream: SpdyStreamId, headers: &SpdyHeaders) {
         let port = headers.get("port").and_then(|it| it.parse::<u16>().ok()).filter(|it| *it > 0);
         let request_id = headers.get("requestid").map(str::to_owned);
         match (headers.get("streamtype"), port) {

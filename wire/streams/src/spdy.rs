@@ -33,27 +33,27 @@ const WINDOW_BYTES: i64 = 64 * 1024;
 /// Pings get no reply while this much output is buffered.
 const PING_BACKLOG_BYTES_MAX: usize = 1 << 20;
 
-pub type StreamId = u32;
+pub type SpdyStreamId = u32;
 
 /// An event from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SpdyEvent {
     /// The peer opened a stream. Respond with [`Spdy::accept`] or [`Spdy::reset`].
     Opened {
-        stream: StreamId,
+        stream: SpdyStreamId,
         headers: SpdyHeaders,
     },
     Data {
-        stream: StreamId,
+        stream: SpdyStreamId,
         bytes: Bytes,
     },
     /// The peer will send nothing more on this stream.
     Finished {
-        stream: StreamId,
+        stream: SpdyStreamId,
     },
     /// The peer reset the stream in both directions.
     Reset {
-        stream: StreamId,
+        stream: SpdyStreamId,
     },
     /// The peer will open no more streams.
     GoAway,
@@ -68,7 +68,7 @@ pub enum SpdyError {
     #[error(
         "the peer opened stream {stream} after {last}; client stream IDs must be odd and increasing"
     )]
-    StreamOrder { stream: StreamId, last: StreamId },
+    StreamOrder { stream: SpdyStreamId, last: SpdyStreamId },
 }
 
 #[derive(Debug)]
@@ -95,8 +95,8 @@ pub struct Spdy {
     input: BytesMut,
     output: BytesMut,
     events: VecDeque<SpdyEvent>,
-    streams: BTreeMap<StreamId, StreamState>,
-    last_stream: StreamId,
+    streams: BTreeMap<SpdyStreamId, StreamState>,
+    last_stream: SpdyStreamId,
     inflate: Decompressor,
     deflate: Compressor,
     /// The peer sent SETTINGS or WINDOW_UPDATE, so it implements flow control.
@@ -137,7 +137,7 @@ impl Spdy {
     }
 
     /// Opens a stream. Only clients do this.
-    pub fn open(&mut self, headers: &SpdyHeaders) -> StreamId {
+    pub fn open(&mut self, headers: &SpdyHeaders) -> SpdyStreamId {
         let stream = if self.last_stream == 0 { 1 } else { self.last_stream + 2 };
         self.last_stream = stream;
         let block = self.deflate.compress(headers);
@@ -174,7 +174,7 @@ impl Spdy {
     }
 
     /// Accepts a stream that the peer opened.
-    pub fn accept(&mut self, stream: StreamId) {
+    pub fn accept(&mut self, stream: SpdyStreamId) {
         if self.streams.contains_key(&stream) {
             let block = self.deflate.compress(&SpdyHeaders::default());
             SpdyFrame::SynReply { stream, block }.encode(&mut self.output);
@@ -182,7 +182,7 @@ impl Spdy {
     }
 
     /// Queues data on a stream. Data for a closed or finished stream is dropped.
-    pub fn send(&mut self, stream: StreamId, mut bytes: Bytes) {
+    pub fn send(&mut self, stream: SpdyStreamId, mut bytes: Bytes) {
         let Some(state) = self.streams.get_mut(&stream).filter(|it| !it.finishing) else {
             return;
         };
@@ -194,7 +194,7 @@ impl Spdy {
     }
 
     /// Half-closes a stream.
-    pub fn finish(&mut self, stream: StreamId) {
+    pub fn finish(&mut self, stream: SpdyStreamId) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.finishing = true;
             self.flush(stream);
@@ -202,7 +202,7 @@ impl Spdy {
     }
 
     /// Resets a stream with a SPDY status: 1 protocol error, 3 refused, 5 cancel.
-    pub fn reset(&mut self, stream: StreamId, status: u32) {
+    pub fn reset(&mut self, stream: SpdyStreamId, status: u32) {
         if self.remove_stream(stream) {
             SpdyFrame::RstStream { stream, status }.encode(&mut self.output);
         }
@@ -213,7 +213,7 @@ impl Spdy {
         SpdyFrame::GoAway { last_stream: self.last_stream, status: 0 }.encode(&mut self.output);
     }
 
-    pub fn is_open(&self, stream: StreamId) -> bool {
+    pub fn is_open(&self, stream: SpdyStreamId) -> bool {
         self.streams.contains_key(&stream)
     }
 
@@ -221,7 +221,7 @@ impl Spdy {
         self.streams.len()
     }
 
-    fn remove_stream(&mut self, stream: StreamId) -> bool {
+    fn remove_stream(&mut self, stream: SpdyStreamId) -> bool {
         let Some(state) = self.streams.remove(&stream) else {
             return false;
         };
@@ -270,7 +270,7 @@ impl Spdy {
 
     fn handle_syn_stream(
         &mut self,
-        stream: StreamId,
+        stream: SpdyStreamId,
         block: &[u8],
         finished: bool,
     ) -> Result<(), SpdyError> {
@@ -291,7 +291,7 @@ impl Spdy {
         Ok(())
     }
 
-    fn handle_data(&mut self, stream: StreamId, bytes: Bytes, finished: bool) {
+    fn handle_data(&mut self, stream: SpdyStreamId, bytes: Bytes, finished: bool) {
         let Some(state) = self.streams.get_mut(&stream).filter(|it| !it.finished_by_peer) else {
             return; // Late data for a stream that was reset.
         };
@@ -313,7 +313,7 @@ impl Spdy {
     fn set_initial_credit(&mut self, window: i64) {
         let change = window - self.initial_credit;
         self.initial_credit = window;
-        let ids: Vec<StreamId> = self.streams.keys().copied().collect();
+        let ids: Vec<SpdyStreamId> = self.streams.keys().copied().collect();
         for id in ids {
             if let Some(state) = self.streams.get_mut(&id) {
                 state.credit = state.credit.saturating_add(change);
@@ -323,7 +323,7 @@ impl Spdy {
     }
 
     /// Writes as much of a stream's queued data as the window allows, followed by FIN if it is finishing.
-    fn flush(&mut self, stream: StreamId) {
+    fn flush(&mut self, stream: SpdyStreamId) {
         let Some(state) = self.streams.get_mut(&stream) else {
             return;
         };
@@ -352,7 +352,7 @@ impl Spdy {
         }
     }
 
-    fn remove_if_closed(&mut self, stream: StreamId) {
+    fn remove_if_closed(&mut self, stream: SpdyStreamId) {
         if self.streams.get(&stream).is_some_and(|it| it.finished_by_us && it.finished_by_peer) {
             self.remove_stream(stream);
         }

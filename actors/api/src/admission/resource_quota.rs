@@ -8,7 +8,7 @@
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_store::StoredObject;
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Uid;
-use kactor_protocol::store::{Key, Precondition, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_store::StoredObject;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! Key rotation: which key each Secret ends up with, writes that race with a rotation, and the stored format.
 
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, StoreValue, Write};
 use serde_json::json;
 
 use super::fixture::ApiFixture;
@@ -61,7 +61,7 @@ async fn write_with_replaced_key_cannot_commit() {
     let fixture = ApiFixture::new().await.with_options(options(1));
     let (api, key) = (&fixture.api, secret_key("slow"));
     let (body, flags) = api.keyring().encrypt(api.env(), &key, b"{}").unwrap();
-    let value = Value { storage_version: 1, flags, uid: "u".into(), body };
+    let value = StoreValue { storage_version: 1, flags, uid: "u".into(), body };
     let write = Write::Put { key, precondition: Precondition::Absent, value, expires_at: None };
     let guard = api.keyring().guard_for(std::slice::from_ref(&write)).unwrap();
     rotate(&fixture, RotatedKey::Secrets).await;
@@ -87,7 +87,7 @@ async fn reads_first_format() {
     let fixture = ApiFixture::new().await.with_options(options(1));
     let key = Key::new("kactor.internal", "cluster", "", "keyring").unwrap();
     let body = include_bytes!("keyring.1.bin").as_slice().into();
-    let value = Value { storage_version: 1, flags: 1, uid: "u".into(), body };
+    let value = StoreValue { storage_version: 1, flags: 1, uid: "u".into(), body };
     let write = Write::Put { key, precondition: Precondition::Absent, value, expires_at: None };
     fixture.api.store().propose(Propose::single_write(write), fixture.deadline()).await.unwrap();
     let keys = fixture.api.keyring().current().unwrap();

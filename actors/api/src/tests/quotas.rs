@@ -1,7 +1,7 @@
 //! Tests of ResourceQuota enforcement, including concurrent writes.
 
 use kactor_objects::status::Status;
-use kactor_protocol::store::{Key, Precondition, Propose, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, pod};

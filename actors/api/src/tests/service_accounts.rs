@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kactor_protocol::store::{Key, Precondition, Propose, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, pod};

@@ -39,7 +39,7 @@ fn store(kind: &Kind, mut object: Value) -> (StoredObject, Value) {
     meta::set_resource_version(&mut object, Revision(7));
     let stored = StoredObject {
         key: Key::new(kind.group, kind.resource, "ns", "name").unwrap(),
-        value: store::Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body },
+        value: store::StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body },
         created: Revision(7),
         modified: Revision(7),
         expires_at: None,

@@ -209,7 +209,7 @@ async fn readmit_assigns_new_replica_id_each_time() {
 async fn write_newer(records: &ClusterRecords, key: &Key, body: &str) {
     let uid = records.store.get(key).map_or("new".to_owned().into(), |it| it.value.uid);
     let body = Bytes::from(body.to_owned());
-    let value = Value { storage_version: FORMAT + 1, flags: 0, uid, body };
+    let value = StoreValue { storage_version: FORMAT + 1, flags: 0, uid, body };
     let write =
         Write::Put { key: key.clone(), precondition: Precondition::None, value, expires_at: None };
     records.commit(None, Vec::new(), vec![write], deadline(records)).await.unwrap();
@@ -245,7 +245,7 @@ async fn newer_records_are_preserved_and_errors_name_required_version() {
     // A record that becomes readable again is no longer excluded.
     let body = serde_json::to_vec(&cached_record(&records, "b")).unwrap();
     let uid = records.store.get(&key).unwrap().value.uid;
-    let value = Value { storage_version: FORMAT, flags: 0, uid, body: Bytes::from(body) };
+    let value = StoreValue { storage_version: FORMAT, flags: 0, uid, body: Bytes::from(body) };
     let write = Write::Put { key, precondition: Precondition::None, value, expires_at: None };
     records.commit(None, Vec::new(), vec![write], deadline_at).await.unwrap();
     assert!(records.unreadable_hosts().is_empty());

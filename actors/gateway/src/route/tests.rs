@@ -6,7 +6,7 @@ use super::*;
 
 fn describe(path: &str) -> String {
     match parse_route(path) {
-        Route::Resource { resource, prefixed_watch, rest } => {
+        ApiRoute::Resource { resource, prefixed_watch, rest } => {
             let part = |it: Option<String>| it.unwrap_or_else(|| "-".to_owned());
             let watch = if prefixed_watch { " watch" } else { "" };
             format!(
@@ -20,9 +20,9 @@ fn describe(path: &str) -> String {
                 rest.iter().map(|it| format!(" +{it}")).collect::<String>(),
             )
         }
-        Route::Discovery(it) => format!("{it:?}"),
-        Route::SystemEndpoint(it) => format!("{it:?}"),
-        Route::Unknown => "unknown".to_owned(),
+        ApiRoute::Discovery(it) => format!("{it:?}"),
+        ApiRoute::SystemEndpoint(it) => format!("{it:?}"),
+        ApiRoute::Unknown => "unknown".to_owned(),
     }
 }
 
@@ -80,7 +80,7 @@ fn parses_every_path_form_like_kubernetes() {
 
 #[test]
 fn overlong_path_is_unknown() {
-    assert_eq!(parse_route(&"/a".repeat(100_000)), Route::Unknown);
+    assert_eq!(parse_route(&"/a".repeat(100_000)), ApiRoute::Unknown);
 }
 
 const QUERY: &str = "(limit|watch|continue|dryRun|force|fieldValidation|gracePeriodSeconds|propagationPolicy|resourceVersion|resourceVersionMatch|sendInitialEvents|timeoutSeconds)=(All|Exact|NotOlderThan|Strict|true|-?[0-9]{1,20}|%[0-9a-f]{2}|)";

@@ -4,15 +4,15 @@ use http::header::UPGRADE;
 use http::{Method, Request};
 use kactor_api::{Status, StatusReason};
 
-use crate::route::{Route, SystemEndpoint, UiEndpoint};
+use crate::route::{ApiRoute, SystemEndpoint, UiEndpoint};
 
 /// Marks a request whose response stays in the server.
 #[derive(Clone, Copy)]
 pub(super) struct Subrequest;
 
-pub(super) fn is_sign_in(method: &Method, route: &Route) -> bool {
+pub(super) fn is_sign_in(method: &Method, route: &ApiRoute) -> bool {
     method == Method::POST
-        && *route == Route::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Session))
+        && *route == ApiRoute::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Session))
 }
 
 pub(super) fn forbidden(message: &str) -> Status {
@@ -20,14 +20,14 @@ pub(super) fn forbidden(message: &str) -> Status {
 }
 
 /// A session only reads. It cannot read Secrets, because they hold credentials that would outlive it.
-pub(crate) fn check_session_scope(http: &Request<()>, route: &Route) -> Result<(), Status> {
+pub(crate) fn check_session_scope(http: &Request<()>, route: &ApiRoute) -> Result<(), Status> {
     let headers = http.headers();
     if headers.get("sec-fetch-site").is_some_and(|it| it != "same-origin") {
         return Err(forbidden("a web UI session cannot be used from another site"));
     }
     let is_get = http.method() == Method::GET;
     let is_read = match route {
-        Route::Resource { resource, rest, .. } => {
+        ApiRoute::Resource { resource, rest, .. } => {
             let is_secret = resource.group.is_empty() && resource.resource == "secrets";
             if is_secret && http.extensions().get::<Subrequest>().is_none() {
                 return Err(forbidden("the web UI does not show Secrets; use kubectl"));
@@ -36,11 +36,11 @@ pub(crate) fn check_session_scope(http: &Request<()>, route: &Route) -> Result<(
                 && rest.is_empty()
                 && matches!(resource.subresource.as_deref(), None | Some("log"))
         }
-        Route::SystemEndpoint(
+        ApiRoute::SystemEndpoint(
             SystemEndpoint::Inspect | SystemEndpoint::Ui(UiEndpoint::Session),
         ) => true,
-        Route::Discovery(_)
-        | Route::SystemEndpoint(
+        ApiRoute::Discovery(_)
+        | ApiRoute::SystemEndpoint(
             SystemEndpoint::Status
             | SystemEndpoint::History(None)
             | SystemEndpoint::Ui(UiEndpoint::Why),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kactor_gateway::ApiServerLimits;
 use kactor_protocol::ids::Uid;
-use kactor_protocol::store::{Key, Precondition, Propose, Value as StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use serde_json::{Value, json};
 

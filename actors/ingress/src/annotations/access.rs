@@ -7,7 +7,7 @@ use http::{HeaderName, Method, Uri};
 use super::References;
 use super::reader::Reader;
 use super::values::{self, ExpectedFormat, Parsed};
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 use crate::passwords::{PasswordHash, SUPPORTED_HASHES};
 use crate::route_table::{
     Backend, BackendTls, BackendTrust, BasicAuth, ClientValidation, ClientValidationMode,
@@ -45,7 +45,7 @@ pub(super) fn secret(
     reader: &mut Reader<'_>,
     annotation: &str,
     references: &mut dyn References,
-) -> Option<ObjectData> {
+) -> Option<ReferencedData> {
     let name = reader.strict(annotation, |it| values::secret_name(it, references.namespace()))?;
     let data = references.secret(name);
     if data.is_none() {

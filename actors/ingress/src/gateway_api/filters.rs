@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::backends::BackendResolver;
 use super::fields::RestrictingField;
 use crate::route_table::{
-    Backend, Cors, CorsDialect, HeaderChanges, Mirror, PathRewrite, Redirect, Route,
+    Backend, Cors, CorsDialect, HeaderChanges, PathRewrite, Redirect, RequestMirror, Route,
 };
 
 /// Headers that determine message framing. Changing them would allow request smuggling.
@@ -75,7 +75,7 @@ pub(super) fn apply_filter(
         "RequestMirror" => {
             let config = &filter["requestMirror"];
             let numerator = number(config, "/percent").or(number(config, "/fraction/numerator"));
-            route.mirrors.push(Mirror {
+            route.mirrors.push(RequestMirror {
                 backend: resolver.resolve(&config["backendRef"]),
                 numerator: numerator.unwrap_or(100),
                 denominator: number(config, "/fraction/denominator").unwrap_or(100).max(1),

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::translation::{GROUP, GatewayInputs, Translation};
 use crate::conditions::DesiredCondition;
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 use crate::route_table::KeyPair;
 
 /// The kind and namespace of the object that has a reference.
@@ -125,7 +125,8 @@ pub(super) fn resolve_ca_bundle(
         let reference = Reference::parse(translation.inputs, from, value, &["ConfigMap", "Secret"]);
         let bundle = reference.and_then(|reference| {
             let data = reference.key().and_then(|it| translation.read_data(&it));
-            data.and_then(ObjectData::ca_bundle).ok_or_else(|| reference.unusable("usable ca.crt"))
+            data.and_then(ReferencedData::ca_bundle)
+                .ok_or_else(|| reference.unusable("usable ca.crt"))
         });
         match bundle {
             Ok(bundle) => bundles.push(bundle),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::translation::GROUP;
 use super::*;
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 use crate::route_table::{BackendProtocol, Entrypoint, Route, RouteRequest, RouteTable};
 
 mod attachment;
@@ -61,15 +61,15 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
         let object = ApiObject { key, value, created: Timestamp::from_seconds(age) };
         by_resource.entry(*resource).or_default().push(object);
     }
-    let certificate = ObjectData::with_certificate(&["one.test"]);
+    let certificate = ReferencedData::with_certificate(&["one.test"]);
     let malformed = ["tls.crt", "tls.key", "ca.crt"].map(|it| (it.to_owned(), "text".to_owned()));
     let data = [
         ("secrets", "default", "cert", certificate.clone()),
-        ("secrets", "default", "second", ObjectData::with_certificate(&["two.test"])),
-        ("secrets", "default", "malformed", ObjectData::new(malformed.clone())),
+        ("secrets", "default", "second", ReferencedData::with_certificate(&["two.test"])),
+        ("secrets", "default", "malformed", ReferencedData::new(malformed.clone())),
         ("secrets", "shop", "cert", certificate.clone()),
         ("configmaps", "default", "ca", certificate.clone()),
-        ("configmaps", "default", "malformed", ObjectData::new(malformed)),
+        ("configmaps", "default", "malformed", ReferencedData::new(malformed)),
         ("configmaps", "shop", "ca", certificate),
     ];
     let data = BTreeMap::from(data.map(|it| (Key::new("", it.0, it.1, it.2).unwrap(), it.3)));

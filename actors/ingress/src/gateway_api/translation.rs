@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::dedicated::DedicatedOutput;
 use crate::conditions::{DesiredCondition, conditions};
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 use crate::route_limits::RouteTotals;
 use crate::route_table::{BackendProtocol, Entrypoint, PassthroughRoute, Route};
 
@@ -30,7 +30,7 @@ pub(crate) struct GatewayInputs<'a> {
     /// The objects of each resource, oldest first.
     pub objects: BTreeMap<&'static str, Vec<ApiObject<'a>>>,
     /// The content of the Secrets and ConfigMaps that the previous translation listed in `data_keys`.
-    pub data: &'a BTreeMap<Key, ObjectData>,
+    pub data: &'a BTreeMap<Key, ReferencedData>,
     pub open_entrypoints: &'a BTreeSet<Entrypoint>,
     pub http_port: u16,
     pub https_port: u16,
@@ -118,7 +118,7 @@ pub(super) struct Translation<'a> {
 
 impl<'a> Translation<'a> {
     /// Returns the content of a Secret or ConfigMap, and records the dependency on it.
-    pub fn read_data(&mut self, key: &Key) -> Option<&'a ObjectData> {
+    pub fn read_data(&mut self, key: &Key) -> Option<&'a ReferencedData> {
         self.output.data_keys.insert(key.clone());
         self.inputs.data.get(key)
     }

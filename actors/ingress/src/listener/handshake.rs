@@ -18,7 +18,7 @@ use crate::proxy::{ActiveConfig, TlsDecision};
 use crate::route_table::{BackendProtocol, Entrypoint, is_in_networks};
 use crate::sockets;
 use crate::tls::TlsClientIdentity;
-use crate::upstreams::{Endpoint, Stream, connect};
+use crate::upstreams::{Stream, UpstreamEndpoint, connect};
 use crate::write_batcher::WriteBatcher;
 
 /// Maximum size of a PROXY protocol header or a ClientHello.
@@ -100,7 +100,7 @@ async fn negotiate(
         TlsDecision::Passthrough(addresses) => {
             let mut error = io::Error::other("no endpoint serves the server name");
             for address in addresses {
-                let endpoint = Endpoint {
+                let endpoint = UpstreamEndpoint {
                     address,
                     protocol: BackendProtocol::Http1,
                     tls: None,

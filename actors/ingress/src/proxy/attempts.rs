@@ -23,7 +23,9 @@ use super::request::is_safe_path;
 use super::response::AttemptTimer;
 use crate::request_body::{RequestBody, Upload};
 use crate::route_table::{BackendProtocol, Route, Timeouts};
-use crate::upstreams::{ConnectionChoice, Endpoint, UpstreamBody, UpstreamError, Upstreams};
+use crate::upstreams::{
+    ConnectionChoice, UpstreamBody, UpstreamEndpoint, UpstreamError, Upstreams,
+};
 
 /// The head of a request for a backend, in either HTTP version.
 #[derive(Clone)]
@@ -155,7 +157,7 @@ impl<'a> Attempts<'a> {
         loop {
             let (address, tls) = (backend.endpoints[index], state.tls.as_deref());
             let endpoint =
-                Endpoint { address, protocol, tls, connect_timeout: self.timeouts.connect };
+                UpstreamEndpoint { address, protocol, tls, connect_timeout: self.timeouts.connect };
             let (copy, mut timer) = (copy_for_retry(&request), self.start_timer());
             let mut sent = pin!(self.upstreams.send(endpoint, choice, request));
             let result = poll_fn(|context| match sent.as_mut().poll(context) {

@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
-use crate::listener::Listener;
+use crate::listener::ProxyListener;
 use crate::route_table::{
     Backend, BackendProtocol, Entrypoint, HeaderChanges, HostMatch, KeyPair, PathMatch,
     PathRewrite, Route,
@@ -97,14 +97,14 @@ fn route(endpoints: Vec<SocketAddr>, protocol: BackendProtocol) -> Route {
 }
 
 /// Starts a plaintext proxy with one route.
-fn start_proxy(env: &Env, route: Route) -> Listener {
+fn start_proxy(env: &Env, route: Route) -> ProxyListener {
     let proxy = IngressProxy::new(env).unwrap();
     proxy.set_config(ProxyConfig {
         routes: vec![(Entrypoint::Http, route)],
         ..ProxyConfig::default()
     });
     let socket = std::net::TcpListener::bind(loopback(0)).unwrap();
-    Listener::serve(env, socket, Entrypoint::Http, &proxy).unwrap()
+    ProxyListener::serve(env, socket, Entrypoint::Http, &proxy).unwrap()
 }
 
 fn get(path: &str) -> http::request::Builder {
@@ -126,7 +126,7 @@ where
 
 async fn send_request(
     env: &Env,
-    listener: &Listener,
+    listener: &ProxyListener,
     request: http::request::Builder,
 ) -> (u16, String) {
     request_over(env, TcpStream::connect(listener.address()).await.unwrap(), request).await
@@ -277,7 +277,7 @@ fn swaps_certificate_under_load_without_losing_requests() {
         let proxy = IngressProxy::new(&env).unwrap();
         let route = route(vec![backend(&env).await], BackendProtocol::Http1);
         let socket = std::net::TcpListener::bind(loopback(0)).unwrap();
-        let listener = Listener::serve(&env, socket, Entrypoint::Https, &proxy).unwrap();
+        let listener = ProxyListener::serve(&env, socket, Entrypoint::Https, &proxy).unwrap();
         let (address, (old, first), (new, second)) =
             (listener.address(), certificate(), certificate());
         let install = |it| {

@@ -21,7 +21,7 @@ use super::{
 use crate::annotations::{
     self, AnnotationProblem, HttpsRedirect, IngressOptions, NGINX_PREFIX, References,
 };
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
 use crate::route_table::{
     Backend, BackendTls, BackendTrust, Canary, Entrypoint, HostMatch, PassthroughRoute, PathMatch,
@@ -106,7 +106,7 @@ impl References for IngressBuilder<'_> {
         self.inputs.cluster_domain
     }
 
-    fn secret(&mut self, name: &str) -> Option<ObjectData> {
+    fn secret(&mut self, name: &str) -> Option<ReferencedData> {
         let key = Key::new("", "secrets", self.key.namespace(), name).ok()?;
         self.routing.read_data(self.inputs, key).cloned()
     }
@@ -427,7 +427,7 @@ impl IngressBuilder<'_> {
             }
             let Ok(secret) = Key::new("", "secrets", self.key.namespace(), name) else { continue };
             let data = self.routing.read_data(self.inputs, secret.clone());
-            let Some(key_pair) = data.and_then(ObjectData::key_pair) else {
+            let Some(key_pair) = data.and_then(ReferencedData::key_pair) else {
                 let message = format!(
                     "secret {name:?} has no usable certificate and key (tls.crt, tls.key); clients get a different certificate"
                 );

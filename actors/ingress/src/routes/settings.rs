@@ -7,7 +7,7 @@ use kactor_view::events::{EventSeverity, ObjectEvent};
 
 use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::config::ProxySettings;
-use crate::object_data::ObjectData;
+use crate::object_data::ReferencedData;
 
 #[derive(Debug, Default)]
 pub(super) struct Settings {
@@ -22,7 +22,7 @@ pub(super) fn key() -> Key {
 }
 
 /// An invalid entry is ignored with a warning. Each default is the one that trusts nobody.
-pub(super) fn parse(data: Option<&ObjectData>) -> Settings {
+pub(super) fn parse(data: Option<&ReferencedData>) -> Settings {
     let mut settings = Settings::default();
     for (name, value) in data.iter().flat_map(|it| it.entries()) {
         if let Err(expected) = settings.set(name, value.trim()) {

@@ -40,7 +40,10 @@ fn build_routing(resources: &[(&'static str, Value)], certificates: &[&str]) -> 
         objects.put(resource, items.as_array().unwrap().clone());
     }
     let certificates = certificates.iter().map(|it| {
-        (fixture::key_of(&format!("secret/{it}")), ObjectData::with_certificate(&["*.example.com"]))
+        (
+            fixture::key_of(&format!("secret/{it}")),
+            ReferencedData::with_certificate(&["*.example.com"]),
+        )
     });
     build(&RoutingInputs {
         cache: cluster.cache(),

@@ -7,7 +7,7 @@ use http::HeaderValue;
 
 use super::backend::{MockBackend, reply};
 use super::harness::{Cluster, Site, exchange, loopback, request, run};
-use crate::route_table::{Backend, BackendProtocol, Mirror};
+use crate::route_table::{Backend, BackendProtocol, RequestMirror};
 
 async fn count_backends(
     site: &Site,
@@ -345,7 +345,7 @@ fn mirrors_get_a_copy_and_backends_their_own_headers() {
         let route = &mut config.routes[0].1;
         let backend = Backend::new(1, vec![loopback(mirror.port)], BackendProtocol::Http1);
         route.mirrors = [1, 0]
-            .map(|numerator| Mirror { backend: backend.clone(), numerator, denominator: 1 })
+            .map(|numerator| RequestMirror { backend: backend.clone(), numerator, denominator: 1 })
             .into();
         let header = ("x-version".parse().unwrap(), HeaderValue::from_static("2"));
         route.backends[0].request_headers.set.push(header.clone());

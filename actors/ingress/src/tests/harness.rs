@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use super::backend::{Message, to_latin1};
 use crate::annotations::NGINX_PREFIX;
 use crate::routes::{self, CONTROLLER, IngressPorts, Routing, RoutingInputs, RoutingObjects};
-use crate::{Entrypoint, IngressProxy, Listener, ObjectData, ProxyConfig};
+use crate::{Entrypoint, IngressProxy, ProxyConfig, ProxyListener, ReferencedData};
 
 pub const EXECUTOR: Executor = Executor::Gateway(0);
 /// The address of every endpoint. Routes never lead to loopback, so `Site` replaces it in the finished configuration.
@@ -47,7 +47,7 @@ pub struct Cluster {
     /// In the format of `kactor_view::fixture`.
     pub fixture: String,
     ingresses: Vec<Value>,
-    data: BTreeMap<Key, ObjectData>,
+    data: BTreeMap<Key, ReferencedData>,
     pub adopted_classes: Vec<String>,
     pub cluster_domain: Option<&'static str>,
 }
@@ -140,14 +140,16 @@ impl Cluster {
     }
 }
 
-fn object_data(entries: &[(&str, &str)]) -> ObjectData {
-    ObjectData::new(entries.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())))
+fn object_data(entries: &[(&str, &str)]) -> ReferencedData {
+    ReferencedData::new(
+        entries.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())),
+    )
 }
 
 pub struct Site {
     pub proxy: Arc<IngressProxy>,
-    pub http: Listener,
-    pub https: Listener,
+    pub http: ProxyListener,
+    pub https: ProxyListener,
 }
 
 impl Site {
@@ -155,7 +157,7 @@ impl Site {
         let proxy = IngressProxy::new(env).unwrap();
         proxy.set_config(config);
         let [http, https] = Entrypoint::ALL.map(|it| {
-            Listener::serve(env, std::net::TcpListener::bind(loopback(0)).unwrap(), it, &proxy)
+            ProxyListener::serve(env, std::net::TcpListener::bind(loopback(0)).unwrap(), it, &proxy)
                 .unwrap()
         });
         Self { proxy, http, https }

@@ -44,7 +44,8 @@ impl BackendConnector {
             BackendTrust::Unverified => None,
         };
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Verifier { roots, alt_names: tls.subject_alt_names.clone(), algorithms };
+        let verifier =
+            BackendVerifier { roots, alt_names: tls.subject_alt_names.clone(), algorithms };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()
@@ -83,7 +84,7 @@ impl BackendConnector {
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct BackendVerifier {
     /// `None` accepts every certificate.
     roots: Option<Arc<RootCertStore>>,
     alt_names: Vec<SubjectAltName>,
@@ -96,7 +97,7 @@ fn has_uri(certificate: &CertificateDer<'_>, uri: &str) -> bool {
     names.value.general_names.contains(&GeneralName::URI(uri))
 }
 
-impl ServerCertVerifier for Verifier {
+impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,

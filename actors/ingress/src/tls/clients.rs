@@ -22,7 +22,7 @@ use crate::url_template::escape;
 /// differently cannot be resumed with it.
 pub(crate) struct ClientValidator {
     pub config: TlsConfig,
-    verifier: Arc<Verifier>,
+    verifier: Arc<ClientVerifier>,
 }
 
 impl ClientValidator {
@@ -33,7 +33,7 @@ impl ClientValidator {
         let roots = Arc::new(parse_roots(&validation.ca_bundle)?);
         let builder =
             WebPkiClientVerifier::builder_with_provider(roots, Arc::new(ring::default_provider()));
-        let verifier = Arc::new(Verifier {
+        let verifier = Arc::new(ClientVerifier {
             chains: builder.build().map_err(|_| IngressTlsError::InvalidBundle)?,
             mode: validation.mode,
             intermediates_max: validation.intermediates_max.map_or(usize::MAX, usize::from),
@@ -60,13 +60,13 @@ impl ClientValidator {
 }
 
 #[derive(Debug)]
-struct Verifier {
+struct ClientVerifier {
     chains: Arc<dyn ClientCertVerifier>,
     mode: ClientValidationMode,
     intermediates_max: usize,
 }
 
-impl Verifier {
+impl ClientVerifier {
     fn verify_chain(
         &self,
         leaf: &CertificateDer<'_>,
@@ -78,7 +78,7 @@ impl Verifier {
     }
 }
 
-impl ClientCertVerifier for Verifier {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.mode == ClientValidationMode::Required
     }

@@ -24,7 +24,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
 /// One endpoint of a backend, and how to connect to it.
 #[derive(Clone, Copy)]
-pub(crate) struct Endpoint<'a> {
+pub(crate) struct UpstreamEndpoint<'a> {
     pub address: SocketAddr,
     pub protocol: BackendProtocol,
     pub tls: Option<&'a BackendConnector>,
@@ -34,7 +34,7 @@ pub(crate) struct Endpoint<'a> {
 pub(crate) async fn connect(
     env: &Env,
     batcher: &WriteBatcher,
-    endpoint: Endpoint<'_>,
+    endpoint: UpstreamEndpoint<'_>,
 ) -> io::Result<Box<dyn Stream>> {
     let connected = pin!(async {
         let stream = TcpStream::connect(endpoint.address).await?;

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::ChildStdin;
 
-use super::{BoxFuture, Command, ProcessOutput, Processes};
+use super::{BoxFuture, ProcessOutput, ProcessSpec, Processes};
 
 pub(crate) struct HostProcesses;
 
@@ -26,7 +26,7 @@ impl Processes for HostProcesses {
         std::process::id()
     }
 
-    fn spawn_detached(&self, command: &Command) -> io::Result<u32> {
+    fn spawn_detached(&self, command: &ProcessSpec) -> io::Result<u32> {
         let (pid_reader, pid_writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
         let mut builder = std::process::Command::new(&command.program);
         builder.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
@@ -49,7 +49,7 @@ impl Processes for HostProcesses {
 
     fn run(
         &self,
-        command: &Command,
+        command: &ProcessSpec,
         input: Vec<u8>,
         output_bytes_max: usize,
     ) -> BoxFuture<io::Result<ProcessOutput>> {
@@ -60,7 +60,7 @@ impl Processes for HostProcesses {
 }
 
 async fn run(
-    command: Command,
+    command: ProcessSpec,
     input: Vec<u8>,
     output_bytes_max: usize,
 ) -> io::Result<ProcessOutput> {

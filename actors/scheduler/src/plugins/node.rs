@@ -188,13 +188,13 @@ struct AddedTerm {
 #[serde(deny_unknown_fields)]
 struct AddedRequirement {
     key: String,
-    operator: Operator,
+    operator: NodeSelectorOperator,
     #[serde(default)]
     values: Vec<String>,
 }
 
 #[derive(Deserialize, Serialize)]
-enum Operator {
+enum NodeSelectorOperator {
     In,
     NotIn,
     Exists,

@@ -106,7 +106,7 @@ struct DataplaneProcess {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ExitReason {
+enum DataplaneExit {
     Replaced,
     Terminated,
     /// The data directory or the run directory was deleted.
@@ -143,8 +143,8 @@ impl DataplaneProcess {
         let listener = self.start().await?;
         let reason = tokio::select! {
             biased;
-            () = self.is_replaced.notified() => ExitReason::Replaced,
-            _ = terminate.recv() => ExitReason::Terminated,
+            () = self.is_replaced.notified() => DataplaneExit::Replaced,
+            _ = terminate.recv() => DataplaneExit::Terminated,
             reason = self.maintain() => reason,
             never = self.serve_control(listener) => match never {},
             never = self.trim_heaps() => match never {},
@@ -154,13 +154,13 @@ impl DataplaneProcess {
         standby.dismiss();
         tracing::info!(?reason, "the dataplane is stopping");
         match reason {
-            ExitReason::Replaced => tokio::select! {
+            DataplaneExit::Replaced => tokio::select! {
                 biased;
                 () = self.drain(HANDOVER_LINGER, HANDOVER_GRACE) => {}
                 _ = terminate.recv() => {}
                 () = self.wait_until_removed() => {}
             },
-            ExitReason::Terminated => {
+            DataplaneExit::Terminated => {
                 // The states are encoded here, before the drain drops them.
                 let files = [StateFile::Zone, StateFile::Ingress].into_iter();
                 let files = files.filter(|it| self.unsaved(*it).exist.get());
@@ -172,12 +172,12 @@ impl DataplaneProcess {
                 }
             }
             // A new kactor may already use the run directory if the data directory was recreated.
-            ExitReason::Removed if self.paths.data_dir_inode().is_err() => {
+            DataplaneExit::Removed if self.paths.data_dir_inode().is_err() => {
                 self.paths.remove_run_dir()?;
             }
             // That kactor would neither update the files nor purge them.
-            ExitReason::RolledBack => self.paths.remove_all()?,
-            ExitReason::Removed | ExitReason::Unused => {}
+            DataplaneExit::RolledBack => self.paths.remove_all()?,
+            DataplaneExit::Removed | DataplaneExit::Unused => {}
         }
         Ok(())
     }
@@ -304,18 +304,18 @@ impl DataplaneProcess {
     }
 
     /// Retries failed listeners and rotates the log, until the process has no reason to run.
-    async fn maintain(&self) -> ExitReason {
+    async fn maintain(&self) -> DataplaneExit {
         loop {
             self.env.sleep(MAINTENANCE_INTERVAL).await;
             if self.is_removed() {
-                return ExitReason::Removed;
+                return DataplaneExit::Removed;
             }
             if self.dir.is_running_kactor_without_dataplane() {
-                return ExitReason::RolledBack;
+                return DataplaneExit::RolledBack;
             }
             let has_state = self.dns.borrow().zone().is_some() || self.ingress.spec().is_some();
             if !has_state && self.env.monotonic() > self.last_request_at.get() + UNUSED_TIMEOUT {
-                return ExitReason::Unused;
+                return DataplaneExit::Unused;
             }
             self.dns.borrow_mut().maintain();
             self.ingress.open_listeners();

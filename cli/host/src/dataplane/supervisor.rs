@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use kactor_ingress::{IngressSpec, ListenerStatus, ProxyHandle};
 use kactor_network::network::{NodeNetwork, ZoneFeed};
-use kactor_runtime::env::{BoxFuture, Command, Env};
+use kactor_runtime::env::{BoxFuture, Env, ProcessSpec};
 use kactor_runtime::watch;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -148,7 +148,7 @@ impl Supervisor {
         self.paths.create_run_dir()?;
         let data_dir =
             self.paths.data_dir.to_str().context("the data directory's path is not UTF-8")?;
-        let pid = self.env.processes.spawn_detached(&Command {
+        let pid = self.env.processes.spawn_detached(&ProcessSpec {
             program: OWN_EXECUTABLE.into(),
             args: [COMMAND, "--data-dir", data_dir].map(str::to_owned).into(),
             env: Vec::new(),

@@ -11,7 +11,7 @@ use kactor_api::parse_go_duration;
 use kactor_drivers::RegistryAuth;
 use kactor_images::keyring::image_matches;
 use kactor_images::{ImageReference, PullKeyring};
-use kactor_runtime::env::{Command, Env};
+use kactor_runtime::env::{Env, ProcessSpec};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -89,7 +89,7 @@ pub(super) struct CredentialProvider {
     match_images: Vec<String>,
     default_cache_duration: Duration,
     api_version: String,
-    command: Command,
+    command: ProcessSpec,
     /// Each response with its expiry. The lock is held while the plugin runs, so that replicas share one run.
     cache: futures::lock::Mutex<BTreeMap<CacheKey, (Duration, PullKeyring)>>,
 }
@@ -160,7 +160,7 @@ impl CredentialProvider {
             match_images: entry.match_images,
             default_cache_duration,
             api_version: entry.api_version,
-            command: Command { program, args: entry.args.unwrap_or_default(), env, dir: None },
+            command: ProcessSpec { program, args: entry.args.unwrap_or_default(), env, dir: None },
             cache: futures::lock::Mutex::default(),
         })
     }

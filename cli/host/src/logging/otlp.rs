@@ -22,8 +22,8 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::fields::JsonFields;
 use super::otlp_messages::{
-    ExportTraceServiceRequest, KeyValue, Resource, ResourceSpans, SPAN_KIND_INTERNAL,
-    SPAN_KIND_SERVER, STATUS_CODE_ERROR, Scalar, ScopeSpans, Span, Status,
+    AttributeValue, ExportTraceServiceRequest, OtlpAttribute, OtlpResource, ResourceSpans,
+    SPAN_KIND_INTERNAL, SPAN_KIND_SERVER, STATUS_CODE_ERROR, ScopeSpans, Span, SpanStatus,
 };
 
 const ROOT_SPAN: &str = "http_request";
@@ -85,17 +85,18 @@ pub fn start(env: &Env, endpoint: Url, sample_ratio: f64, node: &str) -> anyhow:
     Ok(())
 }
 
-fn resource(node: &str) -> Resource {
+fn resource(node: &str) -> OtlpResource {
     let attributes = [
         ("service.name", "kactor"),
         ("service.version", env!("CARGO_PKG_VERSION")),
         ("k8s.node.name", node),
     ];
-    let attributes = attributes.map(|(key, it)| KeyValue::new(key, Scalar::String(it.to_owned())));
-    Resource { attributes: attributes.into() }
+    let attributes =
+        attributes.map(|(key, it)| OtlpAttribute::new(key, AttributeValue::String(it.to_owned())));
+    OtlpResource { attributes: attributes.into() }
 }
 
-fn encode(resource: &Resource, spans: Vec<Span>) -> Vec<u8> {
+fn encode(resource: &OtlpResource, spans: Vec<Span>) -> Vec<u8> {
     let (resource, scope_spans) = (Some(resource.clone()), vec![ScopeSpans { spans }]);
     let resource_spans = vec![ResourceSpans { resource, scope_spans }];
     ExportTraceServiceRequest { resource_spans }.encode_to_vec()
@@ -110,7 +111,7 @@ impl SpanRecorder {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn export_forever(&self, client: reqwest::Client, endpoint: Url, resource: Resource) {
+    async fn export_forever(&self, client: reqwest::Client, endpoint: Url, resource: OtlpResource) {
         let (mut n_lost, mut next_warning) = (0, Duration::ZERO);
         loop {
             self.env.sleep(EXPORT_INTERVAL).await;
@@ -172,7 +173,7 @@ fn to_message(name: &str, span: OpenSpan, ended_at: Duration, random_id: u64) ->
         start_time_unix_nano: nanoseconds(started_at),
         end_time_unix_nano: nanoseconds(ended_at),
         attributes: fields.iter().filter_map(|(key, value)| attribute(key, value)).collect(),
-        status: is_error.then_some(Status { code: STATUS_CODE_ERROR }),
+        status: is_error.then_some(SpanStatus { code: STATUS_CODE_ERROR }),
     }
 }
 
@@ -181,7 +182,7 @@ fn truncate(text: &str) -> String {
 }
 
 /// Uses the names of OpenTelemetry's semantic conventions where there are any.
-fn attribute(field: &str, value: &Value) -> Option<KeyValue> {
+fn attribute(field: &str, value: &Value) -> Option<OtlpAttribute> {
     let key = match field {
         "trace" => return None,
         "path" => "url.path",
@@ -191,10 +192,10 @@ fn attribute(field: &str, value: &Value) -> Option<KeyValue> {
         _ => &format!("kactor.{field}"),
     };
     let value = match value.as_i64() {
-        Some(number) => Scalar::Int(number),
-        None => Scalar::String(truncate(value.as_str().filter(|it| !it.is_empty())?)),
+        Some(number) => AttributeValue::Int(number),
+        None => AttributeValue::String(truncate(value.as_str().filter(|it| !it.is_empty())?)),
     };
-    Some(KeyValue::new(key, value))
+    Some(OtlpAttribute::new(key, value))
 }
 
 pub(super) fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use kactor_cluster::unreadable::UnreadableError;
 use kactor_network::cni::{self, CniRunner, CniSettings};
 use kactor_network::links;
-use kactor_runtime::env::{Command, Env};
+use kactor_runtime::env::{Env, ProcessSpec};
 use serde_json::Value;
 
 use crate::blocking::block_on;
@@ -139,7 +139,7 @@ async fn enable_bridge_netfilter(env: &Env) {
     if links::enable_bridge_netfilter().is_ok() {
         return;
     }
-    let modprobe = Command {
+    let modprobe = ProcessSpec {
         program: "modprobe".into(),
         args: vec!["br_netfilter".to_owned()],
         env: Vec::new(),

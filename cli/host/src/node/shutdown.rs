@@ -13,7 +13,7 @@ use std::time::Duration;
 use kactor_agent::shutdown::{ShutdownPeriods, UnfinishedShutdown, terminate_pods};
 use kactor_agent::start::AGENT;
 use kactor_runtime::ActorSystem;
-use kactor_runtime::env::{Command, Env};
+use kactor_runtime::env::{Env, ProcessSpec};
 
 /// How long systemd may take to respond.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ pub async fn terminate_pods_on_host_shutdown(
 
 async fn is_host_stopping(env: &Env) -> Result<bool, String> {
     let args = vec!["is-system-running".to_owned()];
-    let command = Command { program: "systemctl".into(), args, env: Vec::new(), dir: None };
+    let command = ProcessSpec { program: "systemctl".into(), args, env: Vec::new(), dir: None };
     let output = tokio::select! {
         biased;
         output = env.processes.run(&command, Vec::new(), 1024) => output.map_err(|it| it.to_string())?,

@@ -13,7 +13,7 @@ use kactor_protocol::upgrade::{
     BINARY_BYTES_MAX, BinaryInfo, TRIAL_SECONDS_MAX, UpgradeError, UpgradeReply, UpgradeRequest,
     UpgradeStatus,
 };
-use kactor_runtime::env::{Command, Executor};
+use kactor_runtime::env::{Executor, ProcessSpec};
 use kactor_runtime::{ActorSystem, watch};
 
 use super::executable::{self, InstallPaths, RUNNING, open};
@@ -266,7 +266,7 @@ impl Installer {
     async fn run_check(&self, staged: &Path) -> anyhow::Result<BinaryInfo> {
         let env = self.system.env();
         let args = [CHECK_COMMAND.to_owned()].into_iter().chain(std::env::args().skip(1)).collect();
-        let command = Command { program: staged.to_owned(), args, env: Vec::new(), dir: None };
+        let command = ProcessSpec { program: staged.to_owned(), args, env: Vec::new(), dir: None };
         let output = loop {
             match env.processes.run(&command, Vec::new(), CHECK_OUTPUT_BYTES_MAX).await {
                 // A child that was forked during a write has the file open until it calls exec.

@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn line_inherits_the_flags_that_its_command_has() {
         let cli = Cli::parse_from(["kactor", "repl", "--context=c", "-n", "shop", "-o", "json"]);
-        let crate::flags::Command::Repl(args) = cli.command else { panic!("expected `repl`") };
+        let crate::flags::CliCommand::Repl(args) = cli.command else { panic!("expected `repl`") };
         let grammar = Grammar::new();
         for (line, expected) in [
             ("actors --host '*'", "actors|--host|*|--context=c|--namespace=shop|--output=json"),

@@ -121,13 +121,13 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::flags::{Cli, Command};
+    use crate::flags::{Cli, CliCommand};
     use kactor_host::data_dir::store_swap::reset_to_single_host;
 
     fn up_args(flags: &[&str]) -> UpArgs {
         let flags = ["kactor", "up"].iter().chain(flags);
         match Cli::parse_from(flags).command {
-            Command::Up(args) => args,
+            CliCommand::Up(args) => args,
             _ => unreachable!("the command is `up`"),
         }
     }

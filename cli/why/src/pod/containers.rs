@@ -8,7 +8,7 @@ use crate::finding::Finding;
 use crate::object::{kubectl_name, message, title};
 
 /// A container's spec and status.
-struct Container<'a> {
+struct ContainerView<'a> {
     pod: &'a Value,
     spec: &'a Value,
     status: &'a Value,
@@ -16,7 +16,7 @@ struct Container<'a> {
 }
 
 /// Returns the containers that have a status, in the order in which they start.
-fn containers(pod: &Value) -> Vec<Container<'_>> {
+fn containers(pod: &Value) -> Vec<ContainerView<'_>> {
     let lists = [
         ("spec.initContainers", "status.initContainerStatuses", true),
         ("spec.containers", "status.containerStatuses", false),
@@ -25,13 +25,13 @@ fn containers(pod: &Value) -> Vec<Container<'_>> {
     for (specs, statuses, is_init) in lists {
         for spec in json::list(pod, specs) {
             let status = json::list(pod, statuses).iter().find(|it| it["name"] == spec["name"]);
-            containers.extend(status.map(|status| Container { pod, spec, status, is_init }));
+            containers.extend(status.map(|status| ContainerView { pod, spec, status, is_init }));
         }
     }
     containers
 }
 
-impl Container<'_> {
+impl ContainerView<'_> {
     fn name(&self) -> &str {
         json::text(self.spec, "name")
     }
@@ -111,7 +111,7 @@ pub(super) async fn explain_failure(cluster: &Cluster<'_>, pod: &Value) -> Optio
     None
 }
 
-async fn explain_pull(cluster: &Cluster<'_>, container: &Container<'_>) -> Finding {
+async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> Finding {
     let image = json::text(container.spec, "image");
     // While the node backs off, only the Event may still have the registry's error.
     let events = cluster.events(container.pod).await;
@@ -133,7 +133,11 @@ async fn explain_pull(cluster: &Cluster<'_>, container: &Container<'_>) -> Findi
     Finding::problem(format!("{} cannot get its image {image}: {error}.", container.title()), fix)
 }
 
-async fn explain_exit(cluster: &Cluster<'_>, container: &Container<'_>, exit: &Value) -> Finding {
+async fn explain_exit(
+    cluster: &Cluster<'_>,
+    container: &ContainerView<'_>,
+    exit: &Value,
+) -> Finding {
     let this = container.title();
     let code = exit["exitCode"].as_i64().unwrap_or_default();
     match json::text(exit, "reason") {
@@ -220,7 +224,7 @@ pub(super) async fn explain_running(cluster: &Cluster<'_>, pod: &Value) -> Optio
 
 fn last_probe_failure<'a>(
     events: &'a [Value],
-    container: &Container<'_>,
+    container: &ContainerView<'_>,
     kind: &str,
 ) -> Option<&'a str> {
     let field_path = format!("{{{}}}", container.name());

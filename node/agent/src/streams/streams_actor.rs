@@ -68,7 +68,7 @@ pub struct StreamRoutes {
     pub local: Option<ControlRecipients>,
 }
 
-pub struct StreamsActor {
+pub struct NodeStreamsActor {
     routes: StreamRoutes,
     pod_streams: Arc<dyn PodStreams>,
     kubelet: Arc<dyn KubeletConnector>,
@@ -96,7 +96,7 @@ struct StreamCopier {
     windows: [SendWindow; 2],
 }
 
-impl StreamsActor {
+impl NodeStreamsActor {
     pub fn new(
         pod_streams: Arc<dyn PodStreams>,
         kubelet: Arc<dyn KubeletConnector>,
@@ -320,11 +320,11 @@ async fn copy_input(
     // Dropping the writer sends EOF.
 }
 
-impl Actor for StreamsActor {
+impl Actor for NodeStreamsActor {
     type Context = Context<Self>;
 }
 
-impl Inspect for StreamsActor {
+impl Inspect for NodeStreamsActor {
     const KIND: &'static str = "NodeStreams";
 
     fn state(&self) -> Value {
@@ -332,7 +332,7 @@ impl Inspect for StreamsActor {
     }
 }
 
-impl Handler<Ask<OpenStream>> for StreamsActor {
+impl Handler<Ask<OpenStream>> for NodeStreamsActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<OpenStream>, ctx: &mut Context<Self>) {
@@ -372,7 +372,7 @@ impl Handler<Ask<OpenStream>> for StreamsActor {
     }
 }
 
-impl Handler<Tell<StreamData>> for StreamsActor {
+impl Handler<Tell<StreamData>> for NodeStreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<StreamData>, ctx: &mut Context<Self>) {
@@ -385,7 +385,7 @@ impl Handler<Tell<StreamData>> for StreamsActor {
     }
 }
 
-impl StreamsActor {
+impl NodeStreamsActor {
     /// Returns the stream if the message comes from its opener.
     fn stream_opened_by(
         &self,
@@ -410,7 +410,7 @@ impl StreamsActor {
     }
 }
 
-impl Handler<Tell<StreamCredit>> for StreamsActor {
+impl Handler<Tell<StreamCredit>> for NodeStreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<StreamCredit>, _: &mut Context<Self>) {
@@ -421,7 +421,7 @@ impl Handler<Tell<StreamCredit>> for StreamsActor {
     }
 }
 
-impl Handler<Tell<StreamResize>> for StreamsActor {
+impl Handler<Tell<StreamResize>> for NodeStreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<StreamResize>, _: &mut Context<Self>) {
@@ -432,7 +432,7 @@ impl Handler<Tell<StreamResize>> for StreamsActor {
     }
 }
 
-impl Handler<Tell<StreamEnded>> for StreamsActor {
+impl Handler<Tell<StreamEnded>> for NodeStreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<StreamEnded>, ctx: &mut Context<Self>) {
@@ -442,7 +442,7 @@ impl Handler<Tell<StreamEnded>> for StreamsActor {
     }
 }
 
-impl Handler<Tell<PeerDown>> for StreamsActor {
+impl Handler<Tell<PeerDown>> for NodeStreamsActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<PeerDown>, ctx: &mut Context<Self>) {

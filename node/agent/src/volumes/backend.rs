@@ -10,7 +10,7 @@ use kactor_csi::CsiManager;
 use kactor_drivers::spec::MountSource;
 use kactor_pod::pod_files::HostNameConfig;
 use kactor_pod::spec::Pod;
-use kactor_volumes::content::Payload;
+use kactor_volumes::content::VolumePayload;
 use kactor_volumes::iscsi::Lun;
 use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
 use kactor_volumes::sub_path::SubPath;
@@ -35,7 +35,7 @@ pub trait VolumeBackend: Send + Sync {
         &self,
         pod: &Pod,
         volumes: &[Volume],
-        contents: BTreeMap<String, Payload>,
+        contents: BTreeMap<String, VolumePayload>,
         version: &str,
     ) -> Result<BTreeMap<String, PathBuf>, VolumeBackendError>;
     /// Mounts the volume with the host's `mount` command if it needs that. Returns a replacement source if it turns out

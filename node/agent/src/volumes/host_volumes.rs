@@ -17,7 +17,7 @@ use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use kactor_volumes::confined_dir::ConfinedDir;
-use kactor_volumes::content::Payload;
+use kactor_volumes::content::VolumePayload;
 use kactor_volumes::host::{PodVolumes, VolumeError};
 use kactor_volumes::iscsi::Lun;
 use kactor_volumes::kubelet_mounts::KubeletBindMounts;
@@ -144,7 +144,7 @@ fn to_failure(error: &dyn std::error::Error) -> VolumeBackendError {
 fn mount_all(
     volumes: &PodVolumes,
     desired: &[Volume],
-    contents: &BTreeMap<String, Payload>,
+    contents: &BTreeMap<String, VolumePayload>,
     version: &str,
 ) -> Result<BTreeMap<String, PathBuf>, VolumeError> {
     let mut paths = BTreeMap::new();
@@ -218,7 +218,7 @@ impl VolumeBackend for HostVolumes {
         &self,
         pod: &Pod,
         volumes: &[Volume],
-        contents: BTreeMap<String, Payload>,
+        contents: BTreeMap<String, VolumePayload>,
         version: &str,
     ) -> Result<BTreeMap<String, PathBuf>, VolumeBackendError> {
         let security = &pod.spec.security_context;

@@ -7,7 +7,7 @@ use kactor_pod::references::{self, PodReferences};
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::ObservedPod;
 use kactor_pod::{huge_pages, limits};
-use kactor_volumes::content::{Payload, PodSizeLimiter};
+use kactor_volumes::content::{PodSizeLimiter, VolumePayload};
 use kactor_volumes::volume_spec;
 
 use crate::node::node_config::node_values;
@@ -128,7 +128,7 @@ async fn set_up_volumes(
 fn build_contents(
     resolver: &PodReferences<'_>,
     volumes: &[volume_spec::Volume],
-) -> (BTreeMap<String, Payload>, Option<PodVolumeError>) {
+) -> (BTreeMap<String, VolumePayload>, Option<PodVolumeError>) {
     let (mut contents, mut first_error) = (BTreeMap::new(), None);
     let mut size_limiter = PodSizeLimiter::default();
     for volume in volumes {

@@ -3,7 +3,7 @@
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 
-use kactor_runtime::env::Command;
+use kactor_runtime::env::ProcessSpec;
 
 use super::*;
 use crate::cpu_set::CpuSet;
@@ -113,7 +113,7 @@ pub(super) async fn recursive_read_only(ctx: &CaseContext<'_>) -> CaseResult {
 
 async fn run_on_host(ctx: &CaseContext<'_>, program: &str, args: &[&str]) -> CaseResult {
     let args = args.iter().map(|it| (*it).to_owned()).collect();
-    let command = Command { program: program.into(), args, env: Vec::new(), dir: None };
+    let command = ProcessSpec { program: program.into(), args, env: Vec::new(), dir: None };
     let output = ctx.fixture.env.processes.run(&command, Vec::new(), 1024).await;
     let output = output.map_err(|it| it.to_string())?;
     ensure(output.code == Some(0), || String::from_utf8_lossy(&output.stderr).into_owned())

@@ -29,7 +29,7 @@ use crate::config_json::{
 };
 use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json};
 use crate::protocol::{
-    ContainerLaunchConfig, NamespaceScope, PidScope, SeccompMode, ShimConfig, StdinMode, VERSION,
+    ContainerLaunchConfig, NamespaceOwner, PidScope, SeccompMode, ShimConfig, StdinMode, VERSION,
 };
 use crate::records::{self, ContainerRecord, FORMAT_VERSION, SandboxRecord};
 use crate::seccomp::{SockFilter, read_profile};
@@ -75,7 +75,7 @@ impl EmbeddedDriverInner {
         create_leaf_cgroup(&self.hierarchy, &shim_cgroup)
             .map_err(io_error("creating the shim's cgroup"))?;
         let scope = |is_pod_scoped: bool| {
-            if is_pod_scoped { NamespaceScope::Pod } else { NamespaceScope::Host }
+            if is_pod_scoped { NamespaceOwner::Pod } else { NamespaceOwner::Host }
         };
         let launch = ShimConfig {
             version: VERSION,

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::error_context::with_context;
 use crate::layout::PodLayout;
-use crate::protocol::{IDS_PER_POD, NamespaceScope, PidScope, ShimConfig};
+use crate::protocol::{IDS_PER_POD, NamespaceOwner, PidScope, ShimConfig};
 
 /// Mount options of the /dev/shm that a pod's containers share. The size is Docker's default.
 const SHM_OPTIONS: &std::ffi::CStr = c"size=64m,mode=1777";
@@ -21,10 +21,10 @@ const SHM_OPTIONS: &std::ffi::CStr = c"size=64m,mode=1777";
 /// Creates and pins the pod's namespaces. Returns the PID of the pause process, if there is one.
 pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
     let mut kinds: Vec<&str> = Vec::new();
-    if config.network == NamespaceScope::Pod {
+    if config.network == NamespaceOwner::Pod {
         kinds.extend(["net", "uts"]);
     }
-    if config.ipc == NamespaceScope::Pod {
+    if config.ipc == NamespaceOwner::Pod {
         kinds.push("ipc");
         mount_shm(&layout.shm())?;
     }
@@ -37,7 +37,7 @@ pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
     if !kinds.is_empty() {
         create_and_pin(layout, config, &kinds)?;
     }
-    if config.network == NamespaceScope::Pod {
+    if config.network == NamespaceOwner::Pod {
         let result = crate::named_netns::create(layout);
         result.map_err(with_context("adding the network namespace to /run/netns"))?;
     }

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
 use kactor_protocol::ids::Uid;
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_runtime::env::Env;
 
 use super::*;
@@ -27,7 +27,7 @@ fn state(n_objects: usize) -> ClusterState {
         let write = Write::Put {
             key: Key::new("", "configmaps", "default", &format!("c{nth}")).unwrap(),
             precondition: Precondition::None,
-            value: Value {
+            value: StoreValue {
                 storage_version: 1,
                 flags: 0,
                 uid: Uid::from("u"),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, Revision, Uid};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::store::{
-    CommitResult, Key, Precondition, Propose, ProposeError, Value, Write,
+    CommitResult, Key, Precondition, Propose, ProposeError, StoreValue, Write,
 };
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Incarnation, Timestamp, codec};
@@ -142,7 +142,7 @@ pub fn key(name: &str) -> Key {
 
 pub fn put(name: &str, precondition: Precondition, body: &[u8]) -> Write {
     let body = Bytes::copy_from_slice(body);
-    let value = Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
+    let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
     Write::Put { key: key(name), precondition, value, expires_at: None }
 }
 

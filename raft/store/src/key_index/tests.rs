@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::FutureExt;
 use kactor_protocol::ids::Uid;
-use kactor_protocol::store::{Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_state::Command;
@@ -56,7 +56,7 @@ fn run(store: &Store, step: &Step) {
     let command = match *step {
         Step::Put { pod, node } => {
             let body = Bytes::from(format!("{}/{index}", NODES.get(node).unwrap_or(&"")));
-            let value = Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
+            let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
             let (key, precondition) = (key_of(pod), Precondition::None);
             transact(Write::Put { key, precondition, value, expires_at: None })
         }

@@ -34,12 +34,12 @@ pub use check::{check, check_with_status};
 
 use budget::WorkBudget;
 use location::Location;
-use node::SchemaNode;
+use node::StructuralNode;
 
 /// The schema of one version of a custom resource.
 #[derive(Debug)]
 pub struct StructuralSchema {
-    root: SchemaNode,
+    root: StructuralNode,
     /// `spec.preserveUnknownFields` of pre-v1 CRDs, which disables pruning.
     preserve_unknown: bool,
 }

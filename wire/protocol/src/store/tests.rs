@@ -12,7 +12,7 @@ fn put(name: &str, len_bytes: usize) -> Write {
     Write::Put {
         key: key(name),
         precondition: Precondition::Absent,
-        value: Value {
+        value: StoreValue {
             storage_version: 1,
             flags: 0,
             uid: "u".into(),

@@ -117,23 +117,27 @@ fn check_time(text: &str, fraction: Fraction) -> Result<(), ScalarError> {
     };
     parse_time(text, &fraction).map_err(|error| {
         ScalarError::Message(match error {
-            TimeError::Syntax(cause) => format!("parsing time {text:?} as {layout:?}: {cause}"),
-            TimeError::OutOfRange(part) => format!("parsing time {text:?}: {part} out of range"),
+            TimeParseError::Syntax(cause) => {
+                format!("parsing time {text:?} as {layout:?}: {cause}")
+            }
+            TimeParseError::OutOfRange(part) => {
+                format!("parsing time {text:?}: {part} out of range")
+            }
         })
     })
 }
 
-enum TimeError {
+enum TimeParseError {
     Syntax(String),
     /// The name of the part, such as `month`.
     OutOfRange(&'static str),
 }
 
-fn cannot_parse(rest: &str, element: &str) -> TimeError {
-    TimeError::Syntax(format!("cannot parse {rest:?} as {element:?}"))
+fn cannot_parse(rest: &str, element: &str) -> TimeParseError {
+    TimeParseError::Syntax(format!("cannot parse {rest:?} as {element:?}"))
 }
 
-fn parse_time(text: &str, fraction: &Fraction) -> Result<(), TimeError> {
+fn parse_time(text: &str, fraction: &Fraction) -> Result<(), TimeParseError> {
     const DATE_AND_TIME: [(&str, usize); 11] = [
         ("2006", 4),
         ("-", 0),
@@ -174,12 +178,12 @@ fn parse_time(text: &str, fraction: &Fraction) -> Result<(), TimeError> {
     ];
     for (name, index, range) in ranges {
         if !range.contains(&numbers[index]) {
-            return Err(TimeError::OutOfRange(name));
+            return Err(TimeParseError::OutOfRange(name));
         }
     }
     // The year has four digits, and the ranges of the month and the day were just checked.
     if Date::new(numbers[0] as i16, numbers[1] as i8, numbers[2] as i8).is_err() {
-        return Err(TimeError::OutOfRange("day"));
+        return Err(TimeParseError::OutOfRange("day"));
     }
     let digits = rest
         .strip_prefix('.')

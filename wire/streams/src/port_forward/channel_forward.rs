@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::{ForwardSession, PortForwardEvent};
 use crate::remote_command::{ChannelEncoding, StreamSessionError};
-use crate::spdy::StreamId;
+use crate::spdy::SpdyStreamId;
 use crate::websocket::{ChannelMessage, ChannelSocket};
 
 /// `Sec-WebSocket-Protocol`. A client that offers none gets the binary one.
@@ -64,7 +64,7 @@ impl ChannelForward {
         session
     }
 
-    fn data_channel(&self, connection: StreamId) -> Option<u8> {
+    fn data_channel(&self, connection: SpdyStreamId) -> Option<u8> {
         u8::try_from(connection).ok().filter(|it| self.open.contains(it))
     }
 }
@@ -95,13 +95,13 @@ impl ForwardSession for ChannelForward {
         self.channels.socket.output_len() < OUTPUT_BYTES_MAX
     }
 
-    fn send(&mut self, connection: StreamId, bytes: Bytes) {
+    fn send(&mut self, connection: SpdyStreamId, bytes: Bytes) {
         if let Some(channel) = self.data_channel(connection) {
             self.channels.send(channel, &bytes);
         }
     }
 
-    fn finish(&mut self, connection: StreamId) {
+    fn finish(&mut self, connection: SpdyStreamId) {
         if let Some(channel) = self.data_channel(connection) {
             self.open.remove(&channel);
         }
@@ -110,7 +110,7 @@ impl ForwardSession for ChannelForward {
         }
     }
 
-    fn fail(&mut self, connection: StreamId, message: &str) {
+    fn fail(&mut self, connection: SpdyStreamId, message: &str) {
         if let Some(channel) = self.data_channel(connection) {
             self.channels.send(channel + 1, message.as_bytes());
         }

@@ -9,7 +9,7 @@ use super::{
     error_stream_payload, parse_terminal_size,
 };
 use crate::node_streams::{ContainerOutput, ExecOutcome, StdStreams};
-use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, StreamId};
+use crate::spdy::{Spdy, SpdyEvent, SpdyHeaders, SpdyStreamId};
 
 /// Maximum buffered size of a terminal size JSON object.
 const RESIZE_BYTES_MAX: usize = 4096;
@@ -19,11 +19,11 @@ pub struct SpdyCommand {
     spdy: Spdy,
     version: CommandProtocolVersion,
     requested: StdStreams,
-    error: Option<StreamId>,
-    stdin: Option<StreamId>,
-    stdout: Option<StreamId>,
-    stderr: Option<StreamId>,
-    resize: Option<StreamId>,
+    error: Option<SpdyStreamId>,
+    stdin: Option<SpdyStreamId>,
+    stdout: Option<SpdyStreamId>,
+    stderr: Option<SpdyStreamId>,
+    resize: Option<SpdyStreamId>,
     resize_text: BytesMut,
     ready: bool,
     events: VecDeque<CommandEvent>,
@@ -66,7 +66,7 @@ impl SpdyCommand {
         }
     }
 
-    fn handle_opened(&mut self, stream: StreamId, headers: &SpdyHeaders) {
+    fn handle_opened(&mut self, stream: SpdyStreamId, headers: &SpdyHeaders) {
         let slot = match headers.get("streamtype") {
             Some("error") => Some(&mut self.error),
             Some("stdin") if self.requested.stdin => Some(&mut self.stdin),
@@ -83,7 +83,7 @@ impl SpdyCommand {
             _ => self.spdy.reset(stream, REFUSED_STREAM), // Unknown, not requested, or a duplicate.
         }
         let missing =
-            |is_requested: bool, stream: Option<StreamId>| is_requested && stream.is_none();
+            |is_requested: bool, stream: Option<SpdyStreamId>| is_requested && stream.is_none();
         let all_open = self.error.is_some()
             && !missing(self.requested.stdin, self.stdin)
             && !missing(self.requested.stdout, self.stdout)

@@ -16,7 +16,7 @@ use futures::io::{AsyncRead, AsyncWrite};
 use super::{BufferedSocket, PumpProgress, ServeError, Sleep};
 use crate::node_streams::{BoxFuture, PortConnection, StreamError};
 use crate::port_forward::{ForwardSession, PortForwardEvent};
-use crate::spdy::StreamId;
+use crate::spdy::SpdyStreamId;
 
 /// Opens a connection to a port of the pod.
 pub type Connect<'a> =
@@ -64,9 +64,9 @@ struct PortForwardPump<'a, IO> {
     conn: BufferedSocket<IO>,
     session: Box<dyn ForwardSession>,
     connect: Connect<'a>,
-    connections: BTreeMap<StreamId, ForwardedConnection>,
+    connections: BTreeMap<SpdyStreamId, ForwardedConnection>,
     /// Data that its connection has not accepted yet.
-    blocked: Option<(StreamId, Bytes)>,
+    blocked: Option<(SpdyStreamId, Bytes)>,
     disconnected: bool,
 }
 
@@ -133,7 +133,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
     fn send_to_pod(
         &mut self,
         cx: &mut Context<'_>,
-        connection: StreamId,
+        connection: SpdyStreamId,
         bytes: Bytes,
     ) -> PumpProgress {
         let to_pod = match self.connections.get_mut(&connection) {
@@ -160,7 +160,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
 
     fn poll_output(&mut self, cx: &mut Context<'_>) -> PumpProgress {
         let mut progress = PumpProgress::Idle;
-        let ids: Vec<StreamId> = self.connections.keys().copied().collect();
+        let ids: Vec<SpdyStreamId> = self.connections.keys().copied().collect();
         for id in ids {
             if self.session.can_send() && self.advance(cx, id) == PumpProgress::Made {
                 progress = PumpProgress::Made;
@@ -170,7 +170,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> PortForwardPump<'_, IO> {
     }
 
     /// Advances one connection: completes the connect, forwards data from the pod, or closes it.
-    fn advance(&mut self, cx: &mut Context<'_>, id: StreamId) -> PumpProgress {
+    fn advance(&mut self, cx: &mut Context<'_>, id: SpdyStreamId) -> PumpProgress {
         let failure = match self.connections.get_mut(&id) {
             None => return PumpProgress::Idle,
             Some(ForwardedConnection::Opening { port, future, finished }) => {

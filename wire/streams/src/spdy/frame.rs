@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{FRAME_BYTES_MAX, StreamId, complete_frame_len};
+use super::{FRAME_BYTES_MAX, SpdyStreamId, complete_frame_len};
 
 const CONTROL: u16 = 0x8000;
 const VERSION: u16 = 3;
@@ -14,16 +14,16 @@ const SETTING_WINDOW: u32 = 7;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SpdyFrame {
     SynStream {
-        stream: StreamId,
+        stream: SpdyStreamId,
         block: Bytes,
         finished: bool,
     },
     SynReply {
-        stream: StreamId,
+        stream: SpdyStreamId,
         block: Bytes,
     },
     RstStream {
-        stream: StreamId,
+        stream: SpdyStreamId,
         status: u32,
     },
     Settings {
@@ -33,19 +33,19 @@ pub enum SpdyFrame {
         id: u32,
     },
     GoAway {
-        last_stream: StreamId,
+        last_stream: SpdyStreamId,
         status: u32,
     },
     Headers {
-        stream: StreamId,
+        stream: SpdyStreamId,
         block: Bytes,
     },
     WindowUpdate {
-        stream: StreamId,
+        stream: SpdyStreamId,
         delta: u32,
     },
     Data {
-        stream: StreamId,
+        stream: SpdyStreamId,
         bytes: Bytes,
         finished: bool,
     },

@@ -14,7 +14,7 @@ impl Client {
         Self { deflate: Compressor::new(), server: Spdy::new() }
     }
 
-    fn open(&mut self, stream: StreamId, headers: &[(&str, &str)]) -> Result<(), SpdyError> {
+    fn open(&mut self, stream: SpdyStreamId, headers: &[(&str, &str)]) -> Result<(), SpdyError> {
         let block = self.deflate.compress(&SpdyHeaders::new(headers));
         self.send(&SpdyFrame::SynStream { stream, block, finished: false })
     }

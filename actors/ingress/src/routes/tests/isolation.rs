@@ -9,7 +9,7 @@ const CLIENT_CA: (&str, &str) = ("auth-tls-secret", "ca");
 const OFFICE: (&str, &str) = ("allowlist-source-range", "192.0.2.0/24");
 
 fn cluster_with_ca() -> Cluster {
-    let (mut cluster, data) = (Cluster::default(), ObjectData::with_certificate(&["ca.test"]));
+    let (mut cluster, data) = (Cluster::default(), ReferencedData::with_certificate(&["ca.test"]));
     for name in ["ca", "other/ca"] {
         cluster.secret(name, &[("ca.crt", data.ca_bundle().unwrap())]);
     }

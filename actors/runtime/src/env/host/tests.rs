@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use super::HostRuntime;
-use crate::env::{Command, Executor, OpenMode};
+use crate::env::{Executor, OpenMode, ProcessSpec};
 
 fn event_channel() -> (SyncSender<String>, Receiver<String>) {
     sync_channel(16)
@@ -148,7 +148,7 @@ fn status_of(pid: u32, field: &str) -> Option<String> {
 #[test]
 fn detached_process_is_reparented_and_keeps_running() {
     let runtime = HostRuntime::start();
-    let sleep = Command {
+    let sleep = ProcessSpec {
         program: "/bin/sleep".into(),
         args: vec!["60".into()],
         env: Vec::new(),
@@ -161,7 +161,7 @@ fn detached_process_is_reparented_and_keeps_running() {
     assert_eq!(unsafe { libc::kill(pid as i32, libc::SIGKILL) }, 0);
     assert_ne!(parent, own_pid);
 
-    let missing_program = Command { program: "/nonexistent/program".into(), ..sleep };
+    let missing_program = ProcessSpec { program: "/nonexistent/program".into(), ..sleep };
     let error = runtime.env().processes.spawn_detached(&missing_program).unwrap_err();
     assert!(error.to_string().contains("/nonexistent/program"), "{error}");
 }
@@ -170,7 +170,7 @@ fn detached_process_is_reparented_and_keeps_running() {
 fn run_captures_output_and_kills_children_on_drop() {
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
-    let shell = |script: &str| Command {
+    let shell = |script: &str| ProcessSpec {
         program: "/bin/sh".into(),
         args: vec!["-c".into(), script.into()],
         env: vec![("WHO".into(), "kactor".into())],

@@ -3,7 +3,7 @@
 use kactor_api::{INTERNAL_GROUP, Status};
 use kactor_gateway::pki::CaSet;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Retry, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Retry, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_store::Store;
 
@@ -46,7 +46,7 @@ impl CaRecord {
             None => (store.env().random_uuid().into(), Precondition::Absent),
         };
         let body = serde_json::to_vec(ca_set).expect("the record serializes to JSON").into();
-        let value = Value { storage_version: FORMAT, flags: 0, uid: uid.clone(), body };
+        let value = StoreValue { storage_version: FORMAT, flags: 0, uid: uid.clone(), body };
         let write = Write::Put { key: record_key(), precondition, value, expires_at: None };
         let committed = store.propose(Propose::single_write(write), deadline).await;
         let committed = committed.map_err(|it| {

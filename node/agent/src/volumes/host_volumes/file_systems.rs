@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_runtime::env::{Command, Env, ProcessOutput};
+use kactor_runtime::env::{Env, ProcessOutput, ProcessSpec};
 use kactor_volumes::file_system::{FileSystemMount, MountOrigin};
 use kactor_volumes::host::is_mount_point;
 use kactor_volumes::volume_spec::{HostPathKind, VolumeSource};
@@ -191,7 +191,7 @@ pub(super) async fn try_run(
     args: Vec<String>,
     timeout: Duration,
 ) -> io::Result<ProcessOutput> {
-    let command = Command { program: PathBuf::from(program), args, env: Vec::new(), dir: None };
+    let command = ProcessSpec { program: PathBuf::from(program), args, env: Vec::new(), dir: None };
     let running = env.processes.run(&command, Vec::new(), OUTPUT_BYTES_MAX);
     match select(running, env.sleep(timeout)).await {
         Either::Left((result, _)) => result,
@@ -221,11 +221,16 @@ mod tests {
             1
         }
 
-        fn spawn_detached(&self, _: &Command) -> io::Result<u32> {
+        fn spawn_detached(&self, _: &ProcessSpec) -> io::Result<u32> {
             Err(io::ErrorKind::Unsupported.into())
         }
 
-        fn run(&self, it: &Command, _: Vec<u8>, _: usize) -> BoxFuture<io::Result<ProcessOutput>> {
+        fn run(
+            &self,
+            it: &ProcessSpec,
+            _: Vec<u8>,
+            _: usize,
+        ) -> BoxFuture<io::Result<ProcessOutput>> {
             let program = it.program.display().to_string();
             let code = self.codes.iter().find(|(name, _)| *name == program).unwrap().1;
             self.commands.lock().unwrap().push(format!("{program} {}", it.args.join(" ")));

@@ -8,7 +8,7 @@ use kactor_pod::spec::Pod;
 use kactor_ports::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
-use kactor_volumes::content::Payload;
+use kactor_volumes::content::VolumePayload;
 use kactor_volumes::volume_spec::Volume;
 use serde_json::json;
 
@@ -33,7 +33,7 @@ impl VolumeBackend for FakeBackend {
         &self,
         _: &Pod,
         _: &[Volume],
-        _: BTreeMap<String, Payload>,
+        _: BTreeMap<String, VolumePayload>,
         _: &str,
     ) -> Result<BTreeMap<String, PathBuf>, VolumeBackendError> {
         Ok(BTreeMap::new())

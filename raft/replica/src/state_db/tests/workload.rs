@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, TraceId, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, Value, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ApplyResult, ClusterState, Command, VersionRecord};
 use rand::rngs::StdRng;
@@ -84,7 +84,7 @@ impl Workload {
                 let len = if self.rng.random_range(0..12) == 0 { 90_000 } else { 700 };
                 let byte = self.rng.random_range(b'a'..=b'z');
                 let body = Bytes::from(vec![byte; self.rng.random_range(1..len)]);
-                let value = Value { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
+                let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
                 Write::Put { key, precondition: Precondition::None, value, expires_at: None }
             }
         };

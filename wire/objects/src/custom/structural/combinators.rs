@@ -7,7 +7,7 @@ use crate::field_error::quote;
 
 use super::budget::WorkBudget;
 use super::location::Location;
-use super::node::{SchemaCombinators, SchemaNode};
+use super::node::{SchemaCombinators, StructuralNode};
 use super::validate::ValidationResult;
 
 impl SchemaCombinators {
@@ -19,7 +19,7 @@ impl SchemaCombinators {
         budget: &WorkBudget,
         result: &mut ValidationResult,
     ) {
-        let validate = |node: &SchemaNode| node.validate_value(new, old, location, budget);
+        let validate = |node: &StructuralNode| node.validate_value(new, old, location, budget);
         let message = |requirement: &str| {
             format!("{} must {requirement}", quote(location.relative_path().as_str()))
         };

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use kactor_schema::ListType;
 use serde_json::Value;
 
-use super::node::SchemaNode;
+use super::node::StructuralNode;
 
 /// The elements of the old list, indexed by key if it is a map list.
 pub(super) struct OldElements<'a> {
-    node: &'a SchemaNode,
+    node: &'a StructuralNode,
     by_key: BTreeMap<String, &'a Value>,
 }
 
 impl<'a> OldElements<'a> {
-    pub fn new(node: &'a SchemaNode, old: Option<&'a Value>) -> OldElements<'a> {
+    pub fn new(node: &'a StructuralNode, old: Option<&'a Value>) -> OldElements<'a> {
         let old = old.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
         let mut by_key = BTreeMap::new();
         if node.list_type == Some(ListType::Map) {

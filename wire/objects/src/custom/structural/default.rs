@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::node::SchemaNode;
+use super::node::StructuralNode;
 
 /// Maximum total size of the defaults applied to one object. Defaults of list elements multiply, exponentially if
 /// nested. The limit exceeds the maximum object size, so an object that reaches it is rejected as too large.
@@ -22,7 +22,7 @@ impl DefaultsBudget {
     }
 }
 
-impl SchemaNode {
+impl StructuralNode {
     /// Applies defaults recursively; idempotent. Defaults for `apiVersion`, `kind` and `metadata` occur only in
     /// embedded resources, because `check` rejects them at the root.
     pub(super) fn apply_defaults(&self, value: &mut Value) {

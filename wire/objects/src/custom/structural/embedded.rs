@@ -8,12 +8,12 @@ use crate::field_error::FieldError;
 use crate::{labels, meta, names};
 
 use super::location::Location;
-use super::node::SchemaNode;
+use super::node::StructuralNode;
 use super::validate::ValidationResult;
 
 /// Validates the resources embedded in an object. The object's own metadata is validated as for any other kind.
 pub(super) fn validate(
-    root: &SchemaNode,
+    root: &StructuralNode,
     object: &Value,
     location: &Location<'_>,
 ) -> Vec<FieldError> {
@@ -26,7 +26,7 @@ pub(super) fn validate(
 
 /// Validates a value that may itself be an embedded resource.
 pub(super) fn validate_subtree(
-    node: &SchemaNode,
+    node: &StructuralNode,
     value: &Value,
     location: &Location<'_>,
 ) -> Vec<FieldError> {
@@ -35,7 +35,12 @@ pub(super) fn validate_subtree(
     result.errors
 }
 
-fn walk(node: &SchemaNode, value: &Value, location: &Location<'_>, result: &mut ValidationResult) {
+fn walk(
+    node: &StructuralNode,
+    value: &Value,
+    location: &Location<'_>,
+    result: &mut ValidationResult,
+) {
     if let Value::Object(fields) = value
         && node.is_resource
     {

@@ -3,10 +3,10 @@
 
 use crate::field_error::FieldPath;
 
-use super::node::{AdditionalProperties, SchemaNode};
+use super::node::{AdditionalProperties, StructuralNode};
 
 /// Returns the path as errors print it, or `None` if it is empty or names no field.
-pub(super) fn resolve_field_path(node: &SchemaNode, text: &str) -> Option<String> {
+pub(super) fn resolve_field_path(node: &StructuralNode, text: &str) -> Option<String> {
     let (mut path, mut node, mut rest) = (FieldPath::ROOT, node, text);
     while !rest.is_empty() {
         let (name, after) = parse_segment(rest)?;
@@ -67,7 +67,7 @@ mod tests {
             "spec": {"type": "object", "properties": {"it's": text}},
             "labels": {"type": "object", "additionalProperties": text},
         }});
-        let node = SchemaNode::parse(&schema);
+        let node = StructuralNode::parse(&schema);
         for (input, printed) in [
             (".spec", Some("spec")),
             (r".spec['it\'s']", Some("spec.it's")),

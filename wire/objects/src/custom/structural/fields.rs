@@ -2,9 +2,9 @@
 
 use kactor_schema::{ListType, OwnershipField, OwnershipSchema};
 
-use super::node::{AdditionalProperties, JsonType, SchemaNode};
+use super::node::{AdditionalProperties, JsonType, StructuralNode};
 
-pub(super) fn schema_outline(node: &SchemaNode) -> OwnershipSchema {
+pub(super) fn schema_outline(node: &StructuralNode) -> OwnershipSchema {
     match node.json_type.filter(|_| !node.int_or_string) {
         None if node.int_or_string => OwnershipSchema::Scalar,
         None => OwnershipSchema::Schemaless,
@@ -20,7 +20,7 @@ pub(super) fn schema_outline(node: &SchemaNode) -> OwnershipSchema {
     }
 }
 
-fn object_outline(node: &SchemaNode) -> OwnershipSchema {
+fn object_outline(node: &StructuralNode) -> OwnershipSchema {
     if let AdditionalProperties::Schema(value_schema) = &node.additional_properties {
         return OwnershipSchema::Map {
             value: Box::new(schema_outline(value_schema)),
@@ -30,7 +30,7 @@ fn object_outline(node: &SchemaNode) -> OwnershipSchema {
     if node.properties.is_empty() && !node.is_resource {
         return if node.is_atomic { OwnershipSchema::Scalar } else { OwnershipSchema::Schemaless };
     }
-    let field = |node: &SchemaNode| OwnershipField {
+    let field = |node: &StructuralNode| OwnershipField {
         schema: schema_outline(node),
         default: node.default.clone(),
     };

@@ -8,11 +8,11 @@ use serde_json::{Map, Value, json};
 use crate::field_error::FieldError;
 
 use super::location::Location;
-use super::node::SchemaNode;
+use super::node::StructuralNode;
 use super::validate::ValidationResult;
 
 pub(super) fn find_duplicates(
-    node: &SchemaNode,
+    node: &StructuralNode,
     value: &Value,
     location: &Location<'_>,
 ) -> Vec<FieldError> {
@@ -21,7 +21,12 @@ pub(super) fn find_duplicates(
     result.errors
 }
 
-fn walk(node: &SchemaNode, value: &Value, location: &Location<'_>, result: &mut ValidationResult) {
+fn walk(
+    node: &StructuralNode,
+    value: &Value,
+    location: &Location<'_>,
+    result: &mut ValidationResult,
+) {
     match (value, node.list_type) {
         (Value::Array(items), Some(ListType::Map)) => {
             let is_element = |it: &Value| it.is_object() || it.is_null();
@@ -66,7 +71,7 @@ fn report_duplicates(
     }
 }
 
-impl SchemaNode {
+impl StructuralNode {
     /// The key of a map list element: those key fields that it has. `None` if the element is not an object.
     pub(super) fn key_of(&self, item: &Value) -> Option<Value> {
         let fields = item.as_object()?;

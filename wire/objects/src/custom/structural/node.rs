@@ -12,7 +12,7 @@ use super::rules::NodeRules;
 
 /// A schema node, including those under `allOf`, `anyOf`, `oneOf` and `not`.
 #[derive(Debug, Default)]
-pub(super) struct SchemaNode {
+pub(super) struct StructuralNode {
     pub(super) json_type: Option<JsonType>,
     /// `x-kubernetes-int-or-string`
     pub(super) int_or_string: bool,
@@ -22,9 +22,9 @@ pub(super) struct SchemaNode {
     /// Set by `x-kubernetes-embedded-resource`, and at the root.
     pub(super) is_resource: bool,
     pub(super) default: Option<Value>,
-    pub(super) properties: BTreeMap<String, SchemaNode>,
+    pub(super) properties: BTreeMap<String, StructuralNode>,
     pub(super) additional_properties: AdditionalProperties,
-    pub(super) items: Option<Box<SchemaNode>>,
+    pub(super) items: Option<Box<StructuralNode>>,
     pub(super) list_type: Option<ListType>,
     /// `x-kubernetes-list-map-keys`
     pub(super) list_map_keys: Vec<String>,
@@ -75,7 +75,7 @@ pub(super) enum AdditionalProperties {
     Unspecified,
     Allowed,
     Forbidden,
-    Schema(Box<SchemaNode>),
+    Schema(Box<StructuralNode>),
 }
 
 /// Value validations other than the type.
@@ -101,15 +101,15 @@ pub(super) struct ValueConstraints {
 
 #[derive(Debug, Default)]
 pub(super) struct SchemaCombinators {
-    pub(super) all_of: Vec<SchemaNode>,
-    pub(super) any_of: Vec<SchemaNode>,
-    pub(super) one_of: Vec<SchemaNode>,
-    pub(super) not: Option<SchemaNode>,
+    pub(super) all_of: Vec<StructuralNode>,
+    pub(super) any_of: Vec<StructuralNode>,
+    pub(super) one_of: Vec<StructuralNode>,
+    pub(super) not: Option<StructuralNode>,
 }
 
-impl SchemaNode {
+impl StructuralNode {
     /// The schema of a field: the property's, or else that of `additionalProperties`.
-    pub(super) fn child(&self, name: &str) -> Option<&SchemaNode> {
+    pub(super) fn child(&self, name: &str) -> Option<&StructuralNode> {
         self.properties.get(name).or(match &self.additional_properties {
             AdditionalProperties::Schema(value_schema) => Some(value_schema),
             AdditionalProperties::Unspecified
@@ -135,7 +135,7 @@ impl SchemaNode {
         &self,
         value: &Value,
         location: &Location<'_>,
-        mut visit: impl FnMut(&SchemaNode, &Value, &Location<'_>),
+        mut visit: impl FnMut(&StructuralNode, &Value, &Location<'_>),
     ) {
         match (value, &self.items) {
             (Value::Object(fields), _) => {

@@ -3,14 +3,14 @@
 use serde_json::{Number, Value};
 
 use super::location::Location;
-use super::node::{JsonType, SchemaNode, ValueConstraints};
+use super::node::{JsonType, StructuralNode, ValueConstraints};
 use super::validate::ValidationResult;
 
 /// The largest integer that a JSON number represents exactly.
 const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 pub(super) fn check(
-    node: &SchemaNode,
+    node: &StructuralNode,
     number: &Number,
     location: &Location<'_>,
     result: &mut ValidationResult,
@@ -108,7 +108,7 @@ struct NumericRange<'a> {
 }
 
 impl<'a> NumericRange<'a> {
-    fn for_node(node: &'a SchemaNode) -> NumericRange<'a> {
+    fn for_node(node: &'a StructuralNode) -> NumericRange<'a> {
         let json_type = node
             .json_type
             .filter(|it| !node.int_or_string && matches!(it, JsonType::Integer | JsonType::Number));

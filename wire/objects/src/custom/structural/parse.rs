@@ -9,7 +9,7 @@ use crate::json;
 use super::StructuralSchema;
 use super::formats::SchemaFormat;
 use super::node::{
-    AdditionalProperties, JsonType, SchemaCombinators, SchemaNode, ValueConstraints,
+    AdditionalProperties, JsonType, SchemaCombinators, StructuralNode, ValueConstraints,
 };
 use super::pattern::SchemaPattern;
 use super::rules::NodeRules;
@@ -17,15 +17,15 @@ use super::rules::NodeRules;
 impl StructuralSchema {
     /// Accepts any JSON. `preserve_unknown` is the CRD's `spec.preserveUnknownFields`.
     pub fn parse(schema: &Value, preserve_unknown: bool) -> StructuralSchema {
-        let mut root = SchemaNode { is_resource: true, ..parse_without_rules(schema) };
+        let mut root = StructuralNode { is_resource: true, ..parse_without_rules(schema) };
         root.compile(schema);
         StructuralSchema { root, preserve_unknown }
     }
 }
 
-impl SchemaNode {
+impl StructuralNode {
     /// Parses a subschema, including its CEL rules.
-    pub(super) fn parse(schema: &Value) -> SchemaNode {
+    pub(super) fn parse(schema: &Value) -> StructuralNode {
         let mut node = parse_without_rules(schema);
         node.compile(schema);
         node
@@ -43,16 +43,16 @@ impl SchemaNode {
 }
 
 /// Parses a node that is not under `allOf`, `anyOf`, `oneOf` or `not`, without its own CEL rules.
-fn parse_without_rules(schema: &Value) -> SchemaNode {
-    parse_node(schema, SchemaNode::parse)
+fn parse_without_rules(schema: &Value) -> StructuralNode {
+    parse_node(schema, StructuralNode::parse)
 }
 
 /// Parses a node under `allOf`, `anyOf`, `oneOf` or `not`, where CEL rules are not allowed.
-fn parse_nested(schema: &Value) -> SchemaNode {
+fn parse_nested(schema: &Value) -> StructuralNode {
     parse_node(schema, parse_nested)
 }
 
-fn parse_node(schema: &Value, parse_child: fn(&Value) -> SchemaNode) -> SchemaNode {
+fn parse_node(schema: &Value, parse_child: fn(&Value) -> StructuralNode) -> StructuralNode {
     let is_enabled = |key: &str| json::is_true(schema, key);
     let json_type = JsonType::parse(json::text(schema, "type"));
     let int_or_string = is_enabled("x-kubernetes-int-or-string");
@@ -63,7 +63,7 @@ fn parse_node(schema: &Value, parse_child: fn(&Value) -> SchemaNode) -> SchemaNo
         _ => AdditionalProperties::Unspecified,
     };
     let items = Some(json::get(schema, "items")).filter(|it| it.is_object());
-    SchemaNode {
+    StructuralNode {
         json_type,
         int_or_string,
         nullable: is_enabled("nullable"),
@@ -85,7 +85,7 @@ fn parse_node(schema: &Value, parse_child: fn(&Value) -> SchemaNode) -> SchemaNo
         is_atomic: json::text(schema, "x-kubernetes-map-type") == "atomic",
         constraints: parse_constraints(schema, json_type.filter(|_| !int_or_string)),
         combinators: parse_combinators(schema),
-        ..SchemaNode::default()
+        ..StructuralNode::default()
     }
 }
 
@@ -139,8 +139,9 @@ fn parse_constraints(schema: &Value, json_type: Option<JsonType>) -> Option<Box<
 }
 
 fn parse_combinators(schema: &Value) -> Option<Box<SchemaCombinators>> {
-    let parse_list =
-        |key: &str| json::list(schema, key).iter().map(parse_nested).collect::<Vec<SchemaNode>>();
+    let parse_list = |key: &str| {
+        json::list(schema, key).iter().map(parse_nested).collect::<Vec<StructuralNode>>()
+    };
     let not = Some(json::get(schema, "not")).filter(|it| it.is_object());
     let combinators = SchemaCombinators {
         all_of: parse_list("allOf"),

@@ -7,11 +7,11 @@ use serde_json::Value;
 use crate::field_error::FieldPath;
 
 use super::location::Location;
-use super::node::{AdditionalProperties, SchemaNode, is_meta_field};
+use super::node::{AdditionalProperties, StructuralNode, is_meta_field};
 
 /// With `preserve_unknown`, only unknown fields of `metadata` are removed, because Kubernetes defines its fields.
 pub(super) fn prune(
-    root: &SchemaNode,
+    root: &StructuralNode,
     preserve_unknown: bool,
     object: &mut Value,
 ) -> Vec<FieldProblem> {
@@ -40,7 +40,7 @@ enum UnknownFieldPolicy {
 }
 
 impl UnknownFieldPolicy {
-    fn for_node(node: &SchemaNode) -> UnknownFieldPolicy {
+    fn for_node(node: &StructuralNode) -> UnknownFieldPolicy {
         if node.preserves_unknown {
             UnknownFieldPolicy::Preserve
         } else {
@@ -51,7 +51,7 @@ impl UnknownFieldPolicy {
 
 /// `node` is `None` where the schema allows a value without describing it; all fields below it are then pruned.
 fn walk(
-    node: Option<&SchemaNode>,
+    node: Option<&StructuralNode>,
     policy: UnknownFieldPolicy,
     value: &mut Value,
     location: &Location<'_>,
@@ -106,12 +106,12 @@ fn walk(
 }
 
 enum KnownField<'a> {
-    Typed(&'a SchemaNode),
+    Typed(&'a StructuralNode),
     /// `additionalProperties: true`
     Untyped,
 }
 
-impl SchemaNode {
+impl StructuralNode {
     fn known_field(&self, name: &str) -> Option<KnownField<'_>> {
         match (self.child(name), &self.additional_properties) {
             (Some(node), _) => Some(KnownField::Typed(node)),

@@ -17,7 +17,7 @@ use crate::json;
 use super::correlate::OldElements;
 use super::field_path::resolve_field_path;
 use super::location::Location;
-use super::node::{AdditionalProperties, JsonType, SchemaNode, ValueConstraints};
+use super::node::{AdditionalProperties, JsonType, StructuralNode, ValueConstraints};
 use super::validate::ValidationResult;
 
 pub(super) use kactor_cel::limits::{ESTIMATED_COST_MAX, ESTIMATED_CRD_COST_MAX};
@@ -62,7 +62,7 @@ pub(super) fn estimate_cost(program: &CompileResult) -> Result<u64, String> {
 
 impl NodeRules {
     /// Returns `None` if there are no rules. If the node has no CEL type, all of its rules fail to compile.
-    pub fn parse(node: &SchemaNode, json: &[Value]) -> Option<NodeRules> {
+    pub fn parse(node: &StructuralNode, json: &[Value]) -> Option<NodeRules> {
         if json.is_empty() {
             return None;
         }
@@ -82,7 +82,7 @@ impl NodeRules {
 }
 
 impl ValidationRule {
-    fn parse(node: &SchemaNode, json: &Value, self_type: Option<&Type>) -> ValidationRule {
+    fn parse(node: &StructuralNode, json: &Value, self_type: Option<&Type>) -> ValidationRule {
         let text = json::text(json, "rule").trim().to_owned();
         let is_old_optional = json::is_true(json, "optionalOldSelf");
         let compile = |text: &str, expected: Type, detail: &str| -> CompileResult {
@@ -141,7 +141,7 @@ impl ValidationRule {
 
 /// Evaluates every rule on every value that it applies to.
 pub(super) fn validate(
-    root: &SchemaNode,
+    root: &StructuralNode,
     new: &Value,
     old: Option<&Value>,
     location: &Location<'_>,
@@ -229,7 +229,7 @@ impl<'a> RuleTarget<'a> {
 impl RuleEvaluator {
     fn walk<'a>(
         &mut self,
-        node: &'a SchemaNode,
+        node: &'a StructuralNode,
         new: &'a Value,
         previous: PreviousValue<'a>,
         location: &Location<'_>,
@@ -361,12 +361,12 @@ struct DeclaredType {
 }
 
 /// The CEL type of a complete object, or `dyn` if the schema has no type.
-pub(super) fn cel_type(root: &SchemaNode, name: &str) -> Type {
+pub(super) fn cel_type(root: &StructuralNode, name: &str) -> Type {
     declare_type(root, name).map_or(Type::Dyn, |it| it.cel_type)
 }
 
 /// Returns `None` for values without a type, which CEL cannot access. `name` distinguishes object types.
-fn declare_type(node: &SchemaNode, name: &str) -> Option<DeclaredType> {
+fn declare_type(node: &StructuralNode, name: &str) -> Option<DeclaredType> {
     let constraints = node.constraints.as_deref();
     let (cel_type, bytes_min) = match node.json_type {
         // Sized like a string.
@@ -425,18 +425,18 @@ fn string_len_max(constraints: Option<&ValueConstraints>) -> u64 {
 
 /// Whether the schema declares all of `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`. Only then do
 /// its own limits for these fields, such as a `maxLength`, apply to cost estimates.
-fn declares_type_and_names(node: &SchemaNode) -> bool {
-    let has_string_field = |node: &SchemaNode, name: &str| {
+fn declares_type_and_names(node: &StructuralNode) -> bool {
+    let has_string_field = |node: &StructuralNode, name: &str| {
         node.child(name).is_some_and(|it| it.json_type == Some(JsonType::String))
     };
     let has_names =
-        |it: &SchemaNode| has_string_field(it, "name") && has_string_field(it, "generateName");
+        |it: &StructuralNode| has_string_field(it, "name") && has_string_field(it, "generateName");
     has_string_field(node, "apiVersion")
         && has_string_field(node, "kind")
         && node.child("metadata").is_some_and(has_names)
 }
 
-fn declare_object(node: &SchemaNode, name: &str) -> (Type, u64) {
+fn declare_object(node: &StructuralNode, name: &str) -> (Type, u64) {
     let required = node.constraints.as_ref().map_or(&[][..], |it| it.required.as_slice());
     let required: BTreeSet<&str> = required.iter().map(String::as_str).collect();
     let (mut fields, mut bytes_min) = (BTreeMap::new(), 2);

@@ -14,7 +14,7 @@ use super::budget::{
 };
 use super::correlate::OldElements;
 use super::location::Location;
-use super::node::{AdditionalProperties, JsonType, SchemaNode, ValueConstraints};
+use super::node::{AdditionalProperties, JsonType, StructuralNode, ValueConstraints};
 use super::numbers;
 
 /// Maximum number of errors reported for one object.
@@ -59,7 +59,7 @@ impl ValidationResult {
     }
 }
 
-impl SchemaNode {
+impl StructuralNode {
     pub(super) fn validate(
         &self,
         new: &Value,

@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use kactor_runtime::env::{BoxFuture, Command, HostRuntime, ProcessOutput, Processes};
+use kactor_runtime::env::{BoxFuture, HostRuntime, ProcessOutput, ProcessSpec, Processes};
 use serde_json::json;
 
 use super::*;
@@ -72,11 +72,11 @@ impl Processes for FakeIscsiadm {
         1
     }
 
-    fn spawn_detached(&self, _: &Command) -> io::Result<u32> {
+    fn spawn_detached(&self, _: &ProcessSpec) -> io::Result<u32> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn run(&self, it: &Command, _: Vec<u8>, _: usize) -> BoxFuture<io::Result<ProcessOutput>> {
+    fn run(&self, it: &ProcessSpec, _: Vec<u8>, _: usize) -> BoxFuture<io::Result<ProcessOutput>> {
         if self.state().is_not_installed {
             return Box::pin(async { Err(io::ErrorKind::NotFound.into()) });
         }

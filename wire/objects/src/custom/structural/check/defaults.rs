@@ -6,10 +6,10 @@ use crate::field_error::{FieldError, FieldPath};
 
 use super::super::budget::WorkBudget;
 use super::super::location::Location;
-use super::super::node::{SchemaNode, is_meta_field};
+use super::super::node::{StructuralNode, is_meta_field};
 use super::super::{embedded, prune, rules};
 
-pub(super) fn check(root: &SchemaNode, path: &FieldPath) -> Vec<FieldError> {
+pub(super) fn check(root: &StructuralNode, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     walk(root, DefaultContext::Value, path, &WorkBudget::default(), &mut errors);
     errors
@@ -24,7 +24,7 @@ enum DefaultContext {
 
 /// Skips `additionalProperties`, because map entries are never missing and so are never defaulted.
 fn walk(
-    node: &SchemaNode,
+    node: &StructuralNode,
     context: DefaultContext,
     path: &FieldPath,
     budget: &WorkBudget,
@@ -50,7 +50,7 @@ fn walk(
 }
 
 fn check_default(
-    node: &SchemaNode,
+    node: &StructuralNode,
     context: DefaultContext,
     default: &Value,
     path: &FieldPath,

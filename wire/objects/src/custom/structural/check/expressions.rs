@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
 
-use super::super::node::SchemaNode;
+use super::super::node::StructuralNode;
 use super::super::rules::{
     CompileResult, ESTIMATED_COST_MAX, ESTIMATED_CRD_COST_MAX, estimate_cost,
 };
@@ -30,7 +30,7 @@ impl RuleChecker {
     pub fn check(
         &mut self,
         schema: &Value,
-        node: &SchemaNode,
+        node: &StructuralNode,
         path: &FieldPath,
         context: NodeContext<'_>,
     ) {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
 
-use super::super::node::{AdditionalProperties, JsonType, SchemaNode, is_meta_field};
+use super::super::node::{AdditionalProperties, JsonType, StructuralNode, is_meta_field};
 use super::expressions::{RuleChecker, check_rule_fields};
 use super::list_types;
 
@@ -13,7 +13,7 @@ use super::list_types;
 /// checked.
 pub(super) fn check(
     schema: &Value,
-    root: Option<&SchemaNode>,
+    root: Option<&StructuralNode>,
     path: &FieldPath,
 ) -> Vec<FieldError> {
     let mut checker = KeywordChecker { errors: Vec::new(), expressions: RuleChecker::default() };
@@ -50,7 +50,7 @@ impl KeywordChecker {
     fn check(
         &mut self,
         schema: &Value,
-        node: Option<&SchemaNode>,
+        node: Option<&StructuralNode>,
         path: &FieldPath,
         context: NodeContext<'_>,
     ) {
@@ -134,7 +134,7 @@ impl KeywordChecker {
     fn check_additional_properties(
         &mut self,
         schema: &Value,
-        node: Option<&SchemaNode>,
+        node: Option<&StructuralNode>,
         path: &FieldPath,
         context: NodeContext<'_>,
     ) {
@@ -172,7 +172,7 @@ impl KeywordChecker {
     fn check_properties(
         &mut self,
         schema: &Value,
-        node: Option<&SchemaNode>,
+        node: Option<&StructuralNode>,
         path: &FieldPath,
         context: NodeContext<'_>,
     ) {
