@@ -5,9 +5,6 @@
 //! classes, or the profile sets `percentageOfNodesToScore`, nodes are filtered one by one until enough are feasible,
 //! and each pod's search starts where the previous one stopped, as in kube-scheduler. A `FitError` always has a reason
 //! for every node. Ties are broken by a hash of seed, pod and node, which spreads pods evenly and is deterministic.
-//!
-//! Some variants keep old names for the plugin API: `Ask` is a per-node function, `Alike` a per-class function, and
-//! `Nowhere` means unschedulable on every node.
 
 use std::cmp::Reverse;
 
@@ -15,10 +12,16 @@ use kactor_view::json::{extend_fingerprint, fingerprint};
 
 use crate::dry_run::{NodeDryRun, first_rejection};
 use crate::fit_error::{FitError, NodeRejection};
-use crate::framework::{NodeFilterFn, PendingPod, PreFilterResult, PreScoreResult, Verdict};
+use crate::framework::{
+    NodeFilterFn, PendingPod, PerClassFilter, PerClassScore, PerNodeFilter, PerNodeScore,
+    PreFilterResult, PreScoreResult, RejectAllNodes, Verdict,
+};
 use crate::node_cache::NodeInfoCache;
 use crate::node_classes::{NodeClass, mix_hash};
 use crate::profile::Profile;
+
+// Standard names for variants that keep their old names in the plugin API.
+pub use ScheduleResult::Nowhere as NoFeasibleNode;
 
 #[allow(deprecated)]
 pub use crate::deprecated::{Choice, Evaluations, choose, verdict_on};
@@ -81,7 +84,7 @@ pub fn schedule_pod(
             ScheduleResult::Node { node, .. } => {
                 nodes.nominated.on(nodes.name(*node)).next().is_none()
             }
-            ScheduleResult::Nowhere(_) => false,
+            NoFeasibleNode(_) => false,
         };
         if let Some(result) = candidate.filter(has_no_nominated_pods) {
             return result;
@@ -112,9 +115,9 @@ fn choose_by_class(
     for (_, filter) in profile.filters() {
         match filter.prepare(pod, nodes) {
             PreFilterResult::Skip => {}
-            PreFilterResult::Alike(evaluate) => class_filters.push(evaluate),
-            PreFilterResult::Ask(evaluate) => node_filters.push(evaluate),
-            PreFilterResult::Nowhere(_) => return None,
+            PerClassFilter(evaluate) => class_filters.push(evaluate),
+            PerNodeFilter(evaluate) => node_filters.push(evaluate),
+            RejectAllNodes(_) => return None,
         }
     }
     let fits = |node: usize| class_filters.iter().all(|evaluate| evaluate(node) == Verdict::Fits);
@@ -194,8 +197,8 @@ fn score_classes(
     for (plugin, weight) in profile.scores() {
         let evaluate = match plugin.prepare(pod, nodes, &representatives) {
             PreScoreResult::Skip => continue,
-            PreScoreResult::Ask(_) => return None,
-            PreScoreResult::Alike(evaluate) => evaluate,
+            PerNodeScore(_) => return None,
+            PerClassScore(evaluate) => evaluate,
         };
         let mut scores: Vec<i64> = representatives.iter().map(|it| evaluate(*it)).collect();
         let all_equal = scores.windows(2).all(|it| it[0] == it[1]);
@@ -267,8 +270,7 @@ fn choose_by_node(
     seed: u64,
 ) -> ScheduleResult {
     let ScoredNodes { feasible, scores, fit_error } = filter_and_score(profile, pod, nodes, state);
-    select_best_node(pod, nodes, &feasible, &scores, seed)
-        .unwrap_or(ScheduleResult::Nowhere(fit_error))
+    select_best_node(pod, nodes, &feasible, &scores, seed).unwrap_or(NoFeasibleNode(fit_error))
 }
 
 fn select_best_node(
@@ -344,10 +346,8 @@ fn find_feasible_nodes(
     for (name, filter) in profile.filters() {
         match filter.prepare(pod, nodes) {
             PreFilterResult::Skip => {}
-            PreFilterResult::Ask(evaluate) | PreFilterResult::Alike(evaluate) => {
-                filters.push((name, evaluate))
-            }
-            PreFilterResult::Nowhere(reason) => {
+            PerNodeFilter(evaluate) | PerClassFilter(evaluate) => filters.push((name, evaluate)),
+            RejectAllNodes(reason) => {
                 fit_error.of_pod.get_or_insert_with(|| reason.clone());
                 fit_error.plugins.insert(name);
                 filters.push((name, Box::new(move |_| Verdict::rejected(reason.clone()))));
@@ -395,7 +395,7 @@ fn score_nodes(
     for (plugin, weight) in profile.scores() {
         let evaluate = match plugin.prepare(pod, nodes, feasible) {
             PreScoreResult::Skip => continue,
-            PreScoreResult::Ask(evaluate) | PreScoreResult::Alike(evaluate) => evaluate,
+            PerNodeScore(evaluate) | PerClassScore(evaluate) => evaluate,
         };
         let mut scores: Vec<i64> = feasible.iter().map(|it| evaluate(*it)).collect();
         plugin.normalise(&mut scores);

@@ -5,7 +5,8 @@
 use kactor_view::devices::DeviceId;
 use kactor_view::{Key, Selector};
 
-use crate::dry_run::PreemptionCandidate;
+use crate::cycle::EvaluationState;
+use crate::dry_run::{PreemptionCandidate, PreemptionContext};
 use crate::extender::{Extender, PodsByNode};
 use crate::fit_error::FitError;
 use crate::framework::{PendingPod, PreBindPatch};
@@ -13,6 +14,12 @@ use crate::node_cache::{NodeInfoCache, PlacedPod};
 use crate::node_classes::NodeClasses;
 use crate::pod_groups::{PodGroup, PodGroups};
 use crate::scheduler::{ExtenderQuery, PreemptionQuery, SchedulerStep, SchedulingOutcome};
+
+impl EvaluationState {
+    pub fn n_evaluated(&self) -> u64 {
+        self.n_found
+    }
+}
 
 impl Extender {
     pub fn is_node_cache_capable(&self) -> bool {
@@ -59,6 +66,12 @@ impl NodeInfoCache {
 impl PodGroup {
     pub fn representative(&self) -> &PlacedPod {
         &self.one
+    }
+}
+
+impl<'a> PreemptionContext<'a> {
+    pub fn fit_error(&self) -> &'a FitError {
+        self.refusals
     }
 }
 

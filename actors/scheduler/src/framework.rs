@@ -22,8 +22,14 @@ use kactor_view::{ClusterCache, Labels, Meta, Pod, PodSpec, Selector};
 use serde_json::Value;
 
 use crate::arguments::ConfigFieldError;
-use crate::dry_run::{PreemptionCandidate, PreemptionContext, PreemptionResult};
+use crate::dry_run::{CandidateFound, PreemptionCandidate, PreemptionContext, PreemptionResult};
 use crate::node_cache::NodeInfoCache;
+
+// Standard names for variants that keep their old names in the plugin API.
+pub use PreFilterResult::{
+    Alike as PerClassFilter, Ask as PerNodeFilter, Nowhere as RejectAllNodes,
+};
+pub use PreScoreResult::{Alike as PerClassScore, Ask as PerNodeScore};
 
 #[allow(deprecated)]
 pub use crate::deprecated::{
@@ -215,9 +221,7 @@ pub trait PostFilter {
         context: &mut PreemptionContext<'_>,
     ) -> Result<Vec<PreemptionCandidate>, PreemptionResult> {
         match self.preempt(context) {
-            PreemptionResult::Room { node, victims } => {
-                Ok(vec![context.candidate(node, &victims, 0)])
-            }
+            CandidateFound { node, victims } => Ok(vec![context.candidate(node, &victims, 0)]),
             failure => Err(failure),
         }
     }

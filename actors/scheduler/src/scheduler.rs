@@ -19,7 +19,7 @@ use kactor_view::{ClusterCache, Object, ObjectChange, Pod, Selector};
 use serde_json::Value;
 
 use crate::config::SchedulerConfiguration;
-use crate::cycle::{self, EvaluationState, ScheduleResult};
+use crate::cycle::{self, EvaluationState, NoFeasibleNode, ScheduleResult};
 use crate::extender::{self, EXTENDER, Extender};
 use crate::fit_error::{FitError, NodeRejection};
 use crate::framework::{PendingPod, QueueingHint, Verdict};
@@ -190,7 +190,7 @@ impl Scheduler {
             "{} nodes; pods: {active} active, {backing_off} backing off, {unschedulable} unschedulable, \
                  {in_flight} in flight; node evaluations: {} computed, {} reused",
             self.nodes.n_nodes(),
-            self.evaluation_state.n_found,
+            self.evaluation_state.n_evaluated(),
             self.evaluation_state.n_reused
         )
     }
@@ -376,7 +376,7 @@ impl Scheduler {
                     step.compared.push(TopScores { pod: pending_pod.key.clone(), best });
                 }
             }
-            ScheduleResult::Nowhere(fit_error) => {
+            NoFeasibleNode(fit_error) => {
                 self.run_post_filter(&profile, pending_pod, cache, fit_error, step)
             }
         }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use kactor_scheduler::arguments::{self, ConfigFieldError};
 use kactor_scheduler::framework::{
-    PendingPod, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX,
+    PendingPod, PerClassFilter, PerClassScore, PreFilterResult, PreScoreResult, QueueingHint,
+    SCORE_MAX,
 };
 use kactor_scheduler::{Filter, NodeInfoCache, Plugin, Score, Verdict};
 use serde::Deserialize;
@@ -71,7 +72,7 @@ impl Filter for Gpu {
         let (label, gpu_type) = (self.node_label.clone(), pod.labels.get(&self.pod_label));
         // The result depends neither on the node's name nor on which pods run there, so equivalent nodes are evaluated
         // once.
-        PreFilterResult::Alike(Box::new(move |node| {
+        PerClassFilter(Box::new(move |node| {
             if let Some(gpu_type) = gpu_type
                 && nodes.labels[node].get(&label) != Some(gpu_type)
             {
@@ -101,7 +102,7 @@ impl Score for Gpu {
         if requests.is_empty() {
             return PreScoreResult::Skip;
         }
-        PreScoreResult::Alike(Box::new(move |node| {
+        PerClassScore(Box::new(move |node| {
             let (mut used, mut total) = (0_i64, 0_i64);
             for (name, count) in &requests {
                 used += nodes.requested[node].get(name) + count;

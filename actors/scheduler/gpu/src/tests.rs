@@ -1,6 +1,6 @@
 //! Tests of node selection and unschedulable messages for GPU pods.
 
-use kactor_scheduler::cycle::{EvaluationState, ScheduleResult, schedule_pod};
+use kactor_scheduler::cycle::{EvaluationState, NoFeasibleNode, ScheduleResult, schedule_pod};
 use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
 use kactor_view::{ObjectChange, fixture};
 use serde_json::json;
@@ -41,7 +41,7 @@ fn schedule(count: i64, attributes: &str) -> String {
     profile.apply_defaults(&mut pod);
     match schedule_pod(profile, &pod, &mut nodes, &mut EvaluationState::default(), 7) {
         ScheduleResult::Node { node, .. } => nodes.name(node).to_string(),
-        ScheduleResult::Nowhere(fit_error) => fit_error.to_string(),
+        NoFeasibleNode(fit_error) => fit_error.to_string(),
     }
 }
 

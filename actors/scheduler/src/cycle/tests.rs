@@ -31,7 +31,7 @@ fn schedule(fixture_text: &str, seed: u64) -> String {
         seed,
     ) {
         ScheduleResult::Node { node, .. } => nodes.name(node).to_string(),
-        ScheduleResult::Nowhere(fit_error) => fit_error.to_string(),
+        NoFeasibleNode(fit_error) => fit_error.to_string(),
     }
 }
 
@@ -418,10 +418,10 @@ fn evaluates_equivalent_nodes_once() {
     let (mut nodes, profile) = (build_node_cache(&fixture), Profile::default_scheduler());
     let mut evaluations = EvaluationState::default();
     schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, 1);
-    assert_eq!((evaluations.n_found, evaluations.n_reused), (1, 149));
+    assert_eq!((evaluations.n_evaluated(), evaluations.n_reused), (1, 149));
     nodes.assume(fixture.cache().pods().get(fixture.subject()).unwrap(), "n7");
     schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, 1);
-    assert_eq!(evaluations.n_found, 3, "the node with the assumed pod forms a second class");
+    assert_eq!(evaluations.n_evaluated(), 3, "the node with the assumed pod forms a second class");
 }
 
 #[test]
@@ -436,7 +436,7 @@ fn sampling_finds_single_preferred_node() {
         let result =
             schedule_pod(&profile, &pending_pod(&fixture), &mut nodes, &mut evaluations, seed);
         let ScheduleResult::Node { node, .. } = result else { panic!("{result:?}") };
-        assert_eq!((&**nodes.name(node), evaluations.n_found), ("n777", 2 + 100));
+        assert_eq!((&**nodes.name(node), evaluations.n_evaluated()), ("n777", 2 + 100));
     }
 }
 
@@ -508,7 +508,7 @@ proptest! {
         let fits: Vec<usize> = nodes.nodes().filter(|it| filter_node(&profile, &pod, &nodes, *it) == Verdict::Fits).collect();
         match schedule_pod(&profile, &pod, &mut nodes, &mut EvaluationState::default(), 3) {
             ScheduleResult::Node { node, .. } => prop_assert!(fits.contains(&node)),
-            ScheduleResult::Nowhere(fit_error) => {
+            NoFeasibleNode(fit_error) => {
                 prop_assert!(fits.is_empty());
                 prop_assert_eq!(fit_error.by_node.len(), nodes.n_nodes());
             }

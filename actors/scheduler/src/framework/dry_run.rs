@@ -8,9 +8,14 @@ use kactor_protocol::store::Key;
 use kactor_view::ClusterCache;
 
 use crate::fit_error::{FitError, NodeRejection};
-use crate::framework::{PendingPod, PreFilterResult, Verdict};
+use crate::framework::{
+    PendingPod, PerClassFilter, PerNodeFilter, PreFilterResult, RejectAllNodes, Verdict,
+};
 use crate::node_cache::{NodeInfoCache, PlacedPod};
 use crate::profile::Profile;
+
+// Standard names for variants that keep their old names in the plugin API.
+pub use PreemptionResult::{Nowhere as NoCandidate, Room as CandidateFound};
 
 #[allow(deprecated)]
 pub use crate::deprecated::{Attempt, Preemption, Room, Trial};
@@ -145,8 +150,8 @@ pub(crate) fn first_rejection(
     for (plugin, filter) in profile.filters() {
         let verdict = match filter.prepare(pod, nodes) {
             PreFilterResult::Skip => continue,
-            PreFilterResult::Ask(evaluate) | PreFilterResult::Alike(evaluate) => evaluate(node),
-            PreFilterResult::Nowhere(reason) => Verdict::rejected(reason),
+            PerNodeFilter(evaluate) | PerClassFilter(evaluate) => evaluate(node),
+            RejectAllNodes(reason) => Verdict::rejected(reason),
         };
         if let Verdict::Refused(reasons) = verdict {
             return Some(NodeRejection { node: nodes.name(node).clone(), plugin, reasons });

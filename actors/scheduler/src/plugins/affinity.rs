@@ -14,8 +14,8 @@ use serde_json::Value;
 
 use crate::arguments::{self, ConfigFieldError, check_range};
 use crate::framework::{
-    Filter, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score,
-    Verdict,
+    Filter, PendingPod, PerClassFilter, PerClassScore, PerNodeFilter, PerNodeScore, Plugin,
+    PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score, Verdict,
 };
 use crate::node_cache::{NodeInfoCache, PlacedPod};
 use crate::pod_groups::{DomainCounts, PodGroup, PodGroups};
@@ -192,11 +192,7 @@ impl Filter for InterPodAffinity {
             }
             Verdict::fits_if(forbidden.total(labels) == 0, EXISTING_ANTI_AFFINITY_MISMATCH)
         });
-        if depends_on_node_name {
-            PreFilterResult::Ask(filter)
-        } else {
-            PreFilterResult::Alike(filter)
-        }
+        if depends_on_node_name { PerNodeFilter(filter) } else { PerClassFilter(filter) }
     }
 
     fn hints(&self) -> &'static [QueueingHint] {
@@ -250,7 +246,7 @@ impl Score for InterPodAffinity {
         }
         let depends_on_node_name = weights.depends_on_node_name();
         let score = Box::new(move |node: usize| weights.total(&nodes.labels[node]));
-        if depends_on_node_name { PreScoreResult::Ask(score) } else { PreScoreResult::Alike(score) }
+        if depends_on_node_name { PerNodeScore(score) } else { PerClassScore(score) }
     }
 
     fn normalise(&self, scores: &mut [i64]) {

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::devices::allocator::{ClaimAllocation, DeviceAllocator};
 use crate::fit_error::{FitError, NodeRejection};
 use crate::framework::{
-    Filter, PendingPod, Plugin, PreBind, PreBindPatch, PreBindStatus, PreFilterResult,
-    QueueingHint, Verdict,
+    Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindPatch, PreBindStatus,
+    PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
 };
 use crate::node_cache::NodeInfoCache;
 
@@ -138,14 +138,14 @@ impl Filter for DynamicResources {
         }
         let claims = match collect_claims(pod, nodes) {
             Ok(claims) => claims,
-            Err(reason) => return PreFilterResult::Nowhere(reason),
+            Err(reason) => return RejectAllNodes(reason),
         };
         let allocator =
             match DeviceAllocator::for_claims(claims.unallocated.clone(), &nodes.storage.devices) {
                 Ok(allocator) => allocator,
-                Err(reason) => return PreFilterResult::Nowhere(reason),
+                Err(reason) => return RejectAllNodes(reason),
             };
-        PreFilterResult::Ask(Box::new(move |node| {
+        PerNodeFilter(Box::new(move |node| {
             match allocate_on_node(&claims, &allocator, nodes, node) {
                 Ok(_) => Verdict::Fits,
                 Err(reason) => Verdict::rejected(reason),
@@ -271,8 +271,8 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
                 _ => "-".to_owned(),
             };
         match Filter::prepare(&DynamicResources, &pod, &nodes) {
-            PreFilterResult::Nowhere(reason) => reason,
-            PreFilterResult::Ask(filter) => {
+            RejectAllNodes(reason) => reason,
+            PerNodeFilter(filter) => {
                 for node in ["a", "b"] {
                     let fits = filter(nodes.index_of(node).unwrap()) == Verdict::Fits;
                     assert_eq!(

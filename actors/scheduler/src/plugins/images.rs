@@ -1,7 +1,7 @@
 //! The ImageLocality plugin: prefers nodes that already have the pod's images. Images that few nodes have count less,
 //! so that pods do not pile up there.
 
-use crate::framework::{PendingPod, Plugin, PreScoreResult, SCORE_MAX, Score};
+use crate::framework::{PendingPod, PerNodeScore, Plugin, PreScoreResult, SCORE_MAX, Score};
 use crate::node_cache::NodeInfoCache;
 
 const MIB: i64 = 1024 * 1024;
@@ -39,7 +39,7 @@ impl Score for ImageLocality {
         }
         let n_nodes = i64::try_from(nodes.n_nodes()).unwrap_or(i64::MAX).max(1);
         let max_bytes = BYTES_MAX * i64::try_from(images.len()).unwrap_or(1);
-        PreScoreResult::Ask(Box::new(move |node| {
+        PerNodeScore(Box::new(move |node| {
             let sizes = images.iter().filter_map(|it| {
                 let bytes = i128::from(*nodes.images[node].get(it)?);
                 Some(bytes * i128::from(nodes.n_with_image(*it)) / i128::from(n_nodes))

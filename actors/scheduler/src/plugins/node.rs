@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::{self, ConfigFieldError};
 use crate::framework::{
-    Filter, HighestScore, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, Score,
-    Verdict, normalize_by_max,
+    Filter, HighestScore, PendingPod, PerClassFilter, PerClassScore, PerNodeFilter, PerNodeScore,
+    Plugin, PreFilterResult, PreScoreResult, QueueingHint, Score, Verdict, normalize_by_max,
 };
 use crate::node_cache::NodeInfoCache;
 
@@ -39,7 +39,7 @@ impl Filter for NodeUnschedulable {
         if pod.spec.tolerates(&taint) {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::Alike(Box::new(|node| {
+        PerClassFilter(Box::new(|node| {
             Verdict::fits_if(!nodes.is_unschedulable[node], "node(s) were unschedulable")
         }))
     }
@@ -67,7 +67,7 @@ impl Filter for NodeDeclaredFeatures {
         if pod.spec.features.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::Alike(Box::new(|node| {
+        PerClassFilter(Box::new(|node| {
             let is_declared =
                 |required: &&str| nodes.features[node].iter().any(|it| it == required);
             let fits = pod.spec.features.iter().all(is_declared);
@@ -107,7 +107,7 @@ pub(crate) fn find_untolerated_taint<'a>(spec: &PodSpec, taints: &'a [Taint]) ->
 
 impl Filter for TaintToleration {
     fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
-        PreFilterResult::Alike(Box::new(|node| {
+        PerClassFilter(Box::new(|node| {
             // Do not name the taint: a user who can read the pod may not be allowed to read Nodes.
             let fits = find_untolerated_taint(&pod.spec, &nodes.taints[node]).is_none();
             Verdict::fits_if(fits, "node(s) had untolerated taint(s)")
@@ -126,7 +126,7 @@ impl Score for TaintToleration {
         nodes: &'a NodeInfoCache,
         _: &'a [usize],
     ) -> PreScoreResult<'a> {
-        PreScoreResult::Alike(Box::new(|node| {
+        PerClassScore(Box::new(|node| {
             let intolerable = nodes.taints[node]
                 .iter()
                 .filter(|it| it.effect == TaintEffect::PreferNoSchedule && !pod.spec.tolerates(it));
@@ -245,11 +245,7 @@ impl Filter for NodeAffinity {
             let reason = "node(s) didn't match Pod's node affinity/selector";
             Verdict::fits_if(accepts(&pod.spec), reason)
         });
-        if depends_on_node_name {
-            PreFilterResult::Ask(filter)
-        } else {
-            PreFilterResult::Alike(filter)
-        }
+        if depends_on_node_name { PerNodeFilter(filter) } else { PerClassFilter(filter) }
     }
 
     fn hints(&self) -> &'static [QueueingHint] {
@@ -275,7 +271,7 @@ impl Score for NodeAffinity {
             let matching = terms.filter(|it| it.matches(nodes.name(node), &nodes.labels[node]));
             matching.map(|it| it.weight).sum::<i64>()
         });
-        if depends_on_node_name { PreScoreResult::Ask(score) } else { PreScoreResult::Alike(score) }
+        if depends_on_node_name { PerNodeScore(score) } else { PerClassScore(score) }
     }
 
     fn normalise(&self, scores: &mut [i64]) {
@@ -302,7 +298,7 @@ impl Filter for NodePorts {
         if pod.spec.host_ports.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::Ask(Box::new(|node| {
+        PerNodeFilter(Box::new(|node| {
             let mut used_ports = nodes.pods[node].values().flat_map(|it| &it.spec.host_ports);
             let conflicts = used_ports
                 .any(|it| pod.spec.host_ports.iter().any(|requested| requested.conflicts(it)));

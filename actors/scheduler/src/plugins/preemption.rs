@@ -18,7 +18,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::arguments::{self, ConfigFieldError, check_range};
-use crate::dry_run::{PreemptionCandidate, PreemptionContext, PreemptionResult};
+use crate::dry_run::{
+    CandidateFound, NoCandidate, PreemptionCandidate, PreemptionContext, PreemptionResult,
+};
 use crate::fit_error::{NodeRejection, format_reason_counts};
 use crate::framework::{Plugin, PostFilter, QueueingHint, Verdict};
 use crate::node_cache::{PlacedPod, to_placed_pod};
@@ -122,7 +124,7 @@ impl PostFilter for DefaultPreemption {
         let best =
             candidates.iter().min_by_key(|it| preemption_cost(&it.victims, it.n_pdb_violations));
         let best = best.expect("candidates() never returns an empty list");
-        PreemptionResult::Room { node: best.node, victims: best.keys() }
+        CandidateFound { node: best.node, victims: best.keys() }
     }
 
     fn rooms(
@@ -160,7 +162,7 @@ impl DefaultPreemption {
             let reason = "not eligible due to a terminating pod on the nominated node.";
             return Err(PreemptionResult::NotEligible(reason.to_owned()));
         }
-        let (pod, fit_error) = (context.pod, context.refusals);
+        let (pod, fit_error) = (context.pod, context.fit_error());
         let resolvable = resolvable_plugins(context);
         let nodes_with_lower_priority: BTreeSet<usize> =
             context.nodes.nodes_with_lower_priority_pods(pod.spec.priority).collect();
@@ -204,7 +206,7 @@ impl DefaultPreemption {
                 *reasons.entry(reason.to_owned()).or_insert(0) += n;
             }
         }
-        Err(PreemptionResult::Nowhere(format_reason_counts(n_nodes, &reasons)))
+        Err(NoCandidate(format_reason_counts(n_nodes, &reasons)))
     }
 }
 
@@ -214,7 +216,8 @@ fn waits_for_victims(context: &PreemptionContext<'_>) -> bool {
         context.nodes.nominated.node_of(&context.pod.key).and_then(|it| context.nodes.index_of(it));
     let Some(node) = node else { return false };
     // Do not wait if the pod could not run there anyway, for example because the node was cordoned.
-    let rejection = context.refusals.by_node.iter().find(|it| it.node == *context.nodes.name(node));
+    let rejection =
+        context.fit_error().by_node.iter().find(|it| it.node == *context.nodes.name(node));
     if rejection
         .is_some_and(|it| !preemption_may_help(context, it, node, &resolvable_plugins(context)))
     {

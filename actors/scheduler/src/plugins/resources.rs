@@ -11,8 +11,8 @@ use serde_json::Value;
 use self::scoring::{ResourceSpec, Scoring, ScoringStrategy, is_scalar};
 use crate::arguments::{self, ConfigFieldError};
 use crate::framework::{
-    Filter, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score,
-    Verdict,
+    Filter, PendingPod, PerClassFilter, PerClassScore, Plugin, PreFilterResult, PreScoreResult,
+    QueueingHint, SCORE_MAX, Score, Verdict,
 };
 use crate::node_cache::NodeInfoCache;
 
@@ -80,7 +80,7 @@ impl Plugin for NodeResourcesFit {
 impl Filter for NodeResourcesFit {
     fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
         let ignored = self.ignored.clone();
-        PreFilterResult::Alike(Box::new(move |node| {
+        PerClassFilter(Box::new(move |node| {
             let (allocatable, requested) = (&nodes.allocatable[node], &nodes.requested[node]);
             let mut reasons = Vec::new();
             let n_pods = i64::try_from(nodes.pods[node].len()).unwrap_or(i64::MAX);
@@ -114,7 +114,7 @@ impl Score for NodeResourcesFit {
         _: &'a [usize],
     ) -> PreScoreResult<'a> {
         let scoring = self.scoring.clone();
-        PreScoreResult::Alike(Box::new(move |node| scoring.score(pod, nodes, node)))
+        PerClassScore(Box::new(move |node| scoring.score(pod, nodes, node)))
     }
 }
 
@@ -183,7 +183,7 @@ impl Score for NodeResourcesBalancedAllocation {
             return PreScoreResult::Skip; // a pod without requests does not change the balance
         }
         let resources = self.resources.clone();
-        PreScoreResult::Alike(Box::new(move |node| {
+        PerClassScore(Box::new(move |node| {
             let fraction = |name: &String, n_incoming_pods: i64| {
                 let capacity = nodes.allocatable[node].get(name);
                 let pod_request = pod.spec.requests.get(name);
@@ -252,7 +252,7 @@ mod tests {
             let pending_pod =
                 PendingPod::new(fixture.cache().pods().get(fixture.subject()).unwrap(), Vec::new());
             let plugin = NodeResourcesBalancedAllocation::default();
-            let PreScoreResult::Alike(score) = plugin.prepare(&pending_pod, &nodes, &[0]) else {
+            let PerClassScore(score) = plugin.prepare(&pending_pod, &nodes, &[0]) else {
                 panic!("{pod}")
             };
             assert_eq!(score(0), expected, "{existing}; {pod}");

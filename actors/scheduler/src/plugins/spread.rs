@@ -14,8 +14,8 @@ use serde_json::Value;
 use super::node::find_untolerated_taint;
 use crate::arguments::{self, ConfigFieldError, check_range};
 use crate::framework::{
-    Filter, PendingPod, Plugin, PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score,
-    Verdict,
+    Filter, PendingPod, PerClassFilter, PerClassScore, PerNodeFilter, PerNodeScore, Plugin,
+    PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score, Verdict,
 };
 use crate::node_cache::NodeInfoCache;
 use crate::node_classes::NodeClass;
@@ -211,11 +211,7 @@ impl Filter for PodTopologySpread {
             }
             Verdict::Fits
         });
-        if depends_on_node_name {
-            PreFilterResult::Ask(filter)
-        } else {
-            PreFilterResult::Alike(filter)
-        }
+        if depends_on_node_name { PerNodeFilter(filter) } else { PerClassFilter(filter) }
     }
 
     fn hints(&self) -> &'static [QueueingHint] {
@@ -449,11 +445,7 @@ impl Score for PodTopologySpread {
             }
             score
         });
-        if depends_on_node_name {
-            PreScoreResult::Ask(score_node)
-        } else {
-            PreScoreResult::Alike(score_node)
-        }
+        if depends_on_node_name { PerNodeScore(score_node) } else { PerClassScore(score_node) }
     }
 
     fn normalise(&self, scores: &mut [i64]) {

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_protocol::store::Key;
 
-use crate::framework::{Filter, PendingPod, Plugin, PreFilterResult, QueueingHint, Verdict};
+use crate::framework::{
+    Filter, PendingPod, PerNodeFilter, Plugin, PreFilterResult, QueueingHint, Verdict,
+};
 use crate::node_cache::NodeInfoCache;
 
 const TOO_MANY: &str = "node(s) exceed max volume count";
@@ -62,7 +64,7 @@ impl Filter for NodeVolumeLimits {
         if requested.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::Ask(Box::new(move |node| {
+        PerNodeFilter(Box::new(move |node| {
             let Some(limits) = nodes.storage.limits(nodes.name(node)) else { return Verdict::Fits };
             if !requested.keys().any(|it| limits.contains_key(*it)) {
                 return Verdict::Fits;

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::{self, ConfigFieldError};
 use crate::framework::{
-    Filter, PendingPod, Plugin, PreBind, PreBindPatch, PreBindStatus, PreFilterResult,
-    QueueingHint, Verdict,
+    Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindPatch, PreBindStatus,
+    PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
 };
 use crate::node_cache::NodeInfoCache;
 
@@ -74,7 +74,7 @@ impl Filter for VolumeRestrictions {
         if !is_in_use && pod.spec.disks.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::Ask(Box::new(move |node| {
+        PerNodeFilter(Box::new(move |node| {
             let others = nodes.pods[node].values().filter(|it| it.key != pod.key);
             let mut disks_in_use = others.flat_map(|it| &it.spec.disks);
             if disks_in_use
@@ -121,7 +121,7 @@ impl Filter for VolumeZone {
         if labels.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::Ask(Box::new(move |node| {
+        PerNodeFilter(Box::new(move |node| {
             let node_labels = &nodes.labels[node];
             // Nodes of a single-zone cluster may have no topology labels.
             let has_no_topology =
@@ -327,13 +327,13 @@ impl Filter for VolumeBinding {
             return PreFilterResult::Skip;
         }
         match collect_claims(pod, nodes) {
-            Err(reason) => PreFilterResult::Nowhere(reason),
-            Ok(claims) => PreFilterResult::Ask(Box::new(move |node| {
-                match find_bindings(&claims, nodes, node) {
+            Err(reason) => RejectAllNodes(reason),
+            Ok(claims) => {
+                PerNodeFilter(Box::new(move |node| match find_bindings(&claims, nodes, node) {
                     Ok(_) => Verdict::Fits,
                     Err(reasons) => Verdict::Refused(reasons),
-                }
-            })),
+                }))
+            }
         }
     }
 

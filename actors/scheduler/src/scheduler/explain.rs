@@ -8,7 +8,7 @@ use kactor_protocol::store::Key;
 use kactor_view::ClusterCache;
 
 use super::{Scheduler, TopScores};
-use crate::cycle::{self, ScheduleResult};
+use crate::cycle::{self, NoFeasibleNode, ScheduleResult};
 use crate::dry_run::PreemptionContext;
 use crate::plugins::preemption::explain_preemption;
 
@@ -31,7 +31,7 @@ impl Scheduler {
                 }
                 return Some(lines);
             }
-            ScheduleResult::Nowhere(fit_error) => fit_error,
+            NoFeasibleNode(fit_error) => fit_error,
         };
         if fit_error.by_node.is_empty() {
             return Some(vec!["the cluster has no nodes".to_owned()]);

@@ -7,7 +7,7 @@ use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
 use kactor_view::ClusterCache;
 
-use crate::dry_run::{NodeDryRun, PreemptionCandidate, PreemptionResult};
+use crate::dry_run::{CandidateFound, NodeDryRun, PreemptionCandidate, PreemptionResult};
 use crate::extender::{Extender, PodsByNode};
 use crate::fit_error::FitError;
 use crate::framework::{PendingPod, Verdict};
@@ -153,7 +153,7 @@ impl Scheduler {
             if best.is_none() {
                 victims.iter().for_each(|it| dry_run.remove_pod(it));
                 best = (dry_run.verdict() == Verdict::Fits)
-                    .then_some(PreemptionResult::Room { node, victims });
+                    .then_some(CandidateFound { node, victims });
             }
         }
         best.or_else(|| Some(PreemptionResult::NotEligible(NO_CANDIDATE.to_owned())))

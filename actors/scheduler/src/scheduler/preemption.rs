@@ -7,7 +7,7 @@ use kactor_protocol::store::Key;
 use kactor_view::ClusterCache;
 
 use super::{Scheduler, SchedulerStep};
-use crate::dry_run::{PreemptionContext, PreemptionResult};
+use crate::dry_run::{CandidateFound, NoCandidate, PreemptionContext, PreemptionResult};
 use crate::fit_error::FitError;
 use crate::framework::{PendingPod, QueueingHint};
 use crate::profile::Profile;
@@ -91,7 +91,7 @@ impl Scheduler {
     ) {
         let previous_nomination = self.nodes.nominated.node_of(&pending_pod.key).cloned();
         let request = match result {
-            PreemptionResult::Room { node, victims } => {
+            CandidateFound { node, victims } => {
                 let node = self.nodes.name(node).clone();
                 self.nominate(pending_pod, &node, &victims, cache)
             }
@@ -99,7 +99,7 @@ impl Scheduler {
                 fit_error.preemption = Some(reason);
                 None
             }
-            PreemptionResult::Nowhere(reason) => {
+            NoCandidate(reason) => {
                 fit_error.preemption = Some(reason);
                 self.nodes.nominated.remove(&pending_pod.key);
                 None

@@ -14,7 +14,7 @@ pub fn explain_preemption(context: &mut PreemptionContext<'_>) -> Vec<String> {
     if context.pod.spec.never_preempts {
         return vec!["it cannot preempt other pods: its preemptionPolicy is Never".to_owned()];
     }
-    let fit_error = context.refusals;
+    let fit_error = context.fit_error();
     let resolvable = resolvable_plugins(context);
     let nodes_with_lower_priority: BTreeSet<usize> =
         context.nodes.nodes_with_lower_priority_pods(context.pod.spec.priority).collect();
