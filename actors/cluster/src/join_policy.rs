@@ -83,8 +83,8 @@ pub enum JoinRejection {
     #[error("{host} is leaving the cluster; join again when `kactor status` no longer lists it")]
     Leaving { host: HostId },
     #[error(
-        "two control hosts are already waiting to become voters ({waiting}); join again once they vote, \
-             or remove one with `kactor leave --host NAME`"
+        "two control hosts are already waiting to become voters ({waiting}); join again once they are \
+             voters, or remove one with `kactor leave --host NAME`"
     )]
     #[serde(rename = "LearnersWait")]
     TooManyLearners { waiting: String },
@@ -102,7 +102,7 @@ pub enum JoinRejection {
     )]
     #[serde(rename = "NameKept")]
     NameReserved { host: HostId, until: Timestamp },
-    #[error("{host} would join as a worker, but cannot run as one: {why}")]
+    #[error("{host} would join as a worker, but cannot run as a worker: {why}")]
     #[serde(rename = "NoWorker")]
     CannotBeWorker { host: HostId, why: String },
 }

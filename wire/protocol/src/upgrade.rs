@@ -86,9 +86,9 @@ pub struct UpgradeStatus {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum UpgradeError {
-    #[error("it runs with --no-remote-upgrade")]
+    #[error("the host runs with --no-remote-upgrade")]
     Disabled,
-    #[error("its staged binary is gone: it has restarted, or another `kactor upgrade` is running")]
+    #[error("the uploaded binary is missing: the host restarted, or another upgrade is running")]
     NotStaged,
     #[error("{reason}")]
     Failed { reason: String },

@@ -25,9 +25,9 @@ enum ReplayError {
     RecordLengths,
     #[error(transparent)]
     Decode(#[from] CodecError),
-    #[error("the segment's head record lacks the vote")]
+    #[error("the segment's first record does not contain the Raft vote")]
     MissingVote,
-    #[error("the vote went back to term {term}")]
+    #[error("the term of the Raft vote decreased to {term}")]
     VoteRegressed { term: u64 },
     #[error("entry {index} follows entry {last}")]
     EntryGap { index: u64, last: u64 },
