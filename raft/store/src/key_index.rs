@@ -62,7 +62,7 @@ impl KeyIndex {
         self.keys_by_value.entry(value).or_default().insert(key, None);
     }
 
-    /// Drops the entries that no revision since `compacted` has.
+    /// Drops the entries that were removed at or before revision `compacted`.
     pub fn compact(&mut self, compacted: Revision) {
         let n_compacted = self.removals.partition_point(|it| it.0 <= compacted);
         for (revision, value, key) in self.removals.drain(..n_compacted) {

@@ -69,7 +69,7 @@ impl Ipv6Listener {
         let result = self.listen(address);
         match &result {
             Ok(_) => {
-                tracing::info!(%address, "the API is listening for its IPv6 load balancer address")
+                tracing::info!(%address, "the API is listening on its IPv6 load balancer address")
             }
             Err(_) if state.has_failed => {}
             Err(error) => {
