@@ -116,7 +116,7 @@ impl<'t> CheckedType<'t> {
         )
     }
 
-    /// The common type of both, if they are compatible.
+    /// The common type of `self` and `other`, if they are compatible.
     pub(crate) fn unify(&self, other: &CheckedType<'t>) -> Option<CheckedType<'t>> {
         Some(match (self, other) {
             (CheckedType::Error | CheckedType::Dyn, _)

@@ -51,7 +51,7 @@ const REGEX_COMPILE_COST: u64 = 10;
 /// The number of nested values that a comparison may visit per cost unit. Upstream charges lists and maps by length
 /// only, regardless of their contents.
 const NESTED_VALUES_PER_UNIT: u64 = 16;
-/// This many nested values exceed the cost limit of an evaluation.
+/// Comparing this many nested values uses up the cost limit of an evaluation.
 const NESTED_VALUES_MAX: u64 = EVALUATION_COST_MAX * NESTED_VALUES_PER_UNIT;
 
 /// The size of one argument.

@@ -46,7 +46,7 @@ pub enum Type {
 pub(crate) static DYN: Type = Type::Dyn;
 
 impl Type {
-    /// The type of `authorizer` in admission policies. Bind it with `Bindings::authorizer`.
+    /// The type of `authorizer` in admission policies. Bind it with `Bindings::bind_authorizer`.
     pub const AUTHORIZER: Type = Type::Opaque("kubernetes.authorization.Authorizer");
 
     #[must_use]

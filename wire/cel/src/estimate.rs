@@ -26,7 +26,7 @@ pub(crate) struct CostEstimate<'t> {
     element_size: u64,
     /// The declared type of the value, which gives the sizes of its children.
     declared_type: Option<&'t Type>,
-    /// The value of a literal integer, or `u64::MAX` if this is not one.
+    /// The value of a literal integer, or `u64::MAX` for any other expression.
     literal_number: u64,
     /// Whether cel-go tracks a path from a variable to this value. The results of calls and comprehensions have no
     /// path.
@@ -118,7 +118,7 @@ impl<'t> CostEstimate<'t> {
         self.size.saturating_mul(self.element_size)
     }
 
-    /// The estimate for a value that may be either of two.
+    /// The estimate for a value that may be either `self` or `other`.
     pub(crate) fn union(&self, other: &Self, cost: u64) -> Self {
         Self {
             cost,
@@ -196,7 +196,7 @@ fn estimate_call_result<'t>(
         .iter()
         .map(|it| ArgumentSize {
             size: it.size,
-            // Elements of size 0 or 1 are numbers.
+            // Elements of size 0 or 1 are assumed to be numbers, which have no characters.
             characters: if it.element_size > 1 { it.total_element_size() } else { 0 },
             number: it.literal_number,
         })

@@ -132,7 +132,7 @@ fn translate_escape<'a>(out: &mut String, text: &'a str, in_class: bool) -> &'a 
         }
         _ => {
             out.push('\\');
-            // The braces of `\p{Greek}` and `\x{10FFFF}` are not repetitions either.
+            // Copy `\p{Greek}` and `\x{10FFFF}` whole, so that their braces are not read as repetitions.
             let braced = after.strip_prefix('{').filter(|_| matches!(ch, 'p' | 'P' | 'x'));
             let braced = braced.map(|it| it.find('}').map_or(after.len(), |index| index + 2));
             return copy(out, text, ch.len_utf8() + braced.unwrap_or(0));

@@ -123,7 +123,7 @@ fn object_type(schema: &Json, name: &str, is_resource: bool) -> Option<SizedType
         let Some(sized_type) = convert_schema(inner, &format!("{name}.{field}"), false) else {
             continue;
         };
-        // The server applies defaults, so a request need not contain those fields.
+        // A request may omit a required field that has a default, so it does not add to the minimum size.
         if required.contains(field) && inner["default"].is_null() {
             bytes_min += sized_type.bytes_min + field.len() as u64 + 4;
         }

@@ -215,7 +215,7 @@ impl Requirement {
         }
     }
 
-    /// Parses the label value and the bound as integers. Returns `None` if either is not one.
+    /// Parses the label value and the bound as integers. Returns `None` if either is not an integer.
     fn parse_operands(&self, value: Option<&str>) -> Option<(i64, i64)> {
         Some((value?.parse().ok()?, self.values.first()?.parse().ok()?))
     }

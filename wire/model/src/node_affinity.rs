@@ -39,7 +39,7 @@ impl NodeTerm {
         !self.fields.is_empty() || self.labels.iter().any(|it| it.key() == HOSTNAME_LABEL)
     }
 
-    /// The previous name, which released scheduler plugins use.
+    /// The previous name of `depends_on_node_name`, kept because released scheduler plugins use it.
     #[deprecated(note = "renamed to `depends_on_node_name`")]
     pub fn reads_names(&self) -> bool {
         self.depends_on_node_name()

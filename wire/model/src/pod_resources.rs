@@ -42,7 +42,7 @@ pub enum ContainerRole {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResourceSource {
     Spec,
-    /// During an in-place resize, a container counts with the largest of its desired, allocated and actual resources.
+    /// During an in-place resize, a container is charged the largest of its desired, allocated and actual resources.
     /// The desired ones are ignored if the resize is infeasible. Upstream calls this `UseStatusResources`.
     SpecAndStatus,
 }
@@ -87,7 +87,7 @@ pub fn pod_requests<A: ResourceQuantities>(pod: &Value, source: ResourceSource) 
     pod_requests_with_defaults(pod, source, &A::default())
 }
 
-/// Like `pod_requests`, but a container that does not request a resource counts with the amount in `defaults`.
+/// Like `pod_requests`, but uses the amount in `defaults` for each resource that a container does not request.
 pub fn pod_requests_with_defaults<A: ResourceQuantities>(
     pod: &Value,
     source: ResourceSource,
@@ -147,7 +147,7 @@ fn pod_level<A: ResourceQuantities>(
     }
     let mut amounts = if is_resize_infeasible(pod) { A::default() } else { A::from_json(desired) };
     for path in status_paths {
-        // A kubelet also reports the resources that only the containers specify.
+        // The status also includes resources that are set only on containers, not at pod level. Skip them.
         let reported = json::get(status, path).as_object().into_iter().flatten();
         amounts.raise_to(&A::from_entries(reported.filter(|it| desired.get(it.0).is_some())));
     }

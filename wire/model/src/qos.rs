@@ -48,7 +48,7 @@ impl QosClass {
         let pod_level = json::get(pod, "spec.resources");
         let containers = pod_resources::containers(json::get(pod, "spec"));
         // Kubernetes 1.36 makes a pod with empty `spec.resources` BestEffort, whatever its containers request. That is
-        // a bug, which later versions fix in this way (PodLevelResourcesFixKubeletQOSClass).
+        // a bug, so this code follows the fix in later versions (PodLevelResourcesFixKubeletQOSClass).
         let is_set = ["requests", "limits"].iter().any(|it| !json::is_empty(&pod_level[it]));
         Self::from_resources(
             is_set.then(|| QosResources::from_json(pod_level)),

@@ -77,7 +77,7 @@ impl Resources {
         }
     }
 
-    /// The previous name, which released scheduler plugins use.
+    /// The previous name of `max_with`, kept because released scheduler plugins use it.
     #[deprecated(note = "renamed to `max_with`")]
     pub fn at_least(&mut self, other: &Resources) {
         self.max_with(other);

@@ -10,7 +10,7 @@ use kactor_schema::Schema;
 const REQUIRED_AFFINITY_PATH: &str =
     "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution";
 
-/// The kind, and the path within it, of the value that a variable with this name holds.
+/// Maps a variable name to the kind and the field path of the value that such a variable holds.
 fn location_of(variable: &str) -> Option<(&'static str, String)> {
     let (kind, path) = match variable {
         "object" | "pod" => ("Pod", ""),

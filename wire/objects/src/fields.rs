@@ -92,8 +92,7 @@ impl FieldSelector {
 fn find_field(kind: &Kind, label: &str) -> Result<SelectableField, Status> {
     let is_pod = kind.group.is_empty() && kind.resource == "pods";
     let label = if is_pod && label == "spec.host" { "spec.nodeName" } else { label };
-    // A built-in kind with its own selectable fields accepts only those, and the cluster-scoped ones do not accept a
-    // namespace.
+    // A cluster-scoped built-in kind that has its own selectable fields does not accept `metadata.namespace`.
     let accepts_namespace =
         kind.is_namespaced() || kind.selectable_fields.is_empty() || kind.custom.is_some();
     std::iter::once(&NAME)

@@ -34,7 +34,7 @@ pub fn json_path(text: &str, object: &Value) {
     }
 }
 
-/// No schema panics on any object, and defaulting and pruning are idempotent.
+/// No combination of schema and object causes a panic, and defaulting and pruning are idempotent.
 pub fn schema(schema: &Value, object: &Value, old: &Value) {
     check(schema, &FieldPath::new("schema"));
     let structural = StructuralSchema::parse(schema, false);

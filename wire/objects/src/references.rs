@@ -40,7 +40,7 @@ pub fn is_controlled_by(object: &Value, owner_uid: &str) -> bool {
     controller_of(object).is_some_and(|it| it.uid == owner_uid)
 }
 
-/// Builds a reference that makes `owner` the controller of another object and blocks its foreground deletion.
+/// Builds an owner reference to `owner` with `controller` and `blockOwnerDeletion` set.
 pub fn controller_reference(owner: &Value) -> Value {
     json!({
         "apiVersion": meta::api_version(owner),

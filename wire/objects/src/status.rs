@@ -121,7 +121,7 @@ pub struct Status {
     pub reason: StatusReason,
     pub message: String,
     pub details: Option<Box<StatusDetails>>,
-    /// `metadata.continue`, set when an expired list can be continued inconsistently.
+    /// `metadata.continue`, set when an expired list can be continued without a consistent snapshot.
     pub continue_token: Option<String>,
 }
 

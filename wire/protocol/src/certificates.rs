@@ -48,7 +48,7 @@ pub struct SyncCa {
 pub struct CaSyncStatus {
     /// The version that the host has saved and uses.
     pub version: u64,
-    /// Why its last attempt to get a newer one failed.
+    /// Why the host's last attempt to fetch a newer version failed.
     pub last_error: Option<String>,
 }
 

@@ -86,7 +86,7 @@ pub enum RejoinReply {
     Join(RejoinAssignment),
 }
 
-/// The parameters with which a host joins the cluster that superseded its own.
+/// The parameters with which a host joins the cluster that superseded its previous cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinAssignment {
     pub cluster: String,

@@ -54,7 +54,7 @@ pub enum RaftRejection {
     /// The receiver's journal is at its size limit until a checkpoint is written.
     #[error("the receiver's disk is slow")]
     Slow,
-    /// The receiver has just started and the sender has not confirmed that boot yet (`ConfirmBoot`).
+    /// The receiver has just started, and the sender has not confirmed that start yet (see `ConfirmBoot`).
     #[error("the receiver's boot is not confirmed yet")]
     Unconfirmed,
 }
@@ -62,13 +62,14 @@ pub enum RaftRejection {
 /// One run of a replica, from start to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Boot {
-    /// The boot count on the replica's disk. It is incremented and persisted before the replica sends any message.
+    /// The number of starts recorded on the replica's disk. It is incremented and persisted before the replica sends
+    /// any message.
     pub number: u64,
-    /// Random per boot, because two copies of the same disk have the same count.
+    /// Chosen randomly at each start, because two copies of the same disk have the same `number`.
     pub nonce: u64,
 }
 
-/// Reports a replica's boot and on-disk state, so that peers can detect a rolled-back disk.
+/// Reports a replica's current run (`Boot`) and its on-disk state, so that peers can detect a rolled-back disk.
 ///
 /// A replica that has just started sends this to the `raft` actor on every member, before any other Raft message
 /// between the two. The receiver persists the boot before confirming it. If the receiver is overloaded, the sender
@@ -86,7 +87,7 @@ pub struct ConfirmBoot {
 pub enum BootReply {
     /// The receiver has no evidence of a rollback.
     Confirmed,
-    /// The receiver knows of a boot that this disk has not recorded.
+    /// The receiver knows of a start of the sender's replica that the sender's disk has not recorded.
     Outdated { known: Boot },
     /// The sender acknowledged this entry to the receiver but no longer has it.
     LostEntry { index: u64 },
@@ -156,7 +157,7 @@ pub struct VoteReply {
 pub struct InstallSnapshot {
     pub header: RaftHeader,
     pub vote: RaftVote,
-    /// Identifies the transfer among those of this sender.
+    /// Distinguishes this transfer from the sender's other transfers.
     pub transfer: u64,
     /// The offset of this chunk in the transfer.
     pub offset: u64,

@@ -190,7 +190,7 @@ pub enum Write {
         key: Key,
         precondition: Precondition,
     },
-    /// Takes a new revision with the same body, so that guards on this key's revision fail.
+    /// Gives the key a new revision without changing its body, so that guards on this key's revision fail.
     Touch {
         key: Key,
     },

@@ -1,7 +1,7 @@
 //! Messages that replace a host's kactor binary, for `kactor upgrade`.
 //!
-//! A binary is first staged and verified while the host keeps running. The host then runs it on trial, and installs it
-//! only after a confirmation. The two ends usually run different versions.
+//! A binary is first staged and verified while the host keeps running. The host then starts the binary for a trial run,
+//! and installs it only after a confirmation. Sender and receiver usually run different versions.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -38,12 +38,13 @@ pub enum UpgradeRequest {
         id: u64,
         sha256: String,
     },
-    /// Restarts the host with the verified binary. Without a confirmation in time, it returns to the installed one.
+    /// Restarts the host with the verified binary. Unless `Confirm` arrives in time, the host reverts to the installed
+    /// binary.
     StartTrial {
         id: u64,
         timeout_seconds: u32,
     },
-    /// Installs the binary that is on trial, and restarts the host.
+    /// Installs the binary of the current trial run, and restarts the host.
     Confirm {
         sha256: String,
     },

@@ -1,9 +1,9 @@
 //! Decides which process owns a host name: the first one, for as long as it responds.
 //!
-//! A process is identified by its boot ID. One that runs on a copy of a host's data directory has the same name and
-//! key. Treating it as a restart of the host would disconnect the healthy original. So a new boot ID is only admitted
-//! once the current process stops responding on its existing connections. Rejected boot IDs are remembered; otherwise a
-//! duplicate could keep retrying until the original is slow once.
+//! A process is identified by its boot ID, which changes at every start. A process that runs on a copy of a host's data
+//! directory has the same name and key. Treating it as a restart of the host would disconnect the healthy original. So
+//! a new boot ID is only admitted once the current process stops responding on its existing connections. Rejected boot
+//! IDs are remembered; otherwise a duplicate could keep retrying until the original is slow once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,8 +18,8 @@ use crate::dial;
 const SUPERSEDED_REASON: &[u8] = b"superseded by a new incarnation of the host";
 /// How long a process may take to acknowledge a probe, in addition to a few round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same timeout if the new process has another address. Only then can both be running, and replacing a process that
-/// merely stalled would lock it out.
+/// Replaces `PROBE_TIMEOUT` if the new process has a different address. It is longer because only then can both
+/// processes be running, and replacing an old process that merely stalled would lock that process out.
 const OTHER_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: u32 = 4;
 /// Maximum number of connections tracked per process: one per priority, plus their replacements.

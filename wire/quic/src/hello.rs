@@ -1,5 +1,5 @@
-//! The hello: the first bytes of a stream. It holds the sender's boot ID, the stream's sequence number (generation),
-//! and how the previous stream ended.
+//! The hello: the first bytes of a stream. It holds the sender's boot ID (which identifies one run of its process), the
+//! stream's sequence number (generation), and how the previous stream ended.
 
 /// The sizes of the magic number with the format version, the boot ID, the generation and the predecessor flag.
 pub(crate) const HELLO_BYTES: usize = 4 + 8 + 8 + 1;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use kactor_protocol::HostId;
 
-/// Rejections that last this long are no longer explained by joining.
+/// Rejections that last this long cannot be due to a host that is still joining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A host's entry expires after this long without a rejection.
 const ENTRY_TTL: Duration = Duration::from_secs(60);
@@ -29,7 +29,7 @@ impl RejectionTracker {
         let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         hosts.retain(|_, it| now.saturating_duration_since(it.last) < ENTRY_TTL);
         if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {
-            return true; // This many at once cannot all be joining hosts.
+            return true; // Too many hosts for all of them to be joining.
         }
         let times = hosts.entry(host.clone()).or_insert(RejectionTimes { first: now, last: now });
         times.last = now;

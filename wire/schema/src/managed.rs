@@ -118,7 +118,8 @@ pub fn update_fields(
     managers.write(new);
 }
 
-/// Applies `config` to `live` as the complete set of fields that `writer` wants to own. `live` is `None` for a create.
+/// Applies `config` to `live`. `config` is the complete set of fields that `writer` wants to own. `live` is `None` for
+/// a create.
 pub fn apply(
     schema: &Schema,
     live: Option<&Value>,
@@ -203,7 +204,7 @@ impl FieldChanges {
 /// Removes the fields that this manager applied last time and that no manager owns now.
 ///
 /// As in structured-merge-diff, this has three steps: remove all of the manager's previous fields, restore those that
-/// have an owner, and restore those that were removed only because their parent was.
+/// have an owner, and restore those that were removed only because their parent was removed.
 fn prune(
     schema: &Schema,
     merged: Value,

@@ -201,7 +201,7 @@ pub struct PatchStrategy {
     pub merge: bool,
     /// A map keeps only the fields that `$retainKeys` lists.
     pub retain_keys: bool,
-    /// An explicit `replace` strategy. Lists are replaced by default, maps only with this.
+    /// An explicit `replace` strategy. Lists are replaced by default, but maps are replaced only if this is set.
     pub replace: bool,
 }
 

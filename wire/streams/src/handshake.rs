@@ -236,7 +236,8 @@ pub fn negotiate_port_forward(
     Ok(Box::new(ChannelForward::new(selected.map_or(ChannelEncoding::Binary, |it| it.1), &ports)))
 }
 
-/// Negotiates a watch over WebSocket. The subprotocol is irrelevant, but browsers require one that they offered.
+/// Negotiates a watch over WebSocket. The subprotocol is irrelevant, but browsers require the response to name a
+/// subprotocol that they offered.
 pub fn negotiate_watch(headers: &HeaderMap, response: &mut HeaderMap) {
     let offered = offered_protocols(UpgradeProtocol::WebSocket, headers);
     if let Some(first) = offered.first().and_then(|it| HeaderValue::from_str(it).ok()) {

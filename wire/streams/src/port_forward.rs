@@ -160,7 +160,7 @@ impl ForwardSession for PortForward {
         }
     }
 
-    /// The client may always open another connection.
+    /// Always false, because the client may open another connection at any time.
     fn is_finished(&self) -> bool {
         false
     }

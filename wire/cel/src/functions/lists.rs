@@ -80,7 +80,8 @@ fn sum<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
     Ok(total)
 }
 
-/// Finds the minimum or maximum. An element replaces the current result if that result compares to it as `replace_if`.
+/// Finds the minimum or maximum. An element replaces the current result if `compare(result, element)` returns
+/// `replace_if`.
 fn min_or_max<'a>(args: &[Value<'a>], name: &str, replace_if: Ordering) -> EvalResult<'a> {
     let mut values = list_arg(args, 0)?.values()?.into_iter();
     let empty = || EvaluateError::failed(format!("{name} called on empty list"));

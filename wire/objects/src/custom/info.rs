@@ -57,8 +57,8 @@ impl CustomResourceInfo {
         self.structural.apply_defaults(object);
     }
 
-    /// Applies the defaults of the version that the object is stored in, or of this version if the CRD no longer has
-    /// that one.
+    /// Applies the defaults of the version that the object is stored in. If the CRD no longer has that version, applies
+    /// the defaults of `self`.
     pub fn apply_stored_version_defaults(&self, object: &mut Value) {
         self.versions
             .get(meta::api_version(object))

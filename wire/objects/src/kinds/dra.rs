@@ -51,7 +51,7 @@ fn default_device_request(request: &mut Value) {
     }
 }
 
-/// Validates each item of the list `field`. A list that is too long gets only that error.
+/// Validates each item of the list `field`. If the list is too long, only its length is reported.
 pub(super) fn validate_list(
     parent: &Value,
     field: &str,

@@ -161,7 +161,7 @@ fn apply_defaults(node: &mut Value) {
 }
 
 /// Copies changes to extended resources, such as `example.com/dongle`, from the capacity to the allocatable resources.
-/// In Kubernetes the kubelet does this. A client that changes both keeps its values.
+/// In Kubernetes the kubelet does this. If a client changes both, its values are kept.
 fn sync_extended_resources(new: &mut Value, old: &Value) {
     const CAPACITY: &str = "status.capacity";
     const ALLOCATABLE: &str = "status.allocatable";

@@ -319,7 +319,7 @@ fn immutable_fields_match(new: &Value, old: &Value, is_bound: bool) -> bool {
     new_spec == old_spec
 }
 
-/// The VolumeAttributesClass may be replaced, but it may be unset only until one has been applied to the volume.
+/// The VolumeAttributesClass may be replaced, but it cannot be unset once a class has been applied to the volume.
 fn validate_attributes_class(new: &Value, old: &Value) -> Option<FieldError> {
     let field = "spec.volumeAttributesClassName";
     if json::get(new, field) == json::get(old, field)

@@ -130,7 +130,7 @@ pub(crate) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     warnings
 }
 
-/// Warnings for the template at `path`. An update that does not change the generation gets none.
+/// Warnings for the template at `path`. An update that does not change the generation gets no warnings.
 pub(crate) fn template_warnings(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
     match old {
         Some(old) if meta::generation(old) == meta::generation(new) => Vec::new(),

@@ -164,7 +164,7 @@ fn scope_supports_resources(scope: &str, quota: &Value) -> bool {
 fn validate_scopes(quota: &Value, path: &FieldPath) -> Vec<FieldError> {
     let value = json::get(quota, "spec.scopes");
     let scopes: BTreeSet<&str> = json::list(value, "").iter().filter_map(Value::as_str).collect();
-    // Each error repeats the full list, so each is reported only once.
+    // Each error quotes the full list of scopes, so each distinct message is reported only once.
     let mut messages = BTreeSet::new();
     for scope in &scopes {
         if !SCOPES.contains(scope) {

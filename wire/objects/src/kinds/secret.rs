@@ -1,5 +1,5 @@
-//! Secret: merges `stringData` into `data`, checks the required keys of each type, and enforces the immutable `type`
-//! and `immutable`.
+//! Secret: merges `stringData` into `data`, checks the required keys of each type, and enforces the `immutable` flag.
+//! The `type` cannot change.
 
 use base64::Engine as _;
 use kactor_model::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;

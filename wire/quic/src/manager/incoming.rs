@@ -15,8 +15,8 @@ use crate::hello::Hello;
 use crate::identity::CertifiedIdentity;
 use crate::priority::from_alpn_protocol;
 
-/// Limits on concurrent handshakes. Above the first, a client must validate its address (QUIC Retry); above the second,
-/// it is ignored.
+/// Limits on concurrent handshakes. Above the first limit, a client must validate its address (QUIC Retry); above the
+/// second, it is ignored.
 const HANDSHAKES_RETRY_THRESHOLD: usize = 32;
 const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

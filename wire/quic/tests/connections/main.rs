@@ -248,7 +248,7 @@ async fn rejects_duplicate_of_live_host_but_accepts_its_restart() {
     let a = new_host("a", &ca);
     let start_b = |boot_id| start_host("b", boot_id, ca.credentials("b"), "127.0.0.1:0");
     let original = start_b(1);
-    // The original dials, as the copy will: of two connections from one host, the newer would normally win.
+    // Both the original and the copy dial host a, so the copy's newer connection would normally win.
     original.dial("a", a.address);
     a.wait_for_live("b", true).await;
     original.wait_for_live("a", true).await;

@@ -109,7 +109,7 @@ impl ManagedFields {
         ManagedFields { entries: BTreeMap::new() }
     }
 
-    /// Reads the live object's entries. As upstream, invalid entries count as none.
+    /// Reads the live object's entries. As upstream, invalid managedFields are treated as empty.
     pub fn from_live(live: Option<&Value>) -> ManagedFields {
         let entries = live.and_then(|live| live.pointer("/metadata/managedFields"));
         entries.and_then(ManagedFields::decode).unwrap_or_else(ManagedFields::empty)

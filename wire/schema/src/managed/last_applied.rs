@@ -1,9 +1,9 @@
 //! Migration from `kubectl apply` to `kubectl apply --server-side`, through the `last-applied-configuration`
 //! annotation.
 //!
-//! Fields in the annotation that have not changed since belong to kubectl, although they were written by an update, so
-//! taking them over is not a conflict. The annotation is then kept up to date, so that users can switch back. Both
-//! apply only to the manager `kubectl`, as in apimachinery pkg/util/managedfields/internal.
+//! Fields that still have the value recorded in the annotation belong to kubectl, although they were written by an
+//! update, so taking them over is not a conflict. The annotation is then kept up to date, so that users can switch
+//! back. Both apply only to the manager `kubectl`, as in apimachinery pkg/util/managedfields/internal.
 
 use serde_json::{Map, Value};
 

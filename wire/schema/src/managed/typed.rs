@@ -75,7 +75,7 @@ fn key_default(field: FieldSchema<'_>) -> Option<Value> {
         .or_else(|| (field.zero_value() == ZeroValue::Written).then(|| zero_of(field.node())))
 }
 
-/// The elements of a list by identity. More than one under an identity are duplicates.
+/// The elements of a list, grouped by identity. Elements in the same group are duplicates.
 type ElementGroups<'v> = BTreeMap<PathElement, Vec<&'v Value>>;
 
 /// Returns a list's identities in order, and its elements by identity. Fails for an element without any key.
@@ -176,7 +176,7 @@ fn with_separator(cause: &str) -> String {
     }
 }
 
-/// Merges the configuration into the live value. Lists keep the live order around the configuration's elements.
+/// Merges the configuration into the live value. List elements that are not in the configuration keep their live order.
 pub(super) fn merge(node: Option<SchemaNode<'_>>, live: &Value, config: &Value) -> Value {
     match (children_of(node, live), children_of(node, config)) {
         (Children::Fields(live), Children::Fields(config)) => {
@@ -262,7 +262,8 @@ fn interleave<'a>(left: &'a [PathElement], right: &'a [PathElement]) -> Vec<&'a 
     }
 }
 
-/// Returns the value without the fields of the set. A map or list that loses all of its children stays, empty.
+/// Returns the value without the fields of the set. A map or list that loses all of its children is kept as an empty
+/// value.
 pub(super) fn remove(node: Option<SchemaNode<'_>>, value: &Value, removed: &FieldSet) -> Value {
     let keep = |element: &PathElement, child: Option<SchemaNode<'_>>, value: &Value| match removed
         .get(element)

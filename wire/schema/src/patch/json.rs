@@ -31,7 +31,7 @@ pub fn json_patch(document: &Value, patch: &Value) -> Result<Value, PatchError> 
     Ok(patcher.document)
 }
 
-/// The fields of the operations that RFC 6902 does not define, for `fieldValidation`.
+/// Returns the operations' unknown fields (not defined by RFC 6902), for `fieldValidation`.
 pub fn json_patch_unknown_fields(patch: &Value) -> Vec<FieldProblem> {
     let operations = patch.as_array().into_iter().flatten().enumerate();
     let paths = operations.flat_map(|(position, operation)| {

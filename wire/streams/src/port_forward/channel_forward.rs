@@ -13,7 +13,7 @@ use crate::remote_command::{ChannelEncoding, StreamSessionError};
 use crate::spdy::SpdyStreamId;
 use crate::websocket::{ChannelMessage, ChannelSocket};
 
-/// `Sec-WebSocket-Protocol`. A client that offers none gets the binary one.
+/// The `Sec-WebSocket-Protocol` values. A client that offers no subprotocol gets the binary encoding.
 pub const CHANNEL_PROTOCOLS: [(&str, ChannelEncoding); 2] = [
     ("v4.channel.k8s.io", ChannelEncoding::Binary),
     ("v4.base64.channel.k8s.io", ChannelEncoding::Base64),

@@ -72,7 +72,7 @@ struct CommandPump<'a, IO> {
     /// Stdin that the container has not accepted yet.
     blocked_stdin: Option<Bytes>,
     sleep: Sleep<'a>,
-    /// Expires when the client counts as ready without having signaled it.
+    /// When this timer expires, the client is treated as ready even if it has not signaled readiness.
     ready_timer: Option<BoxFuture<'static, ()>>,
     ready: bool,
     output_ended: bool,

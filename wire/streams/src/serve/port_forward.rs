@@ -65,7 +65,7 @@ struct PortForwardPump<'a, IO> {
     session: Box<dyn ForwardSession>,
     connect: Connect<'a>,
     connections: BTreeMap<SpdyStreamId, ForwardedConnection>,
-    /// Data that its connection has not accepted yet.
+    /// Client data that the connection to the pod has not accepted yet.
     blocked: Option<(SpdyStreamId, Bytes)>,
     disconnected: bool,
 }

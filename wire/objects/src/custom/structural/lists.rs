@@ -72,7 +72,8 @@ fn report_duplicates(
 }
 
 impl StructuralNode {
-    /// The key of a map list element: those key fields that it has. `None` if the element is not an object.
+    /// The key of a map list element: the key fields that are present in the element. `None` if the element is not an
+    /// object.
     pub(super) fn key_of(&self, item: &Value) -> Option<Value> {
         let fields = item.as_object()?;
         let keys = self

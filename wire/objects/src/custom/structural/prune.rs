@@ -9,7 +9,8 @@ use crate::field_error::FieldPath;
 use super::location::Location;
 use super::node::{AdditionalProperties, StructuralNode, is_meta_field};
 
-/// With `preserve_unknown`, only unknown fields of `metadata` are removed, because Kubernetes defines its fields.
+/// With `preserve_unknown`, only unknown fields of `metadata` are removed, because Kubernetes defines the schema of
+/// `metadata`.
 pub(super) fn prune(
     root: &StructuralNode,
     preserve_unknown: bool,

@@ -20,7 +20,7 @@ const CRD_PRIORITY: DiscoveryPriority = DiscoveryPriority { group: 1000, version
 const ADDON_PRIORITIES: &[(&str, DiscoveryPriority)] =
     &[("metrics.k8s.io", DiscoveryPriority { group: 100, version: 100 })];
 /// The priorities of built-in groups. apiregistration.k8s.io has no APIService: no other server can serve it, and it
-/// precedes all groups that have one.
+/// precedes all groups that have an APIService.
 const BUILT_IN_PRIORITIES: &[(&str, i64)] = &[
     ("apiregistration.k8s.io", 20_001),
     ("", 18_000),

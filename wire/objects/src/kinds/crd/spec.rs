@@ -58,7 +58,7 @@ pub(super) fn validate_create(crd: &Value) -> Vec<FieldError> {
 
 pub(super) fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
     let is_established = has_condition(old, ESTABLISHED);
-    // These fields determine where and as what kind objects are stored.
+    // These fields determine the storage location and the kind of the stored objects.
     let immutable = [
         ("spec.scope", is_established),
         ("spec.names.kind", is_established),

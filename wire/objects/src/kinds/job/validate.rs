@@ -14,7 +14,7 @@ const INDEXED: &str = "Indexed";
 /// Maximum parallelism of an Indexed Job. More indexes than this could not be listed in the status.
 const PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
-/// Above this number of completions, `parallelism` and `maxFailedIndexes` have a lower limit.
+/// Above this number of completions, `parallelism` and `maxFailedIndexes` have a smaller maximum.
 const COMPLETIONS_SOFT_LIMIT: i64 = 100_000;
 const LIMIT_WITH_HIGH_COMPLETIONS: i64 = 10_000;
 const MANAGED_BY_BYTES_MAX: usize = 63;

@@ -46,7 +46,8 @@ pub(super) fn preserve_allocations(new: &mut Value, old: &Value) {
     }
 }
 
-/// An update that omits the IP families keeps IPv6, which defaulting would otherwise remove.
+/// If an update omits the IP families of a Service that has IPv6, keeps the stored families. Defaulting would otherwise
+/// remove IPv6.
 pub(super) fn preserve_ip_families(new: &mut Value, old: &Value) {
     let had_ipv6 = json::list(old, "spec.ipFamilies").iter().any(|it| it == "IPv6");
     if !had_ipv6 || is_headless_selectorless(old) || json::text(new, "spec.type") == "ExternalName"
@@ -130,8 +131,8 @@ pub(super) fn drop_type_dependent_fields(new: &mut Value, old: &Value) {
     }
 }
 
-/// Cluster IPs and IP families are immutable while the type has them, and so is `loadBalancerClass` while the type is
-/// LoadBalancer.
+/// Cluster IPs and IP families are immutable unless the old or new type is ExternalName. `loadBalancerClass` is
+/// immutable while the type is LoadBalancer.
 pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let (spec, mut errors) = (FieldPath::new("spec"), Vec::new());
     let service_type = |it: &Value| json::text(it, "spec.type").to_owned();

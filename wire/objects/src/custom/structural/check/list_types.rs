@@ -76,7 +76,7 @@ fn check_set(items: &Value, path: &FieldPath, errors: &mut Vec<FieldError>) {
         _ => return,
     };
     if !is_atomic {
-        // Upstream reports the list type in both cases.
+        // Upstream's error quotes the list type, even if the error is about the map type.
         errors.push(FieldError::invalid(
             path.child(key),
             json::get(items, LIST_TYPE).clone(),

@@ -104,7 +104,7 @@ fn validate_container(
         ));
     }
     let image = json::text(container, "image");
-    // A template may contain a placeholder that is replaced later.
+    // A template's image may be a placeholder that is replaced later, so surrounding whitespace is allowed there.
     if image.is_empty() {
         errors.push(FieldError::required(path.child("image"), ""));
     } else if image.trim() != image && context.owner != SpecOwner::Template {
