@@ -145,8 +145,8 @@ impl Api {
 
     /// Returns an API over a private in-memory copy of the store. Unlike a dry run, a write to it is visible to the
     /// next request. It authorizes and admits as this API does, and leaves no audit or activity records. It calls the
-    /// admission webhooks that existed when the copy was made, always as a dry run, only this API's conversion
-    /// webhooks, and no extension API server.
+    /// admission webhooks that existed when the copy was made, always as a dry run. It calls only the original API's
+    /// conversion webhooks, and never an extension API server.
     pub fn sandbox(&self) -> Self {
         let (activity, audit) = (Arc::new(NullSink), Arc::new(NullSink));
         let config = ApiConfig { activity, audit, ..self.config().clone() };
@@ -156,7 +156,7 @@ impl Api {
         Self::assemble(store, self.env().clone(), config, options, codec, Some(self))
     }
 
-    /// `original` is set for a sandbox.
+    /// For a sandbox, `original` is the API that it copies.
     fn assemble(
         store: Store,
         env: Env,

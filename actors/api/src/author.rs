@@ -14,7 +14,7 @@ const PREFIX: &str = "/kactor.internal/authors/";
 /// Three escaped fields of this length fit into a key.
 const FIELD_BYTES_MAX: usize = 300;
 
-/// Status writes are frequent and have no history, so they share one tag that names nobody.
+/// Status writes are frequent and have no history, so they share one tag without an author.
 static STATUS_TAG: LazyLock<Key> =
     LazyLock::new(|| Key::parse(&format!("{PREFIX}status/|")).expect("the key is valid"));
 

@@ -69,7 +69,8 @@ impl BodyLayout {
         Some(borrowed.or_else(|_| serde_json::from_slice(text).map(Cow::Owned)).ok())
     }
 
-    /// A cursor at the start of the body that skips `managedFields`, half of most objects, without reading them.
+    /// A cursor at the start of the body that skips `managedFields` (half the size of most objects) without reading
+    /// them.
     pub fn cursor<'a>(&self, body: &'a [u8]) -> JsonCursor<'a> {
         JsonCursor::with_known_value(body, widen(&self.managed_fields))
     }

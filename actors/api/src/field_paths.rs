@@ -68,7 +68,7 @@ mod tests {
     use super::*;
     use crate::json_text::tests::any_json;
 
-    /// Removes what `paths` do not name from a parsed value.
+    /// Removes the fields that are not in `paths` from a parsed value.
     fn prune(value: &mut Value, paths: &[&str]) {
         match value {
             _ if paths.contains(&"") => {}

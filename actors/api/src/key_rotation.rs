@@ -68,7 +68,7 @@ pub enum RotationStep {
 #[serde(rename_all = "camelCase")]
 pub struct RotationProgress {
     pub phase: RotationPhase,
-    /// Whether the step found nothing to do: a rotation was unfinished already, or there was no key to revoke.
+    /// Whether the step found nothing to do: a rotation was already in progress, or there was no key to revoke.
     pub unchanged: bool,
     /// The number of Secrets that the step rewrote.
     pub rewritten: u64,
@@ -150,7 +150,7 @@ impl Api {
         })
     }
 
-    /// Encrypts the rotated keys with the current CA's key, if an earlier one encrypted them.
+    /// Re-encrypts the rotated keys with the current CA's key, if they are encrypted with an earlier CA's key.
     pub async fn rewrap_keyring(&self, deadline: Deadline) -> Result<(), Status> {
         self.catch_up(deadline).await?;
         let keys = self.current_keys()?;
@@ -234,7 +234,8 @@ impl Api {
                     n_bytes += plaintext.len();
                     writes.push(self.encrypted_put(keys, stored, &plaintext)?);
                 }
-                // The last object may be the largest, which the limit excludes; the rest is left for the keys.
+                // Stop at half the transaction limit, because the last object can overshoot and the keys need space
+                // too.
                 if n_bytes > TRANSACTION_BYTES_MAX / 2 {
                     break;
                 }

@@ -146,7 +146,7 @@ impl Keyring {
         keys.iter().map(cipher).collect()
     }
 
-    /// Whether the record exists and is encrypted with another key than the first.
+    /// Whether the record exists and is encrypted with a key other than the first wrapping key.
     pub fn has_old_wrapping_key(&self) -> Result<bool, KeyringError> {
         let (ciphers, stored) = (self.wrapping_ciphers()?, self.store.get(&self.key));
         Ok(stored.is_some_and(|it| decode(&ciphers[..ciphers.len().min(1)], &it).is_err()))

@@ -143,7 +143,8 @@ impl Selection {
     }
 }
 
-/// Returns the paths that a field selector's label reads. The labels that all kinds share are their own paths.
+/// Returns the paths that a field selector's label reads. For a label that all kinds share, the path is the label
+/// itself.
 fn paths_of(kind: &Kind, label: &'static str) -> Vec<&'static str> {
     let field = kind.selectable_fields.iter().find(|it| it.label == label);
     field.map_or_else(|| vec![label], |it| it.paths.to_vec())

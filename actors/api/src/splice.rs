@@ -59,7 +59,7 @@ pub fn append_item(out: &mut BytesMut, body: &[u8], revision: Revision) {
     for key in [&b"\"apiVersion\":\""[..], &b"\"kind\":\""[..]] {
         let Some(offset) = member_start(body, start, key) else { continue };
         let end = closing_quote(body, offset + key.len() - 1).map(|it| it + 1);
-        // Both precede `metadata`, so a comma follows them.
+        // `apiVersion` and `kind` precede `metadata`, so a comma follows them.
         if let Some(end) = end.filter(|it| body.get(*it) == Some(&b',')) {
             out.put_slice(&body[start..offset]);
             start = end + 1;

@@ -371,7 +371,7 @@ fn to_served_kind(api: &Api, kind: &Kind) -> ServedKind {
         verbs: verbs(kind.verbs),
         subresources: kind.subresources.iter().map(subresource).collect(),
         stored_as: kind.storage_info().map(|it| (it.api_version.to_owned(), it.kind.to_owned())),
-        // A kind without a built-in schema is described like a custom resource without one.
+        // A kind without a built-in schema is described like a custom resource without a schema.
         custom: (kind.custom.is_some() || kind.schema().is_none()).then(|| {
             let crd = api.stored_crd(kind.group, kind.resource);
             crd.map(|it| it.modified.to_string()).unwrap_or_default()

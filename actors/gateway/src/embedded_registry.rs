@@ -19,7 +19,8 @@ use crate::proxy::{forward, stream::duplex};
 use crate::reply::Reply;
 use crate::stream_target::{LOOKUP_USER_AGENT, stream_error_status};
 
-/// Every failed pull in the cluster ends here, so the Nodes are not listed more often than this.
+/// Every failed pull in the cluster causes a request to this registry, so the Nodes are not listed more often than
+/// this.
 const SOURCES_TTL: Duration = Duration::from_secs(5);
 
 /// Serves a manifest, or the blob with this digest.

@@ -186,7 +186,7 @@ impl RequestMetrics {
         let mut family =
             page.family("apiserver_request_terminations_total", MetricType::Counter, help);
         for code in TERMINATION_CODES {
-            // An eviction gets a 429 from a PodDisruptionBudget.
+            // Evictions are excluded, because their 429 comes from a PodDisruptionBudget.
             let series = requests.iter().filter(|(it, _)| it.subresource != "eviction");
             let n: u64 = series.filter_map(|(_, it)| it.by_code.get(&code)).sum();
             family.sample(

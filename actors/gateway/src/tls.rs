@@ -46,7 +46,7 @@ pub enum ClientIdentity {
         key_hash: [u8; 32],
         /// Checked again on each request, because a connection may outlive the certificate.
         not_after: Timestamp,
-        /// A session of the web UI verifies it again, because the CA may have been rotated.
+        /// A session of the web UI verifies the chain again, because the CA may have been rotated.
         chain: Vec<CertificateDer<'static>>,
     },
     /// The certificate is from another CA, expired, or not for client authentication. Requests get a 401.

@@ -101,7 +101,8 @@ impl UiSessionClient {
     }
 }
 
-/// Returns the request's link or session token. Keeps what the handlers need before authentication removes it.
+/// Returns the request's link or session token. Saves the credentials that the handlers need, before authentication
+/// removes them.
 pub(crate) fn take_token(
     http: &mut Request<()>,
     route: &ApiRoute,

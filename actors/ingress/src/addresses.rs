@@ -30,7 +30,7 @@ pub(crate) struct NodeAddresses {
     ready: BTreeSet<IpAddr>,
     /// The IPv6 address of each of those nodes, by its first address.
     ipv6: BTreeMap<IpAddr, IpAddr>,
-    /// If there are any, they replace the hosts' addresses.
+    /// The shared load balancer addresses. If not empty, they replace the hosts' addresses.
     shared: BTreeSet<IpAddr>,
 }
 

@@ -98,7 +98,7 @@ pub(crate) fn parse(
             "cannot be combined with access control, because the proxy sees no requests",
         );
     }
-    // `canary: "false"` switches these off.
+    // `canary: "false"` disables the other canary annotations.
     parse_canary_rules(&mut reader);
     reader.strict("canary", values::boolean);
     IngressOptions {

@@ -47,8 +47,8 @@ impl ClientConnection {
         locked(&self.scanner)
     }
 
-    /// Completes once the connection has waited for the client, and only for it, for `limit`. This covers an idle
-    /// connection, headers that arrive slowly, and a response that is not read.
+    /// Completes once the connection has spent `limit` waiting only for the client. This covers an idle connection,
+    /// headers that arrive slowly, and a response that is not read.
     pub async fn wait_until_idle(&self, limit: Duration) {
         loop {
             let now = self.clock.monotonic();

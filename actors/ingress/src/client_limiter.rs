@@ -12,7 +12,7 @@ use crate::sync::locked;
 /// A quarter of a listener's connections, because many people may share one address.
 const CONNECTIONS_PER_CLIENT_DEFAULT: u32 = 2_500;
 
-/// It has an entry only for the clients that are connected, so the listener's limit bounds its size.
+/// Only connected clients have an entry, so the listener's connection limit bounds the map's size.
 #[derive(Clone, Default)]
 pub(crate) struct ClientLimiter(Arc<Mutex<BTreeMap<IpAddr, ClientUsage>>>);
 

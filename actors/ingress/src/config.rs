@@ -27,7 +27,7 @@ pub struct ProxyConfig {
     pub dedicated_gateways: Vec<DedicatedGateway>,
 }
 
-/// A Gateway with its own load balancer addresses. Connections to those see only its routes and certificates.
+/// A Gateway with its own load balancer addresses. Connections to these addresses see only its routes and certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DedicatedGateway {
@@ -43,15 +43,15 @@ pub struct DedicatedGateway {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProxySettings {
-    /// The peers whose `X-Forwarded-*` headers are believed.
+    /// The peers whose `X-Forwarded-*` headers are trusted.
     #[serde(with = "encoding")]
     pub trusted_proxies: Vec<IpNet>,
     /// The peers whose connections start with a PROXY protocol header.
     #[serde(with = "encoding")]
     pub proxy_protocol_peers: Vec<IpNet>,
-    /// For routes that do not set their own.
+    /// The default for routes that do not configure access logging.
     pub has_access_log: bool,
-    /// For routes that do not set their own. `None` is the proxy's default, and 0 is no limit.
+    /// Applies to routes without their own limit. `None` is the proxy's default, and 0 is no limit.
     pub body_bytes_max: Option<u64>,
     /// How long the proxy waits for a client that sends or reads nothing. `None` is the proxy's default.
     pub client_timeout: Option<Duration>,
@@ -69,7 +69,8 @@ pub struct ServiceAddresses {
     /// The ranges of ClusterIPs.
     #[serde(with = "encoding")]
     pub networks: Vec<IpNet>,
-    /// The addresses of load balancers and `externalIPs`. With ports, because they may be a node's address.
+    /// The addresses of load balancers and `externalIPs`. They include the port, because the IP may be a node's
+    /// address.
     pub load_balancers: BTreeSet<SocketAddr>,
 }
 

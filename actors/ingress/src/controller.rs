@@ -208,7 +208,7 @@ impl IngressController {
             Some(Object::EndpointSlice(_)) => {
                 changed.states().any(|it| matches!(it, Object::EndpointSlice(it) if is_backend(it)))
             }
-            // Such a pod decides whether its namespace may use a host's address as an endpoint.
+            // A host-network pod determines whether its namespace may use a host's address as an endpoint.
             Some(Object::Pod(pod)) => {
                 let namespace = changed.key.namespace();
                 pod.spec.is_host_network

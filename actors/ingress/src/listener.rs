@@ -265,7 +265,7 @@ impl AcceptLoop {
             self.proxy.clone().serve(request, &replacements, client.clone())
         });
         let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-        // In this set they are only polled when they are due, and not for each request.
+        // `FuturesUnordered` polls these futures only when they are woken, and not for each request.
         let mut endings = FuturesUnordered::from_iter(self.endings(client));
         loop {
             tokio::select! {
@@ -297,7 +297,7 @@ impl AcceptLoop {
             }),
             Box::pin(async {
                 self.wait_for(DrainState::Lingering).await;
-                // HTTP/2 can announce the end at any time; HTTP/1 only in a response.
+                // HTTP/2 can announce a shutdown at any time; HTTP/1 only in a response.
                 let is_http2 = client.scanner().is_stopped();
                 if !is_http2 {
                     self.wait_for(DrainState::Graceful).await;

@@ -44,7 +44,7 @@ pub struct IngressSpec {
 pub struct ListenerStatus {
     /// The entrypoints that are open on the host's first address.
     pub open: BTreeSet<Entrypoint>,
-    /// What the host cannot do and why. Each message continues a sentence that starts with the host's name.
+    /// The host's failures, with their causes. Each message continues a sentence that starts with the host's name.
     pub errors: Vec<String>,
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::client::SharedTime;
 
-/// A mirror that falls behind by this many chunks loses its request, so that it never slows the client down.
+/// A mirrored request is aborted if it falls behind by this many chunks, so that it never slows the client down.
 const MIRROR_CHUNKS_MAX: usize = 16;
 
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,8 @@
-//! Lets HTTP/1 request targets through that nginx accepts and hyper rejects, such as `/q?query=up{job="a"}>0`. Pure.
+//! Allows HTTP/1 request targets that nginx accepts and hyper rejects, such as `/q?query=up{job="a"}>0`. Pure.
 //!
-//! Before hyper parses a request line, the scanner replaces each such byte with a placeholder and remembers it. The
-//! proxy then restores the target. Only the first line after a finished request is scanned, so a body is never changed.
+//! Before hyper parses a request line, the scanner replaces each byte that hyper would reject with a placeholder and
+//! remembers it. The proxy then restores the target. Only the first line after a finished request is scanned, so a body
+//! is never changed.
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -9,7 +10,7 @@ use http::uri::PathAndQuery;
 use crate::route_table::push_escaped;
 
 const PLACEHOLDER: u8 = b'_';
-/// Maximum replacements in one target. Further bytes are left for hyper to judge.
+/// Maximum replacements in one target. Further bytes are left for hyper to validate.
 const REPLACEMENTS_MAX: usize = 1024;
 
 fn needs_escape(byte: u8) -> bool {
@@ -91,8 +92,8 @@ impl Replacements {
         self.0.is_empty()
     }
 
-    /// Returns the target that the client sent. If that is no valid `PathAndQuery`, returns an escaped form and the raw
-    /// bytes.
+    /// Returns the target that the client sent. If that is not a valid `PathAndQuery`, returns an escaped form and the
+    /// raw bytes.
     pub fn restore(&self, parsed: &str) -> Option<(PathAndQuery, Option<Bytes>)> {
         let mut raw = parsed.as_bytes().to_vec();
         for &(offset, original) in &self.0 {

@@ -29,7 +29,7 @@ mod matches;
 mod paths;
 mod policies;
 
-/// Sends a copy of `numerator` in `denominator` requests to a backend, and ignores its responses.
+/// Copies the fraction `numerator / denominator` of requests to a backend, and ignores its responses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestMirror {
@@ -46,7 +46,7 @@ pub struct PassthroughRoute {
     pub source: String,
     pub created: Timestamp,
     pub host: HostMatch,
-    /// If there are any, a connection to another address of this host is closed.
+    /// If not empty, a connection to any other address of this host is closed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_addresses: BTreeSet<IpAddr>,
     /// Only weights and endpoints apply. The connection is closed if the chosen backend has no endpoints.
@@ -65,7 +65,7 @@ pub struct Route {
     /// set this. The Gateway API requires it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_host_fallback: bool,
-    /// If there are any, a request to another address of this host gets a 404.
+    /// If not empty, a request to any other address of this host gets a 404.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_addresses: BTreeSet<IpAddr>,
     pub path: PathMatch,
@@ -161,7 +161,7 @@ impl Route {
         let canonical = canonical_path(path).unwrap_or_default();
         let rewritten = match (rewrite, &self.path) {
             (PathRewrite::Prefix(replacement), PathMatch::Prefix(prefix)) => {
-                // The rest keeps its spelling if possible: to some backends `%2F` is not a slash.
+                // The rest of the path keeps its original encoding if possible: to some backends `%2F` is not a slash.
                 let rest = strip_path_prefix(path, prefix)
                     .or_else(|| strip_path_prefix(&canonical, prefix));
                 format!("{}{}", replacement.trim_end_matches('/'), rest.unwrap_or_default())
@@ -216,7 +216,7 @@ impl AsRef<Route> for Route {
     }
 }
 
-/// `T` is a route with whatever its user attaches to it.
+/// `T` is a route plus any state that the caller attaches to it.
 #[derive(Debug)]
 pub struct RouteTable<T = Route> {
     http: HostMap<T>,

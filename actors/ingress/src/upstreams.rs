@@ -66,7 +66,7 @@ impl UpstreamError {
 pub(crate) enum ConnectionChoice<'a> {
     Pooled,
     New,
-    /// A new one, on which this HTTP/1 request target is sent in place of the request's.
+    /// A new connection, on which this HTTP/1 request target is sent in place of the request's.
     RawTarget(&'a [u8]),
 }
 
@@ -208,7 +208,7 @@ impl Upstreams {
 
     fn check_out(&self, key: PoolKey) -> Option<Box<PooledConnection>> {
         let (expires_at, connection) = locked(&self.state).idle.get_mut(&key)?.pop()?;
-        // If the newest has expired, so have the others, which the sweeper closes.
+        // If the newest connection has expired, so have the others. The sweeper task closes them.
         (self.env.monotonic() < expires_at).then_some(connection)
     }
 

@@ -78,7 +78,7 @@ pub(crate) fn sample(template: &str) -> Option<Uri> {
     (has_host && matches!(url.scheme_str(), Some("http" | "https"))).then_some(url)
 }
 
-/// What decides the server to which a URL leads.
+/// Where the host of a URL comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HostSource {
     Literal,

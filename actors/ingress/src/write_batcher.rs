@@ -160,7 +160,7 @@ impl AsyncWrite for BatchedSocket {
 
 impl Drop for BatchedSocket {
     fn drop(&mut self) {
-        // This ends `send_when_writable`, through which a peer that never reads could keep the socket open.
+        // This ends `send_when_writable`, which would keep the socket open if the peer never reads.
         if self.writer.try_send_queued().is_err() {
             self.writer.shut_down(Shutdown::Both);
         }

@@ -27,7 +27,7 @@ use super::{
 /// can have this name.
 pub const HOST_SERVER_NAME: &str = "kubernetes.host-key.invalid";
 
-/// Each one makes every handshake larger, and webpki accepts at most six intermediates.
+/// Each cross-signed certificate makes every handshake larger, and webpki accepts at most six intermediates.
 const CROSS_CERTIFICATES_MAX: usize = 4;
 const REVOKED_MAX: usize = 16;
 
@@ -185,7 +185,7 @@ impl Pki {
     }
 }
 
-/// What a `Pki` holds in addition once a rotation has started.
+/// The additional state of a `Pki` once a CA rotation has started.
 pub(super) struct RotatedCas {
     ca_set: CaSet,
     /// The derived CAs that take over at the revocation; empty if only one CA is trusted.

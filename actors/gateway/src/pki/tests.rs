@@ -29,7 +29,7 @@ fn reopening_loads_same_ca_and_files_are_private() {
         assert_eq!(mode(&pki_dir.join(name)), 0o600, "{name}");
     }
     assert_eq!(std::fs::read_dir(&pki_dir).unwrap().count(), 3, "no temporary file must remain");
-    // Clients of the first start trust what the second one issues.
+    // A client that has the CA from the first start trusts certificates that are issued after a restart.
     let names = ServingNames {
         host: "Not_A DNS name".to_owned(),
         cluster_domain: "cluster.local".to_owned(),
@@ -162,7 +162,7 @@ fn kubelet_ca_is_deterministic_and_distinct_from_cluster_ca() {
     assert_eq!(issued.ca, second.kubelet_ca.pem);
     let client_cert = first.issue_host(&env, "w", &request, GrantedUsage::Client).unwrap();
     assert!(allows_server_auth(&issued.pem) && !allows_server_auth(&client_cert.pem));
-    // A client that trusts only the cluster CA accepts neither as the API.
+    // A client that trusts only the cluster CA accepts neither certificate as the API server's.
     let is_trusted =
         |certificate: &str, ca: &str| tls::tests::is_accepted_for(certificate, ca, "192.0.2.7");
     assert!(is_trusted(&issued.pem, &issued.ca), "a scraper's verification works");

@@ -19,7 +19,7 @@ pub(super) fn forbidden(message: &str) -> Status {
     Status::new(StatusReason::Forbidden, message)
 }
 
-/// A session only reads. It cannot read Secrets, because they hold credentials that would outlive it.
+/// A session is read-only. It cannot read Secrets, because they hold credentials that would outlive the session.
 pub(crate) fn check_session_scope(http: &Request<()>, route: &ApiRoute) -> Result<(), Status> {
     let headers = http.headers();
     if headers.get("sec-fetch-site").is_some_and(|it| it != "same-origin") {

@@ -19,7 +19,7 @@ const TOKEN_PREFIX: &str = "kactor-ui.";
 /// Long enough to get past the browser's certificate warning.
 const LINK_LIFETIME: Duration = Duration::from_secs(5 * 60);
 const SESSION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-/// A further link replaces the user's link or session that would expire first.
+/// At this limit, a new link replaces the user's link or session that would expire first.
 const TOKENS_PER_USER_MAX: usize = 16;
 /// Does not apply to `system:masters`, so that other users cannot lock out the administrators.
 const TOKENS_MAX: usize = 512;
@@ -118,7 +118,7 @@ impl UiTokens {
         record.map(|it| it.credential.clone())
     }
 
-    /// Replaces a link that was authenticated with a session. Of concurrent calls, only one succeeds.
+    /// Exchanges an authenticated link for a session. If calls are concurrent, only one succeeds.
     pub(super) fn redeem(
         &self,
         link: &UiToken,

@@ -133,7 +133,7 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
     })
 }
 
-/// Headers that frame a message must not come from another one.
+/// Headers that determine message framing must not be copied from another message.
 fn copyable_header(text: &str) -> Parsed<HeaderName> {
     let name = values::header_name(text)?;
     match name.as_str() {
@@ -168,7 +168,7 @@ fn auth_service(url: &Uri, references: &mut dyn References) -> Option<Backend> {
         name,
         url.port_u16().unwrap_or(if is_https { 443 } else { 80 }),
     );
-    // As in ingress-nginx: a Service's certificate is rarely from a public authority.
+    // As in ingress-nginx, the certificate is not verified, because it is rarely from a public CA.
     backend.tls = is_https.then(|| BackendTls::new(host.clone(), BackendTrust::Unverified));
     Some(backend)
 }

@@ -20,7 +20,7 @@ pub(super) struct Reader<'a> {
     pub findings: Vec<AnnotationProblem>,
 }
 
-/// A name without a prefix is one of ingress-nginx.
+/// A name without a prefix gets the ingress-nginx prefix.
 fn full_name(name: &str) -> String {
     if name.contains('/') { name.to_owned() } else { format!("{NGINX_PREFIX}{name}") }
 }

@@ -101,7 +101,7 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
     })
 }
 
-/// An invalid value allows nothing, rather than what the default would.
+/// An invalid value allows nothing; it does not fall back to the default.
 pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
     let mut read_list =
         |name, default: &str, parse: fn(&str) -> Parsed<String>| match reader.has(name) {

@@ -1,8 +1,9 @@
-//! Judges the annotations that kactor does not implement: which are meant for an ingress controller, and which of those
-//! may restrict access.
+//! Classifies the annotations that kactor does not implement: which are meant for an ingress controller, and which of
+//! those may restrict access.
 //!
 //! The second question is answered from the words in the name, so that it also covers annotations that are not known
-//! here. A wrong yes stops an Ingress and says why; a wrong no would publish what its author meant to protect.
+//! here. A false positive blocks an Ingress with an explanation; a false negative would expose what its author meant to
+//! protect.
 
 use super::reader::{AnnotationProblem, NGINX_PREFIX, Reader};
 
@@ -63,7 +64,7 @@ const RESTRICTING_WORDS: &[&str] = &[
     "whitelist",
 ];
 
-/// Annotations of ingress-nginx that have one of the words, but keep nobody out.
+/// Annotations of ingress-nginx whose names suggest access control, but that do not restrict access.
 const NOT_RESTRICTING: &[&str] = &[
     "auth-always-set-cookie",
     "auth-cache-duration",
@@ -80,7 +81,7 @@ const NOT_RESTRICTING: &[&str] = &[
     "proxy-ssl-protocols",
 ];
 
-/// Annotations of ingress-nginx with the value that describes what kactor does anyway.
+/// Annotations of ingress-nginx, each with the value that matches kactor's built-in behavior.
 const ALREADY_SATISFIED: &[(&str, &str)] = &[
     ("affinity-canary-behavior", "sticky"),
     ("affinity-mode", "persistent"),
@@ -120,7 +121,7 @@ pub(crate) fn may_restrict_access(name: &str) -> bool {
     is_controller_annotation(name) && has_word && !is_exempt
 }
 
-/// Returns the reader's findings, and one for each annotation of a controller that was not read.
+/// Returns the problems that the reader found, plus the ingress controller annotations that were never read.
 pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
     let Reader { unread, mut findings } = reader;
     let is_satisfied = |name: &str, value| {

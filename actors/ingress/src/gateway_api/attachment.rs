@@ -24,7 +24,7 @@ use crate::route_table::{
 /// The indexes of a Gateway and of one of its listeners.
 type ListenerIndex = (usize, usize);
 
-/// Where and how a route is served. Listeners that agree in all of this serve one copy of it.
+/// Where and how a route is served. Listeners that have equal bindings share one copy of the route.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RouteBinding<'a> {
     /// The Gateway, if it has its own addresses.

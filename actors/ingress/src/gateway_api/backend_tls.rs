@@ -126,7 +126,7 @@ impl<'a> BackendTlsPolicy<'a> {
         self.rejection.get_or_insert(DesiredCondition::unsatisfied("Accepted", reason, message));
     }
 
-    /// An error is the reason and the cause for the Accepted condition.
+    /// An error holds the reason and the cause for the Accepted condition.
     fn parse_tls(
         &mut self,
         translation: &mut Translation<'_>,

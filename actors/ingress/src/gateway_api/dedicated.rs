@@ -16,9 +16,10 @@ use crate::config::DedicatedGateway;
 
 const CLASS_ANNOTATION: &str = "kactor.dev/addresses";
 const POOL_ANNOTATION: &str = "kactor.dev/load-balancer-pool";
-/// On the Service, with `NAMESPACE/NAME` of its Gateway. Nodes do not forward such a Service to other nodes.
+/// An annotation on the Service that holds the `NAMESPACE/NAME` of its Gateway. Nodes do not forward such a Service to
+/// other nodes.
 pub(crate) const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
-/// The Gateway's UID completes the name.
+/// The Service's name is this prefix followed by the Gateway's UID.
 pub(crate) const SERVICE_PREFIX: &str = "kactor-gateway-";
 /// Each Service takes a node port for health checks, and other Services need those too.
 const GATEWAYS_MAX: usize = 256;

@@ -1,8 +1,8 @@
 //! Finds the fields of an object that kactor does not implement.
 //!
 //! The installed CRDs may be newer than kactor or from the experimental channel, so the tables list what is
-//! implemented. Any other field is either ignored with a warning or, where it may restrict access, stops what contains
-//! it from being served.
+//! implemented. Any other field is either ignored with a warning or, where it may restrict access, prevents the
+//! enclosing rule or object from being served.
 
 use kactor_view::json;
 use serde_json::Value;
@@ -13,9 +13,9 @@ use super::translation::{ApiObject, Translation};
 type KnownFields = (&'static str, &'static str);
 
 pub(super) struct FieldTable {
-    /// Where other fields are ignored.
+    /// The paths at which unknown fields are ignored.
     lenient: &'static [KnownFields],
-    /// Where other fields may restrict access.
+    /// The paths at which unknown fields may restrict access.
     strict: &'static [KnownFields],
 }
 
@@ -150,7 +150,7 @@ fn children<'a>((location, parent): (String, &'a Value), field: &str) -> Vec<(St
     }
 }
 
-/// Whether the value asks for nothing, as an empty map from a chart does.
+/// Whether the value has no effect, such as an empty map from a Helm chart.
 fn has_no_effect(name: &str, value: &Value) -> bool {
     match name {
         "allowedListeners" => {

@@ -29,7 +29,7 @@ pub(super) enum BackendIdentity<'a> {
 pub(super) struct Gateway<'a> {
     pub object: &'a ApiObject<'a>,
     pub listeners: Vec<GatewayListener<'a>>,
-    /// The only addresses at which the Gateway is served. If there are none, it is served at all.
+    /// The only addresses at which the Gateway is served. An empty set means all addresses.
     pub addresses: BTreeSet<IpAddr>,
     /// The Gateway's key, if it has its own addresses.
     pub dedicated_key: Option<&'a Key>,
@@ -71,7 +71,7 @@ pub(crate) fn requested_addresses(gateway: &Value) -> BTreeSet<IpAddr> {
 }
 
 /// The ingress's load balancer address is translated to a node's before the proxy sees a connection, so a Gateway that
-/// requests it cannot be limited.
+/// requests it cannot be restricted to that address.
 fn local_addresses(cache: &ClusterCache, gateway: &Value) -> BTreeSet<IpAddr> {
     let requested = requested_addresses(gateway);
     let services = cache.services().in_namespace("kube-system").filter(|it| is_ingress_service(it));

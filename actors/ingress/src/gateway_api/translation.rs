@@ -172,7 +172,7 @@ impl<'a> Translation<'a> {
                 json!({reference_field: reference, "controllerName": controller, "conditions": conditions}),
             );
         }
-        // Two controllers that both move their entries to the end would write forever.
+        // If two controllers both moved their entries to the end, they would rewrite the status forever.
         entries
             .sort_by_key(|entry| current.iter().position(|it| it == entry).unwrap_or(usize::MAX));
         self.output.statuses.push((object.key.clone(), json!({list_field: entries})));

@@ -57,7 +57,7 @@ pub(super) async fn establish(
     Ok((negotiate(env, batcher, config, entrypoint, (stream, buffer), address).await?, slot))
 }
 
-/// `buffer` has what was already read from the stream.
+/// `buffer` holds the bytes that were already read from the stream.
 async fn negotiate(
     env: &Env,
     batcher: &WriteBatcher,

@@ -49,7 +49,7 @@ pub(super) fn has_authentication(policies: &Policies) -> bool {
     policies.basic_auth.is_some() || policies.external_auth.is_some()
 }
 
-/// Refuses a client that no authentication can admit.
+/// Rejects a client whose source address is denied regardless of authentication.
 pub(super) fn check_source(policies: &Policies, request: &ProxyRequest) -> Result<(), StatusCode> {
     let address = request.origin.address;
     let is_allowed = policies.allowed_sources.as_ref().is_none_or(|it| is_in_networks(address, it))
@@ -67,7 +67,7 @@ pub(super) struct RouteAuthenticator<'a> {
 }
 
 impl RouteAuthenticator<'_> {
-    /// Returns the response for a request that is refused. `cookies` gets those that an auth server sets.
+    /// Returns the response for a request that is refused. An auth server's cookies are added to `cookies`.
     pub async fn refusal(
         &self,
         active: &ActiveRoute,
@@ -75,8 +75,8 @@ impl RouteAuthenticator<'_> {
         cookies: &mut Vec<HeaderValue>,
     ) -> Option<ProxyResponse> {
         let policies = &active.route.policies;
-        // The backend believes these headers, so the client's own never pass, whatever admits the request. Only
-        // `Authorization` stays until the checks have seen it.
+        // The backend trusts these headers, so the client's values are always removed, whichever check admits the
+        // request. Only `Authorization` is kept until the checks have read it.
         for name in policies.external_auth.iter().flat_map(|it| &it.response_headers) {
             if name != AUTHORIZATION {
                 remove_where(&mut request.headers, |it| cgi_name(it) == cgi_name(name.as_str()));
@@ -100,7 +100,7 @@ impl RouteAuthenticator<'_> {
         if let Some((auth, server)) = external.filter(|_| !is_decided) {
             let (config, upstreams, source) = (self.config, self.upstreams, &active.route.source);
             let check = AuthCheck { config, upstreams, source, auth, server };
-            // If both refuse, the challenge for a password is the more useful answer.
+            // If both checks reject the request, the Basic authentication challenge is the more useful response.
             refusal = check.refusal(request, cookies).await.map(|it| refusal.unwrap_or(it));
         }
         let is_replaced = policies

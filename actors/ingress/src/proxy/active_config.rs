@@ -31,7 +31,7 @@ pub(super) const ENDPOINTS_TRIED_MAX: usize = 3;
 pub(super) struct ActiveRoute {
     pub route: Route,
     pub balancer: Balancer,
-    /// For each mirror, the turns that select its share of the requests, and its backend.
+    /// For each mirror, the counter that selects its share of the requests, and its backend.
     pub mirrors: Vec<(Turns, BackendState)>,
     pub auth_server: Option<AuthServerState>,
     pub validator: Option<Arc<ClientValidator>>,
@@ -179,11 +179,12 @@ impl<K: Ord + Clone, V: Clone> ReloadCache<K, V> {
     }
 }
 
-/// Compiles configurations. Keys are not parsed again, and metrics, rate limits and TLS sessions continue.
+/// Compiles configurations. Keys are not parsed again, and metrics, rate limits and TLS sessions are preserved.
 pub(super) struct Compiler {
     shared_server: TlsServer,
     gateway_servers: ReloadCache<String, TlsServer>,
-    /// The first turn of every counter. It is random, so that frequent changes do not favor the first endpoint.
+    /// The initial value of every round-robin counter. It is random, so that frequent changes do not favor the first
+    /// endpoint.
     seed: u64,
     n_connectors: u64,
     certificates: ReloadCache<KeyPair, ServerCertificate>,

@@ -1,8 +1,8 @@
 //! Sends a request to a backend, and repeats it where that is safe (RFC 9112, 9.3.1).
 //!
 //! A request that was not sent goes to the next endpoint. One that may have been received is only repeated if its
-//! method is idempotent and its body is buffered. If it was lost on a kept connection, the backend probably closed that
-//! connection as it was being reused, so the same endpoint gets it again on a new one.
+//! method is idempotent and its body is buffered. If it was lost on a pooled connection, the backend probably closed
+//! that connection as it was being reused, so the same endpoint gets it again on a new one.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -113,12 +113,12 @@ pub(super) struct BackendResponse {
     pub response: Response<UpstreamBody>,
     /// The index of the endpoint that answered.
     pub endpoint: usize,
-    /// Still runs, for the body.
+    /// The timer keeps running while the response body is read.
     pub timer: AttemptTimer,
 }
 
 impl<'a> Attempts<'a> {
-    /// For a request of the proxy's own, which must be answered within `limit`.
+    /// For a request that the proxy itself originates, which must be answered within `limit`.
     pub fn limited(
         upstreams: &'a Arc<Upstreams>,
         destination: Destination<'a>,

@@ -11,8 +11,8 @@ use super::headers::cookie;
 use crate::route_table::{Backend, Canary, CookieAffinity, Route, choose_by_weight, spread};
 use crate::tls::BackendConnector;
 
-/// Counts the requests of one route or backend. A shared counter would let the traffic of one decide the turns of
-/// another.
+/// The round-robin counter of one route or backend. With a shared counter, one route's traffic would skew another
+/// route's balancing.
 pub(super) struct Turns(AtomicU64);
 
 impl Turns {
@@ -33,7 +33,7 @@ pub(super) struct BackendState {
     pub cookie_values: Vec<String>,
 }
 
-/// The same on every host, so that a client may reach any of them.
+/// The value is the same on every host, so affinity works whichever host the client connects to.
 pub(super) fn cookie_value(source: &str, endpoint: SocketAddr) -> String {
     let hash = digest(&SHA256, format!("{source} {endpoint}").as_bytes());
     hash.as_ref()[..12].iter().map(|it| format!("{it:02x}")).collect()
@@ -101,7 +101,7 @@ impl Balancer {
             return Some(primary);
         };
         let alternative = destination(&canary.backend, state);
-        // A weight of none or all moves pinned clients too, so that a rollout can be aborted or completed.
+        // A weight of 0% or 100% moves pinned clients too, so that a rollout can be aborted or completed.
         let is_canary =
             requested_canary(canary, headers).unwrap_or_else(|| match canary.backend.weight {
                 0 => false,
@@ -116,7 +116,7 @@ impl Balancer {
     }
 }
 
-/// Returns whether the request asks for the canary or against it.
+/// Returns whether the request opts in to the canary or out of it, or `None` if it does neither.
 fn requested_canary(canary: &Canary, headers: &HeaderMap) -> Option<bool> {
     let parse = |value: &[u8]| match value {
         b"always" => Some(true),

@@ -25,7 +25,7 @@ const WAITING_MAX: usize = 256;
 
 pub(super) struct PasswordVerifier {
     env: Env,
-    /// Digests of a hash together with the password that it accepted.
+    /// A digest of each (password hash, password) pair that passed verification.
     accepted: Mutex<BTreeSet<Vec<u8>>>,
     waiting: Semaphore,
     running: Arc<Semaphore>,

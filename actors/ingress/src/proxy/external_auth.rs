@@ -106,7 +106,7 @@ impl AuthCheck<'_> {
         let mut head = self.head(request, &url).ok_or(AuthError::InvalidUrl)?;
         let resolved = match (&self.auth.service, host_source(&self.auth.url)) {
             (None, HostSource::Literal) => self.resolve(&url).await?,
-            // The client chooses the host, so DNS could lead to a server of its own.
+            // The client chooses the host, so DNS could lead to a server that the client controls.
             _ => None,
         };
         let destination = match self.auth.service.as_ref().or(resolved.as_ref()) {
@@ -141,7 +141,7 @@ impl AuthCheck<'_> {
         })
     }
 
-    /// Returns `None` if the URL's host is this one.
+    /// Returns `None` if the URL's host resolves to this machine.
     async fn resolve(&self, url: &Uri) -> Result<Option<Backend>, AuthError> {
         let (env, now) = (&self.upstreams.env, self.upstreams.env.monotonic());
         let lookup = {
@@ -208,7 +208,7 @@ fn remote_backend(
     Ok(Backend::new(1, endpoints, BackendProtocol::Http1))
 }
 
-/// Blocks. Like an endpoint, an auth server must not be a service on this host.
+/// A blocking DNS lookup. Like an endpoint, an auth server must not be a service on this host.
 fn look_up(host: &str, port: u16) -> AuthAddresses {
     let addresses =
         (host, port).to_socket_addrs().into_iter().flatten().map(|it| it.ip().to_canonical());

@@ -143,7 +143,8 @@ impl Forwarder<'_> {
             let Some(body) = body.mirror() else { return };
             let (upstreams, backend, head) =
                 (self.upstreams.clone(), mirror.backend.clone(), Box::new(head.clone()));
-            // The task outlives this configuration, so it gets its own state, which starts at the mirror's turn.
+            // The task outlives this configuration, so it gets its own state, which starts at the mirror's round-robin
+            // position.
             let turns = Turns::starting_at(state.turns.next());
             let state = BackendState { turns, tls: state.tls.clone(), cookie_values: Vec::new() };
             self.upstreams.env.spawn(self.upstreams.executor, async move {

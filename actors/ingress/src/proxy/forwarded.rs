@@ -32,7 +32,7 @@ impl Origin {
         if !is_from_trusted_proxy {
             return origin;
         }
-        // Each proxy appends its peer, so everything to the left of the first untrusted address is the client's claim.
+        // Each proxy appends its peer, so everything to the left of the first untrusted address may be forged.
         let values = headers.get_all(&FORWARDED_FOR).iter().rev();
         for hop in values.flat_map(|it| it.as_bytes().rsplit(|it| *it == b',')) {
             let Some(address) = parse_address(hop) else { break };

@@ -25,7 +25,7 @@ pub(super) fn cgi_name(name: &str) -> Cow<'_, str> {
     if name.contains('_') { Cow::Owned(name.replace('_', "-")) } else { Cow::Borrowed(name) }
 }
 
-/// Whether a backend could take the header as the proxy's statement about the client.
+/// Whether a backend could trust the header as client information that the proxy has set.
 fn is_reserved(name: &str, is_from_trusted_proxy: bool) -> bool {
     let seen = cgi_name(name);
     let is_forwarding = seen.starts_with("x-forwarded-")

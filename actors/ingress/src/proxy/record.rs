@@ -90,7 +90,7 @@ impl Drop for RequestRecord {
         self.metrics.observe(self.status, duration, self.response_bytes);
         let Some(entry) = &self.log else { return };
         let absent = HeaderValue::from_static("");
-        // `?` quotes and escapes what the client chose.
+        // `?` quotes and escapes the client-controlled values.
         tracing::info!(
             target: "kactor_ingress::access",
             client = %entry.client,

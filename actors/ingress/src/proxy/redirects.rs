@@ -12,7 +12,7 @@ pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyRes
     if request.origin.entrypoint == Entrypoint::Https || request.uri.path().starts_with(ACME_PATH) {
         return None;
     }
-    // A client that did not name the listener's port came through a port mapping, which leads from the default ports.
+    // If the request does not name the listener's port, it came through a port mapping from ports 80 and 443.
     let is_direct = request.authority.port_u16() == Some(request.client.local_port);
     let port =
         if is_direct && https_port != 443 { format!(":{https_port}") } else { String::new() };

@@ -136,7 +136,7 @@ fn authority(head: &Parts) -> Option<(Authority, HeaderValue)> {
             (Authority::try_from(host.as_bytes()).ok()?, host.clone())
         }
     };
-    // Reject userinfo (`one.example@two.example`) and ports that are no numbers for the same reason.
+    // Reject userinfo (`one.example@two.example`) and non-numeric ports for the same reason.
     let has_valid_port = authority.host() == authority.as_str() || authority.port().is_some();
     (has_valid_port && !authority.as_str().contains('@')).then_some((authority, header))
 }

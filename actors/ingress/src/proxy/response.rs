@@ -25,10 +25,10 @@ struct TimerState {
     clock: Arc<dyn Clock>,
     deadline: Option<Duration>,
     idle_max: Option<Duration>,
-    /// Since when the proxy has waited for the backend.
+    /// When the proxy started waiting for the backend.
     waiting_since: Option<Duration>,
     upload: Option<Arc<Upload>>,
-    /// May end too early, because it is not moved for each chunk.
+    /// May fire before the timeout is due, because it is not reset for each chunk.
     sleep: Option<BoxFuture<()>>,
 }
 

@@ -90,7 +90,7 @@ pub struct BackendTls {
     /// Sent as SNI unless it is empty. The certificate must be valid for it, unless `subject_alt_names` has entries.
     pub server_name: String,
     pub trust: BackendTrust,
-    /// If there are any, the certificate must have one of them.
+    /// If not empty, the certificate must have one of these names.
     pub subject_alt_names: Vec<SubjectAltName>,
     pub client_certificate: Option<KeyPair>,
 }

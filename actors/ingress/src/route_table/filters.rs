@@ -61,7 +61,7 @@ pub struct Redirect {
 pub struct Timeouts {
     /// From the request's headers to the end of the response, including retries.
     pub request: Option<Duration>,
-    /// The same for each attempt.
+    /// Like `request`, but for each attempt.
     pub backend_request: Option<Duration>,
     /// The longest time in which no data moves to or from the backend.
     pub idle: Option<Duration>,
@@ -71,7 +71,7 @@ pub struct Timeouts {
 
 /// Cross-origin resource sharing. The proxy answers preflight requests itself.
 ///
-/// In each list, `*` stands for everything. With `allow_credentials`, the proxy then repeats what the request names,
+/// In each list, `*` stands for everything. With `allow_credentials`, the proxy then echoes the request's values,
 /// because browsers take `*` literally.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -38,7 +38,7 @@ impl<T> HostMap<T> {
         group.push(Entry { is_single_label, item });
     }
 
-    /// Returns the host's group, and the number of the host's characters that the group names.
+    /// Returns the host's group, and the number of the host's characters that the group matches literally.
     pub fn lookup<'a>(&'a self, host: &str) -> (usize, impl Iterator<Item = &'a T> + use<'a, T>) {
         let exact = self.exact.get(host).map(|it| (host.len(), it, true));
         let wildcard = || {

@@ -10,7 +10,7 @@ use crate::encoding::Encode;
 
 /// Maximum memory of one compiled regular expression, and of its match cache.
 const PATTERN_BYTES_MAX: usize = 256 * 1024;
-/// Keeps a literal start within `PATTERN_BYTES_MAX`.
+/// Keeps a pattern's literal prefix within `PATTERN_BYTES_MAX`.
 const LITERAL_CHARS_MAX: usize = 128;
 
 /// One of the two ports on which the ingress accepts clients.

@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-/// Certificate authorities fetch these over plain HTTP, before the host has a certificate.
+/// Certificate authorities fetch ACME challenges over plain HTTP, before the host has a certificate.
 pub const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
 /// Whether the byte stands for itself in a canonical path.

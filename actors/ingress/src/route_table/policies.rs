@@ -87,7 +87,7 @@ pub struct ExternalAuth {
 pub struct RateLimit {
     pub per_second: Option<u32>,
     pub per_minute: Option<u32>,
-    /// A client may exceed a rate by this multiple of it at once.
+    /// The allowed burst size, as a multiple of the rate.
     pub burst_multiplier: u32,
     pub concurrent_requests: Option<u32>,
     #[serde(with = "encoding")]
@@ -114,7 +114,7 @@ pub struct Canary {
     pub weight_total: u32,
     #[serde(with = "encoding")]
     pub header: Option<HeaderName>,
-    /// Without it, the header's values `always` and `never` decide.
+    /// If `None`, the header value `always` selects the canary, and `never` excludes it.
     pub header_value: Option<ValueMatch>,
     pub cookie: Option<String>,
 }

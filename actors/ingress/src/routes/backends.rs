@@ -142,8 +142,8 @@ pub(super) fn uses_tls(
     protocol.eq_ignore_ascii_case("https") || protocol == "kubernetes.io/wss"
 }
 
-/// Returns the severity, reason and cause for a Service port without usable endpoints. What is normal during an
-/// installation or a rollout is no warning.
+/// Returns the severity, reason and cause for a Service port without usable endpoints. States that are normal during an
+/// installation or a rollout are not warnings.
 pub(super) fn explain_no_endpoints(
     cache: &ClusterCache,
     service_addresses: &ServiceAddresses,

@@ -29,7 +29,8 @@ pub(super) fn managed<'a>(objects: &'a RoutingObjects, classes: &[&Value]) -> Ve
     objects.undeleted("gateways").filter(is_ours).collect()
 }
 
-/// Adds the listeners that are served at the same addresses as the Ingresses, which are in these namespaces.
+/// Adds the listeners that are served at the same addresses as the Ingresses. `namespaces` are the namespaces of those
+/// Ingresses.
 pub(super) fn claim_hostnames(
     inputs: &RoutingInputs<'_>,
     namespaces: &BTreeSet<&str>,

@@ -1,4 +1,4 @@
-//! Decides which Ingresses belong to this controller, and explains what becomes of the others.
+//! Decides which Ingresses belong to this controller, and explains why the others are not served.
 
 use kactor_view::events::EventSeverity;
 use kactor_view::json;
@@ -48,7 +48,7 @@ pub(super) fn explain_unmanaged(
         "set spec.ingressClassName to kactor, or start the control hosts with --ingress-class {class}"
     );
     match objects.list("ingressclasses").iter().find(|it| name(it) == class) {
-        // The other controller may only need a moment.
+        // The other controller may not have processed the Ingress yet.
         Some(it) => {
             let controller = json::text(it, "/spec/controller");
             let message = format!(

@@ -1,5 +1,5 @@
-//! Settles what Ingresses share: a host, its paths, its certificate and its validation of clients. The oldest Ingress
-//! wins, and each conflict gets an Event.
+//! Resolves conflicts between Ingresses over a host's paths, certificate and client certificate validation. The oldest
+//! Ingress wins, and each conflict gets an Event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::route_table::{
     ACME_PATH, ClientValidation, Entrypoint, HostMatch, PathMatch, Pattern, Route,
 };
 
-/// What an Ingress demands of the clients of a host. `None` if its settings are invalid.
+/// An Ingress's client certificate requirements for a host. `None` if its settings are invalid.
 pub(super) type ClientRules = Option<(ClientValidation, Option<Pattern>)>;
 
 /// A listener of a Gateway that shares the addresses of the Ingresses.
@@ -23,8 +23,8 @@ pub(super) struct ListenerClaim {
     pub created: Timestamp,
     pub hostname: String,
     pub protocol: ListenerProtocol,
-    /// The namespaces of Ingresses that may use its names: those from which it allows routes, unless it validates
-    /// clients, which an Ingress would bypass.
+    /// The namespaces whose Ingresses may use the listener's hostnames: those from which it allows routes. Empty if the
+    /// listener validates client certificates, because an Ingress would bypass that check.
     pub open_to: BTreeSet<String>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct HostClaims {
     owners: BTreeMap<String, Key>,
     /// The Ingresses that have a rule for each host, whatever their age.
     rules: BTreeMap<String, BTreeSet<Key>>,
-    /// When the oldest Ingress of a namespace with a rule for a host was created, by host and namespace.
+    /// By host and namespace: the creation time of the oldest Ingress that has a rule for the host.
     first_rules: BTreeMap<(String, String), Timestamp>,
     listeners: Vec<ListenerClaim>,
     /// Each Ingress and its hosts, by the source of its routes.
@@ -161,7 +161,7 @@ impl HostClaims {
         users.find(|it| it.namespace() != ingress.namespace())
     }
 
-    /// Namespaces may share a host, but neither does so unknowingly.
+    /// Namespaces may share a host, but both are notified with an Event.
     pub fn claim_host(&mut self, ingress: &Key, host: &str) {
         let owner = self.owners.get(host).or_else(|| self.owners.get(&wildcard_of(host)?)).cloned();
         if let Some(owner) = owner.filter(|it| it.namespace() != ingress.namespace()) {
@@ -258,7 +258,7 @@ impl HostClaims {
                 continue;
             }
             if let Some(own) = &route.client_validation {
-                // Over HTTPS, the handshake has this effect.
+                // Over HTTPS, the check of the connection's client certificate already returns this status.
                 if *entrypoint == Entrypoint::Http && rules.as_ref().is_some_and(|it| it.0 != *own)
                 {
                     route.fixed_status.get_or_insert(StatusCode::MISDIRECTED_REQUEST);
@@ -295,7 +295,7 @@ impl HostClaims {
         self.omitted_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
     }
 
-    /// Blocks the routes that such an Ingress's requests would fall through to, because they may reach its backends.
+    /// Blocks the routes that an omitted Ingress's requests would fall through to, because they may reach its backends.
     pub fn block_fallback_routes(&mut self, routes: &mut [(Entrypoint, Route)]) {
         for (_, route) in routes {
             let Some((ingress, _)) = self.sources.get(&route.source) else { continue };

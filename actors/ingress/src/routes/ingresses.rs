@@ -154,7 +154,7 @@ impl IngressBuilder<'_> {
                 "TooLarge",
                 format!("the Ingress is not served and answers 503: {limit}; split it"),
             );
-            // What remains grows only with the size of the object.
+            // Without these options, the routes' size is proportional to the size of the Ingress.
             options.aliases.clear();
             options.backend_tls = None;
             (options.redirects_www, self.is_complete) = (false, false);
@@ -390,7 +390,8 @@ impl IngressBuilder<'_> {
         for entrypoint in Entrypoint::ALL {
             let mut route = route.clone();
             if !options.entrypoints.contains(&entrypoint) {
-                // An open route ranks last, so another Ingress can serve the path on this port, but not another host.
+                // If the route is unrestricted, its 404 ranks last. Another Ingress can then serve the path on this
+                // port, but requests do not fall through to another host's routes.
                 let is_open = !is_restricted(&route);
                 route.is_default_backend |= is_open;
                 route.fixed_status = Some(StatusCode::NOT_FOUND);
@@ -452,7 +453,8 @@ impl IngressBuilder<'_> {
                     self.warn("CertificateConflict", message);
                     continue;
                 }
-                // A wildcard also claims the hosts of the rules, or a younger Ingress could outrank it by naming one.
+                // A wildcard also claims the hosts of the rules, or a newer Ingress could override it by listing such a
+                // host.
                 let covered =
                     hosts.iter().filter(|it| covers(host, it) && !lists_exactly(self.ingress, it));
                 let claimed: Vec<&String> = covered.chain([host]).collect();
@@ -591,7 +593,7 @@ fn lists_exactly(ingress: &Value, host: &str) -> bool {
     listed.any(|it| it.eq_ignore_ascii_case(host))
 }
 
-/// Returns a finding for each annotation of a canary that differs from the one that it inherits.
+/// Returns a problem for each annotation of a canary that differs from the one that it inherits.
 fn uninherited<'a>(
     canary: &'a Annotations,
     inherited: &'a Annotations,

@@ -21,7 +21,7 @@ pub(super) fn key() -> Key {
     Key::new("", "configmaps", "kube-system", "ingress-settings").expect("the name is valid")
 }
 
-/// An invalid entry is ignored with a warning. Each default is the one that trusts nobody.
+/// An invalid entry is ignored with a warning. The defaults trust no peer.
 pub(super) fn parse(data: Option<&ReferencedData>) -> Settings {
     let mut settings = Settings::default();
     for (name, value) in data.iter().flat_map(|it| it.entries()) {

@@ -1,4 +1,4 @@
-//! Access control: it holds, or the Ingress is not served.
+//! Tests that access control is either enforced, or the Ingress is not served.
 
 use super::backend::{Message, MockBackend};
 use super::harness::{Cluster, request, run, service_backend};

@@ -9,7 +9,7 @@ use super::harness::{Cluster, has_program, run};
 
 const FORM: &str = "<form method=post action=/login><input name=user value=ada></form><script>document.forms[0].submit()</script>";
 
-/// Like many servers, it reads only the first `Cookie` header.
+/// Like many servers, this site reads only the first `Cookie` header.
 fn site(request: &Message) -> Option<String> {
     let cookies: Vec<&str> = request.header("cookie").unwrap_or_default().split("; ").collect();
     let has = |names: &[&str]| names.iter().all(|it| cookies.contains(it));
@@ -32,8 +32,8 @@ fn chromium_logs_in_with_several_cookies() {
     if !has_program("chromium") || !has_program("ip") {
         return;
     }
-    // Chromium aborts its requests when an address of the machine changes, which the container tests cause. Those need
-    // the same privilege as this call.
+    // Chromium aborts its requests when an address of the machine changes, which the container tests cause. Those tests
+    // need the same privilege as this call.
     if unshare(CloneFlags::CLONE_NEWNET).is_ok() {
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
     }

@@ -74,7 +74,7 @@ fn only_idempotent_requests_are_repeated_when_a_kept_connection_closes() {
                 "{method}: {response:?}"
             );
         }
-        // On a stalled machine the kept connection can expire first, and the POST then succeeds on a new one.
+        // On a stalled machine the pooled connection can expire first, and the POST then succeeds on a new one.
         let post = request("POST", "brief.test/", &["x-then: drop-next"], "data");
         while exchange(&mut client, &post).await.status() != 502 {}
     });

@@ -129,7 +129,7 @@ impl Cluster {
         warnings.map(|it| format!("{}: {}\n", it.reason, it.message)).collect()
     }
 
-    /// The configuration passes through its stored form.
+    /// Round-trips the configuration through its serialized form.
     pub fn config(&self) -> ProxyConfig {
         let stored = serde_json::to_string(&self.build().config).unwrap();
         serde_json::from_str(&stored.replace(POD_ADDRESS, "127.0.0.1")).unwrap()

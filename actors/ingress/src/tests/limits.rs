@@ -1,4 +1,4 @@
-//! Slow clients, slow backends and oversized requests get a bounded refusal.
+//! Tests of the time and size limits for slow clients, slow backends and oversized requests.
 
 use std::time::Duration;
 

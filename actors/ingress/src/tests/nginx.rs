@@ -29,7 +29,8 @@ fn describe(message: &Message, first_line: &str) -> String {
     format!("{first_line} {headers:?} {:?}", message.body)
 }
 
-/// Describes what the backends received and what the client got. A proxy's own error page counts by its status.
+/// Describes what the backends received and what the client got. For a proxy's own error page, only the status is
+/// compared.
 fn observe(backends: &[MockBackend], response: Option<Message>) -> String {
     let requests = backends.iter().enumerate().flat_map(|(index, it)| {
         it.take_requests()

@@ -6,7 +6,7 @@ use http::StatusCode;
 
 use super::*;
 
-/// Formats rules from the matches of each and the Service that it sends requests to.
+/// Formats a list of rules, given each rule's matches and backend Service.
 fn rules(rules: &[(&str, &str)]) -> String {
     let rule = |(matches, service): &(&str, &str)| {
         format!("{{matches: [{matches}], backendRefs: [{{name: {service}, port: 80}}]}}")

@@ -73,7 +73,7 @@ fn tls_route_attaches_only_to_passthrough_listeners() {
     }
 }
 
-/// A policy for the Service `a`, whose hostname is its own name.
+/// A policy for the Service `a`. The policy's name is also its hostname.
 fn policy(name: &str, section: &str, validation: &str) -> (&'static str, Value) {
     let spec = format!(
         "targetRefs: [{{group: '', kind: Service, name: a, sectionName: '{section}'}}],

@@ -5,7 +5,7 @@ use crate::tests::harness::request;
 
 pub struct Case {
     pub request: String,
-    /// For a deliberate difference, which docs/ingress.md lists: a part of what must be observed through kactor.
+    /// For a deliberate difference from nginx (see docs/ingress.md): text that kactor's result must contain.
     pub difference: Option<&'static str>,
 }
 
