@@ -125,8 +125,8 @@ impl HostsActor {
     fn notify(&mut self) {
         let hosts = self.records.hosts();
         // A new replica replays the log. Before it reaches its own join, it sees records of an earlier host or replica
-        // with its name, from a time when the current leader may not have joined yet. Applying those would drop the
-        // connection to that leader.
+        // with its name, from a time when the current leader may not have joined yet. Applying those records would drop
+        // the connection to that leader.
         let is_stale = |it: &HostRecord| it.replica != Some(self.replica);
         if self.local.bootstrap_replica.is_none()
             && hosts.get(&self.local.host).is_some_and(is_stale)

@@ -42,7 +42,7 @@ pub struct MembershipInput<'a> {
     pub members: &'a MembershipState,
     /// The leader's replica ID.
     pub leader: ReplicaId,
-    /// How long this host has been the leader, which is the known downtime of a member that never replied.
+    /// How long this host has been the leader. A member that never replied counts as down for this long.
     pub leader_duration: Duration,
     /// The feature level of the log.
     pub feature_level: u32,
@@ -227,7 +227,7 @@ impl MembershipInput<'_> {
         voters: &BTreeSet<ReplicaId>,
         promotable: &[ReplicaId],
     ) -> Option<MembershipChange> {
-        // A member with an unreadable record runs a newer kactor, which can read it.
+        // A member with an unreadable record runs a newer kactor, which can read that record.
         let may_lead = |it: ReplicaId| self.active_record(it).is_some() || self.is_unreadable(it);
         let successor = voters.iter().copied().filter(|it| *it != self.leader && may_lead(*it));
         let successor = successor.filter(|it| self.has_caught_up(*it));
@@ -288,9 +288,9 @@ impl MembershipInput<'_> {
         Some(MembershipChange::DeleteHost { host: host.clone() })
     }
 
-    /// Raises the feature level to the lowest that any host supports, including workers, because messages depend on it.
-    /// The minimum for joining is set first and the records are then checked again, so that no older host can join
-    /// between the check and the command.
+    /// Raises the feature level to the highest level that all hosts support. Workers count too, because messages depend
+    /// on the level. The minimum for joining is set first and the records are then checked again, so that no older host
+    /// can join between the check and the command.
     fn raise_level(&self) -> Option<MembershipChange> {
         let is_unknown = |it: &HostId| !self.hosts.contains_key(it);
         if self.feature_level == 0

@@ -34,8 +34,8 @@ const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for confirming this host's own quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same timeout once a recovered host is known. This host then gives up its store if it finds no quorum, so a stall
-/// or an election must not be mistaken for that. Writes are fenced meanwhile.
+/// Replaces `QUORUM_TIMEOUT` once this host knows of a recovered host. This host then gives up its store if it finds no
+/// quorum, so a stall or an election must not be mistaken for a lost quorum. Writes are fenced meanwhile.
 const FENCED_QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum number of requests handled concurrently.
 const IN_FLIGHT_MAX: usize = 16;

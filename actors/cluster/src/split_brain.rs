@@ -64,7 +64,7 @@ impl SplitBrain {
             Err(RejoinError::StillHasQuorum) => true,
             Err(RejoinError::EpochConflict { cluster, .. }) => own_cluster > cluster.as_str(),
             Ok(RejoinReply::Stay) => false,
-            // These do not show that the other side is gone.
+            // These responses do not show that the other side is gone.
             Ok(RejoinReply::Join(_)) | Err(_) => return,
         };
         let mut state = self.state();

@@ -31,8 +31,8 @@ use crate::query::PlanQuery;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent deletions or patches.
 const CONCURRENCY_MAX: usize = 64;
-/// Resources that Kubernetes' roles allow a controller to update but not to patch. For these, the patch is applied to
-/// the stored object, which is then sent as an update of that revision.
+/// Resources that Kubernetes' roles allow a controller to update but not to patch. For these resources, the patch is
+/// applied to the stored object, which is then sent as an update of that revision.
 const UPDATE_ONLY: &[(&str, Option<&str>)] = &[
     ("certificatesigningrequests", Some("approval")),
     ("certificatesigningrequests", Some("status")),

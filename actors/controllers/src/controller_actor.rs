@@ -86,7 +86,7 @@ impl ReporterAccounts {
 pub(crate) enum WhatIfStage {
     /// The admission of other objects depends on the controller's writes.
     Admission,
-    /// The controller creates pods, directly or through another one.
+    /// The controller creates pods, directly or through another controller.
     Workloads,
     /// The scheduling or eviction of pods depends on the controller's writes.
     Placement,
@@ -423,7 +423,7 @@ impl ControllerActor {
     fn next_reconcile(&self, plan: &Plan, default: ReconcileResult) -> ReconcileResult {
         let env = self.context.system.env();
         let Some(requeue_at) = plan.requeue_at else { return default };
-        // Err on the late side, because the wall clock has millisecond precision.
+        // Requeue slightly late rather than early, because the wall clock has millisecond precision.
         ReconcileResult::RequeueAt(
             env.monotonic() + requeue_at.since(env.wall()) + Duration::from_millis(1),
         )

@@ -94,8 +94,8 @@ fn scheduled_time(cron_job: &CronJob, job: &str) -> Option<Timestamp> {
     Some(Timestamp::from_seconds(u64::from(minutes) * 60))
 }
 
-/// The scheduled time of a Job that this controller created. The minute comes from the Job's name. Only the seconds
-/// come from an annotation, because users can change it.
+/// The scheduled time of a Job that this controller created. The minute comes from the Job's name. Users can change the
+/// annotation, so only the seconds come from there.
 fn exact_scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
     let minute = scheduled_time(cron_job, job.meta.name())?;
     let annotated = job.meta.annotation(CRON_JOB_SCHEDULED_ANNOTATION)?.parse::<Timestamp>().ok();

@@ -130,7 +130,7 @@ fn evict_at(pod: &Pod, cache: &ClusterCache, first_seen: Timestamp) -> Option<Ti
     deadlines.min()
 }
 
-/// The shortest matching toleration applies, unless one is unlimited.
+/// The shortest matching toleration applies, unless a matching toleration has no time limit.
 fn tolerated_until(
     taint: &Value,
     tolerations: &[Value],

@@ -3,7 +3,7 @@
 //! Follows Kubernetes' pkg/controller/disruption. The expected pod count comes from the pods' controllers (a Deployment
 //! rather than its ReplicaSets); only an integer `minAvailable` does not need that count. For custom resources, the
 //! controller queries the `scale` subresource. The API server decides evictions from the pods themselves (`disruption`
-//! in `kactor-api`), so a stale status never permits one.
+//! in `kactor-api`), so a stale status never permits an eviction.
 
 mod stale_condition;
 

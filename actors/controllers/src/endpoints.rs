@@ -57,7 +57,7 @@ impl EndpointsState {
             |pod| selector.matches(&pod.meta.labels).then(|| PodAddress::of(service, pod))?,
             |pod, _, _| changed_pods.push(pod.clone()),
         );
-        // The first pod that is left out still decides whether the Endpoints are marked as truncated.
+        // The first pod beyond the limit matters too: it decides whether the Endpoints are marked as truncated.
         let last_relevant = self.addresses.values().keys().nth(ADDRESSES_MAX);
         if changed_pods.iter().any(|pod| last_relevant.is_none_or(|last| pod <= last)) {
             self.synced_revision = None;

@@ -166,7 +166,7 @@ fn sync_slices(
     let labels = slice_labels(group.service);
     let has_endpoints = !group.endpoints.is_empty() || slices.iter().any(|it| synced.contains(it));
     let mut unplaced = group.endpoints.clone();
-    // Existing endpoints stay in their slice. Those of a synced slice are copied only if it gains more.
+    // Existing endpoints stay in their slice. A synced slice's list is copied only if endpoints are added to it.
     let mut retained_slices: Vec<(&Arc<EndpointSlice>, Cow<'_, [Value]>)> = Vec::new();
     for slice in slices {
         let retained = if synced.contains(slice) {

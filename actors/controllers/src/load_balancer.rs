@@ -166,7 +166,7 @@ fn needs_cleanup(service: &Service) -> bool {
 }
 
 /// Whether this controller assigned the Service's addresses. The finalizer is not enough, because cloud controllers use
-/// the same one.
+/// the same finalizer.
 fn has_managed_address(service: &Service, cache: &ClusterCache) -> bool {
     let is_node_address =
         |ip: &str| cache.nodes().iter().any(|node| node.addresses.iter().any(|it| it == ip));
@@ -280,8 +280,8 @@ fn assign_announcers(
     let addresses: Vec<&[IpAddr]> = assignments.iter().map(|it| it.addresses.as_slice()).collect();
     for group in announcement_groups(&addresses) {
         let services: Vec<&Service> = group.iter().map(|it| managed[*it]).collect();
-        // Services with the policy Local select the same pods, and the others can be served by any node.
-        // Use the most restrictive choice that leaves a node.
+        // Services with `externalTrafficPolicy: Local` that share an address select the same pods, and the other
+        // Services can be served by any node. Use the smallest non-empty set of serving nodes.
         let choices = services.iter().map(|it| serving_nodes(it, nodes, cache));
         let eligible = choices.filter(|it| !it.is_empty()).min_by_key(Vec::len).unwrap_or_default();
         let announcer = choose_announcer(&services, &eligible, &mut n_announced);
@@ -505,7 +505,7 @@ fn may_keep_addresses(
         }
 }
 
-/// Removes the addresses. The Service still needs one, so the finalizer stays.
+/// Removes the addresses. The Service still needs a load balancer, so the finalizer stays.
 fn withdraw_addresses(plan: &mut Plan, service: &Service) {
     let (key, message) = (&service.meta.key, "Withdrew the address of the load balancer");
     let success_event =

@@ -98,7 +98,7 @@ pub(crate) fn namespace_key(name: &str) -> Key {
 fn finalize(plan: &mut Plan, namespace: &Namespace) {
     let meta = &namespace.meta;
     if namespace.spec_finalizers.is_empty() {
-        // Finalization is done. Delete again to remove the object that the first deletion had to keep.
+        // Finalization is done. Delete the Namespace again, because the first deletion only marked it as terminating.
         if meta.finalizers.is_empty() {
             plan.delete(meta);
         }
@@ -199,7 +199,7 @@ fn sync_status(
 }
 
 /// Builds a condition that is true, with the first reason and message, while `remaining` is not empty, and false with
-/// the second ones otherwise.
+/// the second reason and message otherwise.
 fn condition(
     kind: &str,
     reasons: (&str, &str),

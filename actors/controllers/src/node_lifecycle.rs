@@ -72,7 +72,7 @@ impl Controller for NodeLifecycleController {
             return plan;
         };
         let heartbeat = last_heartbeat(node, ctx);
-        // If the clock was set back, restart the grace period; otherwise it would be extended by that amount.
+        // If the clock was set back, restart the grace period; otherwise it would be extended by the size of the jump.
         let is_clock_set_back = observed.observed_at.is_some_and(|it| ctx.now < it);
         if observed.observed_at.is_none() || heartbeat > observed.heartbeat || is_clock_set_back {
             *observed = ObservedHeartbeat { heartbeat, observed_at: Some(ctx.now) };
@@ -146,8 +146,8 @@ fn desired_taints(node: &Node) -> Vec<(&'static str, TaintEffect)> {
     let mut desired = Vec::new();
     if let Some(key) = node_taints::unhealthy_taint_key(node) {
         desired.push((key, TaintEffect::NoSchedule));
-        // Keep an existing NoExecute taint in line with the current condition. Adding the first one is rate limited by
-        // `node_eviction.rs`.
+        // Keep an existing NoExecute taint in line with the current condition. Adding the taint in the first place is
+        // rate limited by `node_eviction.rs`.
         if node_taints::has_eviction_taint(node) {
             desired.push((key, TaintEffect::NoExecute));
         }

@@ -10,7 +10,7 @@ use kactor_view::{ClusterCache, Node};
 
 /// The time between two evictions in a zone (kube-controller-manager's `--node-eviction-rate=0.1`).
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
-/// The same for a large, partially disrupted zone (`--secondary-node-eviction-rate=0.01`).
+/// The time between two evictions in a large, partially disrupted zone (`--secondary-node-eviction-rate=0.01`).
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
 /// A zone with more nodes is large (`--large-cluster-size-threshold`).
 const SMALL_ZONE_MAX: usize = 50;

@@ -82,7 +82,7 @@ fn has_volume_name_changed(change: &ObjectChange) -> bool {
     }
 }
 
-/// Whether the PVC in the volume's `claimRef` references the volume in return. The volume's phase follows later.
+/// Whether the PVC in the volume's `claimRef` references the volume in return. The volume's phase is updated later.
 pub(crate) fn is_claimed(volume: &PersistentVolume, cache: &ClusterCache) -> bool {
     let claim_ref = volume.claim_ref();
     claim_ref.is_some_and(|it| volumes::volume_name_of(it, cache) == Some(Some(volume.name())))

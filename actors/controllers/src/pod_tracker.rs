@@ -7,11 +7,12 @@ use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
 use kactor_view::{ClusterCache, Pod, PodChange};
 
-/// Reading a change costs much less than visiting a pod, but the log has the changes of the whole cluster.
+/// With more logged changes per tracked pod than this, visiting all pods again is cheaper. Reading a change costs much
+/// less than visiting a pod, but the log has the changes of the whole cluster.
 const CHANGES_PER_POD_MAX: usize = 4;
 
 /// Returns the pod changes in `namespace` after `revision`, or `None` if the caller must start over: the changes are no
-/// longer known, or visiting its `n_pods` again is cheaper.
+/// longer known, or visiting all `n_pods` pods again is cheaper.
 pub(crate) fn changes_after<'a>(
     cache: &'a ClusterCache,
     namespace: &str,
@@ -43,7 +44,8 @@ impl<T: PartialEq> PodTracker<T> {
         &self.values
     }
 
-    /// Must be called before `update` is given a `value_of` that computes something else.
+    /// Makes the next `update` recompute all values. Call it before passing `update` a `value_of` that computes
+    /// different values.
     pub fn invalidate(&mut self) {
         self.revision = None;
     }

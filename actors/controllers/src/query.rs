@@ -67,7 +67,7 @@ impl PlanQuery {
     }
 }
 
-/// `deployments.apps/web/scale`, `pods.metrics.k8s.io?app=web`
+/// Formats as `deployments.apps/web/scale` or `pods.metrics.k8s.io?app=web`.
 impl fmt::Display for PlanQuery {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(request) = &self.certificate {

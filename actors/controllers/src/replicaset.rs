@@ -23,13 +23,14 @@ use crate::write_throttle::{UNTHROTTLED_PODS_MAX, WriteThrottle};
 
 /// Maximum number of pods created or deleted per reconcile (Kubernetes' burstReplicas).
 const BURST_REPLICAS: usize = 500;
-/// The minimum time between status updates of a large ReplicaSet. Each also updates the status of its Deployment.
+/// The minimum time between status updates of a large ReplicaSet. Each update also changes the status of its
+/// Deployment.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the controller remembers about a large ReplicaSet.
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// Set after the first reconcile, so that a caller that keeps no state does not pay for filling it.
+    /// Set after the first reconcile, so that a caller that keeps no state does not pay for building the counter.
     counter: Option<PodCounter>,
     throttle: WriteThrottle,
 }
@@ -106,7 +107,7 @@ impl ReplicaKind {
         let n_reported = status.replicas.saturating_add(status.terminating.unwrap_or(0));
         let n_pods = n_desired.max(usize::try_from(n_reported).unwrap_or(0));
         let tracked = state.counter.as_mut().and_then(|it| it.count(replica_set, ctx));
-        // Adopting, releasing and deleting need the pods themselves.
+        // Adopting, releasing and deleting need the list of pods, not only their counts.
         let (counts, active) = match tracked.filter(|it| it.active <= n_desired) {
             Some(counts) => {
                 if counts.active == n_desired

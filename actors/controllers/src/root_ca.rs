@@ -86,7 +86,7 @@ impl Controller for RootCaPublisher {
                 plan.create(key, body);
             }
             Some(map) if map.content != json::fingerprint(&json::canonical(&data)) => {
-                // Use an update, because a merge patch would keep foreign keys in `data`.
+                // Use an update, because a merge patch would keep keys that other clients added to `data`.
                 let body = with_data(&map.meta, &data);
                 plan.add(key, PlanOperation::Update { subresource: "", body });
             }

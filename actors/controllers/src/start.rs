@@ -27,7 +27,7 @@ const UNTRACED: TraceId = TraceId::NONE;
 /// Starts the host's shared cache, which watches the store until it stops.
 ///
 /// Secrets are decrypted only for their metadata. Their annotations are dropped, because kubectl stores entire Secrets
-/// in one; only those that identify a token Secret are kept.
+/// in an annotation; only the annotations that identify a token Secret are kept.
 pub fn start_cache(system: &ActorSystem, api: &Api) -> SharedCache {
     let cache = SharedCache::default();
     system.env().spawn(

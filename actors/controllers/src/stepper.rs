@@ -24,7 +24,8 @@ pub struct ControllerStepper {
     in_flight: Option<PlanInFlight>,
     /// The first error of each key whose last plan failed.
     failures: BTreeMap<WorkItem, String>,
-    /// The keys that were reconciled again for the results of their reads, which ends a cycle of reads.
+    /// The keys that were already requeued with the results of their live reads. A key is requeued this way only once
+    /// per change, so that it cannot loop forever.
     observed: BTreeSet<WorkItem>,
 }
 
@@ -86,7 +87,8 @@ impl ControllerStepper {
         let Some(PlanInFlight { item, next, plan, mut results }) = self.in_flight.take() else {
             return self.reconcile_next(cache);
         };
-        // As with slow start, a rejected template is not sent once for each replica.
+        // After a failure, skip the remaining creates, as slow start does. Otherwise a rejected pod template would be
+        // sent once for each replica.
         let has_failed = self.failures.contains_key(&item);
         let mut remaining = plan.requests.iter().enumerate().skip(next);
         let found =

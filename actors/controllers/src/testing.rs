@@ -13,7 +13,7 @@ use crate::controller::{Controller, ReconcileContext};
 use crate::merge_patch::merge;
 use crate::plan::{Observations, Plan, PlanOperation, PlannedRequestOutcome, RequestFailure};
 
-/// Reconciles the fixture's subject once.
+/// Reconciles the object that the fixture marks as `<- subject`, once.
 pub(crate) fn plan<C: Controller>(controller: &C, cluster: &str, now: u64) -> Plan {
     let fixture = fixture::parse(cluster);
     assert_ignores_unwatched(controller, fixture.cache());

@@ -127,7 +127,7 @@ impl WorkQueue {
             }
             ReconcileResult::Failed => {
                 entry.failures = entry.failures.saturating_add(1);
-                // A change does not bypass the backoff, because the reconcile may have caused it.
+                // A change does not bypass the backoff, because the reconcile may have caused that change.
                 let backoff_max =
                     if requeued.is_some() { BACKOFF_AFTER_CHANGE_MAX } else { BACKOFF_MAX };
                 Some(now + backoff_delay(entry.failures).min(backoff_max))

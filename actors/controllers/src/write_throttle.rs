@@ -11,12 +11,13 @@ use kactor_protocol::Timestamp;
 use crate::controller::ReconcileContext;
 use crate::plan::Plan;
 
-/// Objects for at most this many pods are written after every change.
+/// Objects that summarize at most this many pods are written after every change.
 pub(crate) const UNTHROTTLED_PODS_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub(crate) struct WriteThrottle {
-    /// It has a start, so that setting the clock back does not extend it.
+    /// The period during which writes are postponed. Its start is stored too, so that setting the clock back does not
+    /// extend the pause.
     pause: Option<Range<Timestamp>>,
 }
 
@@ -31,7 +32,7 @@ impl WriteThrottle {
         Some(plan)
     }
 
-    /// Starts a pause if the plan writes on behalf of many pods.
+    /// Starts a pause if the plan writes an object that summarizes many pods.
     pub fn record(&mut self, plan: &Plan, n_pods: usize, now: Timestamp, interval: Duration) {
         if !plan.requests.is_empty() {
             self.pause = (n_pods > UNTHROTTLED_PODS_MAX).then(|| now..now.plus(interval));

@@ -344,8 +344,8 @@ impl ActorSystem {
             }
             watches.push(watcher);
         }
-        // Check after registering the watch, so that a host that disconnects in between is reported by one of the two
-        // paths.
+        // Check after registering the watch, so that a host that disconnects in between is reported either here or by
+        // `peer_down`.
         if self.transport().is_some_and(|it| !it.is_connected(&host)) {
             self.peer_down(&host, "not connected");
         }

@@ -353,8 +353,8 @@ impl RawPluginSet {
     }
 }
 
-/// Merges two Kubernetes extension points that are one in kactor. A plugin named in either is enabled, with the higher
-/// weight.
+/// Merges two Kubernetes extension points that are a single point in kactor. A plugin named in either is enabled, with
+/// the higher weight.
 fn merge_plugin_sets(target: &mut PluginSet, set: PluginSet) {
     for (name, weight) in set.enabled {
         match target.enabled.iter_mut().find(|it| it.0 == name) {

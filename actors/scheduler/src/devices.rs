@@ -120,7 +120,7 @@ impl DeviceCache {
         self.assumed.contains_key(claim)
     }
 
-    /// Treats the devices as allocated until the claim's status shows it, or until `forget`.
+    /// Treats the devices as allocated until the claim's status shows the allocation, or until `forget`.
     pub fn assume(&mut self, claim: Key, devices: Vec<DeviceId>) {
         self.assumed.insert(claim, devices);
     }

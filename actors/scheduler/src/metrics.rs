@@ -42,9 +42,9 @@ struct MetricValues {
     /// By profile, in the order of `AttemptResult`.
     attempts: BTreeMap<String, [u64; 3]>,
     n_preemptions: u64,
-    /// Victims per preemption, for those with at least one.
+    /// The number of victims of each preemption that had any.
     victims: Histogram,
-    /// By profile and result; created at the first such attempt.
+    /// Attempt durations by profile and result. Each histogram is created on first use.
     durations: BTreeMap<String, [Option<Histogram>; 3]>,
 }
 

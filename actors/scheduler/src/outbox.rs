@@ -1,7 +1,7 @@
 //! A request queue that limits the number of requests in flight and sends only the newest request per key.
 //!
-//! The API handles the requests of nodes on the same executor. Without the limit, those would time out behind thousands
-//! of scheduler requests, their nodes would be marked unreachable, and more pods would become unschedulable.
+//! The API handles the requests of nodes on the same executor. Without the limit, node requests would time out behind
+//! thousands of scheduler requests, the nodes would be marked unreachable, and more pods would become unschedulable.
 
 use std::collections::BTreeMap;
 

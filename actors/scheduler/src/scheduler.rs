@@ -401,7 +401,7 @@ impl Scheduler {
         rejection
     }
 
-    /// Reports the pod as unschedulable. It then waits for a cluster event or for the preemption to finish.
+    /// Reports the pod as unschedulable. The pod then waits for a cluster event or for the preemption to finish.
     fn handle_unschedulable(
         &mut self,
         pending_pod: &PendingPod,

@@ -57,7 +57,7 @@ pub fn to_api_request(node: &str, call: CallApi, trace: TraceId, deadline: Deadl
 /// Executes a node's request.
 ///
 /// A node polls for a VolumeAttachment before it exists and keeps waiting on 404. The Node authorizer forbids reading
-/// one that does not belong to the node yet, so that 403 is returned as 404, which reveals nothing more.
+/// an attachment that does not belong to the node yet, so that 403 is returned as 404, which reveals nothing more.
 pub(crate) async fn handle(api: &Api, request: Request) -> ApiReply {
     let awaits_attachment =
         request.operation == Operation::Get && request.resource.resource == "volumeattachments";

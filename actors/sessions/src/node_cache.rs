@@ -1,9 +1,9 @@
 //! A cache of all Nodes, filled by one watch that all sessions of a control host share.
 //!
 //! A node's Service proxy needs the addresses and pod CIDRs of the other nodes, which rarely change. With a full Node
-//! watch per node, every status update would be read N times. Instead, each node gets its own object in full, and of
-//! the others only a summary of the relevant fields when one of them changes. Revisions are the store's, so a node can
-//! resume at another control host.
+//! watch per node, every status update would be read N times. Instead, each node gets its own object in full, and only
+//! a summary of each other Node, sent when a field of that summary changes. Revisions come from the store, so a node
+//! can resume at another control host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

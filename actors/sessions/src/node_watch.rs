@@ -198,7 +198,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
                 let user = User::authenticated("system:kube-proxy", &[]);
                 Caller::internal(user, "kube-proxy", TraceId::NONE)
             }
-            // A node may not watch PersistentVolumes, so a controller identity watches its volumes for it.
+            // A node may not watch PersistentVolumes, so a controller identity watches them on the node's behalf.
             NodeWatchKind::Volumes => {
                 let name = "persistent-volume-binder";
                 Caller::internal(User::controller(name), name, TraceId::NONE)
@@ -296,7 +296,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
     }
 }
 
-/// Resends a batch until the node acknowledges it. Returns `false` if it never will.
+/// Resends a batch until the node acknowledges it. Returns `false` if the node will never do so.
 pub(crate) async fn deliver(
     env: &Env,
     node: &str,

@@ -111,8 +111,8 @@ impl PolicySnapshot {
         chunks
     }
 
-    /// Whether both snapshots yield the same chunks for the node. Shared contents are not compared, so most changes
-    /// cost most nodes nothing.
+    /// Whether both snapshots yield the same chunks for the node. Shared contents are not compared, so the check is
+    /// cheap for nodes that a change does not affect.
     pub fn is_same_for(&self, other: &Self, node: &str) -> bool {
         self.policies.is_empty() == other.policies.is_empty()
             && self.subjects.get(node) == other.subjects.get(node)
@@ -128,7 +128,7 @@ impl PolicySnapshot {
         names.filter_map(|it| self.policies.get_key_value(it)).collect()
     }
 
-    /// Returns the groups that those policies reference.
+    /// Returns the groups that the policies of the node's pods reference.
     fn groups_on(&self, node: &str) -> BTreeMap<&String, &Arc<EncodedGroup>> {
         let policies = self.policies_on(node).into_values();
         let names = policies.flat_map(|it| it.policy.groups.keys());

@@ -164,7 +164,7 @@ fn build_batches(
     batches
 }
 
-/// Splits changes into parts that fit in a frame. Always returns at least one.
+/// Splits changes into parts that fit in a frame. Always returns at least one part.
 fn split_into_batches(changes: impl Iterator<Item = NodeWatchChange>) -> Vec<Vec<NodeWatchChange>> {
     let (mut parts, mut part, mut bytes) = (Vec::new(), Vec::new(), 0);
     for change in changes {

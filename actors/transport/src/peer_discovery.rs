@@ -43,8 +43,8 @@ impl PeerSearch {
             (self.n_rounds % (missing.len() + 1), self.n_rounds / (missing.len() + 1));
         self.n_rounds += 1;
         for (nth, (host, recorded_address)) in missing.into_iter().enumerate() {
-            // An address belongs to one host, and dialing it as another host would break the existing connection to it.
-            // So the hints are tried for only one host at a time.
+            // An address belongs to one host, and dialing it as another host would break the existing connection to
+            // that address. So the hints are tried for only one host at a time.
             let guesses: Vec<SocketAddr> = match nth == hinted_host_index {
                 true => self
                     .hints
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(rounds(&mut search, &["a1", "b2"], &[], 1), [""], "no host is missing");
         let mut search = PeerSearch::new(vec![address_of(11)]);
         assert_eq!(rounds(&mut search, &[], &[], 4), ["a11", "b11", "", "a11"]);
-        // Host a was found at the hint, so b is elsewhere.
+        // Host `a` was found at the `--peer` address, so that address is not tried for `b`.
         assert_eq!(rounds(&mut search, &["a11"], &[], 4), ["a11"; 4]);
     }
 

@@ -1,5 +1,5 @@
 //! The peer discovery actor (registered as `whereabouts`), on every host. It searches for hosts that are not at their
-//! recorded address, and reports the addresses of this host's connections to other hosts.
+//! recorded address, and tells other hosts at which addresses this host reaches its peers.
 //!
 //! The decisions are in `peer_discovery.rs`. The actor sends nothing while all hosts are connected. Once a quorum is
 //! connected again, the host records are updated and the search is no longer needed.

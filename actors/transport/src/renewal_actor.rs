@@ -177,7 +177,8 @@ impl RenewalActor {
         self.validity = self.config.transport.certificate_validity();
         self.n_renewed += 1;
         tracing::info!(until = %self.validity.1.rfc3339(), "this host's certificate was renewed");
-        // The certificate is in use even if saving it fails (a full disk). Renewal is repeated until one is saved.
+        // The certificate is in use even if saving it fails (a full disk). Renewal is repeated until a certificate is
+        // saved.
         let mut saved = (self.config.save)(&pems);
         if let (Some(kubelet), Some(serving)) = (&self.config.kubelet, serving) {
             saved = saved.and((kubelet.save)(&serving));
@@ -191,7 +192,7 @@ impl RenewalActor {
     }
 }
 
-/// Returns whether the certificate needs renewal: it is old enough, or the clock is before its start.
+/// Returns whether the certificate needs renewal: it is old enough, or it is not valid yet.
 fn is_due(now: Timestamp, (not_before, not_after): (Timestamp, Timestamp)) -> bool {
     now < not_before || now >= renewal_time(not_before, not_after)
 }

@@ -8,10 +8,10 @@
 //! Every sender waits until its last messages have been handled before it sends more, and collects what happens in the
 //! meantime into the next batch. So batches grow with the load, and a mailbox never fills up.
 //!
-//! No change is lost when an actor restarts. Its cache subscription and its request actor stop with the old
-//! incarnation, and the new incarnation starts with `LeadershipChanged` and `Resync`. Messages for the old incarnation
-//! precede these two in the mailbox. The new incarnation ignores them, because at that point it does not consider
-//! itself the leader and has sent no requests.
+//! No change is lost when an actor restarts. Its cache subscription and its request actor stop with the old incarnation
+//! (one run of the actor), and the new incarnation starts with `LeadershipChanged` and `Resync`. Messages for the old
+//! incarnation precede these two in the mailbox. The new incarnation ignores them, because at that point it does not
+//! consider itself the leader and has sent no requests.
 
 mod batch;
 mod messages;

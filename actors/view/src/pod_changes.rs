@@ -1,14 +1,14 @@
 //! A log of the most recent pod changes, from which controllers update what they have computed from many pods.
 //!
-//! The log is part of the cache's snapshot. Unlike change notifications, it cannot lag behind the cache or have gaps:
-//! a reader gets either all changes since its last revision or none, and then starts over.
+//! The log is part of the cache's snapshot. Unlike change notifications, it cannot lag behind the cache or have gaps: a
+//! reader gets all changes since its last revision or, if some are no longer logged, gets none and starts over.
 
 use std::collections::VecDeque;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 
-/// Covers the second for which a reconcile may be delayed, at several thousand changes per second.
+/// Enough for the one second by which a reconcile may be delayed, at several thousand changes per second.
 const CHANGES_MAX: usize = 8192;
 
 /// The creation, update or deletion of a pod.

@@ -354,7 +354,7 @@ mod tests {
             |spec: &Value| fingerprint("default", &Labels::new(), &json!({ "spec": spec }));
         let baseline = fingerprint_of(&json!({"affinity": {"podAffinity": {"x": ["a", "b"]}}}));
         for (spec, is_same) in [
-            // Like DaemonSet pods, each of which names its node.
+            // Node affinity is ignored, so DaemonSet pods share a fingerprint although each names its own node.
             (
                 json!({"affinity": {"podAffinity": {"x": ["a", "b"]}, "nodeAffinity": {"y": 1}}}),
                 true,

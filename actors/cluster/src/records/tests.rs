@@ -238,7 +238,7 @@ async fn newer_records_are_preserved_and_errors_name_required_version() {
         assert!(message.contains("format 2") && message.contains("use kactor 0.9.0"), "{message}");
     }
     assert_eq!(records.store.get(&key).unwrap().value.body, newer_body);
-    // The same holds for the counter: a replica ID must never be reused.
+    // A replica ID counter in a newer format is not overwritten either, because an ID must never be reused.
     write_newer(&records, &next_replica_key().unwrap(), r#"{"after":7}"#).await;
     let error = join(&records, "c", &token).await.unwrap_err().to_string();
     assert!(error.contains("use a newer kactor"), "{error}");

@@ -216,7 +216,7 @@ fn check_metadata(object: &Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Stores the manifest in its own annotation, and returns the manifest that the live object has there.
+/// Stores the manifest in its last-applied annotation, and returns the live object's last applied manifest.
 fn record_last_applied(manifest: &mut Value, live: Option<&Value>) -> Value {
     json::ensure_object(json::entry_mut(manifest, "metadata.annotations")).remove(LAST_APPLIED);
     let previous_text = live.and_then(|it| meta::annotation(it, LAST_APPLIED)).unwrap_or_default();

@@ -46,7 +46,7 @@ enum Interruption {
 
 pub(super) struct Simulation {
     cluster: Api,
-    /// Writes to the sandbox in the place of nodes and administrators.
+    /// Writes to the sandbox on behalf of nodes and administrators.
     client: Client,
     cache: ClusterCache,
     decode: DecodeFn,
@@ -57,7 +57,7 @@ pub(super) struct Simulation {
     deadline: Duration,
     next_pause: Duration,
     created_pods: BTreeSet<Key>,
-    /// The Pods that were bound or deleted, for a node to start or to terminate.
+    /// The Pods that were bound or deleted, and that their simulated nodes must still start or terminate.
     pods_for_nodes: BTreeSet<Key>,
     /// Why each pending Pod is unschedulable.
     unschedulable: BTreeMap<Key, String>,
@@ -147,8 +147,8 @@ impl Simulation {
         }
     }
 
-    /// No workload controller runs between the objects, so a pod's dependencies exist even if the manifests list them
-    /// after its owner, as they do on a retry in the real cluster.
+    /// No workload controller runs until all objects are applied, so a pod's dependencies exist even if the manifests
+    /// list them after the pod's owner. The real cluster reaches the same result by retrying.
     async fn apply(&mut self, caller: Caller, mut query: ApplyQuery) -> Result<(), Interruption> {
         let objects = std::mem::take(&mut query.objects);
         if objects.len() > OBJECTS_MAX {
@@ -249,7 +249,8 @@ impl Simulation {
     }
 }
 
-/// New Pods have their own list, and a claim's wait for its provisioner is over by the end.
+/// Leaves out Events about created Pods, which are listed separately, and about PVCs that wait for a provisioner,
+/// because that wait is temporary.
 fn is_worth_reporting(event: &ObjectEvent) -> bool {
     !["SuccessfulCreate", "ExternalProvisioning"].contains(&event.reason)
 }

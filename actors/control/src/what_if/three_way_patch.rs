@@ -1,7 +1,7 @@
 //! Computes the patch that client-side `kubectl apply` sends for an existing object.
 //!
 //! The patch sets what differs between the manifest and the live object, and removes what the last applied manifest had
-//! and this one does not. Fields that only others have set stay.
+//! and the new manifest lacks. Fields that only other clients have set are kept.
 
 use std::collections::BTreeMap;
 
@@ -134,7 +134,8 @@ impl MergeList<'_> {
         self.merge_key.map_or_else(|| item.clone(), |key| json!({ key: item[key] }))
     }
 
-    /// Groups the items by identity, the first one last. Identities can repeat, as with port 53 for TCP and for UDP.
+    /// Groups the items by identity, each group in reverse order. Identities can repeat, as with port 53 for TCP and
+    /// for UDP.
     fn index<'v>(&self, items: &'v [Value]) -> BTreeMap<String, Vec<&'v Value>> {
         let mut index = BTreeMap::<_, Vec<_>>::new();
         for item in items.iter().rev() {

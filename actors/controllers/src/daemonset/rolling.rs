@@ -108,8 +108,8 @@ impl DaemonSetSync<'_> {
         self.to_delete.extend(without_replacement.into_iter().take(n_spare));
     }
 
-    /// Keeps at most the first old and the first new pod on a node, and both only while the old one is ready and the
-    /// new one is not yet available.
+    /// Keeps at most the first old and the first new pod on a node. Both are kept only while the old pod is ready and
+    /// the new pod is not yet available.
     pub(super) fn prune_surge_pods(&mut self, running: Vec<Arc<Pod>>) {
         let (mut old, mut new) = (None, None);
         for pod in running {

@@ -30,7 +30,7 @@ pub(crate) fn services_affected_by(change: &ObjectChange, cache: &ClusterCache) 
     services.map(|it| it.meta.key.clone()).collect()
 }
 
-/// Whether all fields are equal that EndpointSlices and Endpoints are computed from.
+/// Whether the two pods are equal in all fields from which EndpointSlices and Endpoints are computed.
 fn has_same_endpoints(a: &Pod, b: &Pod) -> bool {
     let state = |it: &Pod| (it.is_ready(), it.is_terminal(), it.meta.is_terminating());
     state(a) == state(b)

@@ -68,7 +68,7 @@ impl SyncedSlices {
         for key in changed.map(|it| it.meta.key.clone()).collect::<Vec<_>>() {
             self.forget(&key);
         }
-        // If another slice lists a pod too, the reconcile must see both to decide which one keeps it.
+        // If another slice lists a pod too, the reconcile must see both slices to decide which keeps the pod.
         let mut duplicates = BTreeSet::new();
         for slice in existing.iter().filter(|it| !self.contains(it)) {
             let uids = slice.endpoints.iter().map(pod_uid);
@@ -90,7 +90,8 @@ impl SyncedSlices {
         }
     }
 
-    /// Records that a slice is correct. An empty slice is not recorded, because other slices decide if it stays.
+    /// Records that a slice is correct. An empty slice is not recorded, because whether it is kept depends on the other
+    /// slices.
     pub fn insert(&mut self, slice: &Arc<EndpointSlice>) {
         if slice.endpoints.is_empty() {
             return;
@@ -133,7 +134,8 @@ pub(super) fn pod_uid(endpoint: &Value) -> &str {
     json::text(endpoint, "/targetRef/uid")
 }
 
-/// The endpoint must equal one that this controller computed, so that its target is a valid pod name.
+/// Returns the key of the endpoint's pod. The endpoint must equal an endpoint that this controller computed, which
+/// guarantees that its `targetRef` has a valid pod name.
 fn pod_key(sibling: &Key, endpoint: &Value) -> Key {
     owner::key_in_namespace(sibling, "", "pods", json::text(endpoint, "/targetRef/name"))
 }

@@ -104,7 +104,7 @@ pub(super) fn metric_query(
     })
 }
 
-/// `describedObject`
+/// Returns the metric's `describedObject` as a reference.
 fn described_object(source: &Value) -> OwnerRef {
     let text = |pointer| json::text(source, pointer).to_owned();
     OwnerRef {

@@ -129,7 +129,7 @@ impl Harness {
         self.fixture.body(&key_of("hpa/web")).unwrap()["status"].clone()
     }
 
-    /// `AbleToScale=True ReadyForNewScale`, …
+    /// Returns the HPA's conditions, each in the form `AbleToScale=True ReadyForNewScale`.
     fn conditions(&self) -> Vec<String> {
         let status = self.status();
         let text = |it: &Value, field: &str| it[field].as_str().unwrap().to_owned();

@@ -50,7 +50,7 @@ impl IndexSet {
 
     /// The size of the intersection.
     pub fn intersection_count(&self, other: &Self) -> i64 {
-        // Inclusion-exclusion.
+        // By the inclusion-exclusion principle.
         self.count() + other.count() - self.union(other).count()
     }
 

@@ -12,7 +12,7 @@ use super::{failure_policy, has_tracking_finalizer};
 
 pub(super) const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
 pub(super) const FAILURE_TARGET: &str = "FailureTarget";
-/// The reason of a success that may leave active pods, which are then deleted.
+/// The condition reason of a Job that met its success policy. Its remaining active pods are deleted.
 pub(super) const SUCCESS_POLICY_REASON: &str = "SuccessPolicy";
 
 /// A decided outcome. The Job finishes only once all its pods have terminated and been counted.

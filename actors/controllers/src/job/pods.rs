@@ -110,7 +110,7 @@ fn surplus_pods(snapshot: &JobSnapshot<'_>, min_count: usize) -> Vec<Arc<Pod>> {
     surplus
 }
 
-/// Creates fewer than `n_missing` pods while some are in backoff.
+/// Creates up to `n_missing` pods; replacements that are still in backoff are left out.
 fn create_pods(plan: &mut Plan, snapshot: &JobSnapshot<'_>, n_missing: usize) {
     let (job, cache) = (snapshot.job, snapshot.cache);
     let key_of = |name: &str| owner::key_in_namespace(&job.meta.key, "", "pods", name);

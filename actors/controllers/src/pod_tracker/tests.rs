@@ -1,5 +1,5 @@
-//! Tests of the controllers that follow pod changes: with remembered state they must plan exactly what they plan
-//! without it, and they must limit their writes for large sets.
+//! Tests of the controllers that follow pod changes: they must produce the same plans with and without their in-memory
+//! state, and they must limit their writes for large sets.
 
 use kactor_protocol::Timestamp;
 use kactor_view::fixture::key_of;
@@ -81,7 +81,7 @@ fn cluster(owner: &str, n_pods: usize) -> FakeCluster {
     fake
 }
 
-/// Reconciles the cluster's subject.
+/// Reconciles the object that the fixture marks as `<- subject`.
 fn plan<C: Controller>(
     controller: &C,
     fake: &FakeCluster,
@@ -185,7 +185,8 @@ fn truncated_endpoints_follow_changes_around_the_limit() {
     }
 }
 
-/// Checks that a large set is written at once, then after `interval_ms`, and that a small one is never delayed.
+/// Checks that for a large set of pods the first write is immediate and the next waits for `interval_ms`, and that
+/// writes for a small set are never delayed.
 fn assert_limits_writes<C: Controller>(
     controller: &C,
     owner: impl Fn(usize) -> String,
@@ -210,7 +211,7 @@ fn assert_limits_writes<C: Controller>(
             (early.requests.is_empty(), early.requeue_at),
             (is_limited, is_limited.then_some(end))
         );
-        // The second time is after the clock was set back.
+        // The second timestamp simulates a clock that was set back.
         for now in [end, Timestamp(1000)] {
             assert_eq!(plan(controller, &fake, now, &no_outcomes, &mut state).requests.len(), 1);
         }

@@ -2,7 +2,7 @@
 //!
 //! The criteria are, in order: unscheduled; earlier phase; not ready; lower deletion cost; more related pods on the
 //! same node; ready for a shorter time; more restarts; newer. Ages are compared on a log2 scale and then by UID, so
-//! that victims are spread over ages.
+//! that pods of similar age are deleted in pseudo-random order.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -164,7 +164,7 @@ impl TestCluster {
     }
 }
 
-/// `pods/default`, `pods/default/web`, `pods/default/web/status`, `nodes//a`
+/// Parses a path such as `pods/default`, `pods/default/web`, `pods/default/web/status` or `nodes//a`.
 fn resource(path: &str) -> Resource {
     let mut parts = path.split('/');
     let name = parts.next().unwrap();

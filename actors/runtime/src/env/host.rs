@@ -27,7 +27,7 @@ use super::{BoxFuture, Clock, Entropy, Env, Executor, LocalFuture, Spawner, Task
 
 /// Number of threads behind `Executor::Blocking`.
 const BLOCKING_THREADS: usize = 4;
-/// Upper limit on the HTTP executors that `HostRuntime::start` creates. More brought no gain in benchmarks.
+/// Upper limit on the HTTP executors that `HostRuntime::start` creates. More executors brought no gain in benchmarks.
 const HTTP_EXECUTORS_MAX: usize = 4;
 
 /// Owns the executors of a real host. Dropping it drops their tasks at their await points and joins the threads.

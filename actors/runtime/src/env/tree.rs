@@ -168,7 +168,7 @@ fn open_child(parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     let flags = OPEN_DIRECTORY_FLAGS | OFlag::O_NOFOLLOW;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_XDEV);
     match openat2(parent, name, how) {
-        // Linux before 5.6, or a seccomp filter that does not know the call.
+        // Fall back on Linux before 5.6, or under a seccomp filter that does not know the call.
         Err(Errno::ENOSYS | Errno::EPERM) => {
             let child = openat(parent, name, flags, Mode::empty())?;
             let is_same_device = file_id(&child)?.0 == file_id(parent)?.0;

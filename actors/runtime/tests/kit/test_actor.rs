@@ -28,7 +28,7 @@ pub fn actor_name(text: &str) -> ActorName {
     ActorName::new(text).unwrap()
 }
 
-/// Polls until a condition holds that has no notification of its own.
+/// Polls until the condition holds. Use it for conditions that send no notification.
 pub async fn wait_until(system: &ActorSystem, mut condition: impl AsyncFnMut() -> bool) {
     while !condition().await {
         system.env().sleep(Duration::from_millis(1)).await;

@@ -364,7 +364,7 @@ fn seed_breaks_ties() {
     assert!(chosen_nodes.len() > 1, "{chosen_nodes:?}");
 }
 
-/// Nodes in three zones; every fourth has a disk label, and every second runs a pod.
+/// Nodes in three zones; every fourth node has a disk label, and every other node runs a pod.
 fn many_nodes(pod: &str, n_nodes: usize) -> String {
     let mut text = format!("pod/p {pod} <- subject\n");
     for n in 0..n_nodes {

@@ -130,7 +130,7 @@ impl Plugin for PodTopologySpread {
         Ok(Arc::new(Self { defaults: Some(defaults) }))
     }
 
-    /// Turns the configured default constraints into the pod's own.
+    /// Applies the configured default constraints to a pod that has none.
     fn complete(&self, pod: &mut PendingPod) {
         let Some(defaults) = &self.defaults else { return };
         let selectors = std::mem::take(&mut pod.kin);

@@ -57,7 +57,7 @@ impl Scheduler {
     }
 }
 
-/// `scores: n1 301, n2 288`
+/// Formats as `scores: n1 301, n2 288`.
 impl fmt::Display for TopScores {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scores: Vec<String> =

@@ -1,5 +1,5 @@
 //! Tracks pods that wait for extenders' preempt responses. Victims are only evicted after the response, and only if
-//! that still makes the pod fit.
+//! evicting them still makes the pod fit.
 
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ impl Scheduler {
         });
     }
 
-    /// Stores the candidates that the extenders accepted, or their error. The next step acts on it.
+    /// Stores the candidates that the extenders accepted, or their error. The next step acts on this result.
     pub fn finish_preemption_query(
         &mut self,
         query: &PreemptionQuery,

@@ -250,7 +250,7 @@ fn control_host_renews_due_certificate_without_disconnect() {
         .unwrap();
 }
 
-/// Waits until `test_dependencies` sees a peer certificate that expires at `expiry`.
+/// Waits until `test_host` sees a peer certificate that expires at `expiry`.
 async fn wait_for_peer_certificate(test_host: &TestHost, expiry: kactor_protocol::Timestamp) {
     let has_new_certificate =
         || test_host.transport.status().iter().all(|it| it.certificate_expiry == Some(expiry));

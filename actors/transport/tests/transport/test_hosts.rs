@@ -216,7 +216,7 @@ impl TestHost {
     }
 
     /// Installs a certificate that is due for renewal and starts the renewal actor, with a CSR for `key` or the host's
-    /// own. Returns the credentials that it saves.
+    /// own key. Returns the credentials that the actor saves.
     pub fn start_renewal(&self, key: Option<KeyPair>) -> watch::Receiver<Option<PemCredentials>> {
         self.transport
             .set_credentials(&self.ca.old_pems_of(self.name.as_str(), &self.key))
@@ -280,7 +280,7 @@ pub fn entry(test_host: &TestHost, roles: &[PeerRole]) -> HostEntry {
     }
 }
 
-/// Sets the directory of `test_dependencies` to itself and `others`.
+/// Fills the directory of `test_host` with that host itself and `others`.
 pub fn set_peers(test_host: &TestHost, others: &[(&TestHost, &[PeerRole])]) {
     let mut hosts =
         BTreeMap::from([(test_host.name.clone(), entry(test_host, &[PeerRole::Control]))]);

@@ -77,7 +77,7 @@ impl BatchItem for ObjectChange {
 }
 
 /// Returns the future that sends `actor` the leadership changes and, on the leader, the changes of the watched
-/// resources. Each incarnation of the actor spawns it in its own context, on the cache's executor.
+/// resources. On each start or restart, the actor spawns this future in its own context, on the cache's executor.
 pub fn subscribe_actor<A>(
     actor: &ActorRef<A>,
     cache: &SharedCache,
@@ -118,7 +118,7 @@ impl ActorSubscription {
 
     /// Returns when the store or the actor has stopped.
     async fn watch_leadership(&self) -> Option<()> {
-        // The first message overrides any that an earlier incarnation of the actor left in the mailbox.
+        // The first message overrides any messages left in the mailbox from before the actor restarted.
         let mut epoch = None;
         loop {
             let message = move |ack| LeadershipChanged { epoch, _ack: ack };

@@ -3,7 +3,7 @@
 //!
 //! It is a child of that actor (its owner) and is never restarted alone. If it fails, its owner restarts and resyncs,
 //! so no key waits for a lost outcome. If the owner fails, its requests are canceled. A write that was already proposed
-//! may still commit; the owner's next incarnation deletes any surplus objects when it sees that write.
+//! may still commit; the restarted owner deletes any surplus objects when it sees that write.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,7 +27,8 @@ pub trait LeaderRequest: BatchItem {
     fn send(self, trace: TraceId) -> LocalBoxFuture<'static, Self::Outcome>;
 }
 
-/// The owner's handle to its request actor. Each incarnation of the owner has its own.
+/// The owner's handle to its request actor. Each incarnation of the owner (one run between restarts) has its own
+/// handle.
 pub struct RequestActorHandle<R> {
     queue: Rc<LocalQueue<Traced<R>>>,
     n_in_flight: usize,

@@ -44,7 +44,7 @@ impl Simulation {
     pub(super) async fn evict(&mut self) -> Result<(), Interruption> {
         let Some(node) = self.drained_node.clone() else { return Ok(()) };
         self.result.blocked.clear();
-        // A new Pod on the node tolerates the cordon, and evicting it would never end.
+        // A new Pod on the node tolerates the cordon, so evicting new Pods would loop forever.
         let is_evictable =
             |it: &&Arc<Pod>| it.is_active() && !self.created_pods.contains(&it.meta.key);
         let pods: Vec<Arc<Pod>> =

@@ -1,4 +1,4 @@
-//! Schedules the Pods of a simulation, and starts and terminates them in the place of their nodes.
+//! Schedules the Pods of a simulation, and starts and terminates them as their nodes would.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{Interruption, Simulation, namespaced_name, resource_of};
 
-/// The scheduler's time per round. Longer than the backoff of an unschedulable Pod.
+/// How far the scheduler's clock advances per round. Longer than the backoff of an unschedulable Pod.
 const ROUND_DURATION: Duration = Duration::from_secs(20);
 
 impl Simulation {
@@ -69,7 +69,7 @@ impl Simulation {
     }
 
     /// Binds the new Pods that have been assigned a node and wait for an external provisioner, which does not see the
-    /// copy. Returns whether there was one.
+    /// simulated cluster. Returns whether any Pod was bound.
     pub(super) async fn bind_waiting_pods(&mut self) -> Result<bool, Interruption> {
         let is_pending = |it: &&Key| self.cache.pods().get(it).is_some_and(|it| it.node.is_none());
         let assignment =

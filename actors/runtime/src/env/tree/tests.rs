@@ -66,7 +66,8 @@ fn walk_stays_inside_root_when_directory_is_moved_or_replaced() {
     let visit = |_: &OwnedFd, entry: &DirEntry| {
         let name = entry.file_name().into_string().unwrap();
         if let Some(parent) = name.strip_prefix("in-") {
-            // After the move, the directory's `..` has subdirectories with the same names as the pending ones.
+            // After the move, the directory's `..` has subdirectories with the same names as those that the walk has
+            // yet to enter.
             fs::rename(path_of("tree/a").join(parent), path_of("outside").join(&name)).unwrap();
         } else if name == "swapped" && !path_of("moved").exists() {
             fs::rename(path_of("tree/swapped"), path_of("moved")).unwrap();
