@@ -12,7 +12,7 @@ pub(crate) use self::deadline::KILL_IMMEDIATELY;
 pub use self::deadline::KillDeadline;
 pub use self::events::ActionEventSender;
 
-/// An action together with the pod state that it was decided on.
+/// An action, together with the pod state from which the state machine chose it.
 #[derive(Clone)]
 pub struct ActionTask {
     pub pod: Arc<Pod>,

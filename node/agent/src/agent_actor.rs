@@ -407,7 +407,7 @@ impl AgentActor {
             let update = UpdatePod { pod: Arc::new(pod), ..entry.latest.get() };
             self.update_pod(update, ctx);
         } else {
-            // Only the logs remain of a pod that terminated before this agent started.
+            // If the pod terminated before this agent started, only its logs are left to remove.
             let pod = Metadata {
                 namespace: change.namespace.clone(),
                 name: change.name.clone(),
@@ -665,7 +665,7 @@ impl Handler<Ask<ListPods>> for AgentActor {
     }
 }
 
-/// The session has a new peer (it restarted or moved to another host), so every watch must be restarted.
+/// The session has a new peer (the peer restarted or moved to another host), so every watch must be restarted.
 #[derive(Debug, Clone, Copy)]
 pub struct SessionRenewed;
 

@@ -36,7 +36,7 @@ use crate::volumes::backend::VolumeBackend;
 use crate::volumes::local_volume_quota::QuotaTracker;
 use crate::volumes::local_volumes::ActiveReclaims;
 
-/// Maps a change of a pod to the one that the agent acts on, if any.
+/// Returns the pod change that the agent should apply in place of the given change, or `None` to ignore it.
 pub type PodFilter = Arc<dyn Fn(NodeWatchChange) -> Option<NodeWatchChange> + Send + Sync>;
 
 /// The dependencies that all pod actors of a node share.
@@ -74,7 +74,8 @@ pub struct AgentDependencies {
     pub qos_cgroups: Option<Arc<crate::resources::qos_cgroups::QosCgroups>>,
     /// The source of static pods, if a manifest directory is configured.
     pub static_pod_source: Option<Arc<dyn StaticPodSource>>,
-    /// Set on the hollow nodes of a cluster's copy, which leave the copied pods alone.
+    /// Set on the hollow nodes of a forked cluster, so that they do not modify the pods copied from the original
+    /// cluster.
     pub pod_filter: Option<PodFilter>,
 }
 

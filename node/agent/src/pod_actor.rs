@@ -117,7 +117,8 @@ pub struct PodActor {
     timer: Option<SpawnHandle>,
     /// The status that the API server has, as far as this actor knows.
     published_status: StatusJson,
-    /// The position of this actor's last status write. Updates up to it are older than `published_status`.
+    /// The position of this actor's last status write. Updates at or before this position are older than
+    /// `published_status`.
     last_write: Option<WatchPosition>,
     status_delay: StatusDelay,
     is_status_write_in_flight: bool,

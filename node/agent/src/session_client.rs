@@ -178,7 +178,7 @@ impl RemoteSessionClient {
 impl ControlPlaneClient for RemoteSessionClient {
     async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
         let is_read = matches!(call.verb, ApiVerb::Get | ApiVerb::List);
-        // The API does not answer these calls, so their replies say nothing about its health.
+        // The API server does not handle these calls, so their replies do not indicate its health.
         let is_internal = call.target.group == "kactor.internal";
         let policy = (is_read, self.system.deadline(CALL_TIMEOUT));
         let (session, response) = self.ask(call, |it| &it.call, policy).await?;

@@ -131,7 +131,8 @@ impl StageRun<'_> {
         }
     }
 
-    /// Notifies the agent and the pods whose stage has come, and returns what the stage still waits for.
+    /// Notifies the agent and the pods that are due to terminate in this stage, and returns what the stage still waits
+    /// for.
     async fn poll_pods(&self) -> Option<UnfinishedShutdown> {
         let remaining = self.remaining();
         let shutdown = self.notify_agent().await?;

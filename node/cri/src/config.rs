@@ -311,7 +311,7 @@ fn security(
     let requested = &spec.security;
     let user = user(requested, &context.image.config.user)?;
     let mut namespaces = namespaces(context.pod, context.userns_host_id_base);
-    // If the pod already shares a PID namespace, keep that.
+    // If the pod already shares a PID namespace, keep using that namespace.
     if let Some(target) = context.pid_target.filter(|_| context.pod.pid == PidMode::Container) {
         namespaces.pid = namespace::TARGET;
         target.clone_into(&mut namespaces.target_id);

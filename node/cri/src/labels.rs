@@ -24,7 +24,7 @@ fn string_map<const N: usize>(pairs: [(&str, &str); N]) -> StringMap {
     pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
 }
 
-/// Returns the label selector for everything of this node, or of one of its pods.
+/// Returns the label selector for all sandboxes and containers of this node, or of one of its pods.
 pub fn selector(node_id: &str, pod: Option<&SandboxId>) -> StringMap {
     let mut labels = string_map([(NODE_ID, node_id)]);
     labels.extend(pod.map(|it| (POD_UID.to_owned(), it.0.clone())));

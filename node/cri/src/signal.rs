@@ -4,7 +4,7 @@ use kactor_drivers::{ContainerSpec, DriverError};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// The spec's stop signal; `None` means that the image's applies.
+/// The spec's stop signal; `None` means that the image's stop signal applies.
 pub fn stop_signal(spec: &ContainerSpec) -> Result<Option<Signal>, DriverError> {
     spec.stop_signal.as_deref().filter(|it| !it.is_empty()).map(parse_signal).transpose()
 }

@@ -127,8 +127,8 @@ impl CsiManager {
         call_timeout: Duration,
     ) -> io::Result<Arc<Self>> {
         for dir in KUBELET_SUBDIRS {
-            // The kubelet's mode: volumes are mounted under these directories, and other users of the host must not
-            // reach them.
+            // Use the same file mode as the kubelet: volumes are mounted under these directories, and other users of
+            // the host must not reach them.
             let (path, mode) = (root.join(dir), fs::Permissions::from_mode(0o750));
             if let Err(error) =
                 fs::create_dir_all(&path).and_then(|()| fs::set_permissions(&path, mode))

@@ -190,7 +190,7 @@ impl DevicePluginManager {
         Ok(())
     }
 
-    /// Returns whether no other plugin has registered for the resource since.
+    /// Returns whether `generation` is still the latest plugin registration for the resource.
     fn is_latest(&self, resource: &str, generation: u64) -> bool {
         self.inner().plugins.get(resource).is_some_and(|it| it.generation == generation)
     }

@@ -1,5 +1,5 @@
 //! Dynamic resource allocation: a ResourceClaim is prepared before the first pod on this node uses it, and unprepared
-//! after the last.
+//! after the last such pod is done with it.
 //!
 //! Follows the kubelet's DRA manager. Claims are prepared again after each node restart, as drivers expect, because a
 //! reboot may have removed what they set up for containers.

@@ -289,7 +289,7 @@ impl DockerDriverInner {
                     wanted: "running",
                 });
             }
-            // If the pod already shares a PID namespace, keep that.
+            // If the pod already shares a PID namespace, keep using that namespace.
             host_config.pid_mode.get_or_insert_with(|| format!("container:{}", target.docker_id));
         }
         let options = CreateContainerOptions {

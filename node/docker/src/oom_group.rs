@@ -66,8 +66,8 @@ impl DockerDriverInner {
     }
 }
 
-/// Marks a container as OOM-killed if the `memory.events` of its pod count a kill. That file does not name the
-/// container, so this only applies if no container has restarted and exactly one has died of SIGKILL.
+/// Marks a container as OOM-killed if the `memory.events` file of its pod records an OOM kill. That file does not name
+/// the container, so this only applies if no container has restarted and exactly one has died of SIGKILL.
 fn attribute_oom_kill(
     containers: &mut [ContainerStatus],
     read_pod_events: impl FnOnce() -> Option<String>,

@@ -25,7 +25,8 @@ use crate::status::{
     ContainerState, ContainerStats, ContainerStatus, ExitReason, SandboxState, SandboxStatus,
 };
 
-/// Annotation for containers that exit immediately: init containers, and the containers of pods that carry it.
+/// Annotation for containers that exit immediately: init containers, and the containers of pods that have this
+/// annotation.
 pub const COMPLETES_ANNOTATION: &str = "kactor.io/completes";
 
 /// Exit code of a container terminated by SIGTERM, as a shell reports it.

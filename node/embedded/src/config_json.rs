@@ -50,7 +50,7 @@ pub struct ContainerCgroupMounts {
     pub mount_points_dir: Option<PathBuf>,
     /// Paths under `/sys/fs/cgroup`, each with the host directory to mount there.
     pub mounts: Vec<(String, PathBuf)>,
-    /// A privileged container gets `mounts` too, instead of the cgroup mounts of libcontainer.
+    /// Whether a privileged container also gets `mounts`, instead of libcontainer's own cgroup mounts.
     pub binds_if_privileged: bool,
     pub swap: Option<SwapAccounting>,
     pub has_hugetlb: bool,

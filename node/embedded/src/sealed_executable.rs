@@ -1,4 +1,4 @@
-//! The shims' executable: kactor's own, in a form that cannot be written to.
+//! The shims' executable: kactor's own binary, in a form that cannot be written to.
 //!
 //! A container's process is a fork of the shim until it executes its command. If the shim ran from the file itself, the
 //! container could keep `/proc/self/exe` open and overwrite the file later (CVE-2019-5736). Shims therefore run from a
@@ -17,8 +17,8 @@ mod overlay;
 
 pub(crate) use overlay::path_of;
 
-/// An executable and its read-only form. If that is a copy, it is created on first use, so that a node without pods
-/// needs no memory for it.
+/// An executable and its read-only form. If the read-only form is a copy, it is created on first use, so that a node
+/// without pods needs no memory for it.
 #[derive(Debug)]
 pub struct SealedExecutable {
     /// Kept open, so that the same version is used even if an upgrade has replaced the file.

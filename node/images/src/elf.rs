@@ -57,7 +57,7 @@ fn program_header_range(elf_header: &[u8]) -> Option<Range<u64>> {
     Some(offset..offset.checked_add(len)?)
 }
 
-/// Parses the program header table, with which `table` starts.
+/// Parses the program header table at the start of `table`.
 fn parse_segments(elf_header: &[u8], table: &[u8]) -> Option<Vec<ElfSegment>> {
     let (entry_size, n_entries) = (u16_at(elf_header, 54)?, u16_at(elf_header, 56)?);
     let parse_entry = |index: usize| {

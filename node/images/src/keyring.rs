@@ -168,8 +168,9 @@ impl PullKeyring {
     }
 }
 
-/// Returns the attempts of a pod followed by the node's credentials. An image that is pulled with those is available to
-/// all pods. An anonymous attempt comes last, so that an expired login of the node does not block public images.
+/// Returns a pod's pull attempts, followed by attempts with the node's credentials. An image that is pulled with the
+/// node's credentials is available to all pods. An anonymous attempt comes last, so that an expired login of the node
+/// does not block public images.
 pub fn with_node_credentials(
     pod_attempts: Vec<PullAttempt>,
     node_credentials: Vec<RegistryAuth>,

@@ -102,7 +102,8 @@ pub struct ImageRunConfig {
     pub stop_signal: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub labels: Option<BTreeMap<String, String>>,
-    /// An object whose keys are paths. Any JSON is accepted, because stored images were never checked for its shape.
+    /// An object whose keys are paths. Any JSON is accepted, because this field was not validated when existing images
+    /// were stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<serde_json::Value>,
 }

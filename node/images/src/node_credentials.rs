@@ -13,6 +13,7 @@ pub trait NodeCredentials: Send + Sync {
 #[derive(Debug, Default)]
 pub struct CredentialLookup {
     pub credentials: Vec<RegistryAuth>,
-    /// A message for each source that failed. Pods show it, so it contains no output of the source.
+    /// A message for each credential source that failed. The messages are reported on pods, so they never include the
+    /// source's output.
     pub errors: Vec<String>,
 }

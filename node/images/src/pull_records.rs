@@ -198,7 +198,7 @@ impl PullRecords {
         self.save(&mut state, next)
     }
 
-    /// Returns all recorded image IDs once there are enough to prune. The caller passes those of deleted images to
+    /// Returns all recorded image IDs once there are enough to prune. The caller passes the IDs of deleted images to
     /// `remove_records`.
     pub fn prune_candidates(&self) -> BTreeSet<String> {
         let state = self.lock();

@@ -294,8 +294,8 @@ impl ImageStore {
         }
     }
 
-    /// Returns the file of an imported image's manifest, or of the part with this digest. Pulled images are not found,
-    /// because their registry decides who may use them.
+    /// Returns the file of an imported image's manifest, or of its blob with this digest. Pulled images are never
+    /// returned, because their registry decides who may use them.
     pub fn imported_content(
         &self,
         reference: &str,
@@ -344,8 +344,8 @@ impl ImageStore {
         })
     }
 
-    /// Removes a name, and the image with its last name. `count_containers` returns the number of containers that use
-    /// an image ID. The last name of an image in use cannot be removed.
+    /// Removes a name, and also the image if that was its last name. `count_containers` returns the number of
+    /// containers that use an image ID. The last name of an image in use cannot be removed.
     pub fn remove(
         &self,
         reference: &str,

@@ -31,7 +31,7 @@ pub async fn serve(
     Ok(reply::binary(chunks))
 }
 
-/// Ends the stream at a read error too, which the receiver detects by the digest.
+/// A read error also ends the stream. The receiver detects the truncation when it verifies the digest.
 async fn read_chunk((env, file): (Env, File)) -> Option<(Bytes, (Env, File))> {
     let read = env.blocking(async move {
         let mut chunk = Vec::new();

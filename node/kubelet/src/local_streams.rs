@@ -186,7 +186,8 @@ async fn copy_connection(connection: Box<dyn Duplex>, port_side: PortSideStreams
             }
         }
     };
-    // Only the pod's side closing ends the stream, because a client may half-close and still wait for the response.
+    // The stream ends only when the pod closes its side, because a client may half-close and still wait for the
+    // response.
     let input = Box::pin(copy_input(from_client, Some(Box::new(write))));
     match select(Box::pin(output), input).await {
         Either::Left(_) => {}

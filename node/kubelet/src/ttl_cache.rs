@@ -1,7 +1,7 @@
 //! A bounded map whose entries expire.
 //!
 //! When it is full, the entry that expires first is evicted, so a flood of new keys costs control plane requests but no
-//! memory.
+//! additional memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -9,8 +9,8 @@ use crate::admission::insufficient_resource;
 use crate::requests::{ResourceAmounts, pod_requests};
 use crate::spec::{Container, PendingResize, Pod, Resources};
 
-/// Returns `desired` with its own resources if they fit, otherwise with those of `current`. `others` are the node's
-/// other pods.
+/// Returns `desired` with its own resources if they fit, otherwise with the resources of `current`. `others` are the
+/// node's other pods.
 pub fn allocate(
     desired: &Pod,
     current: &Pod,

@@ -177,7 +177,8 @@ fn merge_sandbox(observed: &mut ObservedPod, sandbox: &SandboxStatus) {
     match (sandbox.state, &mut observed.sandbox) {
         (SandboxState::Lost, it) => *it = ObservedSandbox::Dead { id },
         (SandboxState::Ready, ObservedSandbox::Ready { .. }) => {}
-        // A sandbox that exists is not ready until its network is attached, which the action that creates it reports.
+        // A sandbox that exists is not ready until its network is attached, which is reported by the action that
+        // creates the sandbox.
         (SandboxState::Ready, ObservedSandbox::Failed { .. }) => {}
         (SandboxState::Ready, _) if is_being_created => {}
         (SandboxState::Ready, it) => {

@@ -350,7 +350,8 @@ pub struct Container {
     /// Rules that take precedence over the restart policy (KEP-5307).
     #[serde(default)]
     pub restart_policy_rules: Vec<RestartRule>,
-    /// For an ephemeral container, the container whose PID namespace it joins. The API has this field only there.
+    /// For an ephemeral container, the container whose PID namespace it joins. The API has this field only for
+    /// ephemeral containers.
     pub target_container_name: Option<String>,
     #[serde(default)]
     pub resize_policy: Vec<ResizePolicy>,

@@ -59,8 +59,8 @@ pub fn generate_pod_status(
     let previous_phase = previous["phase"].as_str().unwrap_or_default();
     let phase = phase(pod, observed, previous_phase);
     status.insert("phase".to_owned(), json!(phase));
-    // The reason and message belong to the phase. A pod that failed before an agent restart keeps them; other pods have
-    // none.
+    // The reason and message explain a Failed phase. A pod that failed before an agent restart keeps them; other pods
+    // have none.
     let termination = observed.termination.as_ref().filter(|_| phase == "Failed");
     if phase != "Failed" || phase != previous_phase || termination.is_some() {
         set_or_remove(&mut status, "reason", termination.map(|it| json!(it.reason)));

@@ -41,7 +41,7 @@ pub struct KubeletSettings {
     pub cpu_manager_policy: &'static str,
     pub reserved_system_cpus: String,
     pub topology_manager_policy: &'static str,
-    /// Includes the period of critical pods.
+    /// Includes the grace period of critical pods.
     pub shutdown_grace_period: Duration,
     pub shutdown_grace_period_critical_pods: Duration,
 }

@@ -8,7 +8,7 @@ use kactor_pod::spec::{Container, HttpGetAction, Probe};
 /// Runs container probes and HTTP lifecycle hooks.
 #[async_trait]
 pub trait Prober: Send + Sync {
-    /// Runs the probe once, within its timeout. `address` is the pod's.
+    /// Runs the probe once, within its timeout. `address` is the pod's IP address.
     async fn probe(
         &self,
         id: &ContainerId,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a host is tried last after a failed connection attempt.
+/// How long a host stays at the end of the connection order after a failed connection attempt.
 const FAILURE_PENALTY: Duration = Duration::from_secs(5);
 
 /// The round-robin position and recent connection failures.

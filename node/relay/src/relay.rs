@@ -17,7 +17,7 @@ use crate::forward::forward_connection;
 /// Delay after a failed `accept`, for example when the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// One client address may hold half of the connections, but at least this many.
+/// The minimum per-address connection limit. One client address may otherwise use half of all connections.
 const CONNECTIONS_PER_ADDRESS_MIN: u32 = 16;
 
 /// The relay's connection limit and timeout.

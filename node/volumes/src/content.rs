@@ -11,8 +11,8 @@ use crate::volume_spec::{DownwardFile, KeyToPath, Projection};
 pub const VOLUME_BYTES_MAX: usize = 16 << 20;
 /// Limit for the files of all volumes of a pod, which are in memory at the same time.
 pub const POD_BYTES_MAX: usize = 64 << 20;
-/// The overhead that a file, and each directory in its path, counts against that limit, because empty ones also cost
-/// space and time.
+/// The overhead that a file, and each directory in its path, counts against `POD_BYTES_MAX`, because empty ones also
+/// cost space and time.
 const FILE_OVERHEAD_BYTES: usize = 512;
 const DIR_OVERHEAD_BYTES: usize = 4096;
 

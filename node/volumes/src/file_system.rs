@@ -106,7 +106,7 @@ impl FileSystemMount {
         }
     }
 
-    /// Whether fsGroup applies. It never does to NFS.
+    /// Whether fsGroup applies. It never applies to NFS.
     pub(crate) fn applies_fs_group(&self) -> bool {
         matches!(self.origin, MountOrigin::Local { .. }) && !self.is_read_only
     }

@@ -43,7 +43,8 @@ pub enum VolumeSource {
         sources: Vec<Projection>,
         default_mode: u32,
     },
-    /// A PVC; without a name, the pod's generic ephemeral one. The agent replaces it with the source of the bound PV.
+    /// A PVC. If it has no name, it is the PVC of a generic ephemeral volume. The agent replaces it with the source of
+    /// the bound PV.
     Pvc {
         name: Option<String>,
     },

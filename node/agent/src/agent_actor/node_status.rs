@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 use super::{AgentActor, RETRY_DELAY};
 use crate::node::node_object;
 
-/// Builds the status patch. A strategic merge patch merges addresses by type, so two of the same type (dual stack)
-/// require replacing the list. So does the first report, which removes an external IP that is no longer configured.
+/// Builds the status patch. A strategic merge patch merges addresses by type, so two addresses of the same type (dual
+/// stack) require replacing the list. The first report also replaces the list, to remove an external IP that is no
+/// longer configured.
 fn status_patch(status: &Value, previous: &Value) -> Value {
     let is_dual_stack = |status: &Value| {
         let addresses = status["addresses"].as_array().map_or(&[][..], Vec::as_slice);

@@ -18,7 +18,7 @@ pub(super) struct PodEntry {
     pub latest: LatestUpdate,
 }
 
-/// The last update that was sent to a pod actor. An actor that is restarted after a failure starts from it.
+/// The last update that was sent to a pod actor. An actor that is restarted after a failure starts from this update.
 #[derive(Clone)]
 pub(super) struct LatestUpdate(Arc<Mutex<UpdatePod>>);
 

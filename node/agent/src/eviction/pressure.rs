@@ -150,7 +150,8 @@ pub struct EvictionVictim {
 /// Selects the pod to evict: first those whose usage exceeds their requests, then by lowest priority, then by the
 /// largest excess.
 ///
-/// `grace_seconds_max` caps the grace period for a soft threshold; if it is negative, the pod's own applies.
+/// `grace_seconds_max` caps the grace period for a soft threshold; if it is negative, the pod's own grace period
+/// applies.
 pub fn select_victim(
     breach: &ThresholdBreach,
     candidates: &[EvictionCandidate],

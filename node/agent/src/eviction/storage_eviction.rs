@@ -23,8 +23,8 @@ pub const EVICTED: &str = "Evicted";
 pub const GRACE_SECONDS: u64 = 1;
 /// Interval between eviction checks (kubelet evictionMonitoringPeriod).
 pub const MONITORING_PERIOD: Duration = Duration::from_secs(10);
-/// After a slow check, the next one waits this many times its duration, so that measuring large volumes does not keep
-/// the disk busy.
+/// After a slow check, the delay until the next check is the slow check's duration times this factor, so that measuring
+/// large volumes does not keep the disk busy.
 const CHECK_DELAY_FACTOR: u32 = 20;
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 

@@ -82,7 +82,7 @@ async fn load_keyring<'a>(ctx: &ImageContext, pod: &'a Pod) -> (PullKeyring, Vec
     (PullKeyring::new(&secrets), missing)
 }
 
-/// A pull that failed with all credentials.
+/// An image pull for which every credential failed.
 pub(crate) struct ImagePullError {
     /// The waiting reason, if the failure is permanent.
     pub reason: Option<&'static str>,
@@ -142,8 +142,8 @@ pub(crate) async fn pull(
     Err(ImagePullError { reason: None, message: failures.join("; "), is_unreachable })
 }
 
-/// Pulls an image that was imported on another host. Like that one, the copy is available to all pods. Returns whether
-/// there was such an image.
+/// Pulls an image that was imported on another host. Like the original image, the copy is available to all pods.
+/// Returns whether there was such an image.
 pub(crate) async fn pull_imported(ctx: &ImageContext, image: &str) -> Result<bool, DriverError> {
     let Some(Image { id, .. }) = ctx.driver.pull_imported_image(image).await? else {
         return Ok(false);
@@ -163,7 +163,7 @@ async fn record_pull_intent(ctx: &ImageContext, image: &str) -> Result<PullInten
     Err(ImagePullError { reason: None, message, is_unreachable: false })
 }
 
-/// Records a successful pull. If that fails, the registry is contacted again the next time.
+/// Records a successful pull. If recording fails, the registry is contacted again the next time.
 async fn record_pull_success(
     ctx: &ImageContext,
     intent: PullIntent,

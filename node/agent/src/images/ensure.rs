@@ -75,7 +75,8 @@ pub(crate) async fn ensure_image(
             ActionOutcome::ImageReady { container: name.to_owned() }
         }
         Err(ImagePullError { reason, message: mut cause, is_unreachable }) => {
-            // The pod gets another host's imported image exactly if it could use that image on that host.
+            // The pod may pull an image imported on another host only if it would be allowed to use the image on that
+            // host.
             if reason.is_none() && !is_imported && (may_skip_pull || is_unreachable) {
                 match pull_imported(ctx, image).await {
                     Ok(true) => {

@@ -76,12 +76,12 @@ impl PodActor {
             EventRequest::Suppressed => return,
         };
         let control_plane = self.deps.control_plane.clone();
-        // Events are best effort, so a failed request is not retried. As in client-go, a repeat creates the Event again
-        // if it has expired or was never stored.
+        // Events are best effort, so a failed request is not retried. As in client-go, a repeated occurrence recreates
+        // the Event if the object has expired or was never stored.
         let sent = async move {
             let is_missing = control_plane.call(call).await.is_ok_and(|it| it.code == 404);
             if is_missing && let Some(create) = if_missing {
-                let _ = control_plane.call(create).await; // The next repeat tries again.
+                let _ = control_plane.call(create).await; // Retried if the Event recurs.
             }
         };
         ctx.spawn(sent.into_actor(self).map(|_, _, _| ()));

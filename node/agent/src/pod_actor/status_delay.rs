@@ -14,8 +14,8 @@ use crate::status_json::StatusJson;
 
 /// Most pods whose images are present are ready within this time.
 const SHORT_DELAY: Duration = Duration::from_millis(100);
-/// For a pod that already shows ContainerCreating and has only made progress since, such as getting its IP address. On
-/// a busy node every step takes longer than `SHORT_DELAY`, and a write for each would add to the load.
+/// The delay for a pod that already shows ContainerCreating and has only made progress since, such as getting its IP
+/// address. On a busy node every step takes longer than `SHORT_DELAY`, and a write for each would add to the load.
 const LONG_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of the delay before the next status write.

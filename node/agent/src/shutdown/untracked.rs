@@ -100,7 +100,7 @@ pub(super) struct UntrackedPod {
     stop_groups: Vec<Vec<(String, Option<Value>)>>,
 }
 
-/// Returns the running pods that have no actor. `tracked` holds the UIDs of those that do.
+/// Returns the running pods that have no actor. `tracked` holds the UIDs of the pods that have an actor.
 pub(super) fn find_untracked(
     sandboxes: &[SandboxStatus],
     tracked: &BTreeSet<&str>,

@@ -217,8 +217,8 @@ fn open_logs(
     if !options.previous {
         return read_log(ctx, &newest.spec.log_path, options, Some(newest.id().clone()));
     }
-    // Once the next attempt is being created, the newest one that has run is the previous one. That begins with the
-    // removal of the older logs, before the runtime knows of the next attempt.
+    // Once the next attempt is being created, the newest attempt that has run counts as the previous attempt. Creation
+    // begins by removing the older logs, before the runtime knows of the next attempt.
     let is_log_removed = |it: &&ContainerStatus| {
         !ctx.logs.attempts(&pod_metadata(sandbox), container).contains(&it.id().attempt)
     };

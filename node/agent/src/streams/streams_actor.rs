@@ -216,7 +216,8 @@ impl StreamCopier {
             window,
         );
         let input = copy_input(self.stream, &self.control, self.stdin, Some(Box::new(write)));
-        // Only the pod's side closing ends the stream, because a client may half-close and still wait for the response.
+        // The stream ends only when the pod closes its side, because a client may half-close and still wait for the
+        // response.
         let (output, input) = (std::pin::pin!(output), std::pin::pin!(input));
         match futures::future::select(output, input).await {
             futures::future::Either::Left(_) => {}

@@ -91,8 +91,8 @@ pub(crate) async fn refresh_volumes(
     first_error.map_or(Ok(()), Err)
 }
 
-/// Refreshes the volumes of a pod that has mounted them before. A volume whose files cannot be built keeps its old ones
-/// and does not block the others, so that a deleted ConfigMap cannot prevent a service account token from being
+/// Refreshes the volumes of a pod that has mounted them before. A volume whose files cannot be built keeps its old
+/// files and does not block the others, so that a deleted ConfigMap cannot prevent a service account token from being
 /// renewed. Returns the volume paths and the first error.
 pub(crate) async fn sync_volumes(
     ctx: &VolumeContext,

@@ -135,7 +135,7 @@ impl GpuPlugin {
         let kubelet = PluginClient::new(env.clone(), dir.join("kubelet.sock"));
         let devices = devices.split(' ').map(|it| (it.to_owned(), true)).collect();
         let state = Arc::new(Mutex::new(FakePluginState { devices, ..FakePluginState::default() }));
-        // The socket file exists from `bind` on, but connections are refused until `listen`.
+        // The socket file exists as soon as `bind` returns, but connections are refused until `listen`.
         while UnixStream::connect(dir.join("kubelet.sock")).await.is_err() {
             env.sleep(Duration::from_millis(10)).await;
         }

@@ -24,8 +24,8 @@ fn shell_command(script: &str) -> Vec<String> {
 }
 
 /// Returns a script that prints the terminal's size after a resize to `size`. The embedded runtime resizes before the
-/// call returns, so later input must find the new size. With other runtimes the script waits for it: CRI sends a resize
-/// on a separate stream without an acknowledgement, so later input can arrive first.
+/// call returns, so later input is always read with the new size in effect. With other runtimes the script waits for
+/// the new size: CRI sends a resize on a separate stream without an acknowledgement, so later input can arrive first.
 fn print_size_script(ctx: &CaseContext<'_>, size: &str) -> String {
     if ctx.driver().name() == "embedded" {
         return "stty size".to_owned();

@@ -1,6 +1,6 @@
 //! Image volumes: each is prepared like a container's root file system, once per pod, volume and image.
 //!
-//! A newer image with the same name gets its own directory, so that running containers keep theirs.
+//! A newer image with the same name gets its own directory, so that running containers keep their existing directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -19,7 +19,8 @@ use crate::shim::GUARD_FLAG;
 const ERROR_BYTES_MAX: u64 = 4096;
 
 impl EmbeddedDriverInner {
-    /// Blocks until the shim's process exists. Returns a socket that the shim closes when it listens or has failed.
+    /// Blocks until the shim's process exists. Returns a socket that the shim closes once it is listening or has failed
+    /// to start.
     pub(super) fn launch_shim(&self, pod: &PodLayout) -> io::Result<UnixStream> {
         let mut current = self.launcher.lock().unwrap_or_else(PoisonError::into_inner);
         // The launcher may exit at any time. A failed request leaves no shim, so it can be repeated.
@@ -34,12 +35,13 @@ impl EmbeddedDriverInner {
     }
 
     fn start_launcher(&self) -> io::Result<UnixStream> {
-        // In the node's cgroup, a purge finds the guard and the launcher, and no pod is charged for the shared pages.
+        // Run the guard and the launcher in the node's cgroup, so that a purge finds them and no pod is charged for
+        // their shared memory pages.
         let cgroup = format!("{}/launcher", instance_path(&self.node_id));
         self.hierarchy.managed_dirs(&cgroup).iter().try_for_each(fs::create_dir_all)?;
         let (socket, launcher_end) = socket_pair()?;
         // `Env` cannot pass descriptors to a process. The child exits as soon as it has forked the guard, and a failure
-        // shows in the first request.
+        // is detected when the first request is sent.
         Command::new(self.shim_executable.source_path())
             .arg0("kactor-shim")
             .args(&self.shim.args)
@@ -78,7 +80,7 @@ fn launcher_error(launcher: &UnixStream, error: &io::Error) -> io::Error {
         return io::Error::new(io::ErrorKind::TimedOut, "the shim launcher is not responding");
     }
     let mut reason = String::new();
-    // If the launcher did not read the request, ECONNRESET follows its message.
+    // If the launcher did not read the request, reading fails with ECONNRESET after its error message.
     let _ = launcher
         .shutdown(Shutdown::Write)
         .and_then(|()| launcher.take(ERROR_BYTES_MAX).read_to_string(&mut reason));

@@ -1,7 +1,7 @@
-//! Opens a file through an overlayfs mount that has no upper layer and is attached nowhere.
+//! Opens a file through an overlayfs mount that has no upper layer and is not attached to any mount point.
 //!
 //! Unlike a read-only bind mount, such a mount cannot be made writable. It shares the file's page cache, appears in no
-//! mount table, and is freed with its last user.
+//! mount table, and is freed when the last reference to it is closed.
 
 use std::ffi::{CStr, CString};
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ pub fn reopen(source: &File, empty_dir: &Path) -> io::Result<File> {
     fs::create_dir_all(empty_dir)?;
     let mount = mount(&File::open(dir)?, &File::open(empty_dir)?)?;
     let file = File::open(Path::new(&path_of(&mount)).join(name))?;
-    // The device number is the overlay's own.
+    // Do not compare device numbers, because the overlay has its own.
     let identity = |it: fs::Metadata| (it.ino(), it.len(), it.mtime(), it.mtime_nsec());
     if identity(file.metadata()?) != identity(source.metadata()?) {
         return Err(io::Error::other("the file has been replaced, or is a mount point"));

@@ -108,7 +108,7 @@ fn length(instructions: &[SockFilter]) -> u32 {
     u32::try_from(instructions.len()).expect("a filter has at most a few thousand instructions")
 }
 
-/// The instructions for all call numbers from this one up to the next interval.
+/// A call number, and the instructions for all calls from that number up to the start of the next interval.
 type Interval = (u32, Vec<SockFilter>);
 
 fn intervals(section: &ArchitectureRules) -> Vec<Interval> {

@@ -2,7 +2,7 @@
 //!
 //! The kernel refuses writes to a running program (ETXTBSY), but not to the file below an overlay. `cp` onto the binary
 //! would therefore crash every shim. The guard runs from the file itself and never enters a container. It starts the
-//! launcher, and exits with its last descendant. Shims do not depend on it otherwise.
+//! launcher, and exits when its last descendant has exited. Shims do not depend on it otherwise.
 
 use std::fs::File;
 use std::io;
@@ -21,7 +21,7 @@ use crate::sealed_executable::path_of;
 /// the sealed executable. `PODS_DIR` identifies the node in `ps`.
 pub const GUARD_FLAG: &str = "--guard";
 
-/// The space that the launcher's command line reserves for a shim's: the maximum length of a file name.
+/// The space that the launcher's command line reserves for a shim's arguments: the maximum length of a file name.
 const POD_NAME_BYTES_MAX: usize = 255;
 
 pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
@@ -34,7 +34,7 @@ pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
     if let Err(error) = start(&socket, sealed.into(), pods_dir, cgroup) {
         return report_error(&socket, &error);
     }
-    drop(socket); // The driver must see it close when the launcher exits.
+    drop(socket); // The driver must read EOF when the launcher exits.
     // SAFETY: a null status pointer is allowed. No signal handler can interrupt the call.
     while unsafe { libc::wait(std::ptr::null_mut()) } > 0 {}
     ExitCode::SUCCESS
@@ -46,7 +46,7 @@ fn start(socket: &UnixStream, sealed: File, pods_dir: &str, cgroup: &str) -> io:
         return Err(with_context("creating a session")(io::Error::last_os_error()));
     }
     if process::fork()?.is_some() {
-        process::exit(0); // Leaves the guard to init, because it outlives kactor.
+        process::exit(0); // init adopts the guard, which must outlive kactor.
     }
     process::set_name(c"kactor-guard");
     process::become_subreaper();

@@ -1,8 +1,9 @@
 //! The launcher: a process that forks the shims, so that they share the pages that the dynamic loader has relocated.
 //!
 //! It serves only the driver that started it, so its protocol needs no version. A request is a frame with a pod's
-//! directory, and a socket. The new shim writes one byte to that socket before it does anything else, and closes it
-//! when it listens or has failed. The launcher exits with the driver or with its last shim. Shims do not depend on it.
+//! directory, and a socket. The new shim writes one byte to that socket before it does anything else, and closes the
+//! socket once it is listening or has failed to start. The launcher exits when the driver or the last shim has exited.
+//! Running shims do not depend on the launcher.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;

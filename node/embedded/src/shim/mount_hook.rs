@@ -193,7 +193,7 @@ impl ContainerRoot {
         let mount_fd = clone_tree(source, is_recursive).map_err(with_context(source.display()))?;
         let is_dir = fs::metadata(path_of(&mount_fd))?.is_dir();
         attach_mount(&mount_fd, &self.mount_point(spec_mount.destination(), is_dir)?)?;
-        // Set propagation after attaching, which makes a mount shared if its parent is.
+        // Set propagation after attaching, because attaching makes a mount shared if its parent is shared.
         for (propagation, flags) in
             spec_mount.options().iter().flatten().filter_map(|it| propagation(it))
         {

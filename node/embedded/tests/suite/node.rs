@@ -31,7 +31,7 @@ pub fn with_prepared_node(name: &str, prepare: fn(&Path), test: impl AsyncFnOnce
     }
     let temp = tempfile::tempdir().unwrap();
     let (id, dir) = (format!("{name}-{}", std::process::id()), temp.path().to_owned());
-    let binary = dir.join("bin: a,b/shim"); // Has the separators of overlayfs options.
+    let binary = dir.join("bin: a,b/shim"); // Contains overlayfs option separators.
     // If this process wrote the file, another test's child could inherit the descriptor and cause ETXTBSY.
     run(Command::new("install").args(["-D", env!("CARGO_BIN_EXE_kactor-shim")]).arg(&binary));
     fs::create_dir(dir.join("run")).unwrap();

@@ -1,4 +1,4 @@
-//! The pull requests of the OCI distribution API, sent to one repository at one endpoint.
+//! The OCI distribution API requests that pull an image, sent to one repository at one endpoint.
 //!
 //! oci-client is not used for them, because it supports neither client certificates, nor a custom certificate verifier,
 //! nor endpoints with a path. A password is sent only after the endpoint has asked for it, and never to the target of a
@@ -36,7 +36,7 @@ pub(super) struct RegistryClient<'a> {
     authorization: Authorization,
 }
 
-/// What the next request presents.
+/// The credentials to send with the next request.
 enum Authorization {
     None,
     Password,
@@ -230,7 +230,7 @@ impl<'a> RegistryClient<'a> {
         &self,
         challenge: &BearerChallenge,
     ) -> Result<String, RegistryRequestError> {
-        // Behind an endpoint with a path, only the registry knows the repository's full name.
+        // If the endpoint's URL has a path, only the registry knows the repository's full name.
         let default_scope = format!("repository:{}:pull", self.endpoint.repository);
         let scopes = challenge.scope.as_ref().unwrap_or(&default_scope);
         let service = challenge.service.as_deref().map(|it| ("service", it));

@@ -13,7 +13,7 @@ use regex::Regex;
 
 use crate::reference::{ImageReference, is_loopback_host};
 
-/// The key of the entry for all registries that have none of their own.
+/// The key of the fallback entry, which applies to registries that have no entry of their own.
 pub const WILDCARD: &str = "*";
 const DOCKER_HUB: &str = "docker.io";
 const DOCKER_HUB_API_HOST: &str = "registry-1.docker.io";
@@ -28,7 +28,7 @@ pub struct RegistryHosts {
     pub settings: BTreeMap<String, HostSettings>,
     /// For hosts without TLS settings. `None` selects reqwest's defaults.
     pub default_tls: Option<LoadTlsConfig>,
-    /// Whether a registry that has an entry in `mirrors` is never contacted itself.
+    /// Whether a registry that has an entry in `mirrors` is never contacted directly.
     pub is_default_endpoint_disabled: bool,
     /// Serves the images that were imported on other hosts.
     pub embedded_registry: Option<EmbeddedRegistry>,
@@ -37,7 +37,7 @@ pub struct RegistryHosts {
 #[derive(Debug, Clone, Default)]
 pub struct Mirror {
     pub endpoints: Vec<EndpointAddress>,
-    /// The first one that changes a repository's name applies.
+    /// Only the first rewrite that changes a repository's name is applied.
     pub rewrites: Vec<Rewrite>,
 }
 
@@ -72,7 +72,7 @@ pub struct EndpointAddress {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistrySettingError {
-    /// Does not quote the URL, which may contain a password.
+    /// The message does not include the URL, which may contain a password.
     #[error("invalid endpoint: {0}")]
     Endpoint(&'static str),
     #[error("invalid regular expression {0:?}")]
@@ -188,7 +188,7 @@ impl RegistryHosts {
             endpoints.push(RegistryEndpoint {
                 url,
                 repository: repository.unwrap_or_else(|| image.repository.clone()),
-                // A mirror of several registries learns from this which one is meant.
+                // This parameter tells a mirror of several registries which registry the image belongs to.
                 query: (!is_own).then(|| ("ns", registry.clone())),
                 auth: match is_own {
                     true => auth.clone(),
@@ -218,7 +218,7 @@ impl RegistryHosts {
 
     fn url(&self, address: &EndpointAddress) -> String {
         let EndpointAddress { uses_tls, host, path } = address;
-        // As in Docker, a registry on loopback uses plain HTTP, unless something says otherwise.
+        // As in Docker, a registry on loopback uses plain HTTP, unless it is configured otherwise.
         let uses_tls = uses_tls.unwrap_or_else(|| {
             !is_loopback_host(host)
                 || host.ends_with(":443")

@@ -257,7 +257,7 @@ fn shortens_but_never_extends_stop_in_progress() {
         observed.stopping.insert("a".to_owned(), now().plus(Duration::from_secs(seconds)));
         observed
     };
-    // A probe's kill is due in two seconds; the pod's grace period would be ten minutes.
+    // A failed probe will get the container killed in two seconds; the pod's grace period would be ten minutes.
     check(&pod(long_grace_spec, &deleted(600, 1_600)), &stopping(2), "");
     // A deletion with a one-second grace period shortens any stop.
     check(&pod(long_grace_spec, &deleted(1, 1_001)), &stopping(600), "shorten grace a 1s");

@@ -2,7 +2,7 @@
 //!
 //! The runtime's state takes precedence (see `observe`). After a reboot the sandbox is gone, and only the status
 //! records each container's restart count, its last termination, and that an ephemeral container has already run.
-//! Upstream: the kubelet's `convertToAPIContainerStatuses`, which reads the same from the old status.
+//! Upstream: the kubelet's `convertToAPIContainerStatuses`, which reads the same information from the old status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ pub fn recover_containers(pod: &Pod, status: &Value) -> BTreeMap<String, Observe
 }
 
 /// Whether the container's latest attempt belongs to an earlier restart generation. That is the case if all containers
-/// were restarting, or if this one was waiting for a restart that only `RestartAllContainers` explains.
+/// were restarting, or if this container was waiting for a restart that only `RestartAllContainers` can have caused.
 fn is_outdated(
     pod: &Pod,
     container: &Container,

@@ -1,4 +1,4 @@
-//! Asserts limits on the memory that a node holds for each running pod, and what a hollow node allocates.
+//! Asserts limits on the memory that a node holds for each running pod, and on what a hollow node allocates.
 
 use kactor_counting_allocator::HeapUsage;
 

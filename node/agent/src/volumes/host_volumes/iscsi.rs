@@ -144,7 +144,7 @@ impl IscsiInitiator {
             let (iqn, interface) = (lun.iqn.clone(), lun.interface.clone());
             (IscsiSession { portal: portal.clone(), iqn, interface }, lun.number)
         };
-        // Reuse an existing portal: through a second one the LUN would appear as another device, and its file system
+        // Reuse an existing portal: through a second portal the LUN would appear as another device, and its file system
         // could be mounted twice.
         let in_use = |it: &IscsiState| -> Vec<SessionLun> {
             let is_same_lun = |(it, number): &&SessionLun| {
