@@ -141,7 +141,7 @@ impl SimContainerRuntime {
         Arc::new(HollowBackends::new(self.hollow.clone()))
     }
 
-    /// Simulates power loss: all containers stop, and their sandboxes remain as dead ones. Images are kept.
+    /// Simulates power loss: all containers stop, and their sandboxes remain but are marked dead. Images are kept.
     pub fn lose_power(&self) {
         let inner = self.inner();
         let stopped = {

@@ -94,7 +94,7 @@ pub struct Scenario {
     pub expectations: Vec<Expectation>,
     /// The minimum duration after the manifests are applied.
     pub duration: Duration,
-    /// The file that errors name.
+    /// The file name shown in error messages.
     file: String,
     kinds: ScenarioKinds,
 }
@@ -235,7 +235,8 @@ impl Scenario {
         Ok(self)
     }
 
-    /// Checks that every manifest, action and expectation names a built-in kind or that of one of the scenario's CRDs.
+    /// Checks that every manifest, action and expectation names a built-in kind or a kind defined by one of the
+    /// scenario's CRDs.
     fn check_kinds(&self) -> Result<(), String> {
         for manifest in all_manifests(&self.objects, &self.actions) {
             manifest.apply_path(&self.kinds)?;

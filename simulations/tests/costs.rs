@@ -22,7 +22,8 @@ const IDLE_SECONDS: u32 = 60;
 const ALLOCATIONS_PER_IDLE_SECOND_MAX: f64 = 200.0;
 const LOG_ENTRIES_PER_POD_MAX: f64 = 11.0;
 const ALLOCATIONS_PER_POD_MAX: f64 = 27_000.0;
-/// Includes the work of the watchers of the write: the controllers' cache, the controllers and the node.
+/// Includes the allocations of everything that observes the write: the controllers' cache, the controllers and the
+/// node.
 const ALLOCATIONS_PER_STATUS_WRITE_MAX: f64 = 5_500.0;
 
 fn assert_at_most(name: &str, (total, n): (i64, u32), max: f64) {

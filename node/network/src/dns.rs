@@ -249,7 +249,7 @@ impl DnsServer {
 
     /// Performs the action and returns the encoded response, if any.
     async fn perform(&self, action: QueryAction, transport: DnsTransport) -> Option<Vec<u8>> {
-        // Boxed so that queries for cluster names do not pay for the large forwarding futures.
+        // Boxed so that queries for cluster names do not need memory for the large forwarding futures.
         match action {
             QueryAction::Reply(bytes) => Some(bytes),
             QueryAction::Forward(request) => Some(self.forward(&request, transport).boxed().await),

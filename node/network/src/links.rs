@@ -258,7 +258,7 @@ pub fn remove_all(names: &NetworkNames) -> Result<(), LinkError> {
 }
 
 fn set_sysctl(path: &str, value: &'static str) -> Result<(), LinkError> {
-    // Read first: in a container, /proc/sys is often read-only but already has the right value.
+    // Read the value before writing it: in a container, /proc/sys is often read-only but already has the right value.
     if fs::read_to_string(path).is_ok_and(|it| it.trim() == value) {
         return Ok(());
     }

@@ -1,8 +1,9 @@
 //! Bounds the history during a burst of updates.
 //!
-//! The maintenance loop compacts every five seconds, in which a burst can write many times the history's limit. A
-//! checkpoint follows every `CHECKPOINT_BYTES` of writes, so the leader also checks after each checkpoint. It acts only
-//! at twice the limit, so that the newer half that remains gives slow watchers and paginated lists time to finish.
+//! The maintenance loop compacts every five seconds, but in that time a burst can write many times the history's size
+//! limit. A checkpoint is taken after every `CHECKPOINT_BYTES` of writes, so the leader also checks the history's size
+//! after each checkpoint. It compacts only at twice the limit. The newer half of the history is kept, which gives slow
+//! watchers and paginated lists time to finish.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The data directory: its identity, its format version, and the lock that restricts it to one process.
 //!
-//! Nothing is written until all three are checked. Layout: `identity`, `boots` (the boot counter), `lock`, `journal/`
-//! (the WAL), `applied/` (the state machine database).
+//! Nothing is written until all three are checked. Layout: `identity`, `boots` (counts process starts), `lock`,
+//! `journal/` (the WAL), `applied/` (the state machine database).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -11,12 +11,12 @@ use openraft::async_runtime::WatchReceiver;
 use crate::raft_log::RaftLog;
 
 pub(crate) async fn pause_ticks_while_alone(log: Arc<RaftLog>) {
-    // Unlike the full metrics, these do not change with every write.
+    // Unlike the full metrics, the server metrics do not change with every write.
     let mut metrics = log.raft.server_metrics();
     loop {
         let is_alone = {
             let current = metrics.borrow_watched();
-            // Learners count too, because they need heartbeats. A change counts until it is committed.
+            // Learners count too, because they need heartbeats. A removed member counts until its removal is committed.
             let memberships = [&current.membership_config, &current.committed_membership_config];
             current.state == ServerState::Leader
                 && memberships.iter().all(|it| it.nodes().all(|(id, _)| *id == current.id))

@@ -11,8 +11,7 @@
 //! - At most one batch is unsynced.
 //! - Segments are numbered without gaps.
 //! - Each segment starts with a head batch that repeats the vote and the last purged log ID. The head batch is durable
-//!
-//! before anything follows it, so later batches reveal its corruption.
+//!   before anything follows it, so later batches reveal its corruption.
 //! - After any failed write or sync, the journal rejects all writes and never retries.
 
 use std::collections::VecDeque;

@@ -82,7 +82,7 @@ impl RaftTransport for MessageTransport {
         let BootInfo { boot, vote, last } = boot_info;
         let message = ConfirmBoot { header: convert::raft_header(peer), boot, vote, last };
         match self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await {
-            // Older kactor versions do not track boots.
+            // Older kactor versions do not track boots (process starts).
             Err(Rejection::Unsupported { .. }) => Ok(BootReply::Confirmed),
             result => into_io_result(peer, result),
         }
@@ -152,7 +152,7 @@ impl RaftTransport for MessageTransport {
     ) -> io::Result<RejectedReply> {
         let message = AgreeOnRejected { header: convert::raft_header(peer), entries };
         match self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await {
-            // Older kactor versions have no rejected entries.
+            // Older kactor versions do not support rejecting log entries.
             Err(Rejection::Unsupported { .. }) => Ok(RejectedReply::Agreed { entries: Vec::new() }),
             result => into_io_result(peer, result),
         }

@@ -98,8 +98,8 @@ impl AckTracker {
         }
     }
 
-    /// Returns the index that a peer acknowledged to this leader, if the peer's disk lacked that entry at boot. Within
-    /// one term, a follower never truncates acknowledged entries.
+    /// Returns the index that a peer acknowledged to this leader, if the peer's disk lacked that entry when its process
+    /// started. Within one term, a follower never truncates acknowledged entries.
     pub fn lost_entry(
         &self,
         peer: u64,
@@ -136,7 +136,7 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    /// Returns once the peer has confirmed this replica's boot.
+    /// Returns once the peer has confirmed this replica's current process start (see `rollback_detector.rs`).
     async fn ensure_confirmed(&self) -> Result<(), RPCError<TypeConfig>> {
         self.confirm().await.map_err(rpc_error)
     }

@@ -92,8 +92,8 @@ impl RaftActor {
         }));
     }
 
-    /// Like `spawn_request`, but first waits until the sender has confirmed this replica's boot. Until then the sender
-    /// must not count any response from this replica.
+    /// Like `spawn_request`, but first waits until the sender has confirmed this replica's current process start (see
+    /// `rollback_detector.rs`). Until then the sender must not count any response from this replica.
     fn spawn_request_when_confirmed<M, T, F>(
         &mut self,
         ctx: &mut Context<Self>,

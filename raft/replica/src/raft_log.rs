@@ -187,8 +187,8 @@ pub(crate) async fn purge_when_large(log: Arc<RaftLog>) {
 impl RaftLog {
     async fn begin_leader_epoch(&self) -> Option<LeaderEpoch> {
         if self.shared_state.read().feature_level() == 0 {
-            // Without a checkpoint, the level may be in entries that are not applied yet. Setting it again would raise
-            // it to this host's maximum, whatever the other hosts support.
+            // Without a checkpoint, the feature level may be set by entries that are not applied yet. Setting it again
+            // would raise it to this host's maximum, whatever the other hosts support.
             let last_index = self.raft.metrics().borrow_watched().last_log_index;
             let wait = self.raft.wait(Some(leader_lease::LEASE_CHECK_INTERVAL));
             wait.applied_index_at_least(last_index, "earlier entries are applied").await.ok()?;

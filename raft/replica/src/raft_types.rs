@@ -109,7 +109,7 @@ impl From<MembershipRecord> for Membership {
     fn from(record: MembershipRecord) -> Self {
         let nodes: std::collections::BTreeMap<u64, BasicNode> =
             record.addresses.into_iter().map(|(id, addr)| (id, BasicNode { addr })).collect();
-        // Only memberships that openraft accepted are recorded. One without members is the initial one.
+        // Only memberships that openraft accepted are recorded. An empty record is the initial membership.
         Membership::new(record.voters, nodes).unwrap_or_default()
     }
 }

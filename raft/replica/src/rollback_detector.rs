@@ -2,14 +2,14 @@
 //! the value that other replicas have stored.
 //!
 //! A replica that lost its vote may vote twice in one term, and one that lost entries may help elect a leader that
-//! lacks acknowledged writes. So every start (boot) increments a counter on disk before Raft starts, and two replicas
-//! exchange no Raft messages until the peer has confirmed and persisted this boot. This needs no leader. A peer that
-//! has stored a later boot reports that. This replica is then retired: it stops participating, and its host rejoins as
-//! a new replica (`kactor_cluster::rejoin_actor`).
+//! lacks acknowledged writes. So every start of the process, called a boot, increments a counter on disk before Raft
+//! starts, and two replicas exchange no Raft messages until the peer has confirmed and persisted this boot. This needs
+//! no leader. A peer that has stored a later boot reports the rollback. This replica is then retired: it stops
+//! participating, and its host rejoins as a new replica (`kactor_cluster::rejoin_actor`).
 //!
-//! A rollback to a point within the last boot does not affect the counter; the leader detects it, because the leader
-//! tracks which entries this replica acknowledged. A rollback cannot be detected if no responding peer has a record of
-//! this replica, so at startup all other voters are queried briefly, not just a quorum.
+//! A rollback to a point after the last process start does not affect the counter; the leader detects it, because the
+//! leader tracks which entries this replica acknowledged. A rollback cannot be detected if no responding peer has a
+//! record of this replica, so at startup all other voters are queried briefly, not just a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -111,8 +111,8 @@ impl RpcHandler {
         }
     }
 
-    /// Returns once the sender has confirmed this replica's boot, after which the sender may count this replica's
-    /// responses.
+    /// Returns once the sender has confirmed this replica's current process start (see `rollback_detector.rs`), after
+    /// which the sender may count this replica's responses.
     pub async fn ensure_confirmed(&self, sender: ReplicaId, from: &MessageOrigin) -> RpcResult<()> {
         let MessageOrigin::Peer { host, .. } = from else { return Ok(()) };
         let log = &self.log;
@@ -128,7 +128,7 @@ impl RpcHandler {
         })
     }
 
-    /// Handles a peer's boot announcement: checks that its disk was not rolled back.
+    /// Handles a peer's announcement of a boot (process start): checks that its disk was not rolled back.
     pub async fn confirm_boot(
         &self,
         message: ConfirmBoot,

@@ -31,7 +31,7 @@ pub type SnapshotChunks = Box<dyn Iterator<Item = Bytes> + Send>;
 /// is currently unreachable. Raft retries in both cases.
 #[async_trait]
 pub trait RaftTransport: Send + Sync {
-    /// Announces this replica's boot to the peer.
+    /// Announces this replica's boot (its current process start) to the peer, which checks for a disk rollback.
     async fn confirm_boot(
         &self,
         peer: &RaftPeer,

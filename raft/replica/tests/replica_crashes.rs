@@ -196,7 +196,7 @@ fn every_acknowledged_write_waits_for_a_sync() {
             replica.store().propose(Propose::single_write(put(nth, "x")), deadline).await.unwrap();
             assert!(host.disk().syncs() > before, "write {nth} was acknowledged before its sync");
         }
-        // Sixty concurrent writes share syncs, and each waits for one.
+        // Sixty concurrent writes share syncs, and each write waits for one sync.
         host.disk().set_sync_time(Duration::from_millis(5));
         let before = (host.disk().syncs(), world.now());
         let proposals = (0..60)

@@ -21,7 +21,7 @@ pub struct StoredObject {
     pub modified: Revision,
     /// The time after which the leader proposes the object's deletion.
     pub expires_at: Option<Timestamp>,
-    /// What readers have computed from `value`. A copy that is given another body needs a new slot.
+    /// Cached data that readers computed from `value`. A clone whose `value` is changed needs a new `DerivedData`.
     pub derived: DerivedData,
 }
 

@@ -38,7 +38,7 @@ impl ClusterState {
         Ok(ScanPage::collect(self.objects_at(prefix, after, revision), limit))
     }
 
-    /// Returns the objects that these keys have at `revision`.
+    /// Returns the objects stored under these keys as of `revision`.
     pub fn objects_of<'a>(
         &'a self,
         keys: impl Iterator<Item = &'a Key>,

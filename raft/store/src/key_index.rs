@@ -1,7 +1,8 @@
 //! A secondary index of the objects under one key prefix, such as pods by node.
 //!
-//! Lists and watches read past revisions, so a key stays listed under its former value until the revision at which it
-//! lost that value is compacted. The index therefore returns candidates, and readers check the version that they read.
+//! Lists and watches read past revisions, so a key stays listed under its former value until the revision that changed
+//! or removed the value is compacted. The index therefore returns candidates, and readers check the version that they
+//! read.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -17,9 +18,9 @@ pub type IndexFn = Arc<dyn Fn(&StoredObject) -> Option<Arc<str>> + Send + Sync>;
 
 pub(crate) struct KeyIndex {
     pub index_fn: IndexFn,
-    /// For each value, its keys and the revision at which each lost the value, if it did.
+    /// The keys for each index value. A key that no longer has the value maps to the revision of that change.
     keys_by_value: BTreeMap<Arc<str>, BTreeMap<Key, Option<Revision>>>,
-    /// The keys that lost a value, in revision order.
+    /// The keys whose index value was changed or removed, in revision order.
     removals: VecDeque<(Revision, Arc<str>, Key)>,
 }
 

@@ -125,7 +125,8 @@ pub trait Log: Send + Sync {
 
     fn status(&self) -> LogStatus;
 
-    /// Whether `submit` fails because of a split brain. It reports that as `NoQuorum`, which older hosts can decode.
+    /// Whether `submit` fails because of a split brain. `submit` reports that failure as `NoQuorum`, which older hosts
+    /// can decode.
     fn is_write_fenced(&self) -> bool {
         false
     }

@@ -26,7 +26,7 @@ pub struct DisruptionBudgetsOracle {
     budgets: BTreeMap<Key, Value>,
     replica_sets: BTreeMap<Key, ReplicaCount>,
     pods: BTreeMap<Key, TrackedPod>,
-    /// Deleted pods that may still have been counted, in deletion order.
+    /// Recently deleted pods that an eviction may still have counted as healthy, in deletion order.
     deleted_pods: VecDeque<(Duration, Key)>,
     /// Pods whose eviction was requested.
     eviction_requests: BTreeSet<Key>,

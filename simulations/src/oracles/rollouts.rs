@@ -34,7 +34,7 @@ pub struct RolloutsOracle {
     replica_sets: BTreeMap<ObjectUid, TrackedReplicaSet>,
     /// Keyed by ReplicaSet UID and pod UID.
     pods: BTreeMap<(ObjectUid, ObjectUid), PodReadiness>,
-    /// Deleted pods that may still have been counted, in deletion order.
+    /// Recently deleted pods that the controller may still have counted as available, in deletion order.
     deleted_pods: VecDeque<(Duration, (ObjectUid, ObjectUid))>,
 }
 

@@ -69,7 +69,7 @@ fn has_condition(object: &Value, condition_type: &str) -> Result<(), String> {
             condition["status"].as_str().unwrap_or_default()
         ));
     }
-    // A Deployment is Available while some replicas are still missing, but users mean all of them.
+    // A Deployment is Available while some replicas are still missing, but users expect all replicas to be available.
     if condition_type == "Available" && available < replicas {
         return Err(format!("{available} of {replicas} replicas are available"));
     }

@@ -15,7 +15,7 @@ use super::Scenario;
 use super::syntax::{Expectation, ObjectTarget};
 use crate::events::FinalState;
 
-/// A pod that has been Pending for this long at the end of a run has stayed Pending.
+/// A pod that has been Pending for this long at the end of a run counts as `stays Pending`.
 const STAYS_PENDING_AFTER: Duration = Duration::from_secs(60);
 /// Limits the chain of owners, which may have a cycle.
 const OWNERS_MAX: usize = 8;
@@ -48,7 +48,7 @@ impl<'a> PendingPods<'a> {
         Self { expectations: expectations.collect(), pods: BTreeMap::new(), now: Duration::ZERO }
     }
 
-    /// Reads the Pending pods from the state, and records in it which of them are expected.
+    /// Reads the Pending pods from the state, and records in the state which of these pods are expected.
     pub fn observe(&mut self, state: &mut FinalState) {
         let previous = std::mem::take(&mut self.pods);
         self.now = state.at;

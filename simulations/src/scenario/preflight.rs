@@ -40,7 +40,7 @@ pub fn check_manifests(scenario: &Scenario) -> Result<(), Vec<ScenarioError>> {
     }
     let mistakes = SimWorld::run(0, |world| async move {
         let spec = SimClusterSpec { consensus: Consensus::Model, ..SimClusterSpec::new(1, 0) };
-        // The run reports a cluster that does not start.
+        // If the cluster does not start, the actual scenario run reports that failure.
         let Ok(cluster) = SimCluster::start(world, &spec).await else { return Vec::new() };
         let kubectl = SimKubectl::new(&cluster, &scenario.kinds);
         let (mut mistakes, mut follows_failure) = (Vec::new(), false);
@@ -68,7 +68,8 @@ fn is_mistake(error: &KubectlApplyError, follows_failure: bool, follows_deletion
         KubectlApplyError::CrdNotEstablished(_) | KubectlApplyError::Rejected { code: 404, .. } => {
             !follows_failure
         }
-        // An object that the run deletes first may come back with other immutable fields, or take the address of one.
+        // If the run deletes an object first, a later manifest may recreate it with different immutable fields, or
+        // reuse its address.
         KubectlApplyError::Rejected { code: 422, message } if follows_deletion => {
             !["immutable", "Forbidden", "may not change", "allocated"]
                 .iter()

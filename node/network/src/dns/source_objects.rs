@@ -1,7 +1,7 @@
 //! The Services and EndpointSlices that the cluster zone is built from, in the form that is sent to a DNS server in
 //! another process and saved on disk.
 //!
-//! No IO. The objects keep the API's JSON format, so that different kactor versions can read them, but lose the fields
+//! No IO. The objects keep the API's JSON format, so that different kactor versions can read them, but omit the fields
 //! that DNS does not use. A change to such a field is therefore neither sent nor saved.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,7 +135,7 @@ impl ZoneTracker {
     }
 
     /// Returns `None` if there is nothing to send. That includes the time before the first complete list, because a
-    /// partial zone must not replace the one that the server has from an earlier run.
+    /// partial zone must not replace the zone that the server has from an earlier run.
     pub fn take_update(&mut self) -> Option<ZoneUpdate> {
         if self.synced.len() < ZoneObjectKind::ALL.len() {
             return None;
@@ -152,7 +152,7 @@ impl ZoneTracker {
     }
 }
 
-/// Returns an object with those of the fields that are set.
+/// Returns an object that contains only the listed `fields`, omitting any that are unset.
 fn pick(object: &Value, fields: &[&str]) -> Value {
     let present = fields.iter().filter(|it| !object[**it].is_null());
     Value::Object(present.map(|it| ((*it).to_owned(), object[*it].clone())).collect())

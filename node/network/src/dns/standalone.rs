@@ -74,7 +74,7 @@ impl StandaloneDns {
     /// Replaces all objects at once.
     ///
     /// # Panics
-    /// If the settings differ, because they need a new server.
+    /// Panics if the zone's settings differ from the current settings, because such a change needs a new server.
     pub fn replace(&mut self, zone: ZoneSnapshot) {
         assert_eq!(zone.settings, self.zone.settings);
         let mut cache = build_cache(&zone);

@@ -127,7 +127,7 @@ impl DnsZone {
         }
     }
 
-    /// A wildcard above the cluster domain, such as `*.local`, does not hide the cluster's names.
+    /// A wildcard for a parent of the cluster domain, such as `*.local`, does not hide the cluster's names.
     fn find_custom<'a>(
         &self,
         cache: &'a NetworkCache,

@@ -1,4 +1,4 @@
-//! Leaves cluster DNS to a server in another process, and collects the zone's changes for it.
+//! Delegates cluster DNS to a server in another process, and collects the zone's changes for that server.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

@@ -138,7 +138,8 @@ impl NodeNetwork {
         let saved = self.read_saved_routes(path)?;
         let Some(own) = saved.nodes.get(&self.config.node_name) else { return Ok(()) };
         {
-            // The lock orders this before the start of a list, which then removes the nodes that no longer exist.
+            // Holding the lock ensures that the saved nodes are added before a Node relist starts. The relist then
+            // removes the nodes that no longer exist.
             let mut cache = self.cache();
             if self.has_listed_nodes.load(Ordering::SeqCst) {
                 return Ok(());

@@ -1,7 +1,7 @@
-//! Frees the memory that sled has retired.
+//! Frees the memory that sled has marked for deferred freeing.
 //!
 //! sled frees write buffers and replaced pages through epoch-based reclamation, which advances only while sled is in
-//! use. kactor uses it in bursts, so the garbage of one checkpoint would otherwise stay in memory until the next one.
+//! use. kactor uses sled in bursts, so the garbage of one checkpoint would otherwise stay in memory until the next one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Each round frees up to 512 objects. The limit also ends the loop if another thread keeps the epoch from advancing.
 const ROUNDS_MAX: usize = 4096;
 
-/// Frees what this thread has retired, and what other threads have handed over.
+/// Frees this thread's garbage, and the garbage that other threads have moved to the global queue.
 pub(super) fn collect() {
     // Garbage is freed in order, so all of it is gone once this marker has run.
     let is_done = Arc::new(AtomicBool::new(false));
@@ -33,7 +33,7 @@ mod tests {
         let retired = object.clone();
         sled::pin().defer(move || drop(retired));
         assert_eq!(Arc::strong_count(&object), 2);
-        // A database of another test may hold the epoch back for a moment.
+        // A database of another test may briefly keep the reclamation epoch from advancing.
         let is_freed = (0..6000).any(|_| {
             collect();
             std::thread::sleep(std::time::Duration::from_millis(10));

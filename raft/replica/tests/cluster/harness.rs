@@ -291,7 +291,7 @@ impl TestCluster {
         self.state_dbs.borrow_mut().insert(id, state_db);
     }
 
-    /// Reads the boot counters from this host's disk.
+    /// Reads the boot (process start) counters from this host's disk.
     pub fn boots(&self, id: u64) -> BootsRecord {
         let host = self.host(id);
         let file = host.disk().open(Path::new(BOOTS_PATH), OpenMode::Read).unwrap();

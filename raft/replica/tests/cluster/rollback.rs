@@ -11,7 +11,7 @@ use crate::cluster::harness::{DiskCopy, TestCluster, host_of, run};
 /// Many election timeouts: long enough for any possible election to finish.
 const ELECTION_WAIT: Duration = Duration::from_secs(20);
 
-/// Copies the host's disk, then restarts the host so that all peers record a later boot.
+/// Copies the host's disk, then restarts the host so that all peers record a later boot (process start).
 async fn copy_and_reboot(cluster: &Rc<TestCluster>, id: u64) -> DiskCopy {
     let copy = cluster.copy_disk(id);
     cluster.crash(id).await;

@@ -17,7 +17,7 @@ const NODES: [&str; 3] = ["a", "b", "c"];
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// A node beyond `NODES` leaves the pod unbound.
+    /// A node index that is out of range for `NODES` leaves the pod unbound.
     Put {
         pod: u8,
         node: usize,

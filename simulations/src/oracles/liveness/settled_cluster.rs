@@ -86,7 +86,7 @@ impl<'a> SettledCluster<'a> {
         self.get("/namespaces", "", namespace).is_some_and(meta::is_terminating)
     }
 
-    /// Returns whether a quota may reject creations in the namespace. Not every controller reports that.
+    /// Returns whether a quota may reject creations in the namespace. Not every controller reports such a rejection.
     pub fn has_quota(&self, namespace: &str) -> bool {
         self.in_namespace("/resourcequotas", namespace).next().is_some()
     }

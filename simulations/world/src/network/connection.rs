@@ -1,7 +1,7 @@
 //! The connection between two hosts: each end's state, and the frames in flight.
 //!
 //! An end goes down after QUIC's idle timeout, when the other end closes the connection, or when a running peer resets
-//! the unknown connection. Frames of one priority stay in order, so a late frame blocks those behind it.
+//! a connection that it no longer knows. Frames of one priority stay in order, so a late frame blocks those behind it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -70,7 +70,7 @@ pub(super) struct ReplyRoute {
     pub priority: Priority,
     pub message_name: &'static str,
     pub ask_id: u64,
-    /// The boot ID of the replying host. A later process on that host cannot send the reply.
+    /// Identifies the process start of the replying host. A later process on that host cannot send the reply.
     pub boot_id: u64,
 }
 
@@ -113,7 +113,8 @@ pub(super) struct NetworkState {
     env: Env,
     rng: SimRng,
     pub hosts: BTreeMap<HostId, AttachedHost>,
-    /// The current boot ID of each host. Only that process may send, so tasks left over after a power loss cannot.
+    /// Each host's boot ID, which identifies its current process. Only that process may send, so tasks left over after
+    /// a power loss cannot.
     pub boot_ids: BTreeMap<HostId, u64>,
     pub connections: BTreeMap<HostPair, SimConnection>,
     blocked_paths: BTreeSet<(HostId, HostId)>,

@@ -33,7 +33,7 @@ impl CustomRecords {
         labels: &[String],
         domain_labels_min: usize,
     ) -> Option<CustomRecord<'_>> {
-        // A label may contain a dot on the wire, but it is then not the configured name.
+        // On the wire, a single label may contain a dot. Such a query must not match a configured name.
         if (self.hosts.is_empty() && self.rewrites.is_empty())
             || labels.iter().any(|it| it.contains('.'))
         {
