@@ -33,7 +33,8 @@ pub async fn trim_periodically(env: Env) {
     }
 }
 
-/// Returns memory that no thread's heap holds to the kernel. This is slow, so it must not run on a busy executor.
+/// Releases to the kernel the free memory that is outside all per-thread heaps. This is slow, so it must not run on a
+/// busy executor.
 pub fn trim() {
     kactor_allocator::collect(true);
 }

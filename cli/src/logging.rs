@@ -15,7 +15,7 @@ pub fn log_to_stderr(default: &str) {
         .with_env_filter(filter(default))
         .fmt_fields(terminal::EscapedFields)
         .with_writer(std::io::stderr)
-        // The report of a failed write, as on a full disk, would fail too and panic.
+        // If a log write fails, for example on a full disk, printing that error would also fail and cause a panic.
         .log_internal_errors(false)
         .with_ansi(std::io::stderr().is_terminal())
         .init();

@@ -1,4 +1,4 @@
-//! Runs a new binary on trial, under the supervision of the installed one.
+//! The trial run of an upgrade: the new binary runs under the supervision of the installed binary before replacing it.
 //!
 //! ```text
 //! kactor up (old) --exec--> supervisor (old) --child--> kactor up (new, on trial)
@@ -31,11 +31,11 @@ use crate::signals::StopSignals;
 
 /// The hidden command of the supervisor: `kactor upgrade-trial INSTALLED STAGED SECONDS ARGV...`.
 pub const COMMAND: &str = "upgrade-trial";
-/// The binary on trial exits with this code after its confirmation.
+/// The new binary exits with this code once its trial run is confirmed.
 const EXIT_CONFIRMED: u8 = 85;
-/// It exits with this code when the operator stops it. A broken binary might exit with 0.
+/// The new binary exits with this code when the operator stops it. A broken binary might exit with 0.
 const EXIT_STOPPED: u8 = 86;
-/// How long it may take to stop after its trial has timed out.
+/// How long the new binary may take to stop after its trial has timed out.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum TrialOutcome {

@@ -266,7 +266,7 @@ fn gateways_have_their_own_addresses(fixture: &Fixture) {
         }
     };
     expect_all();
-    // The worker does not serve yet, so it must leave the address unchanged.
+    // The worker does not serve Gateways yet, so it must not rewrite the destination address.
     [0, WORKER].into_iter().for_each(|it| hosts[it].in_netns(expect_all));
     write(kubectl, &["delete", "gateways", "--all"], "");
     let services = ["get", "services", "-o", "name"];
@@ -337,7 +337,7 @@ fn nothing_fails_during_restarts_and_upgrades(fixture: &mut Fixture) {
     assert_eq!(reported_pid(hosts, 0), i64::from(pids[0]), "a restart keeps the process");
 
     let upgraded = hosts.all()[0].dir().join("kactor-upgraded");
-    // A copy that this process wrote could be busy, because other tests fork.
+    // Copy in a child process. Otherwise another test's fork could inherit the open file and cause ETXTBSY.
     shell(&format!(
         "cp {} {}",
         kactor_tests::harness::binary::kactor().display(),

@@ -160,7 +160,8 @@ fn web_service_scales_up_under_load() {
     kubectl.ok(&["apply", "-f", &example("autoscaled-web.yaml")]);
     let ready = ["get", "deployment", "web", "-o", "jsonpath={.status.readyReplicas}"];
     kubectl.wait_for(&ready, |it| it == "2");
-    // The request keeps the load from starving, and the limit keeps it from slowing down other tests.
+    // The CPU request guarantees the load generator some CPU time, and the limit keeps it from slowing down other
+    // tests.
     kubectl.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: load}}\nspec: {{containers: [{{name: load, image: '{BUSYBOX}', \
          command: [sh, -c, 'while true; do wget -q -O /dev/null http://web; done'], \

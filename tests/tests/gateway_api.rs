@@ -99,7 +99,7 @@ fn check_tls(kubectl: &Kubectl, dir: &Path) {
     expect(dir, "https://guarded.test/", "000");
     expect(dir, "--cert stranger.crt --key stranger.key https://guarded.test/", "000");
     expect(dir, "https://web.test/", "200 plain");
-    // A handshake for an open host must not give access to the guarded one.
+    // A TLS handshake for a hostname without client authentication must not give access to a hostname that requires it.
     expect(dir, "-H host:guarded.test https://web.test/", "421");
 
     // Only the backend's own certificate is valid for this name.

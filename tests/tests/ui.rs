@@ -185,7 +185,7 @@ fn page_works_in_chromium() {
     browser.wait_for(&["Your session has ended"]);
     assert_eq!(browser.errors, Vec::<String>::new());
 
-    // The policy is enforced, and this test would notice a violation.
+    // The content security policy is enforced, and this test would notice a violation.
     browser.evaluate("document.body.setAttribute('style', 'color: red')");
     wait_until("the violation is reported", || {
         browser.evaluate("0");

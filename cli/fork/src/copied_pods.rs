@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::source::{SourceCluster, is_ready};
 
-/// A younger pod that is not ready was probably still starting. It is simulated, so that its rollout finishes.
+/// An unready pod that is younger than this was probably still starting. It is simulated, so that its rollout finishes.
 const STARTUP_TIME: Duration = Duration::from_secs(60);
 
 struct CopiedPod {

@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct HostLoss {
     pub host: String,
     pub is_control_host: bool,
-    /// The worst first.
+    /// Sorted by severity, the worst outage first.
     pub outages: Vec<Outage>,
 }
 

@@ -39,10 +39,11 @@ use crate::egress::NoEgress;
 const ALLOCATION_RESOURCES: [&str; 4] = ["allocations", "clusterips", "nodeports", "podcidrs"];
 const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// For a snapshot of a stopped host, which does not record its flags.
+/// The fallback for a snapshot of a stopped host, which does not record the host's flags.
 const DEFAULT_POD_CIDR: &str = "10.244.0.0/16";
 const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
-/// The directory for keys on the in-memory disk. It cannot exist on the real one, where `Pki` would change its mode.
+/// The directory for keys on the in-memory disk. This path cannot exist on the real disk, where `Pki` would change its
+/// mode.
 pub(crate) const PKI_DIR: &str = "/proc/self/kactor-fork";
 
 pub struct SourceCluster {

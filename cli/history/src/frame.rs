@@ -65,7 +65,8 @@ impl BodyRef {
     }
 }
 
-/// One change. It has both versions, so that it is useful after all older changes are gone.
+/// One change. It holds the object both before and after the change, so that it is still useful after all older changes
+/// are gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ChangeRecord {
     pub revision: Revision,

@@ -105,7 +105,7 @@ impl History {
         visible_from: Revision,
         time: Timestamp,
     ) -> Result<ObjectResponse, Status> {
-        // Read first, so that the search finds any change that comes in between.
+        // Read the current object before searching, so that the search finds any change made between the two steps.
         let current = self.api.store().get(key);
         let matches =
             |it: &ChangeRecord| it.key == *key && it.time > time && it.revision >= visible_from;
@@ -161,7 +161,7 @@ impl History {
                 entries.retain(|it| it.change.revision >= visible_from);
                 objects.extend(self.sum_changes(&entries, &mut budget));
             }
-            // The node's mounts share this thread.
+            // Yield, because the node's mount operations also run on this thread.
             tokio::task::yield_now().await;
         }
         objects.reverse();

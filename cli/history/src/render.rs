@@ -49,7 +49,7 @@ pub(crate) fn unified_diff(before: Option<&Value>, after: Option<&Value>) -> Str
         let Some(mut object) = object.map(|it| displayed(it, previous)) else {
             return String::new();
         };
-        // It repeats the whole object on one line.
+        // The last-applied annotation repeats the whole object on one line.
         if remove_annotation(&mut object, LAST_APPLIED)
             && json::is_empty(meta::annotations(&object))
         {

@@ -9,7 +9,7 @@ pub enum HistoryOperation {
     Create,
     Update,
     Delete,
-    /// In a diff, the changes cancel out. In an undo, the object is left alone.
+    /// No operation. In a diff, the changes cancel out. In an undo, the object is left alone.
     #[default]
     None,
 }

@@ -18,7 +18,8 @@ use crate::frame::{ChangeRecord, Position, read_frames};
 const FORMAT_PREFIX: &str = "v1-";
 /// Each start of kactor begins a segment, so a crash loop must not be able to create them without limit.
 const SEGMENTS_MAX: usize = 1024;
-/// A segment holds at most this fraction of either limit, which is how much is removed at a time.
+/// The size and age limits are divided by this to get the limits of one segment. History is removed one segment at a
+/// time.
 const SEGMENTS_PER_LIMIT: u32 = 24;
 /// A search yields after this many frames, because Raft's checkpoints and the node share its thread.
 const FRAMES_PER_YIELD: usize = 32;
@@ -137,7 +138,7 @@ impl SegmentLog {
             freed += oldest.len;
         }
         if self.segments.is_empty() {
-            // An open file keeps its space.
+            // A deleted file occupies disk space until it is closed.
             self.active = None;
         }
         freed

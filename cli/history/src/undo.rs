@@ -122,7 +122,7 @@ impl UndoWriter<'_> {
         };
         let key = &write.key;
         match (key.group(), key.resource(), status.reason) {
-            // Its controller creates it as soon as the namespace exists.
+            // A controller creates the default ServiceAccount as soon as the namespace exists.
             ("", "serviceaccounts", StatusReason::AlreadyExists) if key.name() == "default" => {
                 self.send(write, merge, object.clone()).await
             }

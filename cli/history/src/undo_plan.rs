@@ -19,7 +19,7 @@ use crate::restore::{self, merge_patch_between, without_identity};
 use crate::segments::{MatchLimit, SegmentEntry};
 use crate::target::{authorize, display_name, is_namespace};
 
-/// Limits of one undo of a namespace. Repeating it restores the rest.
+/// Limits of one undo of a namespace. Repeating the undo restores the rest.
 const RESTORED_BYTES_MAX: usize = 32 << 20;
 const RESTORED_OBJECTS_MAX: usize = 5000;
 
@@ -113,7 +113,7 @@ fn select(entries: &[SegmentEntry], request: &UndoRequest, exists: bool) -> Resu
         Status::new(StatusReason::NotFound, message)
     })?;
     if entries[index].change.kind == ChangeKind::Create {
-        // The previous version is that of the deleted object that had the same name.
+        // For a recreated object, go back to the deletion of the earlier object with the same name.
         index = index.checked_sub(1).filter(|it| entries[*it].change.kind.is_deletion()).ok_or_else(|| {
             Status::bad_request(format!(
                 "{name} has no earlier version, because the change to undo created it; to remove it, use \

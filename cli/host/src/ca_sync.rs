@@ -2,8 +2,8 @@
 //!
 //! The fetch uses TLS on the API port, because a host that missed a rotation can no longer open a peer connection. Both
 //! ends must hold the host key that is registered for their names, so a CA's key is not enough to fetch or forge the
-//! CAs. A host fetches when it is told that it is behind, from control hosts that it is not connected to, and once
-//! after it has connected to one.
+//! CAs. A host fetches in three cases: when it is told that its copy is outdated, from control hosts with which it has
+//! no peer connection, and once after it has connected to a control host.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -52,7 +52,7 @@ pub(crate) trait LocalCas: Send + Sync {
     /// The version that is saved, and the CAs that this host trusts, in PEM.
     fn saved(&self) -> (u64, String);
 
-    /// The version that all components use, or why that is not the saved one.
+    /// The version that all components use, or an error that explains why they do not use the saved version.
     fn applied_version(&self) -> anyhow::Result<u64>;
 
     fn csrs(&self) -> Vec<String>;

@@ -88,7 +88,7 @@ impl HostConfig {
         self.node_ip.map_or(self.listen.ip(), |it| it.ipv4.into())
     }
 
-    /// The address from which the one that other hosts connect to is derived. If it is a wildcard, that is detected.
+    /// The address from which the advertised address is derived. If it is a wildcard, the advertised IP is detected.
     pub(crate) fn preferred_address(&self) -> SocketAddr {
         node_ip::narrow_wildcard(self.listen, self.node_ip)
     }

@@ -36,7 +36,7 @@ pub fn init(filter: EnvFilter, format: LogFormat, exports_traces: bool) {
         tracing_subscriber::fmt::layer()
             .fmt_fields(EscapedFields)
             .with_writer(std::io::stderr)
-            // The report of a failed write, as on a full disk, would fail too and panic.
+            // If a log write fails, for example on a full disk, printing that error would also fail and cause a panic.
             .log_internal_errors(false)
             .with_ansi(std::io::stderr().is_terminal())
     });

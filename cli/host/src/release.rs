@@ -5,10 +5,11 @@ use std::time::Duration;
 use kactor_gateway::pki::CERTIFICATE_LIFETIME;
 use kactor_state::FEATURE_LEVEL_MAX;
 
-/// Set for a binary that is on trial during an upgrade. It holds the highest feature level of the installed binary.
+/// Set during an upgrade's trial run, in which the new binary runs before it is installed. It holds the highest feature
+/// level of the installed binary.
 pub const TRIAL_VARIABLE: &str = "KACTOR_UPGRADE_TRIAL";
 
-/// `None` unless this process is on trial.
+/// `None` unless this process is an upgrade's trial run.
 pub fn trial_feature_level() -> Option<u32> {
     std::env::var(TRIAL_VARIABLE).ok()?.parse().ok()
 }

@@ -124,7 +124,8 @@ fn suggest(parser: &mut Command, key: &str) -> String {
     if let Some((_, hint)) = K3S_HINTS.iter().find(|it| it.0 == key) {
         return (*hint).to_owned();
     }
-    // Only a wrong name makes clap suggest a flag. The suffix also covers `--runtime` and `node_name`.
+    // clap suggests a flag only for an unknown name. Appending `_` makes the name unknown, so that keys such as
+    // `--runtime` and `node_name`, which normalize to valid flags, also get a suggestion.
     let misspelled = format!("--{}_", key.trim_start_matches('-').replace('_', "-").to_lowercase());
     let error = parser.try_get_matches_from_mut(["up", &misspelled]).err();
     match error.as_ref().and_then(|it| it.get(ContextKind::SuggestedArg)) {

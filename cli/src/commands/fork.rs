@@ -92,7 +92,7 @@ async fn serve(
         reason = fork.wait_for_failure() => Err(anyhow!("fatal error: {reason}")),
     };
     fork.stop().await;
-    // Another fork may have taken the file over.
+    // Another fork may have overwritten the file.
     let is_unchanged =
         |file: &&Path| std::fs::read_to_string(file).is_ok_and(|it| it == kubeconfig);
     if let Some(file) = args.write_kubeconfig.as_deref().filter(is_unchanged) {

@@ -102,8 +102,8 @@ impl RotationClient {
         Ok(n_rewritten)
     }
 
-    /// Waits until the other control hosts can verify the new key's tokens. One that is down gets the key with the rest
-    /// of the log, so it does not block the rotation.
+    /// Waits until the other control hosts can verify the new key's tokens. A host that is down gets the key with the
+    /// rest of the log, so it does not block the rotation.
     async fn wait_for_replicas(&self, revision: u64) -> anyhow::Result<()> {
         let status = self.api.status().await?;
         let others = status.hosts().iter().filter(|it| {

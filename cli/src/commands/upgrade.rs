@@ -1,7 +1,7 @@
 //! `kactor upgrade`: verifies a new binary on all hosts, then restarts them with it one at a time.
 //!
-//! The command keeps no state. A host that it does not confirm returns to its old binary by itself, and running the
-//! command again skips the hosts that already have the new one.
+//! The command keeps no state. A host whose trial run the command does not confirm returns to its old binary by itself,
+//! and running the command again skips the hosts that already have the new one.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -48,7 +48,7 @@ pub fn run(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
         let targets = select_hosts(&rollout, args, &binaries).await.context(NOTHING_CHANGED)?;
         let result = upgrade(&rollout, &targets, args.dry_run).await;
         for (host, _) in targets.iter().filter(|_| result.is_err() || args.dry_run) {
-            // A host that misses this deletes the file at its next start.
+            // A host that misses this request deletes the staged binary at its next start.
             let discard = UpgradeRequest::Discard { id: rollout.id };
             let _ = rollout.client.send_once(&host.name, &discard).await;
         }

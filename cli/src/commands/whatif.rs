@@ -15,7 +15,7 @@ use crate::print::{self, table};
 
 mod manifests;
 
-/// Longer than a simulation and a webhook call at its end.
+/// Long enough for a simulation, plus a webhook call that starts just before the simulation ends.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Exits with 1 unless the API accepts all objects.

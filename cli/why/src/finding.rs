@@ -9,7 +9,7 @@ use crate::object;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum HealthVerdict {
     Healthy,
-    /// The objects that would tell could not be read.
+    /// The objects that are needed for a diagnosis could not be read.
     Unknown,
     /// Work is in progress, or was suspended on purpose.
     Waiting,
@@ -22,7 +22,7 @@ pub struct Finding {
     pub cause: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
-    /// The objects from the one that was asked about to the one that has the cause.
+    /// The chain of objects that leads from the queried object to the object with the root cause.
     pub chain: Vec<ChainLink>,
 }
 

@@ -1,4 +1,4 @@
-//! A measured figure with its peer's and its goal, and the table of all figures.
+//! A measured figure with its goal and the value for the peer (Kubernetes or etcd), and the table of all figures.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl Figure {
         Self { peer, ..self }
     }
 
-    /// How many times as good as the peer kactor is.
+    /// The factor by which kactor outperforms the peer; below 1 if kactor is worse.
     pub fn ratio(&self) -> Option<f64> {
         let ratio = self.value / self.peer?;
         ratio.is_normal().then(|| if self.unit == Unit::PerSecond { ratio } else { ratio.recip() })

@@ -25,7 +25,8 @@ int main(int argc, char **argv) {{
     run_compiler(path, &[], &source);
 }
 
-/// Compiles a library for `LD_PRELOAD` that ends any kactor that starts on trial while the file `switch` exists.
+/// Compiles a library for `LD_PRELOAD` that makes kactor exit at the start of an upgrade's trial run if the file
+/// `switch` exists.
 pub fn compile_trial_crash(path: &Path, switch: &Path) {
     let source = format!(
         r#"#include <stdlib.h>

@@ -126,7 +126,7 @@ impl Kubectl {
         let version = binary.file_name().map(|it| it.to_string_lossy().into_owned());
         let name = format!("{}-{user}-{namespace}", version.unwrap_or_default());
         let kubeconfig = dir.join(format!("{name}.json"));
-        // Replace the file atomically: a kubectl of an equal client may be reading it.
+        // Replace the file atomically: a kubectl process of another client for the same server may be reading it.
         let file = tempfile::NamedTempFile::new_in(dir).expect("failed to create a temporary file");
         std::fs::write(file.path(), config.to_string()).expect("the kubeconfig can be written");
         file.persist(&kubeconfig).expect("the kubeconfig can be replaced");

@@ -87,7 +87,7 @@ impl S3Server {
         });
     }
 
-    /// Sends a request without a body that curl signs, and returns the response body.
+    /// Uses curl to sign and send a request without a body, and returns the response body.
     pub fn curl(&self, method: &str, key: &str) -> Result<Vec<u8>, String> {
         let mut command = Command::new("curl");
         command.args(["-sSf", "--noproxy", "*", "--max-time", "30", "-X", method]);

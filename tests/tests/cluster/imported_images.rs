@@ -55,7 +55,7 @@ fn imported_image_reaches_other_hosts() {
         kubectl.wait_for(&["logs", name], |it| it.trim() == source);
     }
     wait_for_status("absent", "connection refused");
-    // Only hosts may read the registry, not even an administrator.
+    // Only hosts may read the registry; even an administrator is denied.
     let path = format!("/kactor/v1/registry/imported/manifests/1?image={REGISTRY}/host-1:1");
     kubectl.wait_for_failure(&["get", "--raw", &path], "NotFound");
 }

@@ -79,7 +79,7 @@ fn loses_no_write_and_restarts_no_container() {
     write_checksums(&next);
     let load = Workload::start(&hosts, CLIENTS);
 
-    // A released version without `kactor upgrade` takes the manual steps.
+    // A released version without `kactor upgrade` is upgraded manually.
     for index in [1, 2, 0] {
         load.wait_for_writes(100);
         let host = hosts.host(index);

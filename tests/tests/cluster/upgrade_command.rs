@@ -19,7 +19,7 @@ fn run_ok(command: &mut Command) -> String {
     result.stdout
 }
 
-/// Copies in another process, because a file that this one has had open for writing may be too busy to execute.
+/// Copies the binary in a child process. If this process wrote the file, executing it could fail with ETXTBSY.
 pub(super) fn install(from: &Path, to: &Path) {
     run_ok(Command::new("install").args(["-D", "-m", "755"]).arg(from).arg(to));
 }
@@ -38,7 +38,8 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
     process::run(Command::new("cmp").arg(a).arg(b), "").is_ok()
 }
 
-/// Creates a version of kactor that supports a higher feature level: it looks for the limit under another name.
+/// Creates a version of kactor that supports a higher feature level. It renames `LEVEL_VARIABLE` inside a copy of the
+/// binary, so that the copy ignores the limit set by the test.
 fn create_new_version(old: &Path, path: &Path) {
     install(old, path);
     let file = fs::File::options().write(true).open(path).unwrap();

@@ -31,7 +31,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause while the test waits for something else, such as an election or a certificate's renewal.
 const BACKGROUND_REQUEST_INTERVAL: Duration = Duration::from_millis(120);
 /// How long the clients keep the full rate after the test has checked their progress. Tests inject a fault right after
-/// such a check, so the fault meets the full load.
+/// such a check, so the fault occurs under full load.
 const FULL_RATE_TIME: Duration = Duration::from_millis(1500);
 
 /// The history recorded by all clients.

@@ -1,4 +1,4 @@
-//! `kactor rotate ca` on three control hosts and two workers, of which one each is offline meanwhile.
+//! `kactor rotate ca` on three control hosts and two workers, while one control host and one worker are offline.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::backup::{SECRETS, assert_fails, assert_secret, send, stdout_of, try_s
 
 const REVOKE: [&str; 3] = ["rotate", "ca", "--revoke-old"];
 
-/// Copies the admin kubeconfig, as a user would who works on another machine.
+/// Copies the admin kubeconfig, as a user on another machine would.
 pub fn copy_kubeconfig(host: &TestCluster) -> PathBuf {
     let copy = host.dir().join("old.kubeconfig");
     fs::copy(host.kubeconfig(), &copy).unwrap();

@@ -55,7 +55,7 @@ async fn start(env: &Env, dir: &Path) -> Replica {
     Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await.unwrap()
 }
 
-/// Appends an entry that cannot be applied to a stopped host's log, and returns its index.
+/// Appends to a stopped host's log an entry that no replica can apply, and returns the entry's index.
 async fn append_unappliable_entry(env: &Env, dir: &Path) -> u64 {
     let replica = start(env, dir).await;
     replica.checkpoint().await.unwrap();

@@ -75,7 +75,7 @@ struct LoadState {
     failures: Mutex<Vec<String>>,
 }
 
-/// In each round, every host gets a DNS query, a request on a new connection and one on a kept connection.
+/// In each round, every host gets a DNS query, a request on a new connection and one on a keep-alive connection.
 pub struct Load {
     state: Arc<LoadState>,
     thread: Option<JoinHandle<()>>,

@@ -72,7 +72,8 @@ impl FirewallFixture {
     /// Waits until `doctor` and the Node's condition report a problem, and returns the command that they suggest.
     fn suggested_command(&self) -> String {
         self.wait_for_condition("True");
-        // If the firewall is replaced while kactor adds its rules, the first problem is that write, without a command.
+        // If the firewall is replaced while kactor adds its rules, the condition first reports that failed write, which
+        // suggests no command.
         let path = format!("jsonpath={{{CONDITION}.message}}");
         let get_message = ["get", "node", "host-1", "-o", &path];
         let message = self.kubectl.wait_for(&get_message, |it| it.contains("; run `"));

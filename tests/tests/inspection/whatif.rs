@@ -55,7 +55,7 @@ fn predicts_new_pods_drain_and_rollout_without_changes() {
         assert!(!result.is_ok() && result.stderr.contains(error), "{}", result.combined());
     }
 
-    // With room in the budget, a pod is evicted once the replacement of the last one runs.
+    // Once the PodDisruptionBudget allows it, each pod is evicted when the previous pod's replacement is running.
     kubectl.ok(&["patch", "pdb/web", "-p", r#"{"spec": {"minAvailable": 1}}"#]);
     let pinned = json!({"spec": {"nodeName": node}}).to_string();
     kubectl.ok(&["run", "bare", "--image=c", "--overrides", &pinned]);

@@ -98,7 +98,8 @@ fn agrees_with_kubectl_apply() {
         assert!(placed.contains(pod), "{pod}: {placed}");
     }
 
-    // This is only predicted, because the real API waits just 2 s for a new namespace's default service account.
+    // This manifest is only simulated and not applied, because the real API waits just 2 s for a new namespace's
+    // default service account.
     let with_default_account = file(&SHOP.replace("serviceAccountName: early, ", ""));
     let (code, prediction) = whatif(&cluster, &["-f", &with_default_account]);
     assert_eq!((code, placed_pods(&prediction).len()), (0, 3), "{prediction:#}");

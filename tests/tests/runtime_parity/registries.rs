@@ -111,7 +111,7 @@ fn pulls_through_mirrors_with_tls_settings_and_node_credentials() {
     mutual_tls["clientcas"] = json!([dir.join("client.crt")]);
     let reserved = [(); 5].map(|()| ReservedPort::reserve());
     let ports @ [plain, basic, mutual, trusted, _] = reserved.each_ref().map(|it| it.number);
-    // They share one storage directory.
+    // The registries share one storage directory.
     let _registries = [
         start_registry(&dir, plain, None, None),
         start_registry(&dir, basic, Some(&auth), None),
@@ -136,7 +136,7 @@ fn pulls_through_mirrors_with_tls_settings_and_node_credentials() {
         (format!("127.0.0.1:{basic}/app"), running),
         (format!("localhost:{basic}/app"), running),
         ("wrong-name.invalid/app".to_owned(), "certificate is not trusted"),
-        // The credentials in config.json are for images of that registry, not for it as a mirror.
+        // The credentials in config.json apply to that registry's own images, not when it serves as a mirror.
         ("no-password.invalid/app".to_owned(), "pull access denied"),
         ("mirrored.invalid/team/absent".to_owned(), "tried before: mirror http://127.0.0.1"),
     ];

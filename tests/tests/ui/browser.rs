@@ -14,15 +14,15 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(180);
-/// Chromium reads commands from descriptor 3 and writes to descriptor 4. It can resolve no name.
+/// Chromium reads commands from descriptor 3 and writes to descriptor 4. DNS resolution is disabled.
 const START: &str = r#"exec chromium --headless --no-sandbox --disable-gpu --disable-dev-shm-usage --no-first-run \
     --disable-background-networking --disable-component-update --disable-extensions --disable-breakpad \
     --no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' --ignore-certificate-errors \
     --window-size=1280,800 --remote-debugging-pipe --user-data-dir="$HOME" about:blank 3<&0 4>&1 </dev/null >&2"#;
 
 /// Moves this thread and its future children into a network namespace. Chromium aborts its requests whenever an address
-/// of the machine changes, which the container tests cause. Without the privilege for this, those do not run either.
-/// Reports a skip and returns false if `ip` is needed and not installed.
+/// of the machine changes, which the container tests cause. Without the privilege to create a namespace, those tests do
+/// not run either. Reports a skip and returns false if `ip` is needed and not installed.
 pub fn isolate_network() -> bool {
     if unshare(CloneFlags::CLONE_NEWNET).is_ok() {
         let Ok(status) = Command::new("ip").args(["link", "set", "lo", "up"]).status() else {

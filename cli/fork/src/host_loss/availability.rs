@@ -25,7 +25,7 @@ struct PodSetAvailability {
     /// The pods that were ready on the lost host, or were preempted later.
     lost: Vec<Value>,
     n_ready_min: usize,
-    /// The second at which a pod was ready again, and at which all were.
+    /// The seconds after the host's loss at which the first pod, and then all pods, were ready again.
     up_at: Option<u64>,
     recovered_at: Option<u64>,
     /// The second at which the group first lost a pod.
@@ -98,7 +98,7 @@ impl<'a> Availability<'a> {
         availability
     }
 
-    /// Returns `None` for a pod that belongs to its node, and is not needed without it.
+    /// Returns `None` for DaemonSet pods and mirror pods, which are not needed once their node is gone.
     fn workload_of(&self, pod: &Value) -> Option<String> {
         let Some(owner) = controller_name(pod) else { return Some(name_of(pod)) };
         let belongs_to_node = owner.starts_with("daemonset/") || owner.starts_with("node/");
@@ -147,7 +147,7 @@ impl<'a> Availability<'a> {
         }
     }
 
-    /// Whether every outage has ended. That of a Service ends once it has only working endpoints.
+    /// Whether every outage has ended. A Service's outage ends once the Service has only working endpoints.
     pub fn has_recovered(&self) -> bool {
         let mut affected = self.groups.iter().filter(|it| !it.1.lost.is_empty());
         affected.all(|(name, it)| match name.starts_with(SERVICE_PREFIX) {

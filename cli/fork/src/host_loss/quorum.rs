@@ -8,7 +8,7 @@ use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
 use super::outage::{Impact, Outage};
 use crate::source::SourceCluster;
 
-/// The limit of the membership policy, which also keeps the number of voters odd.
+/// The maximum number of voters under the membership policy, which also keeps the number of voters odd.
 const VOTERS_MAX: usize = 5;
 
 pub(super) struct Quorum {
@@ -45,7 +45,7 @@ impl Quorum {
         self.control_hosts.iter().any(|it| it == host)
     }
 
-    /// A snapshot does not record which hosts vote, so this assumes the worst: those that are down do.
+    /// A snapshot does not record which hosts vote, so this assumes the worst case: the hosts that are down are voters.
     pub fn outage_without(&self, host: &str) -> Option<Outage> {
         if !self.is_control_host(host) {
             return None;

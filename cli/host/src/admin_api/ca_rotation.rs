@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CaRotationProgress {
-    /// If not, the request must be repeated.
+    /// Whether the requested operation is complete. If not, the request must be repeated.
     pub is_done: bool,
     /// The connected hosts that do not use the current CAs yet, each with the reason.
     pub waiting_for: BTreeMap<String, String>,

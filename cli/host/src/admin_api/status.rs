@@ -146,7 +146,7 @@ pub struct ApiProxyStatus {
 #[serde(default)]
 pub struct FeatureLevel {
     pub cluster: u32,
-    /// What a higher level is waiting for, if any host supports one.
+    /// What blocks raising the feature level, if any host supports a higher level.
     #[serde(rename = "waits")]
     pub blocked_by: Option<String>,
 }

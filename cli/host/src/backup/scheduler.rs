@@ -29,7 +29,7 @@ use crate::replica::snapshot::{encode_snapshot, host_flags};
 
 /// How long to wait for the leader to confirm that the store is current.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may be set.
+/// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
 const FREE_BYTES_MIN: u64 = 256 << 20;

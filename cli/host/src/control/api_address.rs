@@ -1,9 +1,9 @@
 //! One address for the API of all control hosts: the load balancer address of the Service `kube-system/kactor-api`.
 //!
-//! An administrator creates that Service without a selector. Every control host adds its addresses to the API's
-//! certificate, and the leader gives it the endpoints of the `kubernetes` Service. This reads the local store, so the
-//! certificate is also right while there is no quorum. For an IPv6 address, the endpoints are the IPv6 addresses of the
-//! same hosts' Nodes, where each host then listens too.
+//! An administrator creates that Service without a selector. Every control host adds the Service's addresses to the
+//! API's certificate, and the leader gives the Service the endpoints of the `kubernetes` Service. This reads the local
+//! store, so the certificate is also right while there is no quorum. For an IPv6 address, the endpoints are the IPv6
+//! addresses of the same hosts' Nodes, where each host then listens too.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -26,7 +26,7 @@ const SERVICE: &str = "kactor-api";
 const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each address makes every handshake larger.
+/// Maximum number of load balancer addresses in the certificate; each one makes every handshake larger.
 const ADDRESSES_MAX: usize = 8;
 
 pub(super) struct ApiAddress {
@@ -93,7 +93,7 @@ fn read(store: &Store, kind: (&str, &str), namespace: &str, name: &str) -> Optio
     Some(object)
 }
 
-/// A Service with a selector belongs to something else.
+/// A Service with a selector routes to pods, so it is not used for the API.
 fn is_usable(service: &Value) -> bool {
     let has_selector = service["spec"]["selector"].as_object().is_some_and(|it| !it.is_empty());
     service["spec"]["type"] == "LoadBalancer"

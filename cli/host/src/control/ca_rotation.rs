@@ -1,8 +1,8 @@
 //! Serves `kactor rotate ca`: moves the cluster through the phases of `CaSet`.
 //!
 //! Each change is one conditional write of the CA record, which holds no private key. The next change is made only when
-//! all connected hosts use the last one, so any control host can continue after a crash. A host that is offline fetches
-//! the result when it returns (`ca_sync.rs`).
+//! all connected hosts have applied the previous change, so any control host can continue after a crash. A host that is
+//! offline fetches the result when it returns (`ca_sync.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -201,7 +201,7 @@ impl CaRotation {
         reply.unwrap_or_else(|it| CaSyncStatus { version: 0, last_error: Some(it.to_string()) })
     }
 
-    /// A new key must be as durable as the store.
+    /// Whether a quorum remains without `hosts`. A new CA key must reach a quorum to be as durable as the store.
     fn has_quorum_without(&self, hosts: &[String]) -> bool {
         let members = self.members.state();
         members.voters.iter().all(|voters| {

@@ -13,7 +13,7 @@ use kactor_runtime::env::{Env, Executor};
 
 use crate::open_files;
 
-/// For the requests in flight when the address is no longer needed.
+/// How long in-flight requests may take to finish when the address is no longer needed.
 const CLOSE_GRACE: Duration = Duration::from_secs(5);
 
 /// The TLS configuration of the API's main listener, which follows the cluster's CAs.

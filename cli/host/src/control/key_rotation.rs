@@ -21,8 +21,8 @@ pub(super) async fn rotate_key(
     api.env().run_on(Executor::Blocking, work).await
 }
 
-/// An older kactor would fail to decrypt Secrets and would accept revoked tokens. From this level on, it can neither
-/// start nor join.
+/// An older kactor would fail to decrypt Secrets and would accept revoked tokens. Once the cluster has the required
+/// feature level, such a version can neither start nor join.
 pub(super) fn check_feature_level(records: &ClusterRecords) -> Result<(), Status> {
     if records.store().shared_state().read().feature_level() >= LEVEL_ROTATED_KEYS {
         return Ok(());

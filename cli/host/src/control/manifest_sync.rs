@@ -228,13 +228,14 @@ impl ManifestSync {
         self.client.apply(id.to_resource(version), body).await
     }
 
-    /// Deletes the objects in `pruning`, and returns a message for each failure. A Namespace or CRD stays there while
-    /// a manifest defines an object in it.
+    /// Deletes the objects in `pruning`, and returns a message for each failure. A Namespace or CRD stays in `pruning`
+    /// while a manifest defines an object in it.
     async fn prune(&self, inventory: &mut Inventory) -> anyhow::Result<Vec<String>> {
         if inventory.pruning.is_empty() {
             return Ok(Vec::new());
         }
-        // This host's removals are already stored, so of two hosts that remove a file at once, at least one sees both.
+        // This host's removals are already stored, so if two hosts remove a file at the same time, at least one of them
+        // sees both removals.
         let mut defined_elsewhere = BTreeSet::new();
         let hosts = self.records.hosts();
         for (host, record) in hosts.iter() {

@@ -283,7 +283,7 @@ impl HostRecordSync {
     fn save_ca(&self, ca_pem: &str) -> anyhow::Result<()> {
         let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
         ca_pem.clone_into(&mut identity.ca);
-        // Without hosts, `update` has yet to write the file.
+        // If no hosts are known yet, `update` writes the file later.
         if identity.hosts.is_empty() { Ok(()) } else { identity.write(&self.dir) }
     }
 

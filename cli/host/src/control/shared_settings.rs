@@ -17,7 +17,7 @@ use serde_json::{Map, Value, json};
 use super::internal_client::InternalClient;
 use crate::admin_api::settings::{Setting, SettingSource};
 
-/// The host's name follows.
+/// The annotation's key is this prefix followed by the host's name.
 const ANNOTATION_PREFIX: &str = "settings.kactor.dev/";
 const FORMAT: u32 = 1;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -26,7 +26,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 #[serde(rename_all = "camelCase")]
 struct PublishedSettings {
     format: u32,
-    /// The start time in the host's record. It differs once the host runs a version that does not publish its settings.
+    /// The host's start time when it published these settings. It no longer matches the host record after the host
+    /// restarts with a version that does not publish its settings.
     started_at: u64,
     values: BTreeMap<String, String>,
 }

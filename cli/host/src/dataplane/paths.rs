@@ -69,7 +69,8 @@ impl DataplanePaths {
         Ok(std::fs::metadata(self.data_dir.join("kactor.lock"))?.ino())
     }
 
-    /// A failure is reported when a file is written. This never recreates a data directory that was deleted.
+    /// Errors are ignored here, because they are reported when a file is written. This never recreates a data directory
+    /// that was deleted.
     pub fn create_state_dir(&self) {
         let _ = DirBuilder::new().mode(0o700).create(&self.state_dir);
     }

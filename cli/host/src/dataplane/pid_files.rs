@@ -30,7 +30,7 @@ impl PidFile {
         Ok(Self { _lock: lock(&path)?, path })
     }
 
-    /// A purge removes the file.
+    /// Whether the PID file still exists. `down --purge` removes it.
     pub fn exists(&self) -> bool {
         self.path.exists()
     }

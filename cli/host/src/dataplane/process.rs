@@ -175,7 +175,7 @@ impl DataplaneProcess {
             DataplaneExit::Removed if self.paths.data_dir_inode().is_err() => {
                 self.paths.remove_run_dir()?;
             }
-            // That kactor would neither update the files nor purge them.
+            // The older kactor would neither update the files nor purge them.
             DataplaneExit::RolledBack => self.paths.remove_all()?,
             DataplaneExit::Removed | DataplaneExit::Unused => {}
         }

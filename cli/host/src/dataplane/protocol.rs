@@ -72,7 +72,7 @@ impl ControlConnection {
         UnixStream::connect(socket).await.map(Self::new)
     }
 
-    /// For file descriptors, which must be received before anything else is read.
+    /// Returns the raw stream for passing file descriptors, which must be received before anything else is read.
     pub fn stream(&self) -> &UnixStream {
         self.0.get_ref()
     }

@@ -19,7 +19,7 @@ use super::protocol::MESSAGE_BYTES_MAX;
 use crate::data_dir::stored_file::write_private;
 
 pub trait SavedState: Serialize + DeserializeOwned {
-    /// For messages.
+    /// The name of this state in log and error messages.
     const NAME: &str;
     /// The latest format.
     const FORMAT: u32;
@@ -53,7 +53,7 @@ fn try_decode<T: SavedState>(text: &str) -> anyhow::Result<T> {
     Ok(serde_json::from_str(envelope.state.get())?)
 }
 
-/// Logs a failure.
+/// On failure, logs a warning and returns `None`.
 pub fn decode<T: SavedState>(text: &str) -> Option<T> {
     let log = |error: &anyhow::Error| {
         tracing::warn!(
@@ -65,7 +65,7 @@ pub fn decode<T: SavedState>(text: &str) -> Option<T> {
     try_decode(text).inspect_err(log).ok()
 }
 
-/// Logs a failure.
+/// On failure, logs a warning and returns `None`.
 pub fn read<T: SavedState>(path: &Path) -> Option<T> {
     let mut text = String::new();
     match File::open(path).and_then(|it| it.take(MESSAGE_BYTES_MAX).read_to_string(&mut text)) {

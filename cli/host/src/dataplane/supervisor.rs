@@ -1,8 +1,8 @@
 //! The part of `kactor up` that keeps the dataplane process running and sends it the zone and the ingress
 //! configuration.
 //!
-//! Neither is sent until this host knows the cluster's current state, so a host that starts without a quorum leaves the
-//! process with what it has.
+//! Neither is sent until this host knows the cluster's current state, so a host that starts without a quorum lets the
+//! process keep serving its existing zone and configuration.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -137,7 +137,8 @@ impl Supervisor {
         }
     }
 
-    /// Connects to a process that runs this executable, and starts one if needed. That replaces any other process.
+    /// Connects to a process that runs this executable, and starts one if needed. A newly started process replaces any
+    /// other dataplane process.
     async fn connect_or_start(&self) -> anyhow::Result<ControlConnection> {
         let executable = executable_id().context("failed to identify the executable")?;
         if let Some((connection, identity)) = self.connect().await
@@ -167,7 +168,7 @@ impl Supervisor {
                 bail!("the process exited during startup");
             }
             if self.env.monotonic() > deadline {
-                // Otherwise every attempt would leave a process that waits for this one.
+                // Kill the stuck process, or every retry would leave behind another process that waits for it.
                 let _ = kill(pid, Signal::SIGKILL);
                 bail!("the process did not start within {} s", START_TIMEOUT.as_secs());
             }
@@ -207,7 +208,8 @@ impl Supervisor {
             let status: ProcessStatus = self.request(&mut connection, &request).await?;
             network.set_dns_problem(status.dns_error.clone());
             self.state.send_replace(ProcessState::Running { status, ingress_generation });
-            // The controller waits for each configuration, so the zone is never starved.
+            // Ingress updates have priority but cannot starve DNS zone updates, because the ingress controller waits
+            // until each configuration is applied.
             let changed = async {
                 let changed = desired.wait_for(|it| it.generation > ingress_generation).await;
                 changed.expect("`self` has the sender").clone()

@@ -18,7 +18,7 @@ use serde::Deserialize;
 
 use super::{read_text, read_yaml, to_io_error};
 
-/// A map that may be left empty, and whose entries may be too.
+/// A map in which both the map itself and each value may be null.
 type Section<T> = Option<BTreeMap<String, Option<T>>>;
 
 #[derive(Default, Deserialize)]

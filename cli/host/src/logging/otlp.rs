@@ -46,7 +46,7 @@ struct SpanRecorder {
 
 #[derive(Default)]
 struct SpanQueue {
-    /// Their times are monotonic until they are exported.
+    /// The spans' timestamps use the monotonic clock, and are converted to wall-clock time on export.
     spans: Vec<Span>,
     n_dropped: usize,
 }

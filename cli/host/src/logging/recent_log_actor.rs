@@ -1,5 +1,5 @@
-//! The actor `log`, on every host. Its state is the host's recent log, which inspection carries to other hosts even
-//! without a quorum.
+//! The actor `log`, on every host. Its state is the host's recent log, which other hosts can read with an inspection
+//! query even without a quorum.
 
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;

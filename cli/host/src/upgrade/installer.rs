@@ -26,7 +26,8 @@ use crate::release;
 
 /// The hidden command that parses the arguments after it and prints a [`BinaryInfo`]. Older versions call it.
 pub const CHECK_COMMAND: &str = "upgrade-check";
-/// Set for the process that follows a failed trial. It holds the reason, even if the disk is full.
+/// Set for the process that starts after a failed trial run. It holds the reason for the failure; unlike a file, a
+/// variable also works on a full disk.
 pub const FAILURE_VARIABLE: &str = "KACTOR_UPGRADE_FAILURE";
 /// The file in the data directory with the binary that ran before the last trial.
 pub const PREVIOUS_BINARY: &str = "previous-binary";
@@ -235,7 +236,7 @@ impl Installer {
         };
         remove_if_exists(&paths.staged).with_context(unwritable)?;
         self.check_free_space(paths.directory(), size_bytes)?;
-        // It becomes executable only once its checksum is known to be correct.
+        // The staged file becomes executable only once its checksum is known to be correct.
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&paths.staged);
         file.with_context(unwritable)?;
         self.state().staged = Some(StagedBinary { id, size_bytes, is_verified: false });

@@ -69,7 +69,8 @@ impl LocalCas for WorkerCas {
         };
         let (cert, key) = (host.certificate.clone(), self.renewal.key.clone());
         let pems = PemCredentials { cert, key, ca: ca_set.trusted().concat() };
-        // These two write nothing, so a host with a full disk still stays connected and rejects a revoked CA.
+        // These two calls write nothing to disk, so a host with a full disk still stays connected and rejects a revoked
+        // CA.
         self.kubelet_clients.set_ca(&pems.ca)?;
         self.renewal.transport.set_credentials(&pems)?;
         self.save_trusted(&pems.ca)?;

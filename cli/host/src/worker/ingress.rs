@@ -1,6 +1,7 @@
 //! Serves Ingresses on a worker: polls its control host for the configuration, and passes it to the proxy.
 //!
-//! The control host decides whether this worker may serve. While none responds, the proxy keeps what it has.
+//! The control host decides whether this worker may serve. While no control host responds, the proxy keeps its current
+//! configuration.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,9 +24,10 @@ use crate::admin_api::INGRESS_POLL_RESOURCE;
 const REPLY_TIMEOUT: Duration = WORKER_POLL_TIMEOUT.saturating_mul(3);
 const POLL_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// How often a worker without the label checks whether it has got it.
+/// How often a worker without the ingress label checks whether the label has been added.
 const DENIED_DELAY: Duration = Duration::from_secs(5);
-/// An older control host records each poll as a rejected API request.
+/// The poll delay if the control host is too old to support polls. It is long because such a host records each poll as
+/// a rejected API request.
 const UNSUPPORTED_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) struct IngressPoller {

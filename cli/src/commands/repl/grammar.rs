@@ -8,8 +8,8 @@ use clap::{Command, CommandFactory, Subcommand};
 
 use crate::flags::{Cli, ConnectArgs, InspectCommand, OutputFormat};
 
-/// The read-only commands other than the `InspectCommand`s, with their subcommands. A test fails if a command is neither
-/// here nor in its list of the other commands.
+/// The read-only commands other than the `InspectCommand`s, with their subcommands. A test fails if a command is
+/// neither here nor in the test's `OTHER_COMMANDS`.
 const READ_COMMANDS: &[&str] = &[
     "config",
     "diff",

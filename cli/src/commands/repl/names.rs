@@ -72,7 +72,7 @@ impl ClusterNames {
 }
 
 impl NameSource for ClusterNames {
-    /// Returns nothing after an error. The command reports it when it is run.
+    /// Returns no names after an error. The user sees the error when running the completed command.
     fn names(&mut self, query: NameQuery) -> Vec<String> {
         let now = self.env.monotonic();
         self.cache.retain(|_, it| it.1 > now);

@@ -83,7 +83,7 @@ pub(super) fn reduce_object(object: &Value) -> Value {
     let mut reduced = pick(object, &["status"]);
     if object.get("involvedObject").is_some() {
         reduced = pick(object, EVENT_FIELDS);
-        // A container that fails to start has this reason, as has a failed pull.
+        // A failed container start and a failed image pull have the same reason, so the message must distinguish them.
         let is_pull = object["message"].as_str().is_some_and(|it| it.starts_with("Failed to pull"));
         redact_message(&mut reduced, |reason| {
             QUOTING_REASONS.contains(&reason) || (reason == "Failed" && !is_pull)

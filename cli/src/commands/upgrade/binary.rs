@@ -11,7 +11,7 @@ use kactor_protocol::upgrade::BINARY_BYTES_MAX;
 
 const CHECKSUMS_FILE: &str = "SHA256SUMS";
 
-/// It is held in memory, so that the bytes that are sent are those that were verified.
+/// A new binary. It is held in memory, so that the bytes that are sent are those that were verified.
 pub(super) struct NewBinary {
     pub content: Bytes,
     pub sha256: String,
@@ -48,7 +48,7 @@ impl NewBinary {
     }
 }
 
-/// Names are ignored, so that a binary may be renamed.
+/// File names in the checksum file are ignored, so that a binary may be renamed.
 fn lists_checksum(checksums: &str, sha256: &str) -> bool {
     let mut listed = checksums.split(['\r', '\n']).filter_map(|it| it.split_whitespace().next());
     listed.any(|it| it.eq_ignore_ascii_case(sha256))

@@ -22,7 +22,8 @@ pub(super) fn voters(cluster: &ControlStatus) -> Vec<&str> {
     voters.map(|it| it.name.as_str()).collect()
 }
 
-/// Fails if restarting `host` would lose a quorum that could be kept. With fewer than three voters, none can be.
+/// Fails if restarting `host` would lose the quorum. With fewer than three voters that is unavoidable, so the check
+/// only requires all other voters to be ready.
 pub(super) fn check_quorum(voters: &[&str], unready: &[&str], host: &str) -> anyhow::Result<()> {
     let is_available = |it: &&&str| **it != host && !unready.contains(*it);
     let n_needed = (voters.len() / 2 + 1).min(voters.len().saturating_sub(1));

@@ -90,7 +90,7 @@ impl Rollout {
         client
             .retry(self.timeout().max(RETRY_TIMEOUT), async || self.check_quorum(name).await)
             .await?;
-        // When the host became healthy, and whether that was on trial.
+        // When the host became healthy, and whether that was during the trial run.
         let mut healthy_since: Option<(Duration, bool)> = None;
         let mut last_problem = String::new();
         let step = async || {
@@ -142,11 +142,11 @@ impl Rollout {
     pub async fn check_quorum(&self, host: &str) -> Result<(), UpgradeRequestError> {
         let cluster = self.client.cluster().await?;
         let (voters, mut unready) = (plan::voters(&cluster), Vec::new());
-        // A voter that is too old to report its readiness is the more useful explanation.
+        // If a voter's version is too old to report its readiness, prefer that error, because it is more useful.
         let mut fatal_error = None;
         for voter in voters.iter().filter(|it| voters.contains(&host) && **it != host) {
             match self.client.host_status(voter).await {
-                // A voter on trial will restart again at any moment.
+                // A voter in its trial run will restart again at any moment.
                 Ok(status) if status.unready_reason.is_none() && !status.is_on_trial => continue,
                 Err(error @ UpgradeRequestError::Fatal(_)) => fatal_error = Some(error),
                 _ => {}

@@ -86,7 +86,7 @@ impl CaFetchHandler {
         if file.ca_set.version <= request.version {
             return Ok(Value::Null);
         }
-        // A host key that leaked together with the old CA, as in a snapshot, must not be enough.
+        // A host key that leaked together with the old CA, as in a snapshot, must not be enough to fetch the new CAs.
         if !is_trusted && !file.ca_set.offline_hosts.contains(&host.to_string()) {
             let message = format!(
                 "the certificate of {host} is from a revoked CA. On a control host, stop kactor and copy \

@@ -20,7 +20,8 @@ impl LocalCas for ControlCas {
         (ca_set.version, ca_set.trusted().concat())
     }
 
-    /// Includes the admin kubeconfig, so that a revocation never leaves this host's operator without credentials.
+    /// Fails until the admin kubeconfig also has the current CA, so that a revocation never leaves this host's operator
+    /// without credentials.
     fn applied_version(&self) -> anyhow::Result<u64> {
         self.pki.apply()?;
         let (ca_set, path) = (self.pki.ca_set(), self.dir.kubeconfig());

@@ -35,7 +35,7 @@ pub(super) async fn update_config_maps(api: &Api, pki: &Pki) -> Result<(), Statu
     Ok(())
 }
 
-/// Updates `ca.crt` in the token Secrets that got it from this cluster. Returns whether none is left.
+/// Updates `ca.crt` in the token Secrets that got it from this cluster. Returns whether all of them are up to date.
 pub(super) async fn update_token_secrets(api: &Api, ca_set: &CaSet) -> Result<bool, Status> {
     let (bundle, stop_at) = (ca_set.trusted().concat(), api.env().monotonic() + UPDATE_TIME_MAX);
     let mut after: Option<Key> = None;

@@ -13,7 +13,7 @@ use crate::text_file;
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// As in k3s, `app.yaml.skip` suspends `app.yaml`.
 const SKIP_SUFFIX: &str = ".skip";
-/// This also ends a cycle of symlinks.
+/// Maximum directory depth. The limit also stops the traversal of a cycle of symlinks.
 const DEPTH_MAX: usize = 8;
 const ENTRIES_MAX: usize = 2000;
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -92,7 +92,7 @@ pub fn list(root: &Path) -> anyhow::Result<Listing> {
     Ok(listing)
 }
 
-/// Returns the sorted names, of which there are at most one more than the limit.
+/// Returns the sorted names. Reads at most one name more than the limit, so that the caller can detect an excess.
 fn entry_names(dir: &Path) -> std::io::Result<Vec<String>> {
     let entries = std::fs::read_dir(dir)?.take(ENTRIES_MAX + 1);
     let names = entries.map(|it| Ok(it?.file_name().to_string_lossy().into_owned()));
