@@ -48,8 +48,8 @@ impl<'a> Bindings<'a> {
 
     /// Binds the authorizer that performs the checks on a variable of type `Type::AUTHORIZER`.
     #[must_use]
-    pub fn bind_authorizer(self, name: &str, bind_authorizer: &'a dyn Authorizer) -> Self {
-        let check = AuthorizerCheck::new(bind_authorizer);
+    pub fn bind_authorizer(self, name: &str, authorizer: &'a dyn Authorizer) -> Self {
+        let check = AuthorizerCheck::new(authorizer);
         self.bind_value(name, Value::AuthorizerCheck(Arc::new(check)))
     }
 
