@@ -1,4 +1,4 @@
-//! The server side of the web UI: its files, sign-in links, sessions and `why`.
+//! The server side of the web UI: static files, sign-in links, sessions, and the endpoint for root cause analysis.
 //!
 //! A session is not an identity of its own. It is bound to the credential that created its link, and that credential is
 //! authenticated again on every request, which then passes through authorization and audit like any other.
@@ -126,7 +126,8 @@ pub(crate) fn may_share_origin(user: &User, headers: &HeaderMap) -> bool {
     user.name == USER_ANONYMOUS || !headers.contains_key("x-forwarded-for")
 }
 
-/// Keeps content from pods, Services, nodes and aggregated APIs out of the page's origin. All of it is streamed.
+/// Keeps content from pods, Services, nodes and aggregated APIs out of the web UI's origin. Such content is always
+/// streamed, so every streamed response gets the CSP `sandbox` directive.
 pub(crate) fn sandbox_stream(reply: &mut Reply) {
     if reply.body().is_stream() {
         reply.headers_mut().append(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));

@@ -37,8 +37,8 @@ async fn write_until_stopped(
         let name = format!("w{writer}-{step}");
         let body = json!({"metadata": {"name": name}});
         let Ok(reply) = connection.send(&RestRequest::post(CONFIGMAPS, &body)).await else { break };
-        // A follower responds once it has applied the write, or else at the request's deadline. In the second case only
-        // the other hosts may have the write. That response comes long after they were killed and the clients stopped.
+        // Ignore responses that arrive after the clients were stopped. At the request's deadline, a follower responds
+        // without having applied the write, which may then exist only on the killed hosts.
         if reply.code == 201 && !is_stopped.load(Ordering::SeqCst) {
             acknowledged.insert(name, revision(&reply.object()));
         }
