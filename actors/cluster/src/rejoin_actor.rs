@@ -128,9 +128,9 @@ impl RejoinActor {
 
 /// Waits until the next poll is due, and meanwhile queries each host as soon as it connects.
 ///
-/// This host may be about to win an election. Claiming a quorum makes a recovered host respond with `StillHasQuorum`,
-/// so writes are fenced before the first one is acknowledged; the next poll reports the real quorum state. Returns
-/// `Some` only if this host was assigned a new replica.
+/// This host may be about to win an election. The query therefore reports a quorum without checking. A recovered host
+/// responds with `StillHasQuorum`, and this host then fences writes before it acknowledges any. The next poll reports
+/// the real quorum state. Returns `Some` only if this host was assigned a new replica.
 async fn poll_new_connections(
     system: &ActorSystem,
     records: &ClusterRecords,
