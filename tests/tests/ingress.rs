@@ -122,6 +122,10 @@ fn ingress_is_served_from_creation_to_deletion() {
     kubectl.apply(&service.to_string());
     kubectl.apply(&slice.to_string());
     kubectl.wait_for(&["get", "events"], |it| it.contains("HostEndpoint"));
+    wait_until("`why` names the host's own address as the cause", || {
+        let output = cluster.kactor(&["why", "ingress/web", "-n", &kubectl.namespace]).combined();
+        if output.contains("own address") { Ok(()) } else { Err(output) }
+    });
     kubectl.apply(&pod.to_string());
     let status = status.to_string();
     kubectl.ok(&["patch", "pod", "web", "--subresource=status", "--type=merge", "-p", &status]);
