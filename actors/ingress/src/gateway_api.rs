@@ -22,7 +22,6 @@ mod attachment;
 mod backend_tls;
 mod backends;
 mod dedicated;
-mod features;
 mod fields;
 mod filters;
 mod gateways;

@@ -7,7 +7,6 @@ use kactor_protocol::store::Key;
 use kactor_view::{ClusterCache, json};
 use serde_json::{Value, json};
 
-use super::features::supported_features;
 use super::listeners::GatewayListener;
 use super::references::resolve_key_pair;
 use super::translation::{ApiObject, Translation};
@@ -51,8 +50,7 @@ pub(super) fn build<'a>(translation: &mut Translation<'a>) -> Vec<Gateway<'a>> {
         fields::CLASS.warn_ignored(translation, class, ("spec", &class.value["spec"]));
         let desired = [DesiredCondition::unless("Accepted", check_class(class).as_ref())];
         let conditions = translation.conditions(class, &class.value["status"], &desired);
-        let status = json!({"conditions": conditions, "supportedFeatures": supported_features()});
-        translation.output.statuses.push((class.key.clone(), status));
+        translation.output.statuses.push((class.key.clone(), json!({"conditions": conditions})));
     }
     let mut gateways = Vec::new();
     for object in inputs.list("gateways") {

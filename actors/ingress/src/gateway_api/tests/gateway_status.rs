@@ -115,15 +115,6 @@ fn only_our_classes_get_a_status() {
 }
 
 #[test]
-fn class_lists_its_features_as_the_api_requires() {
-    let output = run(&[]);
-    let features = json::list(status(&output, "c"), "/supportedFeatures");
-    let names: Vec<&str> = features.iter().map(|it| json::text(it, "/name")).collect();
-    assert!(names.is_sorted_by(|a, b| a < b) && names.len() <= 64, "{names:?}");
-    assert!(RouteKind::ALL.iter().all(|it| names.contains(&it.name())), "{names:?}");
-}
-
-#[test]
 fn gateway_with_addresses_is_served_only_there() {
     let mut limited = gateway(HTTP, "addresses: [{value: 192.0.2.1}]");
     let rules = format!("rules: [{{{TO_A}}}]");
