@@ -19,7 +19,7 @@ use crate::undo_plan::UndoRequest;
 
 const ENTRIES_DEFAULT: u64 = 100;
 const ENTRIES_MAX: u64 = 1000;
-/// Without a quorum, the local history is served after this time. History is needed most during an outage.
+/// How long to wait for a quorum before serving this host's possibly stale history, which is useful in an outage.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Serves one request. `history` is `None` if it is disabled.

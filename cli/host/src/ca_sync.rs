@@ -2,8 +2,8 @@
 //!
 //! The fetch uses TLS on the API port, because a host that missed a rotation can no longer open a peer connection. Both
 //! ends must hold the host key that is registered for their names, so a CA's key is not enough to fetch or forge the
-//! CAs. A host fetches in three cases: when it is told that its copy is outdated, from control hosts with which it has
-//! no peer connection, and once after it has connected to a control host.
+//! CAs. A host fetches the CAs when it is notified that its copy is outdated, while it has no peer connection to a
+//! control host, and once after it connects to a control host.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -21,7 +21,7 @@ pub(crate) use overlay::path_of;
 /// without pods needs no memory for it.
 #[derive(Debug)]
 pub struct SealedExecutable {
-    /// Kept open, so that the same version is used even if an upgrade has replaced the file.
+    /// The open binary. It still refers to the running version after an upgrade has replaced the file.
     source: File,
     /// The length of the part of `source` that is needed to run it.
     loaded_bytes: u64,

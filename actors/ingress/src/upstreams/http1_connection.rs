@@ -1,4 +1,4 @@
-//! An HTTP/1 connection to a backend. It has no task of its own: the request that uses it polls it.
+//! An HTTP/1 connection to a backend, polled by the current request's task instead of a separate task.
 //!
 //! hyper passes the request, the response and each chunk through channels, and each of those wakes its other end. Here
 //! both ends are in one task, which would be polled again for work that it has already done. So hyper gets the

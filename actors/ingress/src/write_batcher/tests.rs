@@ -1,4 +1,4 @@
-//! Queued writes keep their order, outlast a full send buffer, and keep no dropped socket open.
+//! Tests of batched writes: their order, a full send buffer, and closing a dropped socket.
 
 use std::time::Duration;
 
