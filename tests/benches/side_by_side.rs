@@ -20,6 +20,10 @@ mod churn;
 mod crds;
 #[path = "side_by_side/figure.rs"]
 mod figure;
+#[path = "side_by_side/fork.rs"]
+mod fork;
+#[path = "side_by_side/history.rs"]
+mod history;
 #[path = "side_by_side/idle.rs"]
 mod idle;
 #[path = "side_by_side/load.rs"]
@@ -43,7 +47,7 @@ mod writes;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kactor_tests::harness::etcd::VALUE_BYTES;
 use kactor_tests::harness::kubernetes::Kubernetes;
@@ -68,6 +72,8 @@ const DEFAULT_PARTS: &[&str] = &[
     "full-node",
     "definitions",
     "updates",
+    "history",
+    "fork",
     "binary",
 ];
 /// These run only if they are named, or with `all`.
@@ -94,7 +100,9 @@ fn main() -> ExitCode {
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     for part in selected {
         println!("measuring {part}");
+        let start = Instant::now();
         let figures = serde_json::to_vec(&runtime.block_on(run(part))).unwrap();
+        println!("  {part} took {:.0?}", start.elapsed());
         std::fs::write(dir.join(format!("{part}.json")), figures).unwrap();
     }
     let saved = parts.iter().filter_map(|it| std::fs::read(dir.join(format!("{it}.json"))).ok());
@@ -121,6 +129,8 @@ async fn run(part: &str) -> Vec<Figure> {
         "full-node" => churn::measure_full_node().await,
         "definitions" => crds::measure().await,
         "updates" => updates::measure().await,
+        "history" => history::measure().await,
+        "fork" => fork::measure().await,
         "binary" => vec![measure_binary()],
         "churn" => churn::measure().await,
         "largest" => rollout::measure_largest().await,

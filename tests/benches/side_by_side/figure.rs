@@ -10,6 +10,7 @@ pub enum Unit {
     PerSecond,
     Seconds,
     Megabytes,
+    Percent,
     PercentOfCore,
     KilobytesPerSecond,
 }
@@ -70,6 +71,7 @@ impl Figure {
             Unit::Seconds if self.value < 1.0 => (value * 1e3, " ms"),
             Unit::Seconds => (value, " s"),
             Unit::Megabytes => (value, " MB"),
+            Unit::Percent => (value, " %"),
             Unit::PercentOfCore => (value, " % of a core"),
             Unit::KilobytesPerSecond => (value, " kB/s"),
         };

@@ -72,7 +72,7 @@ async fn roll_out(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
 }
 
 /// Creates the Deployments `d0`, `d1` and so on, and waits until all their pods are ready.
-async fn deploy(access: &ClientAccess, n_deployments: usize, replicas: usize) {
+pub async fn deploy(access: &ClientAccess, n_deployments: usize, replicas: usize) {
     send_all(access, n_deployments, |nth| {
         let labels = json!({"app": format!("d{nth}")});
         let template = json!({"metadata": {"labels": labels}, "spec": pod("", "demo:1")["spec"]});
