@@ -370,7 +370,7 @@ spec:
 ";
 
 #[test]
-fn snapshot_is_forked_and_loses_each_host() {
+fn snapshot_can_be_forked_and_used_to_simulate_host_failures() {
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     cluster.spawn_with(&["--hollow-nodes", "3"]);
     cluster.wait_ready();
