@@ -116,6 +116,7 @@ fn changes_are_listed_and_undone() {
     check_updates(&kubectl, &admin);
     check_secrets(&kubectl, &admin);
     check_rights(&admin, &reader);
+    check_deleted_crd(&kubectl, &admin);
     check_deleted_namespace(&kubectl, &admin, &reader);
     for (line, message) in [
         ("history web", "expected KIND/NAME"),
@@ -140,6 +141,7 @@ fn check_updates(kubectl: &Kubectl, admin: &Client) {
     set_mode(kubectl, "slow\x1b[2J");
     assert!(!admin.ok("history cm/settings").contains('\x1b'));
     admin.prints("history cm/settings", &["updated by", "(kubectl-patch)", "-  mode: fast"]);
+    admin.prints("history deployments.v1.apps/web --brief", &["created by"]);
     let times = admin.column("ConfigMap/test/settings", "time");
     assert_eq!(admin.json(&format!("get cm/settings --at {}", times[1]))["data"]["mode"], "fast");
     admin.prints(
@@ -191,6 +193,17 @@ fn check_rights(admin: &Client, reader: &Client) {
     assert!(changed.lines().all(|it| it.contains(" configmaps/test/")), "{changed}");
 }
 
+fn check_deleted_crd(kubectl: &Kubectl, admin: &Client) {
+    let (crd, widgets) = include_str!("history/widgets.yaml").split_once("---\n").unwrap();
+    kubectl.apply(crd);
+    kubectl.wait_for(&words("get widgets -o json"), |it| it.contains("items"));
+    kubectl.apply(widgets);
+    kubectl.ok(&words("delete widget/deleted-earlier crd/widgets.example.com"));
+    admin.prints("undo crd/widgets.example.com --yes", &["restored 3 objects"]);
+    assert_eq!(kubectl.field("widgets", ".items[*].size"), "1 2");
+    admin.prints("undo crd/widgets.example.com --yes", &["nothing to do"]);
+}
+
 fn check_deleted_namespace(kubectl: &Kubectl, admin: &Client, reader: &Client) {
     let cluster_ip = kubectl.field("service/web", ".spec.clusterIP");
     let owner_uid = kubectl.field("cm/settings", ".metadata.uid");
@@ -213,6 +226,7 @@ fn check_deleted_namespace(kubectl: &Kubectl, admin: &Client, reader: &Client) {
     kubectl.ok(&words("rollout status deploy/web"));
     assert_eq!(kubectl.field("service/web", ".spec.clusterIP"), cluster_ip);
     assert_eq!(kubectl.field("secret/db", ".data.password"), STANDARD.encode(CANARIES[0]));
+    assert_eq!(kubectl.field("widgets", ".items[*].size"), "1 2");
     let new_owner_uid = kubectl.field("cm/applied", ".metadata.ownerReferences[0].uid");
     assert_eq!(new_owner_uid, kubectl.field("cm/settings", ".metadata.uid"));
     applied("without a conflict");

@@ -64,9 +64,9 @@ pub(crate) fn prepare(key: &Key, old: &Value, volume: Option<&Value>) -> (Value,
         ("", "serviceaccounts") if key.name() != "default" => {
             Some("tokens that were issued for it stay invalid")
         }
-        ("apiextensions.k8s.io", "customresourcedefinitions") => {
-            Some("its custom resources are not restored with it; undo each of them afterwards")
-        }
+        ("apiextensions.k8s.io", "customresourcedefinitions") => Some(
+            "the status of its custom resources, and objects of other kinds that they owned, are not restored",
+        ),
         _ => None,
     };
     (object, warning.into_iter().map(str::to_owned).collect())
@@ -96,6 +96,21 @@ fn prepare_claim(mut claim: Value, volume: Option<&Value>) -> (Value, Vec<String
         format!("the data in deleted volume {name} cannot be restored; the claim waits for it")
     };
     (claim, vec![warning])
+}
+
+/// Moves a custom resource to a served version if it was stored in one that is not served. Without a conversion
+/// webhook, versions differ only in `apiVersion`.
+pub(crate) fn use_served_version(object: &mut Value, crd: &Value) {
+    let group = json::text(crd, "spec.group");
+    let served = json::list(crd, "spec.versions").iter().filter(|it| it["served"] == true);
+    let api_version = |version: &Value| format!("{group}/{}", json::text(version, "name"));
+    let preferred =
+        served.max_by_key(|it| (object["apiVersion"] == api_version(it), it["storage"] == true));
+    if let Some(version) = preferred
+        && json::text(crd, "spec.conversion.strategy") != "Webhook"
+    {
+        object["apiVersion"] = api_version(version).into();
+    }
 }
 
 /// Whether kactor recreates this object automatically once the rest of its namespace is restored.

@@ -21,8 +21,14 @@ pub(crate) fn resolve(api: &Api, query: &Query) -> Result<Key, Status> {
         [it.resource, it.singular].iter().chain(it.short_names).any(|it| *it == resource)
             || it.kind.eq_ignore_ascii_case(&resource)
     };
+    // kubectl also accepts `deployments.v1.apps`.
+    let is_in_group = |it: &Kind| {
+        group.is_none_or(|group| {
+            group == it.group || group.split_once('.') == Some((it.version, it.group))
+        })
+    };
     let kinds = api.kinds();
-    let kind = kinds.iter().find(|it| group.is_none_or(|group| group == it.group) && has_name(it));
+    let kind = kinds.iter().find(|it| is_in_group(it) && has_name(it));
     let key = match (kind, group) {
         (Some(kind), _) => {
             let storage = kind.storage_info().ok_or_else(|| not_recorded(kind.resource))?;
@@ -54,6 +60,18 @@ pub(crate) fn display_name(key: &Key) -> String {
 
 pub(crate) fn is_namespace(key: &Key) -> bool {
     key.as_str().starts_with("//namespaces/")
+}
+
+pub(crate) fn is_crd(key: &Key) -> bool {
+    key.as_str().starts_with("/apiextensions.k8s.io/customresourcedefinitions/")
+}
+
+/// Whether `key` is in the namespace `parent`, or is a custom resource of the CRD `parent`.
+pub(crate) fn belongs_to(key: &Key, parent: &Key) -> bool {
+    if is_crd(parent) {
+        return parent.name().split_once('.') == Some((key.resource(), key.group()));
+    }
+    key.namespace() == parent.name()
 }
 
 /// Returns the API resource of a key, in `version`.

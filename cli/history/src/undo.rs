@@ -13,17 +13,20 @@ use kactor_api::{
 use kactor_objects::registry::split_api_version;
 use kactor_objects::{json, meta};
 use kactor_protocol::Deadline;
+use kactor_protocol::store::Key;
 use kactor_runtime::env::Executor;
 use serde_json::{Value, json};
 
 use crate::history::History;
 use crate::response::UndoResponse;
 use crate::restore::remove_service_addresses;
-use crate::target::resource_of;
+use crate::target::{is_crd, resource_of};
 use crate::undo_plan::{PlannedWrite, UndoPlan, UndoRequest, WriteBody};
 
 const FIELD_MANAGER: &str = "kactor-undo";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(15);
+const ESTABLISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A change of status between planning and writing is a conflict, which planning again resolves.
 const ATTEMPTS_MAX: u32 = 5;
 
@@ -52,7 +55,7 @@ pub(crate) async fn run(
             return Err(Status::new(StatusReason::Conflict, message));
         }
         let Some(first) = plan.writes.first() else { return Ok(plan.response) };
-        // Nothing else can succeed without the namespace, nor be checked in a dry run before it exists.
+        // Nothing else can succeed without the namespace or the CRD, nor be checked in a dry run before it exists.
         let step = &mut plan.response.steps[first.step];
         let result = writer.write(first, &mut step.warnings).await;
         match &result {
@@ -78,6 +81,13 @@ struct UndoWriter<'a> {
 impl UndoWriter<'_> {
     /// Makes all writes but the first, whose object has `first_uid`. A failed write does not stop the others.
     async fn complete(&self, plan: &mut UndoPlan, first_uid: Option<String>) {
+        if let [first, second, ..] = &plan.writes[..]
+            && is_crd(&first.key)
+            && !self.wait_until_served(&second.key).await
+        {
+            let warning = "it is not served yet; check its conditions, then repeat the undo";
+            plan.response.steps[first.step].warnings.push(warning.to_owned());
+        }
         let mut uids = vec![first_uid];
         for write in &plan.writes[1..] {
             let step = &mut plan.response.steps[write.step];
@@ -103,6 +113,19 @@ impl UndoWriter<'_> {
                 plan.response.steps[write.step].warnings.push(warning);
             }
         }
+    }
+
+    /// Waits until the CRD of this custom resource is established. Returns false on timeout.
+    async fn wait_until_served(&self, key: &Key) -> bool {
+        let env = self.api.env();
+        let deadline = env.monotonic() + ESTABLISH_TIMEOUT;
+        while self.api.kinds().by_group_resource(key.group(), key.resource()).is_none() {
+            if env.monotonic() >= deadline {
+                return false;
+            }
+            env.sleep(ESTABLISH_POLL_INTERVAL).await;
+        }
+        true
     }
 
     /// Returns the UID of the written object.

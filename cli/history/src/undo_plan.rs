@@ -17,9 +17,9 @@ use crate::render::{unified_diff, without_unrecorded_fields};
 use crate::response::{HistoryOperation, UndoResponse, UndoStep};
 use crate::restore::{self, merge_patch_between, without_identity};
 use crate::segments::{MatchLimit, SegmentEntry};
-use crate::target::{authorize, display_name, is_namespace};
+use crate::target::{authorize, belongs_to, display_name, is_crd, is_namespace};
 
-/// Limits of one undo of a namespace. Repeating the undo restores the rest.
+/// Limits of one undo of a namespace or a CRD. Repeating the undo restores the rest.
 const RESTORED_BYTES_MAX: usize = 32 << 20;
 const RESTORED_OBJECTS_MAX: usize = 5000;
 
@@ -58,8 +58,8 @@ pub(crate) struct UndoPlan {
 }
 
 impl UndoPlan {
-    fn add(&mut self, key: &Key, old: &Value, body: WriteBody, step: UndoStep) {
-        let (index, api_version) = (self.response.steps.len(), meta::api_version(old).to_owned());
+    fn add(&mut self, key: &Key, api_version: &str, body: WriteBody, step: UndoStep) {
+        let (index, api_version) = (self.response.steps.len(), api_version.to_owned());
         self.writes.push(PlannedWrite { step: index, key: key.clone(), api_version, body });
         self.response.steps.push(UndoStep { object: display_name(key), ..step });
     }
@@ -150,16 +150,17 @@ impl History {
         let mut plan = UndoPlan::default();
         plan.response.change = describe(change);
         plan.response.coverage = coverage(&found, change.time, None);
-        let has_contents = is_namespace(key) && change.kind.is_deletion();
-        match current {
+        let has_contents = (is_namespace(key) || is_crd(key)) && change.kind.is_deletion();
+        match &current {
             None => self.plan_create(&mut plan, key, &old, !has_contents),
             Some(_) if has_contents => {}
-            Some(current) => self.plan_patch(&mut plan, entry, old, &current)?,
+            Some(current) => self.plan_patch(&mut plan, entry, old.clone(), current)?,
         }
         if has_contents {
             let removal = entries[index..].iter().find(|it| it.change.kind == ChangeKind::Delete);
             let end = removal.map_or(Revision(u64::MAX), |it| it.change.revision);
-            self.plan_contents(&mut plan, request, change.revision..end).await;
+            let parent = current.unwrap_or(old);
+            self.plan_contents(&mut plan, request, &parent, change.revision..end).await;
         }
         let steps = plan.response.steps.iter();
         let parts = steps.map(|it| format!("{} {:?} {}", it.object, it.operation, it.diff));
@@ -217,16 +218,19 @@ impl History {
             meta::set_resource_version(&mut patch, stored.map_or(Revision(1), |it| it.modified));
             let step =
                 UndoStep { operation: HistoryOperation::Update, diff, ..UndoStep::default() };
-            plan.add(key, current, WriteBody::Patch(patch), step);
+            plan.add(key, meta::api_version(current), WriteBody::Patch(patch), step);
         }
         Ok(())
     }
 
-    /// `is_alone` is false for a namespace and its contents, whose owners are restored too.
+    /// `is_alone` is false for a namespace or a CRD and for its contents, whose owners are restored too.
     fn plan_create(&self, plan: &mut UndoPlan, key: &Key, old: &Value, is_alone: bool) {
         let volume_key = Key::new("", "persistentvolumes", "", json::text(old, "spec.volumeName"));
         let volume = volume_key.ok().and_then(|it| self.current(&it));
         let (mut object, mut warnings) = restore::prepare(key, old, volume.as_ref());
+        if let Some(crd) = self.crd_if_version_unserved(key, old) {
+            restore::use_served_version(&mut object, &crd);
+        }
         // The garbage collector would delete an object whose owners are gone.
         if let Some(Value::Array(owners)) = json::find_mut(&mut object, "metadata.ownerReferences")
         {
@@ -246,8 +250,21 @@ impl History {
         let diff = if is_alone { unified_diff(None, Some(&object)) } else { String::new() };
         let step =
             UndoStep { operation: HistoryOperation::Create, diff, warnings, ..UndoStep::default() };
+        let api_version = meta::api_version(&object).to_owned();
         let body = WriteBody::Create { object, old_metadata: old["metadata"].clone() };
-        plan.add(key, old, body, step);
+        plan.add(key, &api_version, body, step);
+    }
+
+    /// Returns the CRD of a custom resource whose version is not served.
+    fn crd_if_version_unserved(&self, key: &Key, object: &Value) -> Option<Value> {
+        if self.api.kinds().by_api_version(meta::api_version(object), meta::kind(object)).is_some()
+        {
+            return None;
+        }
+        let name = format!("{}.{}", key.resource(), key.group());
+        self.current(
+            &Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", &name).ok()?,
+        )
     }
 
     fn owner_exists(&self, dependent: &Key, owner: &Value) -> bool {
@@ -261,28 +278,30 @@ impl History {
         stored.is_some_and(|it| it.value.uid.as_str() == json::text(owner, "uid"))
     }
 
-    /// Plans the creation of what was deleted from a namespace during these revisions.
+    /// Plans the creation of what was deleted with `parent`, a namespace or a CRD, during these revisions.
     async fn plan_contents(
         &self,
         plan: &mut UndoPlan,
         request: &UndoRequest,
+        parent: &Value,
         revisions: std::ops::Range<Revision>,
     ) {
         let matches = |it: &ChangeRecord| {
             it.kind.is_deletion()
                 && revisions.contains(&it.revision)
-                && it.key.namespace() == request.key.name()
+                && belongs_to(&it.key, &request.key)
         };
         let found = self.reader().search(MatchLimit::Oldest(MATCHES_MAX), &matches).await;
         let mut seen = BTreeSet::new();
         let mut entries: Vec<&SegmentEntry> =
             found.entries.iter().filter(|it| seen.insert(it.change.key.clone())).collect();
         entries.sort_by_key(|it| (restore::creation_rank(&it.change.key), it.change.key.clone()));
+        let is_crd = is_crd(&request.key);
         let (mut n_bytes, mut n_forbidden) = (0, 0);
         for entry in entries {
             tokio::task::yield_now().await;
             if n_bytes > RESTORED_BYTES_MAX || plan.writes.len() > RESTORED_OBJECTS_MAX {
-                let warning = "the namespace is too large for one undo; repeat it for the rest";
+                let warning = "there are too many objects for one undo; repeat it for the rest";
                 plan.response.warnings.push(warning.to_owned());
                 break;
             }
@@ -298,14 +317,17 @@ impl History {
             match self.load(entry, entry.change.before).map(Option::unwrap_or_default) {
                 Err(status) => plan.skip(key, status.message),
                 Ok(old) if meta::is_terminating(&old) => {}
-                Ok(old) if restore::is_recreated_by_controller(key, &old) => {}
+                Ok(old) if !is_crd && restore::is_recreated_by_controller(key, &old) => {}
                 Ok(old) if restore::has_finished(key, &old) => {
                     plan.skip(
                         key,
                         "it had finished; undo it separately to run it again".to_owned(),
                     );
                 }
-                Ok(old) => {
+                Ok(mut old) => {
+                    if is_crd {
+                        restore::use_served_version(&mut old, parent);
+                    }
                     n_bytes += entry.change.before.map_or(0, |it| it.len as usize);
                     self.plan_create(plan, key, &old, false);
                 }

@@ -216,12 +216,16 @@ fn undo(args: &UndoArgs) -> anyhow::Result<ExitCode> {
         print_plan(&response);
     }
     let has_failed = |it: &UndoResponse| it.steps.iter().any(|it| it.error.is_some());
-    // Within a namespace, the other objects may still be restored.
+    // The other objects may still be restored, unless their namespace or CRD is rejected.
+    let is_parent = |object: &str| {
+        object.starts_with("namespaces/")
+            || object.starts_with("customresourcedefinitions.apiextensions.k8s.io/")
+    };
     let can_apply = response.steps.iter().any(|it| it.operation != HistoryOperation::None)
-        && !response.steps.iter().any(|it| {
-            it.error.is_some()
-                && (response.steps.len() == 1 || it.object.starts_with("namespaces/"))
-        });
+        && !response
+            .steps
+            .iter()
+            .any(|it| it.error.is_some() && (response.steps.len() == 1 || is_parent(&it.object)));
     if can_apply && !args.dry_run {
         if !args.yes && !prompt::confirm("undo")? {
             println!("nothing was changed");
