@@ -54,7 +54,10 @@ async fn create_and_update(has_history: bool) -> [WriteCost; 2] {
     let args: &[&str] = if has_history { &[] } else { &["--history-max-age", "0"] };
     ready::restart(&mut cluster, args).await;
     ready::wait_schedulable(&ClientAccess::admin(&cluster), 0).await;
-    let object = |nth: usize, letter: &str| json!({"metadata": {"name": format!("o{nth}")}, "data": {"x": letter.repeat(VALUE_BYTES)}});
+    let object = |nth: usize, letter: &str| {
+        let data = json!({"x": letter.repeat(VALUE_BYTES)});
+        json!({"metadata": {"name": format!("o{nth}")}, "data": data})
+    };
     let create = |nth| RestRequest::post(CONFIGMAPS, &object(nth, "a"));
     let update = |nth| RestRequest::put(&format!("{CONFIGMAPS}/o{nth}"), &object(nth, "b"));
     let costs = [measure_writes(&cluster, create).await, measure_writes(&cluster, update).await];
