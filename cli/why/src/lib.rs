@@ -4,6 +4,7 @@ mod admission;
 mod cluster;
 mod conditions;
 mod deletion;
+mod discovery;
 mod explain;
 mod explanation;
 mod finding;
@@ -21,6 +22,7 @@ mod traffic;
 mod workloads;
 
 pub use cluster::{ApiReadError, ApiReader};
+pub use discovery::discover_key;
 pub use explain::explain;
 pub use explanation::Explanation;
 pub use finding::{ChainLink, Finding, HealthVerdict};
