@@ -5,7 +5,7 @@
 //! or gets `Overloaded`.
 
 use std::marker::PhantomData;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::fut::ActorFutureExt;
@@ -31,23 +31,19 @@ pub const TELL_WAIT_MAX: Duration = Duration::from_secs(30);
 /// A handle for sending messages to an actor. Cheap to clone; does not keep the actor alive.
 pub struct ActorRef<A: Actor> {
     system: ActorSystem,
-    location: ActorLocation<A>,
+    location: ActorLocation,
+    actor: PhantomData<fn(A)>,
 }
 
-enum ActorLocation<A: Actor> {
-    Local(Arc<ActorCell<A>>),
-    Remote(Arc<ActorAddress>, PhantomData<fn(A)>),
+#[derive(Clone)]
+enum ActorLocation {
+    Local(Arc<ActorCell>),
+    Remote(Arc<ActorAddress>),
 }
 
 impl<A: Actor> Clone for ActorRef<A> {
     fn clone(&self) -> Self {
-        let location = match &self.location {
-            ActorLocation::Local(cell) => ActorLocation::Local(cell.clone()),
-            ActorLocation::Remote(address, _) => {
-                ActorLocation::Remote(address.clone(), PhantomData)
-            }
-        };
-        Self { system: self.system.clone(), location }
+        Self { system: self.system.clone(), location: self.location.clone(), actor: PhantomData }
     }
 }
 
@@ -59,18 +55,18 @@ pub struct UndeliveredMessage<M> {
 }
 
 impl<A: Inspect> ActorRef<A> {
-    pub(crate) fn local(system: ActorSystem, cell: Arc<ActorCell<A>>) -> Self {
-        Self { system, location: ActorLocation::Local(cell) }
+    pub(crate) fn local(system: ActorSystem, cell: Arc<ActorCell>) -> Self {
+        Self { system, location: ActorLocation::Local(cell), actor: PhantomData }
     }
 
     pub(crate) fn remote(system: ActorSystem, address: ActorAddress) -> Self {
-        Self { system, location: ActorLocation::Remote(Arc::new(address), PhantomData) }
+        Self { system, location: ActorLocation::Remote(Arc::new(address)), actor: PhantomData }
     }
 
     pub fn address(&self) -> &ActorAddress {
         match &self.location {
             ActorLocation::Local(cell) => &cell.info.address,
-            ActorLocation::Remote(address, _) => address,
+            ActorLocation::Remote(address) => address,
         }
     }
 
@@ -92,9 +88,9 @@ impl<A: Inspect> ActorRef<A> {
         async move {
             match &this.location {
                 ActorLocation::Local(cell) => {
-                    tell_local(&this.system, cell, body, trace_context).await
+                    tell_local::<A, M>(&this.system, cell, body, trace_context).await
                 }
-                ActorLocation::Remote(address, _) => {
+                ActorLocation::Remote(address) => {
                     remote::tell(&this.system, address, body, trace_context).await
                 }
             }
@@ -121,13 +117,15 @@ impl<A: Inspect> ActorRef<A> {
         let permit = match cell.mailbox.try_reserve() {
             Ok(permit) => permit,
             Err(ReserveError::Full) => {
-                return Err(into_undelivered(envelope, Rejection::Overloaded));
+                return Err(into_undelivered::<A, M>(envelope, Rejection::Overloaded));
             }
             Err(ReserveError::Closed) => {
-                return Err(into_undelivered(envelope, Rejection::Stopped));
+                return Err(into_undelivered::<A, M>(envelope, Rejection::Stopped));
             }
         };
-        cell.mailbox.push(envelope, permit).map_err(|it| into_undelivered(*it, Rejection::Stopped))
+        cell.mailbox
+            .push(envelope, permit)
+            .map_err(|it| into_undelivered::<A, M>(*it, Rejection::Stopped))
     }
 
     /// Sends a message from inside a handler. The sending actor processes no messages while it waits for capacity.
@@ -160,9 +158,9 @@ impl<A: Inspect> ActorRef<A> {
         async move {
             match &this.location {
                 ActorLocation::Local(cell) => {
-                    ask_local(&this.system, cell, body, trace_context, deadline).await
+                    ask_local::<A, M>(&this.system, cell, body, trace_context, deadline).await
                 }
-                ActorLocation::Remote(address, _) => {
+                ActorLocation::Remote(address) => {
                     remote::ask(&this.system, address, body, trace_context, deadline).await
                 }
             }
@@ -198,7 +196,7 @@ impl<A: Inspect> ActorRef<A> {
         self.add_route::<M>(move |cell, codec| {
             Arc::new(move |bytes, trace_context, _| {
                 let sent = (codec.decode)(&bytes).map_err(malformed).and_then(|body| {
-                    tell_nowait(&system, &cell, body, trace_context).map(|()| Bytes::new())
+                    tell_nowait::<A, M>(&system, &cell, body, trace_context).map(|()| Bytes::new())
                 });
                 Box::pin(std::future::ready(sent))
             })
@@ -231,14 +229,12 @@ impl<A: Inspect> ActorRef<A> {
 
     fn add_route<M: ActorMessage>(
         &self,
-        route: impl FnOnce(Arc<ActorCell<A>>, MessageCodec<M>) -> RemoteRoute,
+        route: impl FnOnce(Arc<ActorCell>, MessageCodec<M>) -> RemoteRoute,
     ) -> &Self {
         let (ActorLocation::Local(cell), Some(codec)) = (&self.location, M::codec()) else {
             panic!("remote routes require a local actor and a message from the message table");
         };
-        let id = codec.id;
-        let route = route(cell.clone(), codec);
-        cell.routes.lock().unwrap_or_else(PoisonError::into_inner).insert(id, route);
+        cell.add_route(codec.id, route(cell.clone(), codec));
         self
     }
 }
@@ -271,21 +267,21 @@ fn round_trip_reply<M: ActorMessage>(
     }
 }
 
-fn into_undelivered<A, M>(mut envelope: Envelope<A>, reason: Rejection) -> UndeliveredMessage<M>
+fn into_undelivered<A, M>(mut envelope: Envelope, reason: Rejection) -> UndeliveredMessage<M>
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
     M: ActorMessage,
 {
-    let payload = envelope.payload.as_any().downcast_mut::<TellPayload<M>>();
+    let payload = envelope.payload.as_any().downcast_mut::<TellPayload<A, M>>();
     let body =
         payload.and_then(|it| it.0.take()).expect("the envelope was just created with this type");
     UndeliveredMessage { body, reason }
 }
 
 /// Reserves a mailbox slot. If the mailbox is full and the overload policy allows waiting, waits until `wait_deadline`.
-async fn reserve_slot<A: Actor>(
+async fn reserve_slot(
     system: &ActorSystem,
-    mailbox: &Mailbox<A>,
+    mailbox: &Mailbox,
     overload: OverloadPolicy,
     wait_deadline: Duration,
 ) -> Result<MailboxPermit, Rejection> {
@@ -303,7 +299,7 @@ async fn reserve_slot<A: Actor>(
 
 async fn tell_local<A, M>(
     system: &ActorSystem,
-    cell: &ActorCell<A>,
+    cell: &ActorCell,
     body: M,
     trace_context: TraceContext,
 ) -> Result<(), Rejection>
@@ -313,35 +309,33 @@ where
 {
     let body = round_trip(system, body).map_err(|(_, error)| error)?;
     let now = system.env().monotonic();
-    let envelope = tell_envelope::<A, M>(body, trace_context, now);
+    enqueue_tell(system, cell, tell_envelope::<A, M>(body, trace_context, now), M::OVERLOAD).await
+}
+
+async fn enqueue_tell(
+    system: &ActorSystem,
+    cell: &ActorCell,
+    envelope: Envelope,
+    overload: OverloadPolicy,
+) -> Result<(), Rejection> {
     let Some(envelope) = cell.mailbox.coalesce(envelope) else { return Ok(()) };
-    let (address, wait_deadline) = (&cell.info.address, now + TELL_WAIT_MAX);
-    match reserve_slot(system, &cell.mailbox, M::OVERLOAD, wait_deadline).await {
-        Ok(permit) => cell.mailbox.push(envelope, permit).map_err(|envelope| {
-            system.record_dead_letter(
-                address,
-                &envelope.trace_context,
-                M::NAME,
-                "the actor stopped",
-            );
-            Rejection::Stopped
-        }),
-        Err(error) => {
-            system.record_dead_letter(
-                address,
-                &envelope.trace_context,
-                M::NAME,
-                &error.to_string(),
-            );
-            Err(error)
-        }
-    }
+    let record_dead_letter = |envelope: &Envelope, reason: &str| {
+        let address = &cell.info.address;
+        system.record_dead_letter(address, &envelope.trace_context, envelope.name, reason);
+    };
+    let wait_deadline = envelope.queued_at + TELL_WAIT_MAX;
+    let permit = reserve_slot(system, &cell.mailbox, overload, wait_deadline).await;
+    let permit = permit.inspect_err(|error| record_dead_letter(&envelope, &error.to_string()))?;
+    cell.mailbox.push(envelope, permit).map_err(|envelope| {
+        record_dead_letter(&envelope, "the actor stopped");
+        Rejection::Stopped
+    })
 }
 
 /// Enqueues a tell without waiting, as required for messages from other hosts.
 fn tell_nowait<A, M>(
     system: &ActorSystem,
-    cell: &ActorCell<A>,
+    cell: &ActorCell,
     body: M,
     trace_context: TraceContext,
 ) -> Result<(), Rejection>
@@ -354,10 +348,10 @@ where
     enqueue_nowait(system, cell, envelope)
 }
 
-fn enqueue_nowait<A: Inspect>(
+fn enqueue_nowait(
     system: &ActorSystem,
-    cell: &ActorCell<A>,
-    envelope: Envelope<A>,
+    cell: &ActorCell,
+    envelope: Envelope,
 ) -> Result<(), Rejection> {
     let rejected = match cell.mailbox.try_reserve() {
         Ok(permit) => match cell.mailbox.push(envelope, permit) {
@@ -381,7 +375,7 @@ type ReplyReceiver<R> = tokio::sync::oneshot::Receiver<Result<R, Rejection>>;
 
 fn ask_nowait<A, M>(
     system: &ActorSystem,
-    cell: &ActorCell<A>,
+    cell: &ActorCell,
     body: M,
     trace_context: TraceContext,
     deadline: Deadline,
@@ -398,7 +392,7 @@ where
 
 async fn ask_local<A, M>(
     system: &ActorSystem,
-    cell: &ActorCell<A>,
+    cell: &ActorCell,
     body: M,
     trace_context: TraceContext,
     deadline: Deadline,

@@ -3,7 +3,7 @@
 //! `ActorInstance` is one run of the actor: an actix context polled as a future, so that a panic is caught at the poll
 //! and an abort drops it at an await point. `MailboxPump` is the future inside it that delivers messages.
 
-use std::any::Any;
+use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -46,10 +46,11 @@ const MESSAGES_PER_POLL: usize = 32;
 pub(crate) type RemoteRoute =
     Arc<dyn Fn(Bytes, TraceContext, Deadline) -> BoxFuture<Result<Bytes, Rejection>> + Send + Sync>;
 
-pub(crate) struct ActorCell<A: Actor> {
+pub(crate) struct ActorCell {
     pub env: Env,
+    pub actor_type: TypeId,
     pub info: ActorInfo,
-    pub mailbox: Mailbox<A>,
+    pub mailbox: Mailbox,
     pub routes: Mutex<BTreeMap<MessageTypeId, RemoteRoute>>,
     pub signals: SupervisionSignals,
 }
@@ -66,28 +67,8 @@ pub(crate) struct SupervisionSignals {
     pub on_finished: Notify,
 }
 
-/// A type-erased `ActorCell`, as held by the registry and used by inspection.
-pub(crate) trait RegistryEntry: Send + Sync {
-    fn info(&self) -> &ActorInfo;
-    fn signals(&self) -> &SupervisionSignals;
-    fn summary(&self) -> ActorRow;
-    fn queued_messages(&self, limit: usize) -> Vec<MailboxRow>;
-    fn request_state(&self) -> oneshot::Receiver<String>;
-    fn request_stop(&self);
-    fn route(&self, message: MessageTypeId) -> Option<RemoteRoute>;
-    fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
-}
-
-impl<A: Actor> RegistryEntry for ActorCell<A> {
-    fn info(&self) -> &ActorInfo {
-        &self.info
-    }
-
-    fn signals(&self) -> &SupervisionSignals {
-        &self.signals
-    }
-
-    fn summary(&self) -> ActorRow {
+impl ActorCell {
+    pub(crate) fn summary(&self) -> ActorRow {
         let now = self.env.monotonic();
         let oldest = self.mailbox.queued_messages(1);
         let oldest_wait =
@@ -110,7 +91,7 @@ impl<A: Actor> RegistryEntry for ActorCell<A> {
         }
     }
 
-    fn queued_messages(&self, limit: usize) -> Vec<MailboxRow> {
+    pub(crate) fn queued_messages(&self, limit: usize) -> Vec<MailboxRow> {
         let now = self.env.monotonic();
         let waiting = self.mailbox.queued_messages(limit);
         let to_row = |it: crate::mailbox::QueuedMessage| MailboxRow {
@@ -124,24 +105,24 @@ impl<A: Actor> RegistryEntry for ActorCell<A> {
         waiting.into_iter().map(to_row).collect()
     }
 
-    fn request_state(&self) -> oneshot::Receiver<String> {
+    pub(crate) fn request_state(&self) -> oneshot::Receiver<String> {
         let (sender, receiver) = oneshot::channel();
         self.mailbox.push_control(ControlMessage::State(sender));
         receiver
     }
 
-    fn request_stop(&self) {
+    pub(crate) fn request_stop(&self) {
         self.signals.stopping.store(true, Ordering::Release);
         self.signals.on_stop_request.notify_one();
         self.mailbox.push_control(ControlMessage::Stop);
     }
 
-    fn route(&self, message: MessageTypeId) -> Option<RemoteRoute> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner).get(&message).cloned()
+    pub(crate) fn add_route(&self, message: MessageTypeId, route: RemoteRoute) {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner).insert(message, route);
     }
 
-    fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
-        self
+    pub(crate) fn route(&self, message: MessageTypeId) -> Option<RemoteRoute> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner).get(&message).cloned()
     }
 }
 
@@ -221,17 +202,31 @@ impl ActorInfo {
     }
 }
 
-/// One run of an actor, from a start or restart until it stops or fails.
-pub(crate) struct ActorInstance<A: Actor<Context = Context<A>>> {
-    context: Option<ContextFut<A, Context<A>>>,
-    cell: Arc<ActorCell<A>>,
+/// An actix context that owns an actor of any type.
+trait RunningContext: Future<Output = ()> + Unpin {
+    fn terminate(&mut self);
 }
 
-impl<A: Inspect> ActorInstance<A> {
-    pub(crate) fn new(cell: Arc<ActorCell<A>>, actor: A) -> Self {
+impl<A: Inspect> RunningContext for ContextFut<A, Context<A>> {
+    fn terminate(&mut self) {
+        self.ctx().terminate();
+    }
+}
+
+/// Builds each instance of an actor.
+pub(crate) type InstanceFactory = Box<dyn Fn(Arc<ActorCell>) -> ActorInstance + Send>;
+
+/// One run of an actor, from a start or restart until it stops or fails.
+pub(crate) struct ActorInstance {
+    context: Option<Box<dyn RunningContext>>,
+    cell: Arc<ActorCell>,
+}
+
+impl ActorInstance {
+    pub(crate) fn new<A: Inspect>(cell: Arc<ActorCell>, actor: A) -> Self {
         let mut context = Context::new();
         context.spawn(MailboxPump { cell: cell.clone() });
-        Self { context: Some(context.into_future(actor)), cell }
+        Self { context: Some(Box::new(context.into_future(actor))), cell }
     }
 }
 
@@ -241,7 +236,7 @@ pub(crate) enum ActorExit {
     Failed(String),
 }
 
-impl<A: Actor<Context = Context<A>>> Future for ActorInstance<A> {
+impl Future for ActorInstance {
     type Output = ActorExit;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<ActorExit> {
@@ -271,19 +266,19 @@ impl<A: Actor<Context = Context<A>>> Future for ActorInstance<A> {
     }
 }
 
-impl<A: Actor<Context = Context<A>>> ActorInstance<A> {
+impl ActorInstance {
     /// Drops the actor immediately. actix's own drop would poll it once more to stop it gracefully, which is wrong
     /// after a panic (its state is inconsistent) and after an abort (a crashed host runs no shutdown code).
     fn terminate(&mut self) {
         let Some(mut context) = self.context.take() else { return };
-        context.ctx().terminate();
+        context.terminate();
         if catch_unwind(AssertUnwindSafe(|| drop(context))).is_err() {
             tracing::error!(actor = %self.cell.info.address.name, "actor panicked again while being dropped");
         }
     }
 }
 
-impl<A: Actor<Context = Context<A>>> Drop for ActorInstance<A> {
+impl Drop for ActorInstance {
     fn drop(&mut self) {
         self.terminate();
     }
@@ -294,11 +289,11 @@ pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("unknown panic").to_owned()
 }
 
-struct MailboxPump<A: Actor> {
-    cell: Arc<ActorCell<A>>,
+struct MailboxPump {
+    cell: Arc<ActorCell>,
 }
 
-impl<A: Inspect> ActorFuture<A> for MailboxPump<A> {
+impl<A: Inspect> ActorFuture<A> for MailboxPump {
     type Output = ();
 
     fn poll(
@@ -325,8 +320,8 @@ impl<A: Inspect> ActorFuture<A> for MailboxPump<A> {
     }
 }
 
-impl<A: Inspect> ActorCell<A> {
-    fn deliver(&self, envelope: Envelope<A>, actor: &mut A, ctx: &mut Context<A>) {
+impl ActorCell {
+    fn deliver(&self, envelope: Envelope, actor: &mut dyn Any, ctx: &mut dyn Any) {
         let started_at = self.env.monotonic();
         if envelope.deadline.is_some_and(|it| it.is_past(started_at)) {
             envelope.payload.reject(Rejection::DeadlineExceeded);

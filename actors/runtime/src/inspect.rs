@@ -81,20 +81,16 @@ impl ActorSystem {
         let inspect_actor = ActorReport {
             row: entry.summary(),
             state,
-            handling: entry.info().current_message_row(self.env().monotonic()),
-            recent_messages: entry.info().recent_messages(RECENT_MESSAGES_SHOWN),
-            children: self
-                .children(actor)
-                .iter()
-                .map(|it| it.info().address.name.clone())
-                .collect(),
+            handling: entry.info.current_message_row(self.env().monotonic()),
+            recent_messages: entry.info.recent_messages(RECENT_MESSAGES_SHOWN),
+            children: self.children(actor).iter().map(|it| it.info.address.name.clone()).collect(),
         };
         InspectionReply::Inspect { report: Box::new(inspect_actor) }
     }
 
     fn tap(&self, actor: &ActorName, after: u64, limit: usize) -> InspectionReply {
         let Some(entry) = self.entry(actor) else { return actor_not_found(actor) };
-        let stats = entry.info().stats();
+        let stats = entry.info.stats();
         let newer = stats.records.iter().filter(|it| it.sequence > after).take(limit);
         let records: Vec<_> = newer.map(|it| it.to_row(actor)).collect();
         // If the counter is below `after`, the cursor is from an earlier run of the actor, so the tap starts over.
@@ -110,8 +106,8 @@ impl ActorSystem {
     ) -> (Vec<HandledMessageRow>, Vec<TraceEventRow>) {
         let mut records = Vec::new();
         for entry in self.entries("") {
-            let name = &entry.info().address.name;
-            let stats = entry.info().stats();
+            let name = &entry.info.address.name;
+            let stats = entry.info.stats();
             let traced = stats.records.iter().filter(|it| traces.contains(&it.trace));
             records.extend(traced.map(|it| it.to_row(name)));
         }

@@ -7,6 +7,7 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
+use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Duration;
@@ -20,43 +21,56 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 use crate::message::{ActorMessage, Ask, MessageOrigin, ReplySender, Tell, TraceContext};
 
 /// A queued message with its metadata.
-pub(crate) struct Envelope<A: Actor> {
+pub(crate) struct Envelope {
     pub trace_context: TraceContext,
     pub name: &'static str,
     /// `None` for tells.
     pub deadline: Option<Deadline>,
     pub queued_at: Duration,
     pub coalesce_key: Option<CoalesceKey>,
-    pub payload: Box<dyn MailboxPayload<A>>,
+    pub payload: Box<dyn MailboxPayload>,
 }
 
 /// Messages replace each other if they have the same name, key and sending host. The host is included so that a message
 /// from one host never replaces a message from another.
 pub(crate) type CoalesceKey = (&'static str, u64, Option<HostId>);
 
-/// The type-erased message in an envelope.
-pub(crate) trait MailboxPayload<A: Actor>: Send {
-    fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context);
+/// The message in an envelope. The types of both the message and its actor are erased, so that mailboxes and
+/// supervision are compiled once instead of once per actor type.
+pub(crate) trait MailboxPayload: Send {
+    fn deliver(
+        self: Box<Self>,
+        trace_context: TraceContext,
+        actor: &mut dyn Any,
+        ctx: &mut dyn Any,
+    );
     /// Replies to an ask with an error. Does nothing for a tell.
     fn reject(self: Box<Self>, error: Rejection);
     fn as_any(&mut self) -> &mut dyn Any;
     fn replace_with(&mut self, newer: &mut dyn Any);
 }
 
-pub(crate) struct TellPayload<M>(pub Option<M>);
+pub(crate) struct TellPayload<A, M>(pub Option<M>, PhantomData<fn(A)>);
 
-pub(crate) struct AskPayload<M: ActorMessage> {
+pub(crate) struct AskPayload<A, M: ActorMessage> {
     pub body: M,
     pub deadline: Deadline,
     pub reply: ReplySender<M::Reply>,
+    actor: PhantomData<fn(A)>,
 }
 
-impl<A, M> MailboxPayload<A> for TellPayload<M>
+impl<A, M> MailboxPayload for TellPayload<A, M>
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
     M: ActorMessage,
 {
-    fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context) {
+    fn deliver(
+        self: Box<Self>,
+        trace_context: TraceContext,
+        actor: &mut dyn Any,
+        ctx: &mut dyn Any,
+    ) {
+        let (actor, ctx) = downcast_actor::<A>(actor, ctx);
         let body = self.0.expect("only a coalesced payload is empty, and those are never queued");
         respond::<A, Tell<M>>(actor.handle(Tell { body, trace_context }, ctx), ctx);
     }
@@ -69,19 +83,25 @@ where
 
     fn replace_with(&mut self, newer: &mut dyn Any) {
         let newer = newer
-            .downcast_mut::<TellPayload<M>>()
+            .downcast_mut::<TellPayload<A, M>>()
             .expect("messages with the same name have the same type");
         self.0 = newer.0.take();
     }
 }
 
-impl<A, M> MailboxPayload<A> for AskPayload<M>
+impl<A, M> MailboxPayload for AskPayload<A, M>
 where
     A: Actor<Context = Context<A>> + Handler<Ask<M>>,
     M: ActorMessage,
 {
-    fn deliver(self: Box<Self>, trace_context: TraceContext, actor: &mut A, ctx: &mut A::Context) {
-        let AskPayload { body, deadline, reply } = *self;
+    fn deliver(
+        self: Box<Self>,
+        trace_context: TraceContext,
+        actor: &mut dyn Any,
+        ctx: &mut dyn Any,
+    ) {
+        let (actor, ctx) = downcast_actor::<A>(actor, ctx);
+        let AskPayload { body, deadline, reply, .. } = *self;
         respond::<A, Ask<M>>(actor.handle(Ask { body, trace_context, deadline, reply }, ctx), ctx);
     }
 
@@ -96,6 +116,14 @@ where
     fn replace_with(&mut self, _: &mut dyn Any) {
         unreachable!("asks are never coalesced: each caller waits for its own reply")
     }
+}
+
+fn downcast_actor<'a, A: Actor<Context = Context<A>>>(
+    actor: &'a mut dyn Any,
+    ctx: &'a mut dyn Any,
+) -> (&'a mut A, &'a mut Context<A>) {
+    let typed = actor.downcast_mut().zip(ctx.downcast_mut());
+    typed.expect("an ActorRef sends only to the mailbox of an actor of its type")
 }
 
 /// Lets a handler return an actor future (`AtomicResponse`, `ResponseActFuture`) as in any actix actor.
@@ -113,9 +141,9 @@ pub(crate) enum ControlMessage {
     Stop,
 }
 
-pub(crate) enum MailboxItem<A: Actor> {
+pub(crate) enum MailboxItem {
     Control(ControlMessage),
-    Message(Envelope<A>),
+    Message(Envelope),
 }
 
 /// A reserved mailbox slot, released when the message is dequeued.
@@ -123,14 +151,14 @@ pub(crate) struct MailboxPermit(
     #[expect(dead_code, reason = "held for its drop")] OwnedSemaphorePermit,
 );
 
-pub(crate) struct Mailbox<A: Actor> {
-    queue: Mutex<MailboxQueue<A>>,
+pub(crate) struct Mailbox {
+    queue: Mutex<MailboxQueue>,
     capacity: Arc<Semaphore>,
     len_max: u32,
 }
 
-struct MailboxQueue<A: Actor> {
-    messages: VecDeque<(Envelope<A>, Option<MailboxPermit>)>,
+struct MailboxQueue {
+    messages: VecDeque<(Envelope, Option<MailboxPermit>)>,
     /// Number of messages dequeued so far: message n is at index `n - dequeued`.
     dequeued: u64,
     /// The position of the queued message for each coalesce key.
@@ -153,7 +181,7 @@ pub(crate) struct QueuedMessage {
     pub queued_at: Duration,
 }
 
-impl<A: Actor> Mailbox<A> {
+impl Mailbox {
     pub(crate) fn new(len_max: u32) -> Self {
         assert!(len_max > 0, "mailbox capacity must be at least 1");
         let queue = MailboxQueue {
@@ -168,7 +196,7 @@ impl<A: Actor> Mailbox<A> {
         Self { queue: Mutex::new(queue), capacity, len_max }
     }
 
-    fn lock(&self) -> MutexGuard<'_, MailboxQueue<A>> {
+    fn lock(&self) -> MutexGuard<'_, MailboxQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -195,7 +223,7 @@ impl<A: Actor> Mailbox<A> {
     }
 
     /// Replaces the queued message that has the same coalesce key. Returns the envelope if there is none.
-    pub(crate) fn coalesce(&self, mut envelope: Envelope<A>) -> Option<Envelope<A>> {
+    pub(crate) fn coalesce(&self, mut envelope: Envelope) -> Option<Envelope> {
         let Some(key) = &envelope.coalesce_key else { return Some(envelope) };
         let mut queue = self.lock();
         let Some(position) = queue.position_by_key.get(key).copied() else { return Some(envelope) };
@@ -209,9 +237,9 @@ impl<A: Actor> Mailbox<A> {
     /// Enqueues the envelope. Returns it if the mailbox has been closed since the slot was reserved.
     pub(crate) fn push(
         &self,
-        envelope: Envelope<A>,
+        envelope: Envelope,
         permit: MailboxPermit,
-    ) -> Result<(), Box<Envelope<A>>> {
+    ) -> Result<(), Box<Envelope>> {
         let mut queue = self.lock();
         if queue.closed {
             return Err(Box::new(envelope));
@@ -242,7 +270,7 @@ impl<A: Actor> Mailbox<A> {
     }
 
     /// Dequeues the next item, or registers `waker` if there is none.
-    pub(crate) fn next(&self, waker: &Waker) -> Option<MailboxItem<A>> {
+    pub(crate) fn next(&self, waker: &Waker) -> Option<MailboxItem> {
         let mut queue = self.lock();
         if let Some(control) = queue.control.pop_front() {
             return Some(MailboxItem::Control(control));
@@ -264,7 +292,7 @@ impl<A: Actor> Mailbox<A> {
     }
 
     /// Rejects all further messages and returns those that were still queued.
-    pub(crate) fn close(&self) -> Vec<Envelope<A>> {
+    pub(crate) fn close(&self) -> Vec<Envelope> {
         self.capacity.close();
         let mut queue = self.lock();
         queue.closed = true;
@@ -280,7 +308,7 @@ impl<A: Actor> Mailbox<A> {
     /// Returns the queued messages, oldest first.
     pub(crate) fn queued_messages(&self, limit: usize) -> Vec<QueuedMessage> {
         let queue = self.lock();
-        let describe = |(it, _): &(Envelope<A>, Option<MailboxPermit>)| QueuedMessage {
+        let describe = |(it, _): &(Envelope, Option<MailboxPermit>)| QueuedMessage {
             name: it.name,
             trace_context: it.trace_context.clone(),
             queued_at: it.queued_at,
@@ -289,11 +317,7 @@ impl<A: Actor> Mailbox<A> {
     }
 }
 
-pub(crate) fn tell_envelope<A, M>(
-    body: M,
-    trace_context: TraceContext,
-    now: Duration,
-) -> Envelope<A>
+pub(crate) fn tell_envelope<A, M>(body: M, trace_context: TraceContext, now: Duration) -> Envelope
 where
     A: Actor<Context = Context<A>> + Handler<Tell<M>>,
     M: ActorMessage,
@@ -304,7 +328,7 @@ where
     };
     let coalesces = M::OVERLOAD == OverloadPolicy::Coalesce;
     let coalesce_key = coalesces.then(|| (M::NAME, body.coalesce_key(), host()));
-    let payload = Box::new(TellPayload(Some(body)));
+    let payload = Box::new(TellPayload::<A, M>(Some(body), PhantomData));
     Envelope { trace_context, name: M::NAME, deadline: None, queued_at: now, coalesce_key, payload }
 }
 
@@ -314,7 +338,7 @@ pub(crate) fn ask_envelope<A, M>(
     now: Duration,
     deadline: Deadline,
     reply: ReplySender<M::Reply>,
-) -> Envelope<A>
+) -> Envelope
 where
     A: Actor<Context = Context<A>> + Handler<Ask<M>>,
     M: ActorMessage,
@@ -325,7 +349,7 @@ where
         deadline: Some(deadline),
         queued_at: now,
         coalesce_key: None,
-        payload: Box::new(AskPayload { body, deadline, reply }),
+        payload: Box::new(AskPayload::<A, M> { body, deadline, reply, actor: PhantomData }),
     }
 }
 

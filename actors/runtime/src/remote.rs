@@ -73,9 +73,14 @@ pub(crate) async fn ask<M: ActorMessage>(
         response = request => response?,
         () = system.env().clock.sleep_until(deadline.at()) => return Err(Rejection::DeadlineExceeded),
     };
+    let body = reply_body(response)?;
+    (codec_for::<M>(to)?.decode_reply)(&body).map_err(malformed)
+}
+
+fn reply_body(response: Bytes) -> Result<Bytes, Rejection> {
     let response = Frame::decode(response).map_err(malformed)?;
     match response.header.kind {
-        FrameKind::Reply => (codec_for::<M>(to)?.decode_reply)(&response.body).map_err(malformed),
+        FrameKind::Reply => Ok(response.body),
         FrameKind::Rejection => Err(decode::<Rejection>(&response.body).unwrap_or_else(malformed)),
         FrameKind::Tell | FrameKind::Ask => Err(malformed("expected a reply frame, got a request")),
     }
@@ -104,12 +109,24 @@ fn encode_frame<M: ActorMessage>(
     timeout_ms: u32,
 ) -> Result<Bytes, Rejection> {
     let codec = codec_for::<M>(to)?;
+    let body = (codec.encode)(body).map_err(malformed)?;
+    let header = request_header(codec.id, kind, to, trace_context, timeout_ms);
+    Frame { header, body }.encode().map_err(malformed)
+}
+
+fn request_header(
+    message: MessageTypeId,
+    kind: FrameKind,
+    to: &ActorAddress,
+    trace_context: &TraceContext,
+    timeout_ms: u32,
+) -> FrameHeader {
     let from = match &trace_context.from {
         MessageOrigin::Local(actor) => actor.clone(),
         MessageOrigin::Peer { .. } => None,
     };
-    let header = FrameHeader {
-        message: codec.id,
+    FrameHeader {
+        message,
         kind,
         id: trace_context.message_id,
         trace: trace_context.trace,
@@ -117,9 +134,7 @@ fn encode_frame<M: ActorMessage>(
         timeout_ms,
         to: Some(ActorEndpoint { name: to.name.clone(), incarnation: to.incarnation }),
         from: from.map(|name| ActorEndpoint { name, incarnation: Incarnation::default() }),
-    };
-    let body = (codec.encode)(body).map_err(malformed)?;
-    Frame { header, body }.encode().map_err(malformed)
+    }
 }
 
 impl ActorSystem {
@@ -164,7 +179,7 @@ impl ActorSystem {
         let no_such_actor =
             |endpoint: &ActorEndpoint| Rejection::NoSuchActor { name: endpoint.name.to_string() };
         let entry = self.entry(&to.name).ok_or_else(|| no_such_actor(&to))?;
-        let incarnation = entry.info().address.incarnation;
+        let incarnation = entry.info.address.incarnation;
         if to.incarnation != Incarnation::default() && to.incarnation != incarnation {
             return Err(no_such_actor(&to)); // The addressed incarnation is gone, and its successor must not receive its messages.
         }

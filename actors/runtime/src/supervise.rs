@@ -15,7 +15,7 @@ use std::time::Duration;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::inspection::ActorStatus;
 
-use crate::cell::{ActorCell, ActorExit, ActorInstance, Inspect, RegistryEntry, panic_message};
+use crate::cell::{ActorCell, ActorExit, InstanceFactory, panic_message};
 use crate::env::Executor;
 use crate::message::current_scope;
 use crate::system::{ActorSystem, DownReason};
@@ -122,10 +122,10 @@ impl ChildSpec {
 }
 
 /// Runs the actor of `cell`, restarting it after failures.
-pub(crate) async fn supervise<A: Inspect>(
-    mut guard: ShutdownGuard<A>,
+pub(crate) async fn supervise(
+    mut guard: ShutdownGuard,
     restart: SupervisionPolicy,
-    factory: impl Fn() -> A,
+    factory: InstanceFactory,
 ) {
     let (system, cell) = (guard.system.clone(), guard.cell.clone());
     let mut failures = VecDeque::new();
@@ -156,12 +156,12 @@ pub(crate) async fn supervise<A: Inspect>(
     system.stop_children(&cell.info.address.name).await;
 }
 
-async fn run_instance<A: Inspect>(cell: &Arc<ActorCell<A>>, factory: &impl Fn() -> A) -> ActorExit {
+async fn run_instance(cell: &Arc<ActorCell>, factory: &InstanceFactory) -> ActorExit {
     cell.info.stats().status = ActorStatus::Starting;
     // The previous instance's children are gone, so any escalation from them is stale.
     *cell.signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
-    let actor = match catch_unwind(AssertUnwindSafe(factory)) {
-        Ok(actor) => actor,
+    let instance = match catch_unwind(AssertUnwindSafe(|| factory(cell.clone()))) {
+        Ok(instance) => instance,
         Err(panic) => return ActorExit::Failed(panic_message(&*panic)),
     };
     cell.info.stats().status = ActorStatus::Running;
@@ -177,11 +177,12 @@ async fn run_instance<A: Inspect>(cell: &Arc<ActorCell<A>>, factory: &impl Fn() 
     };
     tokio::select! {
         biased;
-        exit = escalation => exit, exit = ActorInstance::new(cell.clone(), actor) => exit,
+        exit = escalation => exit,
+        exit = instance => exit,
     }
 }
 
-fn record_failure<A: Inspect>(cell: &ActorCell<A>, error: &str) {
+fn record_failure(cell: &ActorCell, error: &str) {
     {
         let mut stats = cell.info.stats();
         stats.status = ActorStatus::BackingOff;
@@ -197,7 +198,7 @@ fn record_failure<A: Inspect>(cell: &ActorCell<A>, error: &str) {
 }
 
 /// Sleeps for `duration`. Returns false if the actor was asked to stop in the meantime.
-async fn sleep_unless_stopped<A: Inspect>(cell: &ActorCell<A>, duration: Duration) -> bool {
+async fn sleep_unless_stopped(cell: &ActorCell, duration: Duration) -> bool {
     let stopping = || cell.signals.stopping.load(Ordering::Acquire);
     let stopped = async {
         while !stopping() {
@@ -232,7 +233,7 @@ impl ActorSystem {
                 "caught a panic in an actor"
             );
             if let Some(entry) = actor.and_then(|it| self.entry(&it)) {
-                entry.info().stats().last_error = Some(message.clone());
+                entry.info.stats().last_error = Some(message.clone());
             }
             StepPanic { message }
         })
@@ -241,19 +242,19 @@ impl ActorSystem {
 
 /// Cleans up when an actor is gone for any reason, even if it was aborted or never started, so that nothing waits for
 /// it forever.
-pub(crate) struct ShutdownGuard<A: Inspect> {
+pub(crate) struct ShutdownGuard {
     system: ActorSystem,
-    cell: Arc<ActorCell<A>>,
+    cell: Arc<ActorCell>,
     reason: DownReason,
 }
 
-impl<A: Inspect> ShutdownGuard<A> {
-    pub(crate) fn new(system: ActorSystem, cell: Arc<ActorCell<A>>) -> Self {
+impl ShutdownGuard {
+    pub(crate) fn new(system: ActorSystem, cell: Arc<ActorCell>) -> Self {
         Self { system, cell, reason: DownReason::Aborted }
     }
 }
 
-impl<A: Inspect> Drop for ShutdownGuard<A> {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         let cell = &self.cell;
         {
@@ -272,7 +273,7 @@ impl<A: Inspect> Drop for ShutdownGuard<A> {
         }
         self.system.request_stop_of_children(&cell.info.address.name);
         self.system.unregister(&cell.info.address, self.reason.clone());
-        let signals = cell.signals();
+        let signals = &cell.signals;
         signals.finished.store(true, Ordering::Release);
         signals.on_finished.notify_waiters();
     }

@@ -3,6 +3,7 @@
 //! The registry maps names to actor cells; an actor is removed when it terminates. Undeliverable messages are recorded
 //! here as dead letters.
 
+use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::ops::Bound;
@@ -18,7 +19,9 @@ use kactor_protocol::{
 use tokio::sync::Notify;
 
 use crate::actor_ref::{ActorRef, Recipient};
-use crate::cell::{ActorCell, ActorInfo, Inspect, RegistryEntry, SupervisionSignals};
+use crate::cell::{
+    ActorCell, ActorInfo, ActorInstance, Inspect, InstanceFactory, SupervisionSignals,
+};
 use crate::env::Env;
 use crate::mailbox::{FIRST_MESSAGE_ID, Mailbox};
 use crate::message::{ActorMessage, MessageOrigin, TraceContext, current_scope, current_trace};
@@ -63,7 +66,7 @@ struct ActorSystemInner {
 
 #[derive(Default)]
 struct ActorRegistry {
-    actors: BTreeMap<ActorName, Arc<dyn RegistryEntry>>,
+    actors: BTreeMap<ActorName, Arc<ActorCell>>,
     watches: BTreeMap<ActorName, Vec<Recipient<ActorDown>>>,
     peer_watches: BTreeMap<HostId, Vec<Recipient<PeerDown>>>,
 }
@@ -196,6 +199,18 @@ impl ActorSystem {
         child: ChildSpec,
         factory: impl Fn() -> A + Send + 'static,
     ) -> Result<ActorRef<A>, ActorStartError> {
+        let factory = Box::new(move |cell| ActorInstance::new(cell, factory()));
+        let cell = self.start_cell(child, A::KIND, TypeId::of::<A>(), factory)?;
+        Ok(ActorRef::local(self.clone(), cell))
+    }
+
+    fn start_cell(
+        &self,
+        child: ChildSpec,
+        kind: &'static str,
+        actor_type: TypeId,
+        factory: InstanceFactory,
+    ) -> Result<Arc<ActorCell>, ActorStartError> {
         let name = parse_actor_name(&child.name)?;
         let parent = child.parent.as_deref().map(parse_actor_name).transpose()?;
         let start_index = self.0.n_started.fetch_add(1, Ordering::Relaxed);
@@ -206,7 +221,8 @@ impl ActorSystem {
         };
         let cell = Arc::new(ActorCell {
             env: self.0.env.clone(),
-            info: ActorInfo::new(address, A::KIND, &child, parent.clone()),
+            actor_type,
+            info: ActorInfo::new(address, kind, &child, parent.clone()),
             mailbox: Mailbox::new(child.mailbox_len_max),
             routes: Mutex::default(),
             signals: SupervisionSignals::default(),
@@ -228,14 +244,13 @@ impl ActorSystem {
             Box::new(move || Box::pin(supervise(guard, child.restart, factory)))
         });
         *cell.signals.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
-        Ok(ActorRef::local(self.clone(), cell))
+        Ok(cell)
     }
 
     /// Returns the running actor with this name, if it has type `A`.
     pub fn find<A: Inspect>(&self, name: &str) -> Option<ActorRef<A>> {
-        let cell =
-            self.entry(&ActorName::new(name).ok()?)?.as_any().downcast::<ActorCell<A>>().ok()?;
-        Some(ActorRef::local(self.clone(), cell))
+        let cell = self.entry(&ActorName::new(name).ok()?)?;
+        (cell.actor_type == TypeId::of::<A>()).then(|| ActorRef::local(self.clone(), cell))
     }
 
     /// Returns a reference to an actor on another host; its messages go through the transport.
@@ -254,8 +269,8 @@ impl ActorSystem {
     /// Stops all root actors with their children, in `StopOrder`.
     pub async fn stop_all(&self) {
         for stage in [StopOrder::Normal, StopOrder::Last] {
-            let stops_in_this_stage = |it: &Arc<dyn RegistryEntry>| {
-                let info = it.info();
+            let stops_in_this_stage = |it: &Arc<ActorCell>| {
+                let info = &it.info;
                 info.parent.is_none() && info.stop_order <= stage
             };
             let roots: Vec<_> = self.entries("").into_iter().filter(stops_in_this_stage).collect();
@@ -266,8 +281,8 @@ impl ActorSystem {
         }
     }
 
-    async fn wait_for_exit(&self, entry: Arc<dyn RegistryEntry>) {
-        let signals = entry.signals();
+    async fn wait_for_exit(&self, entry: Arc<ActorCell>) {
+        let signals = &entry.signals;
         let exited = async {
             loop {
                 let notified = signals.on_finished.notified();
@@ -281,7 +296,7 @@ impl ActorSystem {
             biased;
             () = exited => {}
             () = self.0.env.sleep(STOP_GRACE) => {
-                tracing::warn!(actor = %entry.info().address, "actor did not stop in time; aborting it");
+                tracing::warn!(actor = %entry.info.address, "actor did not stop in time; aborting it");
                 let task = signals.task.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 task.into_iter().for_each(|it| it.abort());
             }
@@ -295,17 +310,14 @@ impl ActorSystem {
         }
     }
 
-    pub(crate) fn request_stop_of_children(
-        &self,
-        parent: &ActorName,
-    ) -> Vec<Arc<dyn RegistryEntry>> {
+    pub(crate) fn request_stop_of_children(&self, parent: &ActorName) -> Vec<Arc<ActorCell>> {
         let children = self.children(parent);
         children.iter().for_each(|it| it.request_stop());
         children
     }
 
-    pub(crate) fn children(&self, parent: &ActorName) -> Vec<Arc<dyn RegistryEntry>> {
-        let is_child = |it: &Arc<dyn RegistryEntry>| it.info().parent.as_ref() == Some(parent);
+    pub(crate) fn children(&self, parent: &ActorName) -> Vec<Arc<ActorCell>> {
+        let is_child = |it: &Arc<ActorCell>| it.info.parent.as_ref() == Some(parent);
         self.entries("").into_iter().filter(is_child).collect()
     }
 
@@ -379,7 +391,7 @@ impl ActorSystem {
         let failure = format!("{} gave up: {error}", child.address.name);
         match child.parent.as_ref().and_then(|it| self.entry(it)) {
             Some(parent) => {
-                let signals = parent.signals();
+                let signals = &parent.signals;
                 *signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner) =
                     Some(failure);
                 signals.on_escalation.notify_one();
@@ -477,12 +489,12 @@ impl ActorSystem {
         &self.0.dead_letters
     }
 
-    pub(crate) fn entry(&self, name: &ActorName) -> Option<Arc<dyn RegistryEntry>> {
+    pub(crate) fn entry(&self, name: &ActorName) -> Option<Arc<ActorCell>> {
         self.registry().actors.get(name).cloned()
     }
 
     /// Returns the actors whose names start with `prefix`, sorted by name.
-    pub(crate) fn entries(&self, prefix: &str) -> Vec<Arc<dyn RegistryEntry>> {
+    pub(crate) fn entries(&self, prefix: &str) -> Vec<Arc<ActorCell>> {
         let registry = self.registry();
         let lower_bound = ActorName::new(prefix).map_or(Bound::Unbounded, Bound::Included);
         let candidates = registry.actors.range((lower_bound, Bound::Unbounded));

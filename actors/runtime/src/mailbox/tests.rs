@@ -82,12 +82,12 @@ fn trace_context(host: Option<&str>) -> TraceContext {
     TraceContext { trace: TraceId(1), message_id: EnvelopeId(1), cause: EnvelopeId(0), from }
 }
 
-fn message_value(mut envelope: Envelope<NoopActor>) -> u32 {
+fn message_value(mut envelope: Envelope) -> u32 {
     let payload = envelope.payload.as_any();
-    if let Some(plain) = payload.downcast_mut::<TellPayload<Plain>>() {
+    if let Some(plain) = payload.downcast_mut::<TellPayload<NoopActor, Plain>>() {
         return plain.0.take().unwrap().0;
     }
-    payload.downcast_mut::<TellPayload<Coalescing>>().unwrap().0.take().unwrap().value
+    payload.downcast_mut::<TellPayload<NoopActor, Coalescing>>().unwrap().0.take().unwrap().value
 }
 
 proptest! {
@@ -96,17 +96,19 @@ proptest! {
         ops in proptest::collection::vec(op_strategy(), 1..80),
         len_max in 1_u32..6,
     ) {
-        let mailbox = Mailbox::<NoopActor>::new(len_max);
+        let mailbox = Mailbox::new(len_max);
         let mut model: VecDeque<ModelMessage> = VecDeque::new();
         let mut closed = false;
         for (index, op) in (0_u32..).zip(ops) {
             let (envelope, expected) = match op {
                 Op::Plain => {
-                    (tell_envelope(Plain(index), trace_context(None), Duration::ZERO), (None, index))
+                    let envelope = tell_envelope::<NoopActor, _>(Plain(index), trace_context(None), Duration::ZERO);
+                    (envelope, (None, index))
                 }
                 Op::Coalescing { key, host } => {
                     let message = Coalescing { key, value: index };
-                    (tell_envelope(message, trace_context(host), Duration::ZERO), (Some((key, host)), index))
+                    let envelope = tell_envelope::<NoopActor, _>(message, trace_context(host), Duration::ZERO);
+                    (envelope, (Some((key, host)), index))
                 }
                 Op::Take => {
                     let taken = mailbox.next(std::task::Waker::noop());

@@ -162,6 +162,8 @@ fn message_to_stopped_actor_is_dead_letter() {
         actor.try_tell(log_message("queued")).unwrap();
         let mut pending_ask = Box::pin(actor.ask(GetLineCount {}, system.deadline(TIMEOUT)));
         assert!(futures::poll!(&mut pending_ask).is_pending());
+        assert!(system.find::<TestActor>("probe").is_some());
+        assert!(system.find::<Relay>("probe").is_none(), "the actor has another type");
         handle.gate.add_permits(1);
         system.stop(&actor_name("probe")).await;
         let late = actor.tell(log_message("late")).await;
