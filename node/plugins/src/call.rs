@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use http::{HeaderMap, Method, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -105,16 +106,8 @@ impl PluginClient {
         request: &impl Message,
         timeout: Duration,
     ) -> Result<A, GrpcCallError> {
-        let frame = encode_frame(request);
-        tokio::select! {
-            biased;
-            result = self.unary(method, frame) => result,
-            () = self.env.sleep(timeout) => Err(GrpcCallError::Timeout {
-                socket: self.socket.clone(),
-                method: method.to_owned(),
-                timeout,
-            }),
-        }
+        let response = self.unary_with_timeout(method, encode_frame(request), timeout).await?;
+        decode_frame(response).map_err(|it| self.transport_error(method, &it))
     }
 
     /// Calls a server-streaming method and passes each message to `on_message`. Returns when the plugin ends the
@@ -142,17 +135,33 @@ impl PluginClient {
         check_status(trailers.as_ref().unwrap_or(call_response.response.headers()))
     }
 
-    async fn unary<A: Message + Default>(
-        &self,
-        method: &str,
+    /// The future is boxed so that it is compiled once, and not in each crate that awaits it.
+    fn unary_with_timeout<'a>(
+        &'a self,
+        method: &'a str,
         frame: Bytes,
-    ) -> Result<A, GrpcCallError> {
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, GrpcCallError>> {
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                result = self.unary(method, frame) => result,
+                () = self.env.sleep(timeout) => Err(GrpcCallError::Timeout {
+                    socket: self.socket.clone(),
+                    method: method.to_owned(),
+                    timeout,
+                }),
+            }
+        })
+    }
+
+    async fn unary(&self, method: &str, frame: Bytes) -> Result<Bytes, GrpcCallError> {
         let mut call_response = self.send_request(method, frame).await?;
         let body =
             Limited::new(call_response.response.body_mut(), MESSAGE_BYTES_MAX).collect().await;
         let body = body.map_err(|it| self.transport_error(method, &it))?;
         check_status(body.trailers().unwrap_or(call_response.response.headers()))?;
-        decode_frame(body.to_bytes()).map_err(|it| self.transport_error(method, &it))
+        Ok(body.to_bytes())
     }
 
     async fn send_request(

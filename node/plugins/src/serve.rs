@@ -16,7 +16,7 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{BoxFuture, Env, Executor};
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
@@ -114,7 +114,14 @@ where
     F: Fn(String, Bytes) -> A + Send + Sync + 'static,
     A: Future<Output = GrpcResponse> + Send + 'static,
 {
-    let handler = Arc::new(handler);
+    let handler: BoxedHandler = Arc::new(move |method, request| Box::pin(handler(method, request)));
+    accept_connections(env, listener, handler).await;
+}
+
+/// Erases the handler's type, so that the HTTP/2 server is not compiled again for each handler.
+type BoxedHandler = Arc<dyn Fn(String, Bytes) -> BoxFuture<GrpcResponse> + Send + Sync>;
+
+async fn accept_connections(env: Env, listener: UnixListener, handler: BoxedHandler) {
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {
             env.sleep(ACCEPT_RETRY_DELAY).await;
