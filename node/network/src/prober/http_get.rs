@@ -130,15 +130,20 @@ async fn request(
         stream.map_err(|source| ProbeRequestError::Connect { host: host.clone(), port, source })?;
     if url.scheme() == "https" {
         let stream = insecure_tls::connect(&host, stream).await.map_err(ProbeRequestError::Tls)?;
-        return exchange(url, headers, stream).await;
+        return exchange(url, headers, Box::new(stream)).await;
     }
-    exchange(url, headers, stream).await
+    exchange(url, headers, Box::new(stream)).await
 }
+
+/// A TCP or TLS stream. As trait objects, both use one compiled HTTP client.
+trait ProbeStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ProbeStream for S {}
 
 async fn exchange(
     url: &Url,
     headers: &HeaderMap,
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    stream: Box<dyn ProbeStream>,
 ) -> Result<(ProbeResponse, Option<String>), ProbeRequestError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let path = match url.query() {
