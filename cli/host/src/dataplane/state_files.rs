@@ -50,7 +50,8 @@ fn try_decode<T: SavedState>(text: &str) -> anyhow::Result<T> {
     if envelope.format > T::FORMAT {
         bail!("the file has format {}, which needs a newer kactor", envelope.format);
     }
-    Ok(serde_json::from_str(envelope.state.get())?)
+    // `from_str` would compile a second parser for the large types that the control socket reads from bytes.
+    Ok(serde_json::from_slice(envelope.state.get().as_bytes())?)
 }
 
 /// On failure, logs a warning and returns `None`.

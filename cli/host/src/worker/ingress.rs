@@ -130,7 +130,7 @@ impl IngressPoller {
                 WorkerReply::Denied => (0, None, DENIED_DELAY),
                 WorkerReply::Config { version, proxy } => (version, proxy, POLL_DELAY),
             };
-        let proxy = proxy.map(|it| serde_json::from_str(it.get())).transpose()?;
+        let proxy = proxy.map(|it| serde_json::from_slice(it.get().as_bytes())).transpose()?;
         let spec = self.listen.clone().zip(proxy);
         let spec = spec.map(|(listen, proxy)| Arc::new(IngressSpec { listen, proxy }));
         (self.applied, self.config_error) = (Some(AppliedConfig { version, spec }), None);

@@ -253,8 +253,8 @@ impl ShimContainer {
 
     /// Enforces the device rules, after the device nodes are created and before the command runs.
     fn enforce_device_rules(&self) -> Result<(), ContainerStartError> {
-        let spec: Option<Spec> = read_json(&self.layout.config_json());
-        let spec = spec.ok_or(ContainerStartError::InvalidConfig)?;
+        let spec = Spec::load(self.layout.config_json());
+        let spec = spec.map_err(|_| ContainerStartError::InvalidConfig)?;
         let resources = spec.linux().as_ref().and_then(|it| it.resources().as_ref());
         let rules = resources.and_then(|it| it.devices().as_deref());
         Ok(device_filter::enforce(&self.launch.cgroups, rules.unwrap_or_default())?)
