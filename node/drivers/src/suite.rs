@@ -39,7 +39,9 @@ pub fn find_leftovers(text: &str) -> Vec<String> {
         mounts.lines().filter(|it| it.contains(text)).map(str::to_owned).collect();
     for entry in std::fs::read_dir("/proc").expect("procfs is mounted").flatten() {
         let cgroup_file = std::fs::read_to_string(entry.path().join("cgroup")).unwrap_or_default();
-        if cgroup_file.contains(text) {
+        // A zombie that init has not reaped yet still names its cgroup on cgroup v2. A removed cgroup cannot contain a
+        // live process.
+        if cgroup_file.lines().any(|it| it.contains(text) && !it.ends_with(" (deleted)")) {
             leftovers.push(format!("process {}", entry.path().display()));
         }
     }

@@ -72,6 +72,8 @@ fn cgroups(host_hash: &str) -> Vec<String> {
 /// Finds shims by their arguments and container processes by their cgroup.
 fn processes(host_hash: &str, data_dir: &Path) -> Vec<String> {
     let cgroup = format!("kactor-{host_hash}");
+    // On cgroup v2, a zombie that init has not reaped yet still names its removed cgroup.
+    let is_live_cgroup = |line: &str| line.contains(&cgroup) && !line.ends_with(" (deleted)");
     let data_dir_text = data_dir.display().to_string();
     let entries = std::fs::read_dir("/proc").expect("the kernel lists processes").flatten();
     let pids = entries.filter_map(|it| it.file_name().to_str()?.parse::<u32>().ok());
@@ -83,7 +85,8 @@ fn processes(host_hash: &str, data_dir: &Path) -> Vec<String> {
                 String::from_utf8_lossy(&bytes).replace('\0', " ")
             };
             let arguments = read("cmdline");
-            let is_ours = arguments.contains(&data_dir_text) || read("cgroup").contains(&cgroup);
+            let is_ours =
+                arguments.contains(&data_dir_text) || read("cgroup").lines().any(is_live_cgroup);
             is_ours.then(|| format!("{pid}: {arguments}"))
         })
         .collect()
