@@ -145,7 +145,8 @@ async fn run_trial(mut command: Command, timeout: Duration) -> anyhow::Result<Tr
         biased;
         () = signals.recv() => is_stopping = true,
         _ = child.wait() => {}
-        () = tokio::time::sleep(STOP_TIMEOUT) => {}
+        // At host shutdown, the child needs the pods' grace period. A second signal or systemd ends the wait.
+        () = tokio::time::sleep(STOP_TIMEOUT), if !is_stopping => {}
     }
     let _ = child.kill().await;
     if is_stopping {
