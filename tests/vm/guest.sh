@@ -82,6 +82,9 @@ purge_leaves_nothing() {
     ! ip -oneline link | grep -vE ': (lo|dummy0):'
 }
 
+# The script itself waits until kactor is ready.
+install_script_starts_service() { ./install.sh && systemctl is-enabled kactor && systemctl is-active kactor; }
+
 # run_test DIRECTORY PROGRAM TEST
 run_test() {
   (cd "$1" && KACTOR_E2E=1 KACTOR_VM=1 "$2" --exact "$3") | tee test-output && grep -q 'ok. 1 passed' test-output
@@ -117,5 +120,7 @@ else
   while IFS=$'\t' read -r directory program test; do
     check "$test" run_test "$directory" "$program" "$test" </dev/null
   done <tests
+  systemctl stop docker.socket docker.service containerd.service
+  check "the install script starts the service" install_script_starts_service
 fi
 echo FINISHED
