@@ -55,7 +55,7 @@ impl SnapshotSeries {
 }
 
 /// Formats a time in the basic format of ISO 8601, such as `20260101T120000Z`.
-pub(super) fn compact_time(time: Timestamp) -> String {
+fn compact_time(time: Timestamp) -> String {
     time.rfc3339().replace(['-', ':'], "")
 }
 

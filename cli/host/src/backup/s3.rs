@@ -1,4 +1,4 @@
-//! A minimal S3 client for one folder of a bucket: upload, download, list and delete.
+//! Uploads, downloads, lists and deletes the objects in one folder of an S3 bucket. `rusty-s3` signs the requests.
 //!
 //! It contacts only the configured endpoint, through the proxy in `HTTPS_PROXY` if there is one. It follows no
 //! redirects and never asks an instance metadata service for credentials.
@@ -9,21 +9,21 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use http::Method;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_runtime::env::Env;
 use reqwest::{RequestBuilder, Response, Url};
-use ring::digest::{Context as Hasher, SHA256};
+use rusty_s3::Method;
 
 use self::credentials::{CredentialSource, S3Credentials};
-use self::signature::{UnsignedRequest, encode_path, encode_query, hex, sha256_hex};
 use super::listing::FileEntry;
 use crate::text_file;
 
 pub mod credentials;
 mod responses;
-mod signature;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A request must start within this time, by the server's clock.
+const SIGNATURE_VALIDITY: Duration = Duration::from_secs(15 * 60);
 const READ_BYTES: usize = 256 << 10;
 /// Maximum size of an XML response. A page of 1000 objects needs less than 2 MiB.
 const XML_BYTES_MAX: usize = 8 << 20;
@@ -126,20 +126,21 @@ impl S3Client {
         })
     }
 
-    /// Uploads a file. The signature covers its hash, so the server rejects a damaged copy.
+    /// Uploads a file. The signature covers its checksum, so the server rejects a damaged copy.
     pub async fn upload(&self, name: &str, path: &Path) -> anyhow::Result<()> {
         let upload = async {
             let mut file = File::open(path)?;
-            let mut hasher = Hasher::new(&SHA256);
+            let mut hasher = md5::Context::new();
             while let Some(chunk) = read_chunk(&mut file)? {
-                hasher.update(&chunk);
+                hasher.consume(&chunk);
                 tokio::task::yield_now().await;
             }
             let len = file.stream_position()?;
             file.rewind()?;
             let chunks = std::iter::from_fn(move || read_chunk(&mut file).transpose());
+            let checksum = BASE64_STANDARD.encode(hasher.finalize().0);
             let request = self
-                .request(Method::PUT, Some(name), &[], &hex(hasher.finish().as_ref()))?
+                .request(Method::Put, Some(name), &[], &[("content-md5", &checksum)])?
                 .header(http::header::CONTENT_LENGTH, len)
                 .body(reqwest::Body::wrap_stream(futures::stream::iter(chunks)));
             send(request).await.map(drop)
@@ -154,15 +155,15 @@ impl S3Client {
         mut on_chunk: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let context = || format!("failed to download {}", self.config.location(name));
-        let mut response = self.call(Method::GET, Some(name), &[]).await.with_context(context)?;
-        while let Some(chunk) = response.chunk().await.with_context(context)? {
+        let mut response = self.call(Method::Get, Some(name), &[]).await.with_context(context)?;
+        while let Some(chunk) = response.chunk().await.map_err(redact).with_context(context)? {
             on_chunk(&chunk)?;
         }
         Ok(())
     }
 
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        let deleted = self.call(Method::DELETE, Some(name), &[]).await.map(drop);
+        let deleted = self.call(Method::Delete, Some(name), &[]).await.map(drop);
         deleted.with_context(|| format!("failed to delete {}", self.config.location(name)))
     }
 
@@ -175,7 +176,7 @@ impl S3Client {
                 let mut query =
                     vec![("list-type", "2"), ("delimiter", "/"), ("prefix", prefix.as_str())];
                 query.extend(token.as_deref().map(|it| ("continuation-token", it)));
-                let xml = read_xml(self.call(Method::GET, None, &query).await?).await?;
+                let xml = read_xml(self.call(Method::Get, None, &query).await?).await?;
                 let page = responses::parse_listing(&xml, &self.config.folder)?;
                 entries.extend(page.entries);
                 token = page.continuation_token;
@@ -195,16 +196,16 @@ impl S3Client {
         name: Option<&str>,
         query: &[(&str, &str)],
     ) -> anyhow::Result<Response> {
-        send(self.request(method, name, query, &sha256_hex(b""))?).await
+        send(self.request(method, name, query, &[])?).await
     }
 
-    /// Builds a signed request for an object, or for the bucket if `name` is `None`.
+    /// Builds a signed request for an object, or for the bucket if `name` is `None`. `headers` must be sorted.
     fn request(
         &self,
         method: Method,
         name: Option<&str>,
         query: &[(&str, &str)],
-        payload_hash: &str,
+        headers: &[(&str, &str)],
     ) -> anyhow::Result<RequestBuilder> {
         let key = name.map(|it| format!("{}{it}", self.config.folder)).unwrap_or_default();
         ensure!(
@@ -213,12 +214,42 @@ impl S3Client {
         );
         let mut url = self.config.bucket_url.clone();
         url.set_path(&format!("{}{}", self.config.bucket_url.path(), encode_path(&key)));
-        url.set_query(Some(encode_query(query)).filter(|it| !it.is_empty()).as_deref());
-        let unsigned = UnsignedRequest { method: &method, url: &url, payload_hash };
-        let headers = unsigned.sign(&self.credentials, &self.config.region, self.env.wall());
-        let request = self.http.request(method, url);
-        Ok(headers.into_iter().fold(request, |request, (name, value)| request.header(name, value)))
+        let mut query = query.to_vec();
+        query.sort_unstable();
+        let mut url = rusty_s3::signing::sign(
+            &self.env.wall().rfc3339().parse().context("this host's clock is out of range")?,
+            method,
+            url,
+            &self.credentials.access_key,
+            &self.credentials.secret_key,
+            self.credentials.session_token.as_deref(),
+            &self.config.region,
+            SIGNATURE_VALIDITY.as_secs(),
+            query.into_iter(),
+            headers.iter().copied(),
+        );
+        // Send spaces as they were signed, so that it does not matter how the server decodes a plus sign.
+        url.set_query(url.query().map(|it| it.replace('+', "%20")).as_deref());
+        let request = self.http.request(method.to_str().parse()?, url);
+        Ok(headers.iter().fold(request, |request, (name, value)| request.header(*name, *value)))
     }
+}
+
+/// Percent-encodes all but slashes and the unreserved characters of RFC 3986, as the signature requires.
+fn encode_path(key: &str) -> String {
+    let encode_byte = |it: u8| match it.is_ascii_alphanumeric() || b"/-._~".contains(&it) {
+        true => char::from(it).to_string(),
+        false => format!("%{it:02X}"),
+    };
+    key.bytes().map(encode_byte).collect()
+}
+
+/// Removes the query from the URL in an error, because it contains the signature and the session token.
+fn redact(mut error: reqwest::Error) -> reqwest::Error {
+    if let Some(url) = error.url_mut() {
+        url.set_query(None);
+    }
+    error
 }
 
 fn read_certificates(file: &Path) -> anyhow::Result<Vec<reqwest::Certificate>> {
@@ -237,7 +268,7 @@ fn read_chunk(file: &mut File) -> std::io::Result<Option<Vec<u8>>> {
 }
 
 async fn send(request: RequestBuilder) -> anyhow::Result<Response> {
-    let response = request.send().await?;
+    let response = request.send().await.map_err(redact)?;
     let status = response.status();
     if status.is_success() {
         return Ok(response);
@@ -254,7 +285,7 @@ async fn send(request: RequestBuilder) -> anyhow::Result<Response> {
 
 async fn read_xml(mut response: Response) -> anyhow::Result<String> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
+    while let Some(chunk) = response.chunk().await.map_err(redact)? {
         body.extend_from_slice(&chunk);
         ensure!(body.len() <= XML_BYTES_MAX, "the response is larger than 8 MiB");
     }

@@ -15,7 +15,6 @@ use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
 use kactor_store::Store;
 
-use super::age::Encryptor;
 use super::config::SnapshotConfig;
 use super::last_success::LastSnapshot;
 use super::listing::{FileEntry, list_dir};
@@ -198,7 +197,7 @@ impl SnapshotScheduler {
         let saved_at = Timestamp::from_seconds(self.env.wall().seconds());
         let mut writer = SnapshotFileWriter::create(&self.dir.join(self.name(saved_at)))?;
         if !self.config.recipients.is_empty() {
-            writer.encrypt_with(Encryptor::new(&self.env, &self.config.recipients));
+            writer.encrypt_to(&self.config.recipients)?;
         }
         for chunk in encode_snapshot(&self.store, &self.data_dir, host_flags(&self.host), true)? {
             let free_bytes = self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);

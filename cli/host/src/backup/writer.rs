@@ -8,10 +8,11 @@ use std::io::Write;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use age::stream::StreamWriter;
 use anyhow::{Context, bail};
 use kactor_replica::snapshot_file::{SnapshotFileInfo, SnapshotFileParser};
 
-use super::age::Encryptor;
+use super::age::{AgeRecipient, encrypt};
 
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
 
@@ -21,7 +22,7 @@ pub struct SnapshotFileWriter {
     tmp: PathBuf,
     out: File,
     verifier: SnapshotFileParser,
-    encryptor: Option<Encryptor>,
+    encryptor: Option<StreamWriter<File>>,
     is_done: bool,
 }
 
@@ -59,27 +60,30 @@ impl SnapshotFileWriter {
     }
 
     /// Encrypts the file. Call it before the first write.
-    pub fn encrypt_with(&mut self, encryptor: Encryptor) {
-        self.encryptor = Some(encryptor);
+    pub fn encrypt_to(&mut self, recipients: &[AgeRecipient]) -> anyhow::Result<()> {
+        let out = self.out.try_clone().with_context(|| self.write_error())?;
+        self.encryptor = Some(encrypt(recipients, out).with_context(|| self.write_error())?);
+        Ok(())
     }
 
     pub fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
         self.verifier.push(chunk).context("kactor sent an invalid snapshot")?;
-        match self.encryptor.as_mut().map(|it| it.push(chunk)) {
-            Some(ciphertext) => self.write_to_file(&ciphertext),
-            None => self.write_to_file(chunk),
-        }
+        let written = match &mut self.encryptor {
+            Some(encryptor) => encryptor.write_all(chunk),
+            None => self.out.write_all(chunk),
+        };
+        written.with_context(|| self.write_error())
     }
 
-    fn write_to_file(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
-        self.out.write_all(bytes).with_context(|| format!("failed to write {}", self.tmp.display()))
+    fn write_error(&self) -> String {
+        format!("failed to write {}", self.tmp.display())
     }
 
     pub fn finish(mut self) -> anyhow::Result<SnapshotFileInfo> {
         let snapshot = std::mem::take(&mut self.verifier).finish();
         let snapshot = snapshot.context("the snapshot is incomplete; nothing was saved")?;
         if let Some(encryptor) = self.encryptor.take() {
-            self.write_to_file(&encryptor.finish())?;
+            encryptor.finish().with_context(|| self.write_error())?;
         }
         self.out.sync_all().with_context(|| format!("failed to sync {}", self.tmp.display()))?;
         std::fs::rename(&self.tmp, &self.file)

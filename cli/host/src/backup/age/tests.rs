@@ -1,17 +1,22 @@
 //! Round trips at the chunk boundaries, damaged files, and the parsing of keys.
 
+use bech32::{ToBase32, Variant};
+
 use super::*;
 
+const CHUNK_BYTES: usize = 64 << 10;
+const TAG_BYTES: usize = 16;
 const IDENTITY: &str = "AGE-SECRET-KEY-13G7452360W9GDNCEPJXQ04E7GJNYXAQW0XG4ERJA0M0WEC72GRGQWN6EMG";
 /// The public key that `age-keygen` printed for `IDENTITY`.
 const RECIPIENT: &str = "age1x7v8gvxy50wg3s4qh7hpsq0f9t43ck69edhvmyhh0gw0ycr26uzqss92n0";
+/// Encrypted to `RECIPIENT` by commit 39256d48, which had its own implementation of the format.
+const GOLDEN_FILE: &[u8] = include_bytes!("golden.age");
 
 fn encrypt(plaintext: &[u8]) -> Vec<u8> {
-    let other = AgeRecipient(Identity::new([7; 32]).public);
-    let mut encryptor = Encryptor::new(&Env::host(), &[other, RECIPIENT.parse().unwrap()]);
-    let mut file: Vec<u8> = plaintext.chunks(5000).flat_map(|it| encryptor.push(it)).collect();
-    file.extend(encryptor.finish());
-    file
+    let other = AgeRecipient(x25519::Identity::generate().to_public());
+    let mut writer = super::encrypt(&[other, RECIPIENT.parse().unwrap()], Vec::new()).unwrap();
+    writer.write_all(plaintext).unwrap();
+    writer.finish().unwrap()
 }
 
 fn decrypt(file: &[u8], piece_bytes: usize) -> anyhow::Result<Vec<u8>> {
@@ -26,10 +31,12 @@ fn decrypt(file: &[u8], piece_bytes: usize) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn round_trips_at_chunk_boundaries() {
-    for len in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 2 * CHUNK_BYTES] {
+    for len in
+        [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, HEADER_BYTES_MAX + 2 * CHUNK_BYTES]
+    {
         let plaintext: Vec<u8> = (0..len).map(|it| (it % 251) as u8).collect();
         let file = encrypt(&plaintext);
-        for piece_bytes in [7, 1 << 20] {
+        for piece_bytes in [5000, 1 << 20] {
             assert!(decrypt(&file, piece_bytes).unwrap() == plaintext, "{len} {piece_bytes}");
         }
     }
@@ -37,7 +44,7 @@ fn round_trips_at_chunk_boundaries() {
 
 #[test]
 fn rejects_every_changed_byte_and_truncation() {
-    let file = encrypt(b"plain");
+    let file = GOLDEN_FILE.to_vec();
     for index in 0..file.len() {
         let mut changed = file.clone();
         changed[index] ^= 1;
@@ -52,15 +59,27 @@ fn rejects_every_changed_byte_and_truncation() {
 }
 
 #[test]
+fn opens_file_of_earlier_version() {
+    assert_eq!(decrypt(GOLDEN_FILE, 7).unwrap(), b"plain");
+}
+
+#[test]
+fn rejects_oversized_header() {
+    let file = format!("{MAGIC}-> {}", "a".repeat(2 * HEADER_BYTES_MAX));
+    let error = decrypt(file.as_bytes(), 5000).unwrap_err();
+    assert_eq!(error.to_string(), "the age header is larger than 1 MiB");
+}
+
+#[test]
 fn parses_keys() {
     for newline in ["\n", "\r\n", "\r"] {
         let text = format!("# created: today{newline}{newline}{IDENTITY}{newline}");
         let identities = Identity::parse_all(&text).unwrap();
-        assert_eq!(AgeRecipient(identities[0].public), RECIPIENT.parse().unwrap());
+        assert_eq!(AgeRecipient(identities[0].0.to_public()), RECIPIENT.parse().unwrap());
         let error = Identity::parse_all(&format!("#{newline}{RECIPIENT}")).err().unwrap();
         assert!(error.to_string().starts_with("line 2 "), "{error}");
     }
-    let low_order = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse("age").unwrap(), &[0; 32]);
+    let low_order = bech32::encode("age", [0_u8; 32].to_base32(), Variant::Bech32);
     for invalid in ["", IDENTITY, &RECIPIENT[..40], "ssh-ed25519 AAAA", &low_order.unwrap()] {
         assert!(invalid.parse::<AgeRecipient>().is_err(), "{invalid}");
     }
