@@ -230,3 +230,12 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
     assert_output(&result, 1, &["only supports up to 1", NOTHING_RESTARTED]);
     assert!(hosts.host(0).stop().success(), "the process has kept its PID");
 }
+
+/// A shell stands in for a host whose pods need longer to terminate than a failed trial run may take to stop.
+#[test]
+fn stop_during_trial_waits_for_the_host() {
+    let host =
+        "trap 'sleep 11; echo stopped; exit 86' TERM; kill $PPID; while sleep 0.2; do :; done";
+    let args = ["upgrade-trial", "/nonexistent/kactor", "/bin/sh", "120", "sh", "-c", host];
+    assert_eq!(run_ok(Command::new(binary::kactor()).args(args)).trim(), "stopped");
+}
