@@ -4,11 +4,11 @@
 //!
 //! Bootstrap runs at every start, as the API's own user and through the normal pipeline. It is idempotent: existing
 //! objects are kept, and what a newer release adds to a role or binding is merged in unless
-//! `rbac.authorization.kubernetes.io/autoupdate` is "false". The roles are Kubernetes' own files (data/NOTICE).
+//! `rbac.authorization.kubernetes.io/autoupdate` is "false". The roles are Kubernetes' own (data/NOTICE).
 //! Aggregated roles are stored with their rules filled in, as Kubernetes' controller does, so that `admin` shows what
 //! it grants.
 
-use futures::future::try_join_all;
+use futures::future::{BoxFuture, try_join_all};
 use kactor_model::well_known::SERVICE_NAME_LABEL;
 use kactor_objects::kinds::api_service;
 use kactor_objects::kinds::priority_class::SYSTEM_CLASSES;
@@ -30,16 +30,16 @@ mod storage_class;
 
 /// The default roles and bindings of Kubernetes 1.36, and those of controllers that only kactor has.
 const ROLES: &[&str] = &[
-    include_str!("../data/cluster-roles.yaml"),
-    include_str!("../data/controller-roles.yaml"),
-    include_str!("../data/namespace-roles.yaml"),
+    include_str!("../data/cluster-roles.json"),
+    include_str!("../data/controller-roles.json"),
+    include_str!("../data/namespace-roles.json"),
     include_str!("../data/kactor-roles.yaml"),
     include_str!("../data/local-provisioner-role.yaml"),
 ];
 const BINDINGS: &[&str] = &[
-    include_str!("../data/cluster-role-bindings.yaml"),
-    include_str!("../data/controller-role-bindings.yaml"),
-    include_str!("../data/namespace-role-bindings.yaml"),
+    include_str!("../data/cluster-role-bindings.json"),
+    include_str!("../data/controller-role-bindings.json"),
+    include_str!("../data/namespace-role-bindings.json"),
     include_str!("../data/kactor-role-bindings.yaml"),
     include_str!("../data/local-provisioner-role-binding.yaml"),
 ];
@@ -57,7 +57,16 @@ impl Api {
     /// Creates missing objects and updates outdated ones. The API is served at `endpoints`. Call it when this host is
     /// the leader, before `/readyz` returns 200. The `kubernetes` Service is created last, so its presence means that
     /// bootstrap is complete.
-    pub async fn bootstrap_with_endpoints(
+    pub fn bootstrap_with_endpoints<'a>(
+        &'a self,
+        endpoints: &'a [Endpoint],
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        // Boxing compiles the future once, here, instead of in each calling crate.
+        Box::pin(self.ensure_default_objects(endpoints, deadline))
+    }
+
+    async fn ensure_default_objects(
         &self,
         endpoints: &[Endpoint],
         deadline: Deadline,
@@ -86,12 +95,12 @@ impl Api {
     }
 
     /// Sets the endpoints of the `kubernetes` Service. All use this host's API port.
-    pub async fn publish_endpoints(
+    pub fn publish_endpoints(
         &self,
         endpoints: &[Endpoint],
         deadline: Deadline,
-    ) -> Result<(), Status> {
-        self.ensure_objects(self.kubernetes_service(endpoints), deadline).await
+    ) -> BoxFuture<'_, Result<(), Status>> {
+        Box::pin(self.ensure_objects(self.kubernetes_service(endpoints), deadline))
     }
 
     async fn ensure_objects(&self, objects: Vec<Value>, deadline: Deadline) -> Result<(), Status> {
@@ -299,10 +308,15 @@ fn add_missing(object: &mut Value, desired: &Value, path: &str) {
 fn parse_object_lists(files: &[&str]) -> Result<Vec<Value>, Status> {
     let mut objects = Vec::new();
     for text in files {
-        let list: Value = crate::yaml::parse_document(text).map_err(|error| {
+        // The large files are JSON, because parsing them as YAML takes as long as the rest of bootstrap.
+        let list: Result<Value, String> = match text.starts_with('{') {
+            true => serde_json::from_str(text).map_err(|it| it.to_string()),
+            false => crate::yaml::parse_document(text).map_err(|it| it.to_string()),
+        };
+        let mut list = list.map_err(|error| {
             Status::internal(&format!("failed to parse a default role: {error}"))
         })?;
-        objects.extend(json::list(&list, "items").iter().cloned());
+        objects.extend(json::each_mut(&mut list, "items").map(Value::take));
     }
     objects.iter_mut().for_each(json::prune_nulls);
     Ok(objects)
