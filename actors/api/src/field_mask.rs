@@ -34,9 +34,8 @@ impl FieldMask {
 
     /// Returns the body with the masked fields replaced by those in `edited`. The result is canonical if the body was.
     pub fn replace(self, body: &[u8], edited: &Value) -> serde_json::Result<Vec<u8>> {
-        let mut out = serde_json::to_vec(&self.merge(serde_json::from_slice(body)?, edited)?)?;
-        out.shrink_to_fit(); // The store keeps this buffer, so release the spare capacity.
-        Ok(out)
+        let out = serde_json::to_vec(&self.merge(serde_json::from_slice(body)?, edited)?)?;
+        Ok(out.as_slice().to_vec()) // The store keeps this buffer, so it gets the exact size.
     }
 
     fn for_field(self, name: &str) -> Self {

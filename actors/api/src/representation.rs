@@ -207,10 +207,11 @@ pub(crate) fn to_table_include(include: IncludeObject) -> table::IncludeObject {
 }
 
 pub(crate) fn to_json_bytes(value: &Value) -> Vec<u8> {
-    let mut out = serde_json::to_vec(value).expect("serializing a JSON value cannot fail");
-    // The store keeps most of these buffers, so release the spare capacity.
-    out.shrink_to_fit();
-    out
+    let mut out = Vec::with_capacity(8 << 10);
+    serde_json::to_writer(&mut out, value).expect("serializing a JSON value cannot fail");
+    // The store keeps most of these buffers, so copy to one of the exact size. `shrink_to_fit` would not do: mimalloc
+    // keeps a block that is at least half used.
+    out.as_slice().to_vec()
 }
 
 /// Returns the kind's storage descriptor, or 405 for a virtual kind.

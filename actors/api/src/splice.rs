@@ -9,13 +9,36 @@ use std::fmt::Write;
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::ids::Revision;
 
-use crate::json_text::closing_quote;
+use crate::json_text::{JsonCursor, closing_quote};
 
 /// Returns the body with its revision inserted.
 pub fn with_revision(body: &Bytes, revision: Revision) -> Bytes {
     let mut out = BytesMut::with_capacity(body.len() + 48);
     append_object(&mut out, body, revision);
     out.freeze()
+}
+
+/// Like `with_revision`, but keeps the keys of `metadata` sorted, so that the result is canonical too.
+pub fn with_sorted_revision(body: &Bytes, revision: Revision) -> Bytes {
+    let Some(offset) = end_of_members_before_revision(body) else {
+        return with_revision(body, revision);
+    };
+    let mut out = BytesMut::with_capacity(body.len() + 48);
+    out.put_slice(&body[..offset]);
+    write!(out, ",\"resourceVersion\":\"{revision}\"").expect("the buffer grows as needed");
+    out.put_slice(&body[offset..]);
+    out.freeze()
+}
+
+/// Returns the offset after the last member of `metadata` that sorts before `resourceVersion`, if there is one.
+fn end_of_members_before_revision(body: &[u8]) -> Option<usize> {
+    let (mut cursor, mut end) = (JsonCursor::new(body), None);
+    (cursor.enter_member("metadata")? && cursor.consume(b'{')).then_some(())?;
+    while cursor.next_member()?.is_some_and(|name| name < b"resourceVersion".as_slice()) {
+        cursor.skip_value()?;
+        end = Some(cursor.offset());
+    }
+    end
 }
 
 /// Appends the body with its revision inserted.
@@ -99,6 +122,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::json_text::tests::any_json;
 
     fn spliced(object: &Value) -> Value {
         let body = Bytes::from(serde_json::to_vec(object).unwrap());
@@ -142,6 +166,17 @@ mod tests {
 
     proptest! {
         #[test]
+        fn sorted_splicing_equals_printing_with_the_field(
+            metadata in proptest::collection::btree_map("[p-t]{1,2}", any_json(), 0..4),
+            data in any_json(),
+        ) {
+            let mut object = json!({"data": data, "metadata": metadata, "spec": {}});
+            let spliced = with_sorted_revision(&Bytes::from(object.to_string()), Revision(7));
+            object["metadata"]["resourceVersion"] = json!("7");
+            prop_assert_eq!(spliced, Bytes::from(object.to_string()));
+        }
+
+        #[test]
         fn splicing_equals_setting_the_field_after_parsing(before in ".*", key in ".*", value in ".*") {
             let object = json!({"a": {key: [value, {"metadata": {}}]}, "b": before, "metadata": {"uid": "u"}});
             let mut expected = object.clone();
@@ -153,6 +188,7 @@ mod tests {
         fn never_panics_on_arbitrary_bytes(body in proptest::collection::vec(any::<u8>(), 0..200)) {
             let body = Bytes::from(body);
             prop_assert!(with_revision(&body, Revision(1)).len() >= body.len());
+            prop_assert!(with_sorted_revision(&body, Revision(1)).len() >= body.len());
             append_item(&mut BytesMut::new(), &body, Revision(1));
         }
     }

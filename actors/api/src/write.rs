@@ -8,7 +8,8 @@
 
 use std::borrow::Cow;
 
-use kactor_objects::registry::{Kind, Subresource, SubresourceAccess};
+use bytes::Bytes;
+use kactor_objects::registry::{Kind, StorageInfo, Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::{Revision, Uid};
@@ -24,7 +25,8 @@ use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
 use crate::kind_rules::KindRules;
 use crate::representation::{is_encrypted, storage_of, to_json_bytes};
-use crate::request::{Operation, Request, Response};
+use crate::request::{Operation, Request, Response, ResponseFormat};
+use crate::splice;
 use crate::webhooks::{self, AdmissionAttributes, RetryState};
 
 mod create;
@@ -34,12 +36,22 @@ mod update;
 
 /// The object that a write will store, and the response to send once the write is committed.
 pub(crate) struct PlannedObject {
-    pub object: Value,
+    pub object: PlannedBody,
     /// The revision to return if nothing is written.
     pub revision: Option<Revision>,
     pub code: u16,
     /// Warnings and audit annotations from admission and the kind's strategy.
     pub output: AdmissionOutput,
+}
+
+/// The object of a response, before its revision is known.
+pub(crate) enum PlannedBody {
+    Decoded(Value),
+    /// The bytes that the write stores, if the response differs from them only in the resourceVersion.
+    Stored {
+        body: Bytes,
+        name: String,
+    },
 }
 
 /// The context of a write, shared by all its attempts.
@@ -94,15 +106,12 @@ impl<'a> WriteContext<'a> {
         if let (Some(custom), None) = (&self.kind.custom, conversion_webhook(self.kind)) {
             custom.prune_as(storage.api_version, object);
         }
-        let api_version = match conversion_webhook(self.kind) {
-            Some(_) => self.kind.api_version(),
-            None => storage.api_version.to_owned(),
-        };
         let mut stored = Cow::Borrowed(&*object);
-        let is_as_stored = storage.api_version == self.kind.api_version()
-            && (meta::api_version(object), meta::kind(object))
-                == (storage.api_version, storage.kind);
-        if !is_as_stored {
+        if !self.is_as_stored(storage, object) {
+            let api_version = match conversion_webhook(self.kind) {
+                Some(_) => self.kind.api_version(),
+                None => storage.api_version.to_owned(),
+            };
             let mut converted = (storage.to_storage)(object.clone());
             json::set(&mut converted, "apiVersion", api_version);
             json::set(&mut converted, "kind", storage.kind);
@@ -115,6 +124,30 @@ impl<'a> WriteContext<'a> {
             return Err(Status::bad_request(message));
         }
         self.put_encoded(key, Uid::from(meta::uid(object)), to_json_bytes(&stored), precondition)
+    }
+
+    /// Whether the object needs no conversion to its storage version.
+    fn is_as_stored(&self, storage: &StorageInfo, object: &Value) -> bool {
+        storage.api_version == self.kind.api_version()
+            && (meta::api_version(object), meta::kind(object))
+                == (storage.api_version, storage.kind)
+    }
+
+    /// Returns what the response needs of `object`, given the write that `put` returned for it.
+    fn planned_body(&self, object: Value, write: &Write) -> PlannedBody {
+        let is_verbatim = self.request.options.format == ResponseFormat::Object
+            && self.scale_subresource().is_none()
+            && self
+                .kind
+                .storage_info()
+                .is_some_and(|it| !is_encrypted(it) && self.is_as_stored(it, &object));
+        match write {
+            Write::Put { value, .. } if is_verbatim => PlannedBody::Stored {
+                body: value.body.clone(),
+                name: meta::name(&object).to_owned(),
+            },
+            _ => PlannedBody::Decoded(object),
+        }
     }
 
     /// Returns the write that stores these bytes, encrypted if the kind requires it.
@@ -201,26 +234,37 @@ impl<'a> WriteContext<'a> {
         (planned, outcome): (PlannedObject, CommitOutcome),
         warnings: Vec<String>,
     ) -> Response {
-        let PlannedObject { mut object, revision, code, output } = planned;
+        let PlannedObject { object, revision, code, output } = planned;
         let mut merged = AdmissionOutput::from(warnings);
         merged.extend(output);
         let revision = match outcome {
             CommitOutcome::Committed { revisions, .. } => revisions.first().copied(),
             CommitOutcome::NotWritten => revision,
         };
+        let (name, bytes) = match (object, revision) {
+            (PlannedBody::Stored { body, name }, None) => (name, body),
+            (PlannedBody::Stored { body, name }, Some(revision)) => {
+                (name, splice::with_sorted_revision(&body, revision))
+            }
+            (PlannedBody::Decoded(object), _) => {
+                (meta::name(&object).to_owned(), self.encode_response(object, revision))
+            }
+        };
+        let name = (self.request.operation == Operation::Create).then_some(name);
+        let AdmissionOutput { warnings, annotations } = merged;
+        Response { warnings, annotations, revision, name, ..Response::new(code, bytes.into()) }
+    }
+
+    fn encode_response(&self, mut object: Value, revision: Option<Revision>) -> Bytes {
         match revision {
             Some(new_revision) => meta::set_resource_version(&mut object, new_revision),
             None => meta::remove_resource_version(&mut object),
         }
         let body = self.as_body_kind(&object);
         let format = self.request.options.format;
-        let bytes = match self.scale_subresource() {
+        match self.scale_subresource() {
             Some(_) => self.api.codec().encode_as(&scale::KIND, &body, format),
             None => self.api.codec().encode_as(self.kind, &body, format),
-        };
-        let is_created = self.request.operation == Operation::Create;
-        let name = is_created.then(|| meta::name(&object).to_owned());
-        let AdmissionOutput { warnings, annotations } = merged;
-        Response { warnings, annotations, revision, name, ..Response::new(code, bytes.into()) }
+        }
     }
 }

@@ -101,7 +101,9 @@ impl WriteContext<'_> {
         let mut plan =
             WritePlan { guards: self.admission(None).guards(&object)?, writes: Vec::new() };
         let extra_writes = self.admission(None).allocate(&mut object)?;
-        plan.writes.push(self.put(&key, &mut object, Precondition::Absent)?);
+        let put = self.put(&key, &mut object, Precondition::Absent)?;
+        let object = self.planned_body(object, &put);
+        plan.writes.push(put);
         plan.writes.extend(extra_writes);
         Ok((plan, PlannedObject { object, revision: None, code, output }))
     }

@@ -7,7 +7,7 @@ use kactor_protocol::store::{Precondition, Write};
 use kactor_store::StoredObject;
 use serde_json::{Value, json};
 
-use super::{PlannedObject, WriteContext};
+use super::{PlannedBody, PlannedObject, WriteContext};
 use crate::admission;
 use crate::admission_output::AdmissionOutput;
 use crate::admit::WriteOperation;
@@ -116,8 +116,8 @@ impl WriteContext<'_> {
     ) -> Result<(WritePlan, PlannedObject), Status> {
         let mut new = new;
         writes::set_timestamps(self.kind, &mut new, &old, self.api.env().wall());
-        let unchanged = PlannedObject {
-            object: Value::Null,
+        let planned = |object| PlannedObject {
+            object,
             revision: Some(current.modified),
             code: 200,
             output: AdmissionOutput::default(),
@@ -125,7 +125,7 @@ impl WriteContext<'_> {
         if fields::is_unchanged(&new, &old)
             && self.api.codec().is_in_storage_version(self.kind, current)
         {
-            return Ok((WritePlan::default(), PlannedObject { object: old, ..unchanged }));
+            return Ok((WritePlan::default(), planned(PlannedBody::Decoded(old))));
         }
         let precondition =
             Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
@@ -139,11 +139,13 @@ impl WriteContext<'_> {
                 &old,
             ));
             plan.writes.extend(self.admission(Some(&old)).release_quota()?);
-            return Ok((plan, PlannedObject { object: new, ..unchanged }));
+            return Ok((plan, planned(PlannedBody::Decoded(new))));
         }
-        plan.writes.push(self.put(&current.key, &mut new, precondition)?);
+        let put = self.put(&current.key, &mut new, precondition)?;
+        let object = self.planned_body(new, &put);
+        plan.writes.push(put);
         plan.writes.extend(extra_writes);
-        Ok((plan, PlannedObject { object: new, ..unchanged }))
+        Ok((plan, planned(object)))
     }
 
     /// The client's resourceVersion, if it sent one, must be the stored one.
