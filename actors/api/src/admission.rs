@@ -10,12 +10,11 @@ use kactor_objects::status::{GroupResource, Status, StatusCause};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::{Guard, Key, Write};
 use kactor_store::StoredObject;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use crate::admission_output::AdmissionOutput;
 use crate::allocate;
+use crate::body_layout::BodyLayout;
 use crate::internal_keys::allocation_key;
 
 mod certificate_approval;
@@ -155,11 +154,7 @@ impl AdmissionContext<'_> {
             || Status::not_found(GroupResource { group: "", resource: "namespaces" }, name);
         let key = Key::new("", "namespaces", "", name).map_err(|_| not_found())?;
         let stored = self.deps.store.get(&key).ok_or_else(not_found)?;
-        let namespace: PartialNamespace =
-            serde_json::from_slice(&stored.value.body).unwrap_or_default();
-        if namespace.metadata.deletion_timestamp.is_some()
-            || namespace.status.and_then(|it| it.phase).as_deref() == Some("Terminating")
-        {
+        if is_terminating(&stored) {
             let message = format!(
                 "unable to create new content in namespace {name} because it is being terminated"
             );
@@ -173,23 +168,13 @@ impl AdmissionContext<'_> {
     }
 }
 
-/// The namespace fields that every create checks. Parsing only these is cheaper than parsing the whole object.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct PartialNamespace {
-    metadata: PartialMetadata,
-    status: Option<PartialStatus>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct PartialMetadata {
-    deletion_timestamp: Option<IgnoredAny>,
-}
-
-#[derive(Deserialize)]
-struct PartialStatus {
-    phase: Option<String>,
+/// Every create checks this, so the namespace is not parsed.
+fn is_terminating(namespace: &StoredObject) -> bool {
+    let body = &namespace.value.body;
+    BodyLayout::of(namespace, body).is_some_and(|layout| {
+        layout.field(body, "metadata", "deletionTimestamp").is_some_and(|it| it != b"null")
+            || layout.field(body, "status", "phase").is_some_and(|it| it == b"\"Terminating\"")
+    })
 }
 
 /// Returns the writes that release a deleted object's allocations.

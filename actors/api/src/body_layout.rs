@@ -47,8 +47,9 @@ impl BodyLayout {
         }
         layout.metadata = metadata_start..offset(&cursor)?;
         if is_pod {
-            layout.node_name =
-                read_node_name(JsonCursor::with_known_value(body, widen(&layout.metadata)));
+            let text = layout.field(body, "spec", "nodeName");
+            let name = text.and_then(|it| serde_json::from_slice(it).ok());
+            layout.node_name = name.filter(|it: &Arc<str>| !it.is_empty());
         }
         Some(layout)
     }
@@ -58,9 +59,24 @@ impl BodyLayout {
         &body[widen(&self.metadata)]
     }
 
+    /// The text of `metadata.labels`, which is empty if there are none.
+    pub fn labels<'a>(&self, body: &'a [u8]) -> &'a [u8] {
+        &body[widen(&self.labels)]
+    }
+
+    /// The text of the field `parent.name`, if it exists.
+    pub fn field<'a>(&self, body: &'a [u8], parent: &str, name: &str) -> Option<&'a [u8]> {
+        let mut cursor = match parent {
+            "metadata" => self.cursor(body),
+            _ => JsonCursor::with_known_value(body, widen(&self.metadata)),
+        };
+        (cursor.enter_member(parent)? && cursor.enter_member(name)?).then_some(())?;
+        cursor.skip_value()
+    }
+
     /// The value of a label, or `None` if the labels are malformed. Valid label keys need no escaping.
     pub fn label<'a>(&self, body: &'a [u8], key: &str) -> Option<Option<Cow<'a, str>>> {
-        let mut cursor = JsonCursor::new(&body[widen(&self.labels)]);
+        let mut cursor = JsonCursor::new(self.labels(body));
         if self.labels.is_empty() || !cursor.enter_member(key)? {
             return Some(None);
         }
@@ -74,11 +90,6 @@ impl BodyLayout {
     pub fn cursor<'a>(&self, body: &'a [u8]) -> JsonCursor<'a> {
         JsonCursor::with_known_value(body, widen(&self.managed_fields))
     }
-}
-
-fn read_node_name(mut pod: JsonCursor<'_>) -> Option<Arc<str>> {
-    (pod.enter_member("spec")? && pod.enter_member("nodeName")?).then_some(())?;
-    serde_json::from_slice(pod.skip_value()?).ok().filter(|it: &Arc<str>| !it.is_empty())
 }
 
 fn widen(range: &Range<u32>) -> Range<usize> {

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::admission_output::AdmissionOutput;
+use crate::body_layout::BodyLayout;
 use crate::store_reader::StoreReader;
 
 mod checks;
@@ -143,22 +143,12 @@ fn namespace_policy(admission: &AdmissionContext<'_>) -> PodSecurityPolicy {
     let name = admission.request.resource.namespace.as_deref().unwrap_or_default();
     let stored = Key::new("", "namespaces", "", name).ok();
     let stored = stored.and_then(|it| admission.deps.store.get(&it));
-    let namespace: PartialNamespace =
-        stored.and_then(|it| serde_json::from_slice(&it.value.body).ok()).unwrap_or_default();
-    let labels = namespace.metadata.labels.unwrap_or_default();
+    let labels = stored.and_then(|it| {
+        let body = &it.value.body;
+        serde_json::from_slice(BodyLayout::of(&it, body)?.labels(body)).ok()
+    });
+    let labels: BTreeMap<String, String> = labels.unwrap_or_default();
     PodSecurityPolicy::from_labels(|it| labels.get(it).map(String::as_str)).0
-}
-
-/// The namespace fields that every pod create checks.
-#[derive(Default, Deserialize)]
-struct PartialNamespace {
-    #[serde(default)]
-    metadata: PartialMetadata,
-}
-
-#[derive(Default, Deserialize)]
-struct PartialMetadata {
-    labels: Option<BTreeMap<String, String>>,
 }
 
 /// Rejects newly set invalid labels. If the level becomes stricter, warns about existing pods that violate it.

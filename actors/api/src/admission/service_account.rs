@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::deps::AdmissionDeps;
 use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::field_mask::parse_without_managed_fields;
 use crate::generated_name::random_suffix;
 use crate::request::Request;
 
@@ -57,7 +58,7 @@ pub(super) fn get_account(admission: &AdmissionContext<'_>, pod: &Value) -> Resu
     };
     let key = Key::new("", "serviceaccounts", namespace, name).map_err(|_| reject())?;
     let stored = admission.deps.store.get(&key).ok_or_else(reject)?;
-    Ok(serde_json::from_slice(&stored.value.body).unwrap_or_default())
+    Ok(parse_without_managed_fields(&stored.value.body).unwrap_or_default())
 }
 
 /// Gives the controller time to create the default service account, so that one manifest can hold a new namespace and

@@ -158,6 +158,9 @@ fn affinity_warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
 /// Warns about annotations that were replaced by fields, unless the field is also set.
 fn annotation_warnings(template: &Value, path: &FieldPath) -> Vec<String> {
     let annotations = json::get(template, "metadata.annotations");
+    if annotations.is_null() {
+        return Vec::new();
+    }
     let path_of = |key: &str| path.child("metadata.annotations").key(key);
     let mut warnings: Vec<String> = DEPRECATED_ANNOTATIONS
         .iter()

@@ -38,6 +38,9 @@ pub(super) fn for_spec(spec: &Value) -> Vec<String> {
             ("downwardAPI", "DownwardAPI", ""),
         ] {
             let source = json::get(volume, source_type);
+            if source.is_null() {
+                continue;
+            }
             let description = describe_source(label, source, name_field);
             let files = list_files(source, "");
             let overlaps = find_overlaps(&files);
@@ -86,7 +89,9 @@ fn projected_files(source: &Value) -> Vec<VolumeFile> {
         ("downwardAPI", "DownwardAPI", ""),
     ] {
         let projection = json::get(source, source_type);
-        result.extend(list_files(projection, &describe_source(label, projection, name_field)));
+        if !projection.is_null() {
+            result.extend(list_files(projection, &describe_source(label, projection, name_field)));
+        }
     }
     let token = json::text(source, "serviceAccountToken.path");
     result.extend((!token.is_empty()).then(|| volume_file(token, "ServiceAccountToken")));
