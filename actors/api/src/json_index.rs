@@ -129,23 +129,24 @@ impl<'a> JsonNode<'a> {
     }
 
     /// The unescaped UTF-8 of a string, or `None` for other types.
+    #[inline]
     pub fn string(self) -> Option<Cow<'a, [u8]>> {
         let (token, text) = (self.token(), self.text());
         match (token.json_type, token.has_escapes) {
             (JsonType::String, false) => Some(Cow::Borrowed(&text[1..text.len() - 1])),
-            (JsonType::String, true) => {
-                serde_json::from_slice(text).ok().map(|it: String| Cow::Owned(it.into_bytes()))
-            }
+            (JsonType::String, true) => unescape(text).map(Cow::Owned),
             _ => None,
         }
     }
 
     /// The items of an array, or the alternating names and values of an object.
+    #[inline]
     pub fn children(self) -> impl Iterator<Item = Self> + use<'a> {
         JsonChildren { next: Self { position: self.position + 1, ..self }, end: self.token().next }
     }
 
     /// The names and values of an object.
+    #[inline]
     pub fn members(self) -> impl Iterator<Item = (Self, Self)> + use<'a> {
         let mut children = self.children();
         std::iter::from_fn(move || Some((children.next()?, children.next()?)))
@@ -158,6 +159,11 @@ impl<'a> JsonNode<'a> {
     }
 }
 
+#[cold]
+fn unescape(string: &[u8]) -> Option<Vec<u8>> {
+    serde_json::from_slice(string).ok().map(String::into_bytes)
+}
+
 struct JsonChildren<'a> {
     next: JsonNode<'a>,
     end: usize,
@@ -166,6 +172,7 @@ struct JsonChildren<'a> {
 impl<'a> Iterator for JsonChildren<'a> {
     type Item = JsonNode<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<JsonNode<'a>> {
         let child = self.next;
         if child.position >= self.end {

@@ -34,8 +34,9 @@ pub(super) struct ProtoDescriptor {
     pub name: String,
     /// Sorted by number, the order in which Go writes them.
     pub fields: Vec<FieldDescriptor>,
-    /// The JSON names with their positions in `fields`. Sorted by length first, so that a search compares few names.
-    positions: Vec<(Box<[u8]>, usize)>,
+    /// A hash table from JSON name to position in `fields`, with linear probing. Its size is a power of two, and at
+    /// least half of its slots are empty.
+    positions: Vec<Option<u8>>,
 }
 
 /// One field of a message.
@@ -101,13 +102,31 @@ pub(super) static TYPES: LazyLock<Vec<ProtoDescriptor>> = LazyLock::new(|| {
     for (name, entries) in file.types {
         let mut fields: Vec<FieldDescriptor> = entries.into_iter().map(field).collect();
         fields.sort_by_key(|it| it.number);
-        let names = fields.iter().map(|it| Box::from(it.json_name.as_bytes()));
-        let mut positions: Vec<(Box<[u8]>, usize)> = names.zip(0..).collect();
-        positions.sort_by(|a, b| (a.0.len(), &a.0).cmp(&(b.0.len(), &b.0)));
-        types.push(ProtoDescriptor { name, fields, positions });
+        types.push(ProtoDescriptor { name, positions: position_table(&fields), fields });
     }
     types
 });
+
+fn position_table(fields: &[FieldDescriptor]) -> Vec<Option<u8>> {
+    let mut table = vec![None; (2 * fields.len()).next_power_of_two()];
+    let mask = table.len() - 1;
+    for (position, field) in fields.iter().enumerate() {
+        let mut slot = name_hash(field.json_name.as_bytes());
+        while table[slot & mask].is_some() {
+            slot += 1;
+        }
+        table[slot & mask] = Some(position.try_into().expect("no message has over 256 fields"));
+    }
+    table
+}
+
+/// The length and two letters tell most fields of a message apart.
+fn name_hash(name: &[u8]) -> usize {
+    match *name {
+        [first, .., last] => 7 * name.len() + 13 * usize::from(first) + usize::from(last),
+        _ => 0,
+    }
+}
 
 fn parse_field_type(name: &str, index_of: impl Fn(&str) -> TypeIndex) -> FieldType {
     match name {
@@ -138,10 +157,14 @@ impl TypeIndex {
 impl ProtoDescriptor {
     /// The position in `fields` of the field with this JSON name.
     pub fn position_of(&self, json_name: &[u8]) -> Option<usize> {
-        let found = self.positions.binary_search_by(|(name, _)| {
-            name.len().cmp(&json_name.len()).then_with(|| (**name).cmp(json_name))
-        });
-        Some(self.positions[found.ok()?].1)
+        let mut slot = name_hash(json_name);
+        loop {
+            let position = usize::from(self.positions[slot & (self.positions.len() - 1)]?);
+            if self.fields[position].json_name.as_bytes() == json_name {
+                return Some(position);
+            }
+            slot += 1;
+        }
     }
 
     pub fn field(&self, number: u32) -> Option<&FieldDescriptor> {
