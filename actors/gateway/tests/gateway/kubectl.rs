@@ -82,6 +82,8 @@ impl Kubectl {
             .arg(&self.config)
             .args(args)
             .env("HOME", self.fixture.dir.path())
+            // kubectl is short-lived, so collecting its garbage only near a limit saves CPU time.
+            .envs([("GOGC", "off"), ("GOMEMLIMIT", "256MiB")])
             .env_remove("KUBECONFIG")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
