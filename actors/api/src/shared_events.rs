@@ -42,8 +42,9 @@ impl SharedEvents {
         // The lock is held while encoding, so that watchers on other threads wait instead of repeating the work.
         let mut events = lock(shared);
         if let Some((_, event)) =
-            events.iter().find(|it| it.1.event_type == event_type && it.0 == key)
+            events.iter_mut().find(|it| it.1.event_type == event_type && it.0 == key)
         {
+            event.n_watchers += 1;
             return Ok(event.clone());
         }
         let event = encode()?;
@@ -112,6 +113,12 @@ mod tests {
         assert!(object.is_unique());
         get(&shared, &new_change(), 10);
         assert_eq!(lock(&shared.recent).queue.len(), 1);
+    }
+
+    #[test]
+    fn event_counts_its_watchers() {
+        let (shared, change) = (SharedEvents::default(), new_change());
+        assert_eq!([(); 3].map(|()| get(&shared, &change, 10).0.n_watchers), [1, 2, 3]);
     }
 
     #[test]

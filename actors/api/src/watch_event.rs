@@ -38,6 +38,8 @@ pub struct WatchEvent {
     pub revision: Revision,
     /// The key and UID of the stored object. `None` for bookmarks and errors.
     pub object_id: Option<(Key, Uid)>,
+    /// The number of watchers that have taken this event so far, including this one.
+    pub n_watchers: u32,
     /// `object` is a slice of this buffer.
     line: Bytes,
     protobuf_frame: Arc<OnceLock<Option<Bytes>>>,
@@ -51,7 +53,15 @@ impl WatchEvent {
         let line = Bytes::from(parts.concat());
         let object_end = line.len() - SUFFIX.len();
         let object = line.slice(object_end - object.len()..object_end);
-        Self { event_type, object, revision, object_id: None, line, protobuf_frame: Arc::default() }
+        Self {
+            event_type,
+            object,
+            revision,
+            object_id: None,
+            n_watchers: 1,
+            line,
+            protobuf_frame: Arc::default(),
+        }
     }
 
     /// Returns the event as one line of the response: `{"type":"ADDED","object":{…}}` and a newline.

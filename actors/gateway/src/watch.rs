@@ -2,10 +2,14 @@
 //!
 //! Reference: k8s.io/apiserver pkg/endpoints/handlers/watch.go.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use bytes::Bytes;
-use futures::{Stream, StreamExt, stream};
+use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{HeaderMap, StatusCode};
 use kactor_api::{ObjectWatch, Resource, Status, WatchEvent, WatchRequest};
+use kactor_runtime::env::Env;
 use kactor_streams::handshake::{
     HttpUpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_watch,
     requested_protocol,
@@ -22,6 +26,12 @@ use crate::upgrade::{handshake_error_status, spawn_session};
 
 /// A protobuf frame starts with its length, which a WebSocket message does not need.
 const LENGTH_PREFIX_BYTES: usize = 4;
+/// Most of an event's cost is the write to each watcher's socket. So a watch that shares its events with at least this
+/// many watchers pauses after each write, and then sends the events that arrived meanwhile in one write.
+const BATCHING_WATCHERS_MIN: u32 = 100;
+/// About twice the CPU time of a write.
+const PAUSE_PER_WATCHER: Duration = Duration::from_micros(50);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 
 pub(crate) async fn serve(
     api_server: &ApiServer,
@@ -54,7 +64,8 @@ pub(crate) async fn serve(
     let is_websocket =
         accept_websocket(&http_request.headers, &mut reply).map_err(handshake_error_status)?;
     let watch = api_server.api.watch(request).await?;
-    let frames = http_request.reservation.limit_frames(frames(watch, negotiated.encoding));
+    let frames = frames(api_server.env.clone(), watch, negotiated.encoding);
+    let frames = http_request.reservation.limit_frames(frames);
     if !is_websocket {
         *reply.body_mut() = ReplyBody::stream(frames);
         return Ok(reply);
@@ -83,15 +94,47 @@ fn accept_websocket(headers: &HeaderMap, reply: &mut Reply) -> Result<bool, Http
     Ok(true)
 }
 
-fn frames(watch: ObjectWatch, encoding: Encoding) -> impl Stream<Item = Bytes> + Send {
-    stream::unfold(watch, move |mut watch| async move {
-        let event = watch.next().await?;
-        let frame = match encoding {
-            Encoding::Protobuf => event.protobuf_frame(encode_protobuf_frame)?,
-            _ => event.to_line(),
+fn frames(env: Env, watch: ObjectWatch, encoding: Encoding) -> impl Stream<Item = Bytes> + Send {
+    stream::unfold(
+        Box::new(BatchedWatch { env, watch, n_watchers: 0 }),
+        move |mut watch| async move {
+            let event = watch.next().await?;
+            let frame = match encoding {
+                Encoding::Protobuf => event.protobuf_frame(encode_protobuf_frame)?,
+                _ => event.to_line(),
+            };
+            Some((frame, watch))
+        },
+    )
+}
+
+/// A watch that batches its events while many watchers share them. An event after a quiet period is never delayed.
+struct BatchedWatch {
+    env: Env,
+    watch: ObjectWatch,
+    /// The most watchers that an event had since the last pause.
+    n_watchers: u32,
+}
+
+impl BatchedWatch {
+    async fn next(&mut self) -> Option<WatchEvent> {
+        let mut next = pin!(self.watch.next());
+        let mut ready = None;
+        if self.n_watchers >= BATCHING_WATCHERS_MIN {
+            // This poll registers no waker, so new events do not wake the connection during the pause.
+            ready = next.as_mut().now_or_never();
+            if ready.is_none() {
+                self.env.sleep((PAUSE_PER_WATCHER * self.n_watchers).min(PAUSE_MAX)).await;
+                self.n_watchers = 0;
+            }
+        }
+        let event = match ready {
+            Some(event) => event?,
+            None => next.await?,
         };
-        Some((frame, watch))
-    })
+        self.n_watchers = self.n_watchers.max(event.n_watchers);
+        Some(event)
+    }
 }
 
 /// `None` ends the watch, as kube-apiserver does when it cannot encode an object.

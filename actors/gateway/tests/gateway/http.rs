@@ -402,16 +402,19 @@ fn hundreds_of_watches_share_connection_with_other_requests() {
             assert_eq!(watch.status(), StatusCode::OK);
             watches.push(watch.into_body());
         }
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
-        assert_eq!(client.post(CONFIG_MAPS, &map).await.code, 201);
-        for watch in &mut watches {
-            let frame = watch.frame().await.unwrap().unwrap().into_data().unwrap();
-            let event: Value = serde_json::from_slice(&frame).unwrap();
-            assert_eq!(
-                (&event["type"], &event["object"]["metadata"]["name"]),
-                (&json!("ADDED"), &json!("a"))
-            );
-            assert!(frame.ends_with(b"}\n"));
+        // After the first event, most of the watches pause to batch the next ones.
+        for name in ["a", "b", "c"] {
+            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+            assert_eq!(client.post(CONFIG_MAPS, &map).await.code, 201);
+            for watch in &mut watches {
+                let frame = watch.frame().await.unwrap().unwrap().into_data().unwrap();
+                let event: Value = serde_json::from_slice(&frame).unwrap();
+                assert_eq!(
+                    (&event["type"], &event["object"]["metadata"]["name"]),
+                    (&json!("ADDED"), &json!(name))
+                );
+                assert!(frame.ends_with(b"}\n"));
+            }
         }
         let metrics = client.get("/metrics").await.body;
         let metrics = String::from_utf8_lossy(&metrics);
