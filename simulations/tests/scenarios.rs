@@ -4,14 +4,23 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::OnceLock;
 
-use kactor_simulations::scenario::{BUILT_IN, RunConfig, Scenario, run};
+use kactor_simulations::scenario::{BUILT_IN, RunConfig, RunReport, Scenario, run};
 
 /// One seed per scenario; `tests/seeds` runs more.
 const SEED: u64 = 1;
 
+/// Runs a built-in scenario once for all tests that need it.
+fn report_of(name: &str) -> &'static RunReport {
+    static REPORTS: [OnceLock<RunReport>; BUILT_IN.len()] =
+        [const { OnceLock::new() }; BUILT_IN.len()];
+    let position = BUILT_IN.iter().position(|it| it.0 == name).unwrap();
+    REPORTS[position].get_or_init(|| run(&RunConfig::new(Scenario::built_in(name).unwrap(), SEED)))
+}
+
 fn assert_passes(name: &str) {
-    let report = run(&RunConfig::new(Scenario::built_in(name).unwrap(), SEED));
+    let report = report_of(name);
     assert!(report.n_events > 100, "{name}: too few events for a meaningful test");
     let failed: Vec<_> = report.failures.iter().map(ToString::to_string).collect();
     assert!(failed.is_empty(), "{name} --seed {SEED}:\n{}", failed.join("\n\n"));
@@ -82,10 +91,10 @@ const N_CATCH_UP_WRITES: u64 = 48;
 #[test]
 fn host_recovers_from_crash_at_any_write_during_catch_up() {
     let is_full = std::env::var("KACTOR_SWEEP").is_ok_and(|it| it == "full");
-    let step = if is_full { 1 } else { 12 };
     let mut failed = Vec::new();
-    for fault in ["kill", "crash"] {
-        for nth in (1..=N_CATCH_UP_WRITES).step_by(step) {
+    // In the sample, the two faults take turns at every twelfth write.
+    for (fault, first_sampled) in [("kill", 1), ("crash", 13)] {
+        for nth in (1..=N_CATCH_UP_WRITES).filter(|it| is_full || it % 24 == first_sampled) {
             let text = crash_point_scenario(nth, fault);
             let scenario =
                 Scenario::parse("crash-point.yaml", &text, &|_| Err("no file".into())).unwrap();
@@ -135,7 +144,11 @@ lasts: 3s
 
 fn run_in_subprocess(dir: &Path, env: &[(&str, &str)]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scenario"));
-    command.args(["leader-lost", "7"]).current_dir(dir).env_clear().envs(env.iter().copied());
+    command
+        .args(["leader-lost", &SEED.to_string()])
+        .current_dir(dir)
+        .env_clear()
+        .envs(env.iter().copied());
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -143,10 +156,11 @@ fn run_in_subprocess(dir: &Path, env: &[(&str, &str)]) -> String {
 
 #[test]
 fn trace_is_independent_of_process_directory_and_environment() {
-    let (first_dir, second_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let first = run_in_subprocess(first_dir.path(), &[]);
+    let RunReport { trace, simulated_time, n_messages, n_events, .. } = report_of("leader-lost");
+    let first = format!("{trace}{simulated_time:?} {n_messages} messages {n_events} events\n");
+    let dir = tempfile::tempdir().unwrap();
     let env = [("TZ", "Asia/Tokyo"), ("LANG", "de_DE.UTF-8"), ("TOKIO_WORKER_THREADS", "7")];
-    let second = run_in_subprocess(second_dir.path(), &env);
+    let second = run_in_subprocess(dir.path(), &env);
     let first_difference = first.lines().zip(second.lines()).find(|(a, b)| a != b);
     assert_eq!(first_difference, None);
     assert_eq!(first.len(), second.len());
@@ -162,7 +176,6 @@ const TRACE_HASHES: [(&str, u64); 3] = [
 
 #[test]
 fn trace_hashes_match_recorded_values() {
-    let run = |name| run(&RunConfig::new(Scenario::built_in(name).unwrap(), 1)).trace.hash();
-    let actual = TRACE_HASHES.map(|(name, _)| (name, run(name)));
+    let actual = TRACE_HASHES.map(|(name, _)| (name, report_of(name).trace.hash()));
     assert_eq!(actual, TRACE_HASHES, "{actual:#x?}");
 }

@@ -129,7 +129,7 @@ faults:
   - at 25s kill w1 for 2s
 expect:
   - never fewer than 2 ready of deployment/web
-lasts: 40s
+lasts: 30s
 "#;
         let scenario = Scenario::parse("a.yaml", text, &|_| Err("no file".to_owned())).unwrap();
         let shrunk = shrink(&RunConfig::new(scenario.clone(), 3), |_, _| ()).unwrap();
