@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_api::parse_without_managed_fields;
 use kactor_protocol::ids::{LeaderEpoch, Revision};
 use kactor_protocol::store::{CommitResult, Key, Propose, ProposeError};
 use kactor_state::{
@@ -230,8 +231,9 @@ impl ObservedChange {
     }
 }
 
+/// No oracle reads `managedFields`.
 fn body_of(object: Option<&StoredObject>) -> Value {
-    object.and_then(|it| serde_json::from_slice(&it.value.body).ok()).unwrap_or_default()
+    object.and_then(|it| parse_without_managed_fields(&it.value.body)).unwrap_or_default()
 }
 
 impl AppliedEntry {

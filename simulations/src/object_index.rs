@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kactor_api::parse_without_managed_fields;
 use kactor_objects::json;
 use kactor_protocol::store::Key;
 use kactor_state::StoredObject;
@@ -24,10 +25,11 @@ impl ObjectIndex {
         for stored in stored_objects {
             let key = &stored.key;
             let body = decrypted.get(key).unwrap_or(&stored.value.body);
-            let mut object: Value = serde_json::from_slice(body).unwrap_or_default();
+            let object = parse_without_managed_fields(body).unwrap_or_default();
             // Skip the store's internal keys, which are not API objects.
-            let Some(Value::Object(metadata)) = object.get_mut("metadata") else { continue };
-            metadata.remove("managedFields");
+            if !object["metadata"].is_object() {
+                continue;
+            }
             let position = index.objects.len();
             let resource = format!("{}/{}", key.group(), key.resource());
             let namespaces = index.by_name.entry(resource).or_default();

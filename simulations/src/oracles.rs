@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kactor_api::parse_without_managed_fields;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_state::Command;
@@ -16,6 +17,7 @@ pub mod bound_pods;
 pub mod convergence;
 pub mod cron_jobs;
 pub mod daemon_pods;
+mod digest;
 pub mod disruption_budgets;
 pub mod election_safety;
 pub mod endpoints;
@@ -150,7 +152,8 @@ fn final_objects<'a>(
 ) -> Vec<(&'a Key, Value)> {
     let is_match = |it: &Key| it.group() == group && it.resource() == resource;
     let all = final_state.objects.iter().filter(|it| is_match(&it.key));
-    all.map(|it| (&it.key, serde_json::from_slice(&it.value.body).unwrap_or_default())).collect()
+    all.map(|it| (&it.key, parse_without_managed_fields(&it.value.body).unwrap_or_default()))
+        .collect()
 }
 
 /// Drops the oldest entries beyond `HISTORY_MAX`.

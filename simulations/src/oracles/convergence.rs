@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use kactor_api::parse_without_managed_fields;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
@@ -54,19 +55,37 @@ impl Oracle for ConvergenceOracle {
 
 /// Parses an object and drops the fields that are not checked, to save memory with tens of thousands of objects.
 fn parse_relevant(stored: &StoredObject) -> Value {
-    let mut object: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+    let is_inspected =
+        matches!(stored.key.resource(), "nodes" | "pods" | "deployments" | "statefulsets");
+    // Other objects matter only while they are terminating, and a run polls this oracle every second.
+    if !is_inspected && !may_be_terminating(stored) {
+        return Value::Null;
+    }
+    let mut object = parse_without_managed_fields(&stored.value.body).unwrap_or_default();
     let mut drop_fields = |pointer: &str, names: &[&str]| {
         if let Some(it) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
             it.retain(|name, _| !names.contains(&name.as_str()));
         }
     };
-    if !matches!(stored.key.resource(), "nodes" | "pods" | "deployments" | "statefulsets") {
+    if !is_inspected {
         drop_fields("", &["data", "spec", "status", "endpoints", "rules"]);
     }
-    drop_fields("/metadata", &["managedFields", "annotations", "labels"]);
+    drop_fields("/metadata", &["annotations", "labels"]);
     drop_fields("/spec", &["template", "tolerations", "volumes"]);
     drop_fields("/status", &["containerStatuses", "images"]);
     object
+}
+
+fn may_be_terminating(stored: &StoredObject) -> bool {
+    let mut rest = &stored.value.body[..];
+    // `str::contains` is generic code, for which a dev build links the unoptimized instance of another crate.
+    while let [first, ref tail @ ..] = *rest {
+        if first == b'd' && rest.starts_with(b"deletionTimestamp") {
+            return true;
+        }
+        rest = tail;
+    }
+    false
 }
 
 impl ParsedCluster<'_> {

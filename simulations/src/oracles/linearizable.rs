@@ -5,12 +5,13 @@
 //! keys (`Touch`, `Add`) are not read/write registers and are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use kactor_protocol::store::{Key, Write};
 use kactor_state::{ClusterState, StoredObject};
 
+use super::digest::DigestHasher;
 use crate::events::{ClientOp, ClientResult, FinalState, ObservedEvent, SimEvent};
 use crate::linearizability::{LinearizabilityResult, RegisterCall, RegisterOp, check};
 use crate::oracle::{EventRef, Oracle, Violation};
@@ -220,7 +221,7 @@ fn object_digest(object: &StoredObject) -> u64 {
 }
 
 fn digest(uid: &str, body: &[u8]) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = DigestHasher::default();
     (uid, body).hash(&mut hasher);
     hasher.finish()
 }

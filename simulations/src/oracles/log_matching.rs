@@ -2,9 +2,10 @@
 //! entries in order.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use super::digest::DigestHasher;
 use super::trim_history;
 use crate::events::{AppliedEntry, ObservedEvent, SimEvent};
 use crate::oracle::{EventRef, Oracle, Violation};
@@ -100,7 +101,7 @@ impl LogMatchingOracle {
 }
 
 fn digest(entry: &AppliedEntry) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = DigestHasher::default();
     let command = entry.command.as_ref();
     let bytes = command.map(|it| it.encode().expect("an applied command can be encoded"));
     bytes.as_deref().hash(&mut hasher);

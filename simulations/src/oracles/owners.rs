@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use kactor_api::parse_without_managed_fields;
 use kactor_objects::json;
 use serde_json::Value;
 
@@ -31,7 +32,7 @@ impl Oracle for OwnersOracle {
         let uids: BTreeSet<&str> =
             final_state.objects.iter().map(|it| it.value.uid.as_str()).collect();
         for object in &final_state.objects {
-            let Ok(body) = serde_json::from_slice::<Value>(&object.value.body) else { continue };
+            let Some(body) = parse_without_managed_fields(&object.value.body) else { continue };
             let owners = json::list(&body, "metadata.ownerReferences");
             let is_gone = |it: &Value| !uids.contains(json::text(it, "uid"));
             if let Some(owner) = owners.first().filter(|_| owners.iter().all(is_gone)) {

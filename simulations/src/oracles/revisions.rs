@@ -4,13 +4,14 @@
 //! (etcd issues 13766 and 14890). Writing identical bytes consumes no revision; a deletion consumes one.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{Key, Write};
 use kactor_state::{Change, Command};
 
+use super::digest::DigestHasher;
 use super::trim_history;
 use crate::events::{AppliedEntry, ObservedChange, ObservedEvent, SimEvent};
 use crate::oracle::{EventRef, Oracle, Violation};
@@ -136,7 +137,7 @@ fn touches(entry: &AppliedEntry, key: &Key) -> bool {
 }
 
 fn digest(change: &Change) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    let mut hasher = DigestHasher::default();
     change.key.hash(&mut hasher);
     let value = change.current.as_ref().map(|it| (it.value.uid.as_str(), &it.value.body));
     value.hash(&mut hasher);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_api::parse_without_managed_fields;
 use kactor_objects::meta;
 use kactor_protocol::HostId;
 use serde_json::Value;
@@ -20,7 +21,7 @@ const LIST_LIMIT: usize = 1_000_000;
 /// Returns the object's current state.
 fn object(cluster: &SimCluster, kinds: &ScenarioKinds, target: &ObjectTarget) -> Option<Value> {
     let key = target.key(kinds)?;
-    cluster.most_up_to_date()?.object(key.group(), key.resource(), key.namespace(), key.name())
+    parse_without_managed_fields(&cluster.most_up_to_date()?.store()?.get(&key)?.value.body)
 }
 
 /// Checks an expectation now. The error describes the actual state.

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kactor_api::parse_without_managed_fields;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::Key;
@@ -112,7 +113,7 @@ impl<'a> PendingPods<'a> {
 }
 
 fn parse(stored: &StoredObject) -> Value {
-    serde_json::from_slice(&stored.value.body).unwrap_or_default()
+    parse_without_managed_fields(&stored.value.body).unwrap_or_default()
 }
 
 fn owner_chain(pod: &StoredObject, objects: &[StoredObject]) -> (Vec<Key>, ObjectTarget) {
