@@ -2,16 +2,28 @@
 //!
 //! mimalloc releases memory only while a thread keeps allocating, so an idle thread never does.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
+use kactor_host::executable_pages;
 use kactor_runtime::env::{Env, Executor};
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
 /// `Executor::Blocking` passes tasks to its four threads in turn. A thread that is missed is trimmed in a later round.
 const BLOCKING_EXECUTORS: [Executor; 4] = [Executor::Blocking; 4];
 
-/// Runs until it is dropped. Must run on an executor that may block.
-pub async fn trim_periodically(env: Env) {
+/// Must run on the main thread, whose heap no executor can trim.
+pub async fn trim_periodically(env: &Env) -> Infallible {
+    env.sleep(TRIM_INTERVAL).await;
+    trim_all_heaps(env).await;
+    executable_pages::unmap();
+    loop {
+        env.sleep(TRIM_INTERVAL).await;
+        trim_all_heaps(env).await;
+    }
+}
+
+async fn trim_all_heaps(env: &Env) {
     let executors = [
         Executor::Control,
         Executor::Api,
@@ -20,16 +32,19 @@ pub async fn trim_periodically(env: Env) {
         Executor::Links,
         Executor::Node,
     ];
-    loop {
-        env.sleep(TRIM_INTERVAL).await;
-        let http_executors = (0..env.http_executors)
-            .map(Executor::Gateway)
-            .chain(kactor_gateway::bulk_executors(&env));
-        for executor in executors.into_iter().chain(BLOCKING_EXECUTORS).chain(http_executors) {
-            // Each thread has its own heap.
-            env.run_on(executor, async { kactor_allocator::collect(false) }).await;
+    let http_executors =
+        (0..env.http_executors).map(Executor::Gateway).chain(kactor_gateway::bulk_executors(env));
+    let executors: Vec<Executor> =
+        executors.into_iter().chain(BLOCKING_EXECUTORS).chain(http_executors).collect();
+    // Each thread has its own heap. Only a forced collection releases the empty pages that a heap keeps for reuse, but it
+    // also returns the whole process's free memory to the kernel. The first pass leaves that slow part to an executor
+    // that may block, so that little of it remains for the busy ones.
+    for force in [false, true] {
+        kactor_allocator::collect(force);
+        for executor in &executors {
+            env.run_on(*executor, async move { kactor_allocator::collect(force) }).await;
         }
-        trim();
+        env.run_on(Executor::Blocking, async { trim() }).await;
     }
 }
 

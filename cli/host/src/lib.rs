@@ -13,6 +13,7 @@ pub mod config;
 pub mod control;
 pub mod data_dir;
 pub mod dataplane;
+pub mod executable_pages;
 pub mod format;
 pub mod host_facts;
 pub mod images;

@@ -76,7 +76,6 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
-    env.spawn(Executor::Blocking, heap::trim_periodically(env.clone()));
     env.spawn(Executor::Blocking, reserved_space::reserve_when_possible(env.clone(), dir.clone()));
     if let Some(endpoint) = args.monitoring.otlp_endpoint.clone() {
         otlp::start(&env, endpoint, args.monitoring.trace_sample_ratio, &options.node)?;
@@ -110,7 +109,15 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         }
         anyhow::Ok(action)
     };
-    let action = runtime.block_on(run_host).context("failed to start the async runtime")??;
+    let run_host = Box::pin(run_host);
+    let run_and_trim = async {
+        tokio::select! {
+            biased;
+            action = run_host => action,
+            never = heap::trim_periodically(&env) => match never {},
+        }
+    };
+    let action = runtime.block_on(run_and_trim).context("failed to start the async runtime")??;
     runtime.stop();
     drop(lock);
     match action {

@@ -326,13 +326,15 @@ impl DataplaneProcess {
     /// Each thread has its own heap. The proxy's threads exist only on a host that serves Ingresses.
     async fn trim_heaps(&self) -> Infallible {
         let trim = self.trim_heap;
+        self.env.sleep(TRIM_INTERVAL).await;
+        crate::executable_pages::unmap();
         loop {
-            self.env.sleep(TRIM_INTERVAL).await;
             let n_proxy_executors = self.ingress.spec().map_or(0, |_| self.env.http_executors);
             for executor in (0..n_proxy_executors).map(Executor::Gateway).chain([Executor::Node]) {
                 self.env.run_on(executor, async move { trim() }).await;
             }
             trim();
+            self.env.sleep(TRIM_INTERVAL).await;
         }
     }
 
