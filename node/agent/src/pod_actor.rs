@@ -16,6 +16,7 @@ use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::ContainerId;
 use kactor_drivers::status::SandboxStatus;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
+use kactor_pod::container_map::ContainerMap;
 use kactor_pod::event::{EventCorrelator, PodEvent, normal};
 use kactor_pod::image_update::delay_image_restarts;
 use kactor_pod::observe;
@@ -106,7 +107,7 @@ pub struct PodActor {
     desired: Option<UpdatePod>,
     observed: ObservedPod,
     /// By container: the attempt that is being probed, and its probe state.
-    probes: BTreeMap<String, (ContainerId, ContainerProbes)>,
+    probes: ContainerMap<(ContainerId, ContainerProbes)>,
     /// The tasks of the actions in flight.
     action_tasks: BTreeMap<ActionTarget, SpawnHandle>,
     /// The kill deadline of each container that is being stopped.
@@ -150,7 +151,7 @@ impl PodActor {
     ) -> Self {
         let status = desired.status.to_value();
         let containers = match deps.driver.is_ephemeral() {
-            true => BTreeMap::new(),
+            true => ContainerMap::default(),
             false => recover_containers(&desired.pod, &status),
         };
         let started = start_time(&status).unwrap_or_else(|| deps.env.wall());
@@ -180,7 +181,7 @@ impl PodActor {
                 started: Some(started),
                 ..ObservedPod::default()
             },
-            probes: BTreeMap::new(),
+            probes: ContainerMap::default(),
             action_tasks: BTreeMap::new(),
             kill_deadlines: BTreeMap::new(),
             pending_outcomes: Vec::new(),

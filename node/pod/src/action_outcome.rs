@@ -232,10 +232,10 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
                 ObservedSandbox::Failed { message: message.clone(), retry_at, attempts };
         }
         ActionOutcome::ImageReady { container } => {
-            observed.containers.entry(container.clone()).or_default().image = SetupState::Ready;
+            observed.containers.get_or_insert_default(container).image = SetupState::Ready;
         }
         ActionOutcome::ImageFailed { container, reason, message } => {
-            let state = observed.containers.entry(container.clone()).or_default();
+            let state = observed.containers.get_or_insert_default(container);
             state.image_failure_reason = *reason;
             let attempts = 1 + failed_attempts(&state.image);
             let retry_at = now.plus(backoff(attempts, PULL_RETRY_INITIAL, PULL_RETRY_MAX));
@@ -243,7 +243,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
         }
         ActionOutcome::ContainerCreateFailed { container, reason, message } => {
             let retry_at = now.plus(CREATE_RETRY_DELAY);
-            let state = observed.containers.entry(container.clone()).or_default();
+            let state = observed.containers.get_or_insert_default(container);
             state.create_failure =
                 Some(CreateFailure { reason, message: message.clone(), retry_at });
             if *reason == CREATE_ERROR {
@@ -253,7 +253,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
         }
         ActionOutcome::ContainerStarted { container }
         | ActionOutcome::PostStartHookFailed { container } => {
-            let state = observed.containers.entry(container.clone()).or_default();
+            let state = observed.containers.get_or_insert_default(container);
             state.create_failure = None;
             // The next attempt checks the image again: it may be gone by then, or have pull policy Always.
             (state.image, state.image_failure_reason) = (SetupState::Absent, None);
@@ -269,7 +269,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
             observed.stopping.remove(container);
         }
         ActionOutcome::ResizeFailed { container, message } => {
-            let state = observed.containers.entry(container.clone()).or_default();
+            let state = observed.containers.get_or_insert_default(container);
             state.resize_error = Some(message.clone());
         }
         ActionOutcome::Resized { .. }

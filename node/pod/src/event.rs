@@ -253,7 +253,7 @@ mod tests {
         )
         .unwrap();
         let (mut correlator, mut observed) = (EventCorrelator::default(), ObservedPod::default());
-        let it = observed.containers.entry("a".to_owned()).or_default();
+        let it = observed.containers.get_or_insert_default("a");
         let retry_at = Timestamp(9);
         it.image = SetupState::Failed { message: String::new(), retry_at, attempts: 1 };
         let events = correlator.back_off_events(&pod, &observed);

@@ -4,6 +4,7 @@ pub mod action_outcome;
 pub mod admission;
 pub mod allocation;
 pub mod apparmor;
+pub mod container_map;
 pub mod container_spec;
 pub mod downward;
 pub mod environment;

@@ -66,7 +66,7 @@ fn merge_attempts(
             .iter()
             .filter(|it| it.id().name == container.name && has_run(it))
             .collect();
-        let state = observed.containers.entry(container.name.clone()).or_default();
+        let state = observed.containers.get_or_insert_default(&container.name);
         let Some((newest, older)) = attempts.split_last() else {
             mark_missing_as_terminated(state);
             if is_regular_init(pod, container) && !is_initialized && stage == LifecycleStage::Active

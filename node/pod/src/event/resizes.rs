@@ -110,7 +110,7 @@ mod tests {
     fn reports_resize_start_and_completion() {
         let (mut tracker, mut observed) = (ResizeTracker::default(), ObservedPod::default());
         let running = || AttemptState::Running { id: "c".to_owned(), started: Timestamp(1) };
-        observed.containers.entry("a".to_owned()).or_default().attempt = running();
+        observed.containers.get_or_insert_default("a").attempt = running();
         // Each row: generation, CPU request, pending resize, whether the container is running, expected events.
         let steps = [
             (1, "1", None, true, ""),
@@ -124,7 +124,7 @@ mod tests {
         ];
         let mut last_message = String::new();
         for (generation, cpu, resize, is_running, expected) in steps {
-            let it = observed.containers.entry("a".to_owned()).or_default();
+            let it = observed.containers.get_or_insert_default("a");
             it.needed_resize = resize;
             it.attempt = if is_running { running() } else { AttemptState::NotStarted };
             let events = tracker.new_events(&pod(generation, cpu), &observed);

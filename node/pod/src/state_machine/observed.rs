@@ -8,6 +8,7 @@ use kactor_volumes::volume_spec::VolumeSource;
 
 use super::actions::ActionTarget;
 use super::resize::SandboxLimits;
+use crate::container_map::ContainerMap;
 use crate::container_spec::ResizeMethod;
 use crate::termination::TerminationReason;
 
@@ -20,7 +21,7 @@ pub struct ObservedPod {
     pub sandbox: ObservedSandbox,
     pub sandbox_limits: SandboxLimits,
     /// By container name, including init containers.
-    pub containers: BTreeMap<String, ObservedContainer>,
+    pub containers: ContainerMap<ObservedContainer>,
     /// The targets of the actions that are in flight.
     pub actions_in_flight: BTreeSet<ActionTarget>,
     /// The kill deadline of each container that is being stopped.

@@ -4,11 +4,12 @@
 //! records each container's restart count, its last termination, and that an ephemeral container has already run.
 //! Upstream: the kubelet's `convertToAPIContainerStatuses`, which reads the same information from the old status.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kactor_protocol::time::Timestamp;
 use serde_json::Value;
 
+use crate::container_map::ContainerMap;
 use crate::spec::{Container, Pod};
 use crate::state_machine::restart_all::{RESTARTING_CONDITION, has_restart_all_rule};
 use crate::state_machine::{
@@ -19,7 +20,7 @@ const CONTAINER_STATUS_FIELDS: [&str; 3] =
     ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
 
 /// Returns the state of each container in the pod's status, by name.
-pub fn recover_containers(pod: &Pod, status: &Value) -> BTreeMap<String, ObservedContainer> {
+pub fn recover_containers(pod: &Pod, status: &Value) -> ContainerMap<ObservedContainer> {
     let statuses: Vec<&Value> =
         CONTAINER_STATUS_FIELDS.iter().filter_map(|it| status[it].as_array()).flatten().collect();
     let find_status = |name: &str| statuses.iter().find(|it| it["name"] == name);
