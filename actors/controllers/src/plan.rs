@@ -378,19 +378,23 @@ impl fmt::Display for PlannedRequest {
     }
 }
 
-fn without_preconditions(patch: &Value) -> Value {
-    let mut patch = patch.clone();
-    if let Some(metadata) = patch.get_mut("metadata").and_then(Value::as_object_mut) {
-        metadata.remove("uid");
-        metadata.remove("resourceVersion");
-        if metadata.is_empty() {
-            patch
-                .as_object_mut()
-                .expect("the patch has metadata, so it is an object")
-                .remove("metadata");
-        }
-    }
-    patch
+/// Prints a patch without its preconditions. It copies only `metadata`, because the rest can list 1,000 endpoints.
+fn without_preconditions(patch: &Value) -> String {
+    let (Some(fields), Some(metadata)) = (patch.as_object(), patch["metadata"].as_object()) else {
+        return patch.to_string();
+    };
+    let mut metadata = metadata.clone();
+    metadata.remove("uid");
+    metadata.remove("resourceVersion");
+    let metadata = (!metadata.is_empty()).then_some(Value::Object(metadata));
+    let fields: BTreeMap<&String, &Value> = fields
+        .iter()
+        .filter_map(|(name, value)| match name.as_str() {
+            "metadata" => Some((name, metadata.as_ref()?)),
+            _ => Some((name, value)),
+        })
+        .collect();
+    serde_json::to_string(&fields).expect("a map of JSON values can be printed")
 }
 
 #[cfg(test)]
