@@ -31,6 +31,7 @@ fn python() -> Option<PathBuf> {
 fn run_python(cluster: &TestCluster, scenarios: &[&str]) {
     let Some(python) = python() else { return };
     let mut command = Command::new(python);
+    command.env_remove("PYTHONDONTWRITEBYTECODE"); // Compiling the client takes seconds.
     command.arg(root().join("tests/python/streams.py")).arg(cluster.kubeconfig()).args(scenarios);
     let result = process::run(command.current_dir(cluster.dir()), "");
     assert!(result.is_ok(), "{}", result.combined());

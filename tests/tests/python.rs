@@ -13,6 +13,8 @@ fn python() -> Option<PathBuf> {
     let configured = std::env::var_os("KACTOR_PYTHON").map(PathBuf::from);
     let interpreter = configured.unwrap_or_else(|| root().join("target/python/bin/python"));
     let mut probe = Command::new(&interpreter);
+    // The probe must leave bytecode behind, or each scenario would compile the whole client again.
+    probe.env_remove("PYTHONDONTWRITEBYTECODE");
     let has_client =
         interpreter.is_file() && probe.args(["-c", "import kubernetes"]).status().ok()?.success();
     has_client.then_some(interpreter)
