@@ -76,7 +76,7 @@ pub(crate) fn pod_manifest(name: &str, script: &str, container: &str, spec: &str
 
 /// Starts an idle pod for running commands in.
 pub(crate) fn start_idle_pod(kubectl: &Kubectl, name: &str) {
-    kubectl.apply(&pod_manifest(name, "exec sleep 100000", "", ""));
+    kubectl.set_up(&pod_manifest(name, "exec sleep 100000", "", ""));
     wait_pod_ready(kubectl, name);
 }
 

@@ -60,7 +60,7 @@ fn containerd_pods_serve_survive_kill_and_are_purged() {
     let kubectl = Kubectl::new(binary, &cluster, &cluster.kubeconfig(), "default");
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.apply(WEB);
+    kubectl.set_up(WEB);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/web", "--timeout=110s"]);
 
     kubectl.wait_for(&["logs", "web"], |it| it.trim() == "up");

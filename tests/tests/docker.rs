@@ -108,7 +108,7 @@ fn docker_pods_serve_survive_kill_and_are_purged() {
     let kubectl = Kubectl::new(binary, &cluster, &cluster.kubeconfig(), "default");
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.apply(WEB);
+    kubectl.set_up(WEB);
     kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=110s"]);
 
     let pods = pod_fields(&kubectl, ".metadata.name");

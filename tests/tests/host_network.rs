@@ -53,7 +53,7 @@ fn start_at(hosts: &mut TestHosts, server: &str) -> Kubectl {
         .with_server(server);
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.apply(&pod_manifest("client", "exec sleep 100000", "", ""));
+    kubectl.set_up(&pod_manifest("client", "exec sleep 100000", "", ""));
     wait_pod_ready(&kubectl, "client");
     kubectl
 }

@@ -119,14 +119,14 @@ fn ingress_is_served_from_creation_to_deletion() {
         "status": {"podIP": LocalAddress::ADDRESS, "podIPs": [{"ip": LocalAddress::ADDRESS}]},
     });
     kubectl.wait_for(&["get", "serviceaccounts", "-o", "name"], |it| it.contains("/default"));
-    kubectl.apply(&service.to_string());
-    kubectl.apply(&slice.to_string());
+    kubectl.set_up(&service.to_string());
+    kubectl.set_up(&slice.to_string());
     kubectl.wait_for(&["get", "events"], |it| it.contains("HostEndpoint"));
     wait_until("`why` names the host's own address as the cause", || {
         let output = cluster.kactor(&["why", "ingress/web", "-n", &kubectl.namespace]).combined();
         if output.contains("own address") { Ok(()) } else { Err(output) }
     });
-    kubectl.apply(&pod.to_string());
+    kubectl.set_up(&pod.to_string());
     let status = status.to_string();
     kubectl.ok(&["patch", "pod", "web", "--subresource=status", "--type=merge", "-p", &status]);
     let response = runtime.block_on(async {

@@ -86,6 +86,7 @@ fn run(host: &TestHost, kubectl: &Path, line: &str) -> ProcessOutput {
     // Proxy settings of the machine must not apply.
     shell.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     shell.env("HOME", host.dir().join("home"));
+    shell.envs(kubectl::LAZY_GC);
     shell.env("KUBECTL", kubectl).env("KUBECONFIG", host.kubeconfig());
     host.in_netns(|| process::run(&mut shell, ""))
 }

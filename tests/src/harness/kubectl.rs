@@ -1,16 +1,26 @@
 //! Runs unmodified kubectl binaries, the oldest and newest available, as a user would.
+//!
+//! [`Kubectl::set_up`], [`Kubectl::field`] and [`Kubectl::wait_for`] prepare and observe a test, so they send simple
+//! requests themselves unless `KACTOR_CLUSTER_FULL=1` is set. All other methods always run kubectl.
+
+mod direct;
+mod json_path;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
 
+use self::direct::DirectClient;
 use super::cluster::TestCluster;
 use super::hosts::TestHost;
 use super::process::{self, BackgroundProcess, ProcessOutput};
 use super::skip::skip;
 use super::terminal::Terminal;
 use super::wait::wait_until;
+
+/// kubectl is short-lived, so collecting its garbage only near a limit saves CPU time.
+pub const LAZY_GC: [(&str, &str); 2] = [("GOGC", "off"), ("GOMEMLIMIT", "256MiB")];
 
 /// Returns the kubectl binaries to test with. In order of preference: the oldest and newest in the directory `KUBECTLS`
 /// (named like `kubectl.1.27` or `kubectl-v1.33.1`), `KUBECTL`, the versioned binaries next to the kubectl on PATH, or
@@ -81,7 +91,7 @@ pub fn newest_kubectl(cluster: &TestCluster) -> Option<Kubectl> {
 #[track_caller]
 fn in_namespace(cluster: &TestCluster, binary: PathBuf, namespace: &str) -> Kubectl {
     let admin = Kubectl::new(binary, cluster, &cluster.kubeconfig(), "default");
-    admin.ok(&["create", "namespace", namespace]);
+    admin.set_up(&format!("apiVersion: v1\nkind: Namespace\nmetadata: {{name: {namespace}}}\n"));
     let kubectl = admin.with_namespace(namespace);
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
@@ -163,8 +173,7 @@ impl Kubectl {
         command
             .args(args)
             .env("HOME", self.dir.join("home"))
-            // kubectl is short-lived, so collecting its garbage only near a limit saves CPU time.
-            .envs([("GOGC", "off"), ("GOMEMLIMIT", "256MiB")])
+            .envs(LAZY_GC)
             .env("KUBECONFIG", &self.kubeconfig)
             .env("KUBECACHEDIR", self.kubeconfig.with_extension("cache"));
         command
@@ -228,6 +237,18 @@ impl Kubectl {
         self.ok_with_stdin(&["apply", "-f", "-"], manifest)
     }
 
+    /// Like `apply`, for a test that needs the objects but is not about how they are applied.
+    #[track_caller]
+    pub fn set_up(&self, manifest: &str) {
+        if self.direct_client().create(manifest).is_none() {
+            self.apply(manifest);
+        }
+    }
+
+    fn direct_client(&self) -> DirectClient<'_> {
+        DirectClient::new(&self.kubeconfig, &self.namespace)
+    }
+
     #[track_caller]
     pub fn json(&self, args: &[&str]) -> Value {
         let args: Vec<&str> = args.iter().copied().chain(["-o", "json"]).collect();
@@ -237,13 +258,21 @@ impl Kubectl {
     /// Returns a field of an object, as printed by `-o jsonpath`.
     #[track_caller]
     pub fn field(&self, object: &str, path: &str) -> String {
-        self.ok(&["get", object, "-o", &format!("jsonpath={{{path}}}")])
+        let args = ["get", object, "-o", &format!("jsonpath={{{path}}}")];
+        match self.direct_client().get(&args) {
+            Some(Ok(output)) => output,
+            _ => self.ok(&args),
+        }
     }
 
     /// Retries until the command succeeds and its output satisfies `condition`; returns that output.
     #[track_caller]
     pub fn wait_for(&self, args: &[&str], condition: impl Fn(&str) -> bool) -> String {
+        let mut client = self.direct_client();
         wait_until(&format!("kubectl {}", args.join(" ")), || {
+            if let Some(output) = client.get(args) {
+                return output.and_then(|it| if condition(&it) { Ok(it) } else { Err(it) });
+            }
             let result = self.run(args);
             match result.is_ok() && condition(&result.stdout) {
                 true => Ok(result.stdout),

@@ -210,7 +210,9 @@ impl RestResponse {
     /// If the body is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("not JSON: {}", self.text()))
+        // Unlike the generic `from_slice`, `FromStr` is compiled in serde_json, which is optimized.
+        let value = str::from_utf8(&self.body).ok().and_then(|it| it.parse().ok());
+        value.unwrap_or_else(|| panic!("not JSON: {}", self.text()))
     }
 
     pub fn text(&self) -> String {

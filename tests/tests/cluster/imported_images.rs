@@ -37,7 +37,7 @@ fn imported_image_reaches_other_hosts() {
         it.matches(REGISTRY).count() == 2
     });
     let run = |name: &str, node: &str, image: &str, policy: &str| {
-        kubectl.apply(&format!(
+        kubectl.set_up(&format!(
             "{{apiVersion: v1, kind: Pod, metadata: {{name: {name}}}, spec: {{nodeName: {node}, restartPolicy: Never, \
              containers: [{{name: main, image: '{REGISTRY}/{image}:1', imagePullPolicy: {policy}}}]}}}}"
         ));

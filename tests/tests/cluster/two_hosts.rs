@@ -149,12 +149,12 @@ fn encryption_policy_and_failover_of_load_balancer_and_pvc() {
     kubectl.wait_for(&["get", "node", "host-1", "-o", "name"], |it| it.contains("host-1"));
     kubectl.ok(&["label", "node", "host-1", &format!("{EXCLUDE_LABEL}=")]);
     let dir = hosts.all()[0].dir().join("pages");
-    kubectl.apply(&OBJECTS.replace("SHARED_DIR", dir.to_str().unwrap()));
-    kubectl.apply(&SERVER.replace("NODE", "host-2"));
+    kubectl.set_up(&OBJECTS.replace("SHARED_DIR", dir.to_str().unwrap()));
+    kubectl.set_up(&SERVER.replace("NODE", "host-2"));
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
     check_mismatch_is_reported_and_flag_persists(&mut hosts, &kubectl);
 
-    kubectl.apply(POLICY);
+    kubectl.set_up(POLICY);
     kubectl.wait_for_failure(&REQUEST, "timed out");
     kubectl.ok(&["label", "pod", "client", "allowed=yes"]);
     wait_client_served(&kubectl);
@@ -168,7 +168,7 @@ fn encryption_policy_and_failover_of_load_balancer_and_pvc() {
     // Delete the node manually instead of waiting minutes for the cluster to detect the loss.
     kubectl.ok(&["delete", "node", "host-2"]);
     kubectl.ok(&["delete", "pod", "server", "--force", "--ignore-not-found"]);
-    kubectl.apply(&SERVER.replace("NODE", "host-1"));
+    kubectl.set_up(&SERVER.replace("NODE", "host-1"));
     kubectl.wait_for(&["get", "service", "server", "-o", ANNOUNCED_BY_PATH], |it| it == "host-1");
     wait_external_page("host-2\nhost-1\n");
 }

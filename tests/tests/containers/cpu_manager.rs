@@ -28,7 +28,7 @@ fn guaranteed_pod_gets_exclusive_cpu_until_deleted() {
     start_idle_pod(&kubectl, "other");
     wait_cpuset(&kubectl, "other", &all_cpus);
     let guaranteed = "resources: {limits: {cpu: 1, memory: 64Mi}}";
-    kubectl.apply(&pod_manifest("exclusive", "exec sleep 100000", guaranteed, ""));
+    kubectl.set_up(&pod_manifest("exclusive", "exec sleep 100000", guaranteed, ""));
     wait_pod_ready(&kubectl, "exclusive");
     wait_cpuset(&kubectl, "exclusive", &exclusive_cpu);
     wait_cpuset(&kubectl, "other", &shared_cpus);
@@ -40,7 +40,7 @@ fn guaranteed_pod_gets_exclusive_cpu_until_deleted() {
     wait_cpuset(&kubectl, "later", &shared_cpus);
     wait_cpuset(&kubectl, "exclusive", &exclusive_cpu);
     let node_name = format!("nodeName: {}", cluster.node());
-    kubectl.apply(&pod_manifest("second", "exec sleep 100000", guaranteed, &node_name));
+    kubectl.set_up(&pod_manifest("second", "exec sleep 100000", guaranteed, &node_name));
     wait_pod_field(&kubectl, "second", ".status.reason", |it| it == "OutOfcpu");
 
     kubectl.ok(&["delete", "pod", "exclusive"]);

@@ -23,13 +23,13 @@ fn pod_holds_plugin_device_until_deleted() {
     kubectl.wait_for(&["get", "node", cluster.node(), "-o", allocatable], |it| it == "1");
 
     let script = "echo $GPUS; test -c /dev/gpu0 && echo exists; exec sleep 100000";
-    kubectl.apply(&pod_manifest("first", script, ONE_GPU, ""));
+    kubectl.set_up(&pod_manifest("first", script, ONE_GPU, ""));
     wait_pod_ready(&kubectl, "first");
     kubectl.wait_for(&["logs", "first"], |it| it == "gpu0\nexists\n");
     let node_name = format!("nodeName: {}", cluster.node());
-    kubectl.apply(&pod_manifest("second", script, ONE_GPU, &node_name));
+    kubectl.set_up(&pod_manifest("second", script, ONE_GPU, &node_name));
     wait_pod_field(&kubectl, "second", ".status.reason", |it| it == "UnexpectedAdmissionError");
-    kubectl.apply(&pod_manifest("third", script, ONE_GPU, ""));
+    kubectl.set_up(&pod_manifest("third", script, ONE_GPU, ""));
     let message_path = ".status.conditions[?(@.type==\"PodScheduled\")].message";
     wait_pod_field(&kubectl, "third", message_path, |it| {
         it.contains("Insufficient example.com/gpu")
@@ -67,10 +67,10 @@ fn resource_claim_is_created_allocated_prepared_and_released() {
     let runtime = HostRuntime::start();
     let kubelet_dir = cluster.dir().join("drivers");
     let driver = runtime.block_on(plugin::start_driver(runtime.env(), &kubelet_dir)).unwrap();
-    kubectl.apply(&DRA_OBJECTS.replace("NODE", cluster.node()));
+    kubectl.set_up(&DRA_OBJECTS.replace("NODE", cluster.node()));
     let spec = "resourceClaims: [{name: x, resourceClaimTemplateName: one}]";
     let container_resources = "resources: {claims: [{name: x}]}";
-    kubectl.apply(&pod_manifest("claims", "exec sleep 100000", container_resources, spec));
+    kubectl.set_up(&pod_manifest("claims", "exec sleep 100000", container_resources, spec));
     wait_pod_ready(&kubectl, "claims");
     let claims = ["get", "resourceclaims", "--no-headers"];
     assert!(kubectl.ok(&claims).contains("allocated,reserved"));

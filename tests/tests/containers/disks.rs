@@ -60,15 +60,15 @@ fn block_volume_is_writable_or_read_only() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let image = cluster.dir().join("raw.img");
     let disk = LoopDevice::attach(&image);
-    kubectl.apply(&pv_and_pvc("raw", "Block", &disk, ""));
+    kubectl.set_up(&pv_and_pvc("raw", "Block", &disk, ""));
     let device = "volumeDevices: [{name: v, devicePath: /dev/xvda}]";
     let write = format!("printf '{CONTENT}' | dd of=/dev/xvda conv=fsync && exec sleep 100000");
-    kubectl.apply(&pod_manifest("writer", &write, device, &volumes("raw", "")));
+    kubectl.set_up(&pod_manifest("writer", &write, device, &volumes("raw", "")));
     wait_pod_ready(&kubectl, "writer");
     let read = "head -c 10 /dev/xvda; (echo x > /dev/xvda) 2>/dev/null || echo ' read-only'; exec sleep 100000";
     kubectl
         .wait_for(&["exec", "writer", "--", "head", "-c", "10", "/dev/xvda"], |it| it == CONTENT);
-    kubectl.apply(&pod_manifest("reader", read, device, &volumes("raw", ", readOnly: true")));
+    kubectl.set_up(&pod_manifest("reader", read, device, &volumes("raw", ", readOnly: true")));
     if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         let message = "read-only block devices are not supported";
         kubectl.wait_for(&["get", "events"], |it| it.contains(message));
@@ -84,7 +84,12 @@ fn block_volume_is_writable_or_read_only() {
     });
 
     let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
-    kubectl.apply(&pod_manifest("mode-mismatch", "exec sleep 100000", mounts, &volumes("raw", "")));
+    kubectl.set_up(&pod_manifest(
+        "mode-mismatch",
+        "exec sleep 100000",
+        mounts,
+        &volumes("raw", ""),
+    ));
     let message = "has volumeMode Block, but is specified in volumeMounts";
     kubectl.wait_for(&["get", "events"], |it| it.contains(message));
     kubectl.ok(&["delete", "pod", "writer", "reader", "mode-mismatch"]);
@@ -95,13 +100,13 @@ fn empty_disk_is_formatted_once() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let disk = LoopDevice::attach(&cluster.dir().join("files.img"));
-    kubectl.apply(&pv_and_pvc("files", "Filesystem", &disk, "mountOptions: [noatime]"));
+    kubectl.set_up(&pv_and_pvc("files", "Filesystem", &disk, "mountOptions: [noatime]"));
     let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
     let script = "echo $HOSTNAME >> /data/names; cat /data/names; grep ' /data ext4 ' /proc/mounts \
                   >/dev/null && echo mounted; exec sleep 100000";
     for (name, expected) in [("first", "first\nmounted\n"), ("second", "first\nsecond\nmounted\n")]
     {
-        kubectl.apply(&pod_manifest(name, script, mounts, &volumes("files", "")));
+        kubectl.set_up(&pod_manifest(name, script, mounts, &volumes("files", "")));
         wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Running");
         kubectl.wait_for(&["logs", name], |it| it == expected);
         kubectl.ok(&["delete", "pod", name]);
@@ -137,10 +142,10 @@ fn iscsi_logs_in_for_pods_and_out_after_restart() {
         cluster.port()
     );
     let local = format!("local: {{path: {}}}", disk.0);
-    kubectl.apply(&secret("wrong"));
-    kubectl.apply(&pv_and_pvc("lun", "Filesystem", &disk, "").replace(&local, &iscsi));
+    kubectl.set_up(&secret("wrong"));
+    kubectl.set_up(&pv_and_pvc("lun", "Filesystem", &disk, "").replace(&local, &iscsi));
     let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "writer",
         "echo kept > /data/file; exec sleep 100000",
         mounts,
@@ -153,7 +158,7 @@ fn iscsi_logs_in_for_pods_and_out_after_restart() {
     wait_pod_ready(&kubectl, "writer");
     assert!(kubectl.ok(&["get", "volumeattachments"]).contains("iscsi.kactor.dev"));
 
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "reader",
         "exec sleep 100000",
         mounts,

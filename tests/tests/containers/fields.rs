@@ -15,7 +15,7 @@ fn user_namespace_maps_root_to_unprivileged_host_user() {
                   exec sleep 100000";
     let mounts = "volumeMounts: [{name: v, mountPath: /v}]";
     let user_namespace = "hostUsers: false, volumes: [{name: v, emptyDir: {}}]";
-    kubectl.apply(&pod_manifest("userns", script, mounts, user_namespace));
+    kubectl.set_up(&pod_manifest("userns", script, mounts, user_namespace));
     wait_pod_ready(&kubectl, "userns");
     let log = kubectl.wait_for(&["logs", "userns"], |it| it.lines().count() >= 4);
     let lines: Vec<&str> = log.lines().collect();
@@ -33,7 +33,7 @@ fn containers_share_pod_level_resources() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let pod_resources = "resources: {limits: {memory: 64Mi, cpu: 250m}}";
-    kubectl.apply(&pod_manifest("pod-level", "exec sleep 100000", "", pod_resources));
+    kubectl.set_up(&pod_manifest("pod-level", "exec sleep 100000", "", pod_resources));
     wait_pod_ready(&kubectl, "pod-level");
     assert_eq!(kubectl.field("pod/pod-level", ".status.qosClass"), "Guaranteed");
     assert_eq!(kubectl.field("pod/pod-level", ".status.resources.limits.memory"), "64Mi");
@@ -42,7 +42,7 @@ fn containers_share_pod_level_resources() {
 
     // A resize beyond the node's capacity is rejected, and the pod keeps its resources.
     let small = "resources: {requests: {cpu: 10m}}";
-    kubectl.apply(&pod_manifest("small", "exec sleep 100000", small, ""));
+    kubectl.set_up(&pod_manifest("small", "exec sleep 100000", small, ""));
     wait_pod_ready(&kubectl, "small");
     // Use a raw request, because older kubectl versions lack `--subresource resize`.
     let mut it = kubectl.json(&["get", "pod", "small"]);
@@ -70,7 +70,7 @@ fn restart_all_containers_reruns_init_containers_and_file_env() {
          image: 'busybox:latest', imagePullPolicy: Never, command: [sh, -c, {count}], \
          volumeMounts: [{{name: v, mountPath: /v}}]}}]"
     );
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "restart-all",
         "echo $ROUND; [ $ROUND = 2 ] || exit 88",
         main,
@@ -92,12 +92,12 @@ fn default_seccomp_profile_blocks_unlisted_syscalls() {
     let profile = "securityContext: {seccompProfile: {type: RuntimeDefault}}";
     let script = "sed -n 's/^Seccomp:[^0-9]*//p' /proc/self/status; unshare -m true 2>/dev/null || echo refused; \
                   ls / >/dev/null && (sleep 0 | cat) && echo works";
-    kubectl.apply(&pod_manifest("default-profile", script, profile, "restartPolicy: Never"));
+    kubectl.set_up(&pod_manifest("default-profile", script, profile, "restartPolicy: Never"));
     wait_pod_field(&kubectl, "default-profile", ".status.phase", |it| it == "Succeeded");
     assert_eq!(kubectl.ok(&["logs", "default-profile"]), "2\nrefused\nworks\n");
     let missing =
         "securityContext: {seccompProfile: {type: Localhost, localhostProfile: no/such.json}}";
-    kubectl.apply(&pod_manifest("missing-profile", "true", missing, ""));
+    kubectl.set_up(&pod_manifest("missing-profile", "true", missing, ""));
     let message = ".status.containerStatuses[0].state.waiting.message";
     wait_pod_field(&kubectl, "missing-profile", message, |it| it.contains("localhostProfile"));
 }
@@ -115,7 +115,7 @@ fn recursive_read_only_covers_submounts() {
     let mounts = "volumeMounts: [{name: v, mountPath: /all, readOnly: true, recursiveReadOnly: Enabled}, \
                   {name: v, mountPath: /top, readOnly: true}]";
     let volumes = format!("volumes: [{{name: v, hostPath: {{path: '{}'}}}}]", host_dir.display());
-    kubectl.apply(&pod_manifest("reader", script, mounts, &volumes));
+    kubectl.set_up(&pod_manifest("reader", script, mounts, &volumes));
     wait_pod_ready(&kubectl, "reader");
     let output = kubectl.wait_for(&["logs", "reader"], |it| it.lines().count() == 2);
     assert_eq!(output, "read-only\nwritable\n");

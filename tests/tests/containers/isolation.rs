@@ -17,7 +17,7 @@ fn run_to_completion(
         .copied()
         .collect::<Vec<_>>()
         .join(", ");
-    kubectl.apply(&pod_manifest(name, script, container, &spec));
+    kubectl.set_up(&pod_manifest(name, script, container, &spec));
     wait_pod_field(kubectl, name, ".status.phase", |it| it == "Succeeded" || it == "Failed");
     kubectl.ok(&["logs", name])
 }
@@ -28,7 +28,7 @@ fn enforces_limits_and_reports_oom_kill() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let limits = "resources: {limits: {memory: 16Mi, cpu: 250m}}";
     // `tail` buffers the current line, and /dev/zero has no newline.
-    kubectl.apply(&pod_manifest("oom", "exec tail /dev/zero", limits, "restartPolicy: Never"));
+    kubectl.set_up(&pod_manifest("oom", "exec tail /dev/zero", limits, "restartPolicy: Never"));
     wait_pod_field(&kubectl, "oom", ".status.phase", |it| it == "Failed");
     let terminated = ".status.containerStatuses[0].state.terminated";
     assert_eq!(kubectl.field("pod/oom", &format!("{terminated}.reason")), "OOMKilled");
@@ -37,7 +37,7 @@ fn enforces_limits_and_reports_oom_kill() {
 
     // Leave enough memory for `exec`.
     let limits = "resources: {limits: {memory: 128Mi, cpu: 250m}}";
-    kubectl.apply(&pod_manifest("cpu-limited", "exec sleep 100000", limits, ""));
+    kubectl.set_up(&pod_manifest("cpu-limited", "exec sleep 100000", limits, ""));
     wait_pod_ready(&kubectl, "cpu-limited");
     let quota = "cat /sys/fs/cgroup/cpu/cpu.cfs_quota_us 2>/dev/null || cat /sys/fs/cgroup/cpu.max";
     let quota = kubectl.ok(&["exec", "cpu-limited", "--", "sh", "-c", quota]);
@@ -80,7 +80,7 @@ fn applies_security_context() {
     );
 
     let not_root = "securityContext: {runAsNonRoot: true}";
-    kubectl.apply(&pod_manifest("root", "id -u", not_root, "restartPolicy: Never"));
+    kubectl.set_up(&pod_manifest("root", "id -u", not_root, "restartPolicy: Never"));
     let path = ".status.containerStatuses[0].state.waiting";
     let message = wait_state_reason(&kubectl, "root", path, "CreateContainerConfigError");
     assert!(message.contains("root"), "{message}");

@@ -30,7 +30,7 @@ spec:
 fn init_containers_run_in_order_and_sidecar_stops_last() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(SIDECAR);
+    kubectl.set_up(SIDECAR);
     wait_pod_field(&kubectl, "order", ".status.phase", |it| it == "Succeeded");
     assert_eq!(kubectl.ok(&["logs", "order", "-c", "main"]), "one\nside\ntwo\nmain\n");
     wait_pod_field(
@@ -49,13 +49,13 @@ fn restarts_containers_according_to_restart_policy() {
     let count = ".status.containerStatuses[0].restartCount";
     let waiting = ".status.containerStatuses[0].state.waiting";
     let last = ".status.containerStatuses[0].lastState.terminated";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "always",
         "echo fatal error >&2; exit 4",
         "terminationMessagePolicy: FallbackToLogsOnError",
         "",
     ));
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "never",
         "echo crashed > /dev/termination-log; exit 5",
         "",
@@ -63,14 +63,14 @@ fn restarts_containers_according_to_restart_policy() {
     ));
     let fail_once = "test -e /v/done && exit 0; touch /v/done; exit 1";
     let volume = "restartPolicy: OnFailure, volumes: [{name: v, emptyDir: {}}]";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "onfailure",
         fail_once,
         "volumeMounts: [{name: v, mountPath: /v}]",
         volume,
     ));
     kubectl
-        .apply(&pod_manifest("missing-command", "", "", "").replace("[sh,", "[/no/such/program,"));
+        .set_up(&pod_manifest("missing-command", "", "", "").replace("[sh,", "[/no/such/program,"));
 
     // Read all fields at once, because the container may restart between two reads.
     let fields = format!("jsonpath={{{waiting}.reason}}|{{{count}}}|{{{waiting}.message}}");
@@ -110,8 +110,8 @@ fn liveness_probe_restarts_and_startup_probe_delays_it() {
                    periodSeconds: 2, timeoutSeconds: 60, failureThreshold: 600}";
     let http =
         "readinessProbe: {httpGet: {path: /state, port: 80}, periodSeconds: 1, timeoutSeconds: 60}";
-    kubectl.apply(&pod_manifest("unhealthy", "exec sleep 100000", liveness, ""));
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest("unhealthy", "exec sleep 100000", liveness, ""));
+    kubectl.set_up(&pod_manifest(
         "slow-start",
         "mkdir /w; httpd -p 80 -h /w; until test -e /tmp/up; do sleep 0.1; done; touch /w/state; exec nc -ll -p 7000 -e cat",
         &format!("{liveness}, {startup}, {http}"),
@@ -146,7 +146,7 @@ fn termination_runs_hook_then_signal_within_grace_period() {
     let hook = "lifecycle: {preStop: {exec: {command: [sh, -c, 'echo hook >> /v/graceful']}}}";
     let manifest_prefix = "apiVersion: v1\nkind: Pod\n";
     let graceful = pod_manifest("graceful", script, &format!("{hook}, {mount}"), &volume);
-    kubectl.apply(
+    kubectl.set_up(
         &graceful
             .replace("terminationGracePeriodSeconds: 1,", "terminationGracePeriodSeconds: 60,"),
     );
@@ -158,12 +158,12 @@ fn termination_runs_hook_then_signal_within_grace_period() {
 
     // A container that ignores SIGTERM is killed after the grace period, or immediately on a forced deletion.
     let ignore_term = "trap '' TERM; while true; do sleep 1; done";
-    kubectl.apply(&pod_manifest("ignores-sigterm", ignore_term, "", ""));
+    kubectl.set_up(&pod_manifest("ignores-sigterm", ignore_term, "", ""));
     wait_pod_ready(&kubectl, "ignores-sigterm");
     kubectl.ok(&["delete", "pod", "ignores-sigterm"]);
     let forced = pod_manifest("forced", ignore_term, "", "")
         .replace("terminationGracePeriodSeconds: 1,", "terminationGracePeriodSeconds: 3600,");
-    kubectl.apply(&forced);
+    kubectl.set_up(&forced);
     wait_pod_ready(&kubectl, "forced");
     let uid = kubectl.field("pod/forced", ".metadata.uid");
     kubectl.ok(&["delete", "pod", "forced", "--grace-period=0", "--force"]);
@@ -215,7 +215,7 @@ fn runs_http_lifecycle_hooks() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let dir = cluster.dir().join("requests");
     std::fs::create_dir(&dir).unwrap();
-    kubectl.apply(&HTTP_HOOKS.replace("SHARED_DIR", &dir.display().to_string()));
+    kubectl.set_up(&HTTP_HOOKS.replace("SHARED_DIR", &dir.display().to_string()));
     wait_pod_ready(&kubectl, "hooks");
     kubectl.ok(&["delete", "pod", "hooks"]);
     assert_eq!(std::fs::read_to_string(dir.join("requests")).unwrap(), "postStart\npreStop\n");
@@ -246,13 +246,13 @@ fn reports_start_failures_in_status_and_events() {
         let manifest = pod_manifest(name, "true", "", "");
         manifest.replace("busybox:latest", image).replace("Never", policy)
     };
-    kubectl.apply(&pod_with_image("absent", "absent:1", "Never"));
-    kubectl.apply(&pod_with_image("unreachable", "127.0.0.1:1/nothing:1", "Always"));
-    kubectl.apply(&pod_with_image("malformed", "UPPER case", "Always"));
+    kubectl.set_up(&pod_with_image("absent", "absent:1", "Never"));
+    kubectl.set_up(&pod_with_image("unreachable", "127.0.0.1:1/nothing:1", "Always"));
+    kubectl.set_up(&pod_with_image("malformed", "UPPER case", "Always"));
     let env = "env: [{name: A, valueFrom: {configMapKeyRef: {name: later, key: a}}}]";
-    kubectl.apply(&pod_manifest("unset", "echo $A; exec sleep 100000", env, ""));
+    kubectl.set_up(&pod_manifest("unset", "echo $A; exec sleep 100000", env, ""));
     let volume = "volumes: [{name: v, configMap: {name: later}}]";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "unmounted",
         "exec sleep 100000",
         "volumeMounts: [{name: v, mountPath: /v}]",
@@ -260,7 +260,7 @@ fn reports_start_failures_in_status_and_events() {
     ));
     let program = pod_manifest("program", "true", "", "restartPolicy: Never")
         .replace("[sh, -c, \"true\"]", "[/no-such-program]");
-    kubectl.apply(&program);
+    kubectl.set_up(&program);
 
     let message = wait_for_waiting_reason("absent", "ErrImageNeverPull");
     assert_eq!(message, "Container image \"absent:1\" is not present with pull policy of Never");
@@ -289,7 +289,7 @@ fn reports_start_failures_in_status_and_events() {
     let class = "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: special}, handler: special}";
     let applied = kubectl.run_with_stdin(&["apply", "-f", "-"], class);
     assert!(applied.is_ok(), "{}", applied.stderr);
-    kubectl.apply(&pod_manifest("special", "true", "", "runtimeClassName: special"));
+    kubectl.set_up(&pod_manifest("special", "true", "", "runtimeClassName: special"));
     kubectl
         .wait_for(&["get", "events"], |it| it.contains("no runtime for \"special\" is configured"));
 

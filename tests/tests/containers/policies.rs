@@ -18,10 +18,10 @@ fn policy_allows_only_listed_peers_and_node_probes() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let ingress_rule =
         "from: [{podSelector: {matchLabels: {app: allowed}}}], ports: [{port: echo}]";
-    kubectl.apply(&policy("echo", "echo", &format!("ingress: [{{{ingress_rule}}}]")));
+    kubectl.set_up(&policy("echo", "echo", &format!("ingress: [{{{ingress_rule}}}]")));
     let probe = "readinessProbe: {tcpSocket: {port: echo}, periodSeconds: 1}";
     let container = format!("ports: [{{name: echo, containerPort: 7000}}], {probe}");
-    kubectl.apply(&pod_manifest("echo", "exec nc -ll -p 7000 -e cat", &container, ""));
+    kubectl.set_up(&pod_manifest("echo", "exec nc -ll -p 7000 -e cat", &container, ""));
     wait_pod_ready(&kubectl, "echo");
     start_idle_pod(&kubectl, "allowed");
     start_idle_pod(&kubectl, "other");
@@ -35,7 +35,7 @@ fn policy_allows_only_listed_peers_and_node_probes() {
     };
     assert_allowed("allowed");
     assert_blocked("other");
-    kubectl.apply(&policy("deny-egress", "allowed", "policyTypes: [Egress]"));
+    kubectl.set_up(&policy("deny-egress", "allowed", "policyTypes: [Egress]"));
     assert_blocked("allowed");
     kubectl.ok(&["delete", "networkpolicy", "echo"]);
     assert_allowed("other");

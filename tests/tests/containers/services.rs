@@ -70,7 +70,7 @@ pub fn pod_names(kubectl: &Kubectl) -> BTreeSet<String> {
 fn service_reaches_all_pods_by_cluster_ip_name_and_node_port() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(WEB);
+    kubectl.set_up(WEB);
     kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=100s"]);
     let pods = pod_names(&kubectl);
     let address = format!("{}:80", kubectl.field("service/web", ".spec.clusterIP"));
@@ -99,7 +99,7 @@ fn only_ready_pods_are_endpoints() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let probe = "readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, periodSeconds: 2, \
                  timeoutSeconds: 60, failureThreshold: 1}";
-    kubectl.apply(&pod_manifest("probed", "exec sleep 100000", probe, ""));
+    kubectl.set_up(&pod_manifest("probed", "exec sleep 100000", probe, ""));
     kubectl.ok(&["expose", "pod", "probed", "--port=80"]);
     let endpoints = ["get", "endpoints", "probed", "-o", "jsonpath={.subsets[0].addresses[*].ip}"];
     let conditions =

@@ -44,7 +44,7 @@ fn pods_terminate_in_order_on_shutdown_but_not_on_kactor_stop() {
         let spec =
             format!("volumes: [{{name: out, hostPath: {{path: '{}'}}}}]{class}", out.display());
         let manifest = pod_manifest(name, &script, &container, &spec);
-        kubectl.apply(&manifest.replace("GracePeriodSeconds: 1,", "GracePeriodSeconds: 600,"));
+        kubectl.set_up(&manifest.replace("GracePeriodSeconds: 1,", "GracePeriodSeconds: 600,"));
         wait_pod_ready(&kubectl, name);
         kubectl.wait_for(&["logs", name], |it| it == "up\n");
     }

@@ -90,7 +90,7 @@ fn attach_supports_stdin_and_tty() {
     let Some(cluster) = container_cluster() else { return };
     with_each_kubectl(&cluster, |kubectl| {
         let never = "restartPolicy: Never";
-        kubectl.apply(&pod_manifest(
+        kubectl.set_up(&pod_manifest(
             "once",
             "while read line; do echo got-$line; done; echo end",
             "stdin: true, stdinOnce: true",
@@ -101,7 +101,7 @@ fn attach_supports_stdin_and_tty() {
         assert!(output.contains("got-one\ngot-two\nend\n"), "{output}");
         wait_pod_field(kubectl, "once", ".status.phase", |it| it == "Succeeded");
 
-        kubectl.apply(&pod_manifest(
+        kubectl.set_up(&pod_manifest(
             "ticks",
             "while true; do echo tick; sleep 0.2; done",
             "",
@@ -110,7 +110,7 @@ fn attach_supports_stdin_and_tty() {
         wait_pod_ready(kubectl, "ticks");
         kubectl.start(&["attach", "ticks"]).wait_for("tick");
 
-        kubectl.apply(&pod_manifest(
+        kubectl.set_up(&pod_manifest(
             "tty",
             "while read line; do echo saw-$line; done",
             "stdin: true, tty: true",
@@ -153,7 +153,7 @@ fn logs_can_be_followed_and_remain_until_pod_deletion() {
     let Some(cluster) = container_cluster() else { return };
     with_each_kubectl(&cluster, |kubectl| {
         let never = "restartPolicy: Never";
-        kubectl.apply(&pod_manifest(
+        kubectl.set_up(&pod_manifest(
             "counter",
             "for i in $(seq 1 20); do echo line $i; sleep 0.1; done; echo last",
             "",
@@ -186,7 +186,7 @@ fn logs_can_be_followed_and_remain_until_pod_deletion() {
             "{error}"
         );
 
-        kubectl.apply(&pod_manifest("restarts", "echo run; sleep 1; exit 1", "", ""));
+        kubectl.set_up(&pod_manifest("restarts", "echo run; sleep 1; exit 1", "", ""));
         wait_pod_field(kubectl, "restarts", ".status.containerStatuses[0].restartCount", |it| {
             it >= "1"
         });
@@ -214,7 +214,7 @@ fn has_path_containing(dir: &std::path::Path, text: &str) -> bool {
 fn port_forward_supports_concurrent_connections_and_half_close() {
     let Some(cluster) = container_cluster() else { return };
     with_each_kubectl(&cluster, |kubectl| {
-        kubectl.apply(&pod_manifest(
+        kubectl.set_up(&pod_manifest(
             "echo",
             "nc -ll -p 7000 -e cat & nc -ll -p 7001 -e sha256sum",
             "",

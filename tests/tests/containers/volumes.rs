@@ -60,7 +60,7 @@ spec:
 fn pod_sees_volumes_and_environment_and_reports_exit_code() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(&format!("{OBJECTS}{CONFIGURED}"));
+    kubectl.set_up(&format!("{OBJECTS}{CONFIGURED}"));
     wait_pod_field(&kubectl, "configured", ".status.phase", |it| it == "Failed");
     let code =
         kubectl.field("pod/configured", ".status.containerStatuses[0].state.terminated.exitCode");
@@ -75,7 +75,7 @@ fn pod_sees_volumes_and_environment_and_reports_exit_code() {
 fn config_map_files_update_and_host_path_is_shared() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(OBJECTS);
+    kubectl.set_up(OBJECTS);
     let host = cluster.dir().join("shared");
     std::fs::create_dir(&host).unwrap();
     std::fs::write(host.join("from-host"), "hello").unwrap();
@@ -86,7 +86,7 @@ fn config_map_files_update_and_host_path_is_shared() {
          {{name: memory, emptyDir: {{medium: Memory, sizeLimit: 1Mi}}}}]",
         host.display()
     );
-    kubectl.apply(&pod_manifest("mounted", "exec sleep 100000", mounts, &volumes));
+    kubectl.set_up(&pod_manifest("mounted", "exec sleep 100000", mounts, &volumes));
     wait_pod_ready(&kubectl, "mounted");
     let exec = |script: &str| kubectl.run(&["exec", "mounted", "--", "sh", "-c", script]);
     assert_eq!(exec("cat /host/from-host; echo back > /host/from-pod").stdout, "hello");
@@ -110,13 +110,13 @@ fn local_pv_reports_size_enforcement_and_expands_online() {
     let merge = |object, patch| kubectl.ok(&["patch", object, "--type=merge", "-p", patch]);
     kubectl.wait_for(&["get", "storageclass/local"], |_| true);
     merge("storageclass/local", r#"{"allowVolumeExpansion":true}"#);
-    kubectl.apply(
+    kubectl.set_up(
         "apiVersion: v1\nkind: PersistentVolumeClaim\nmetadata: {name: data}\nspec: \
          {accessModes: [ReadWriteOnce], resources: {requests: {storage: 4Mi}}}\n",
     );
     let spec = "volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], \
                 securityContext: {runAsUser: 7, runAsGroup: 8, supplementalGroups: [9]}";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "db",
         "exec sleep 100000",
         "volumeMounts: [{name: v, mountPath: /data}]",
@@ -141,7 +141,7 @@ fn local_pv_reports_size_enforcement_and_expands_online() {
     kubectl.ok(&write);
 
     let mismatched = format!("nodeName: {}, nodeSelector: {{disk: none}}", cluster.node());
-    kubectl.apply(&pod_manifest("selector-mismatch", "exec sleep 100000", "", &mismatched));
+    kubectl.set_up(&pod_manifest("selector-mismatch", "exec sleep 100000", "", &mismatched));
     wait_pod_field(&kubectl, "selector-mismatch", ".status.reason", |it| it == "NodeAffinity");
     kubectl.ok(&["delete", "pod", "db", "selector-mismatch"]);
 }

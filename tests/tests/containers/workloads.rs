@@ -49,8 +49,8 @@ spec:
 fn pvc_data_survives_restarts_and_indexed_job_completes() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(DB);
-    kubectl.apply(INDEXED_JOB);
+    kubectl.set_up(DB);
+    kubectl.set_up(INDEXED_JOB);
     // Each start of a pod appends a line with its name.
     let wait_starts = |pod: &str, times: usize| {
         let expected = format!("{pod}\n").repeat(times);

@@ -32,23 +32,23 @@ fn cluster_dns_leaves_port_53_free_follows_resolv_conf_and_obeys_policies() {
         in_client(&kubectl, "nslookup -type=a -timeout=1 -retry=1 outside.test.");
         upstream.recv(&mut [0; 512]).map_err(|it| it.to_string())
     });
-    kubectl.apply(&pod_manifest("later", "exec sleep 100000", "", "dnsPolicy: Default"));
+    kubectl.set_up(&pod_manifest("later", "exec sleep 100000", "", "dnsPolicy: Default"));
     wait_pod_ready(&kubectl, "later");
     let file = kubectl.ok(&["exec", "later", "--", "cat", "/etc/resolv.conf"]);
     assert_eq!(file, "search moved.test\nnameserver 10.203.0.254\n");
 
     let to_dns = "to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}, \
                   podSelector: {matchLabels: {k8s-app: kube-dns}}}], ports: [{port: 53, protocol: UDP}]";
-    kubectl.apply(&policy("default", "policyTypes: [Egress]"));
+    kubectl.set_up(&policy("default", "policyTypes: [Egress]"));
     wait_for_failure(&kubectl, "an isolated pod gets no DNS response", RESOLVE_API);
-    kubectl.apply(&policy("default", &format!("policyTypes: [Egress], egress: [{{{to_dns}}}]")));
+    kubectl.set_up(&policy("default", &format!("policyTypes: [Egress], egress: [{{{to_dns}}}]")));
     wait_for_success(&kubectl, "an egress rule to kube-dns allows DNS", RESOLVE_API);
     // A query can also fail by timing out, so the waits above do not prove that a policy is enforced yet.
     wait_for_failure(&kubectl, "TCP is not allowed", "nc -w 1 10.96.0.10 53 -e true");
     let system = kubectl.with_namespace("kube-system");
-    system.apply(&policy("kube-system", "policyTypes: [Ingress]"));
+    system.set_up(&policy("kube-system", "policyTypes: [Ingress]"));
     wait_for_failure(&kubectl, "isolated cluster DNS does not respond", RESOLVE_API);
-    system.apply(&policy(
+    system.set_up(&policy(
         "kube-system",
         "ingress: [{from: [{namespaceSelector: {}}], ports: [{port: dns, protocol: UDP}]}]",
     ));

@@ -23,7 +23,7 @@ struct FirewallFixture {
 impl FirewallFixture {
     fn start(mut hosts: TestHosts) -> Self {
         let kubectl = start(&mut hosts);
-        kubectl.apply(&pod_manifest("server", "exec nc -ll -p 7000 -e true", "", ""));
+        kubectl.set_up(&pod_manifest("server", "exec nc -ll -p 7000 -e true", "", ""));
         wait_pod_ready(&kubectl, "server");
         let server = kubectl.field("pod/server", ".status.podIP");
         let external_server = TcpListener::bind("10.203.0.254:7000").unwrap();

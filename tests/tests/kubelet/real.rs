@@ -31,7 +31,7 @@ fn reports_usage_and_serves_logs_and_exec() {
     let imported = cluster.kactor(&["image", "import", &image.display().to_string()]);
     assert!(imported.is_ok(), "{}", imported.combined());
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(BUSY);
+    kubectl.set_up(BUSY);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/busy", "--timeout=90s"]);
     let kubelet = KubeletClient::new(&cluster);
     let namespace = kubectl.field("pod/busy", ".metadata.namespace");

@@ -32,7 +32,7 @@ fn other_host_users_cannot_read_pod_data() {
                      volumeMounts: [{name: secret, mountPath: /secret}, {name: work, mountPath: /work}]";
     let spec = "securityContext: {runAsUser: 1000}, \
                 volumes: [{name: secret, secret: {secretName: secret}}, {name: work, emptyDir: {}}]";
-    kubectl.apply(&format!("{OBJECTS}{}", pod_manifest("app", script, container, spec)));
+    kubectl.set_up(&format!("{OBJECTS}{}", pod_manifest("app", script, container, spec)));
     kubectl.wait_for(&["logs", "app"], |it| it == "only-for-pods\n");
     let run_dir = host_resources(&cluster, "directory")
         .into_iter()
@@ -75,7 +75,7 @@ fn volumes_nest_in_read_only_ones_and_show_in_the_kubelet_directory() {
     let script = format!(
         "echo -n cached >/app/var/cache/x; cat /app/main.conf /app/password; echo; {SLEEP}"
     );
-    kubectl.apply(&format!("{OBJECTS}{}", pod_manifest("app", &script, container, spec)));
+    kubectl.set_up(&format!("{OBJECTS}{}", pod_manifest("app", &script, container, spec)));
     wait_pod_ready(&kubectl, "app");
     kubectl.wait_for(&["logs", "app"], |it| it == "1only-for-pods\n");
 
@@ -108,7 +108,7 @@ fn volumes_nest_in_read_only_ones_and_show_in_the_kubelet_directory() {
 fn collector_that_mounts_only_the_log_directory_reads_all_logs() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(&pod_manifest("app", &format!("echo hello; {SLEEP}"), "", ""));
+    kubectl.set_up(&pod_manifest("app", &format!("echo hello; {SLEEP}"), "", ""));
     wait_pod_ready(&kubectl, "app");
     // The logs of pods that were started earlier must appear too.
     let var_log = cluster.dir().join("var-log");
@@ -134,7 +134,7 @@ fn collector_that_mounts_only_the_log_directory_reads_all_logs() {
         "restartPolicy: Never, volumes: [{{name: logs, hostPath: {{path: {}}}}}]",
         var_log.display()
     );
-    kubectl.apply(&pod_manifest("collector", &script, mount, &spec));
+    kubectl.set_up(&pod_manifest("collector", &script, mount, &spec));
     wait_pod_field(&kubectl, "collector", ".status.phase", |it| it == "Succeeded");
     assert_eq!(kubectl.ok(&["logs", "collector"]).matches("stdout F hello").count(), 2);
 
@@ -149,7 +149,7 @@ fn collector_that_mounts_only_the_log_directory_reads_all_logs() {
         true => Err("the symlink still exists".to_owned()),
         false => Ok(()),
     });
-    kubectl.apply(&pod_manifest("running", SLEEP, "", ""));
+    kubectl.set_up(&pod_manifest("running", SLEEP, "", ""));
     wait_pod_ready(&kubectl, "running");
     let purged = cluster.kactor(&["down", "--purge"]);
     assert!(purged.is_ok(), "{}", purged.combined());

@@ -39,7 +39,7 @@ fn exit_on_full_disk_is_not_lost() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let pods = [("watched", "sleep 100001"), ("unwatched", "sleep 100002")];
     for (name, command) in pods {
-        kubectl.apply(&pod_manifest(name, &format!("exec {command}"), "", "restartPolicy: Never"));
+        kubectl.set_up(&pod_manifest(name, &format!("exec {command}"), "", "restartPolicy: Never"));
     }
     // Each container's directory gets its own full disk, so that the API keeps working and shows what the node reports.
     let dirs = pods.map(|(name, _)| {
@@ -107,7 +107,7 @@ fn token_is_renewed_after_clock_jump() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let spec = "volumes: [{name: v, projected: {sources: [{serviceAccountToken: {path: token}}, \
                 {downwardAPI: {items: [{path: labels, fieldRef: {fieldPath: metadata.labels}}]}}]}}]";
-    kubectl.apply(&pod_manifest("app", SLEEP, "volumeMounts: [{name: v, mountPath: /v}]", spec));
+    kubectl.set_up(&pod_manifest("app", SLEEP, "volumeMounts: [{name: v, mountPath: /v}]", spec));
     wait_pod_ready(&kubectl, "app");
     let file = cluster
         .data_dir()
@@ -138,7 +138,7 @@ fn shutdown_does_not_wait_for_container_that_ignores_its_stop_signal() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     // As PID 1 of its namespace, `sleep` ignores SIGTERM.
-    kubectl.apply(&pod_manifest("ignores-sigterm", SLEEP, "", "restartPolicy: Never"));
+    kubectl.set_up(&pod_manifest("ignores-sigterm", SLEEP, "", "restartPolicy: Never"));
     wait_pod_ready(&kubectl, "ignores-sigterm");
     cluster.stop_with(Signal::SIGTERM);
     // Send SIGTERM to the shim and the dataplane, as systemd does after it has stopped all units.

@@ -24,7 +24,7 @@ fn no_pod_exhausts_the_stack_or_the_memory_of_kactor() {
     let script = "cd /work; p=$(printf 'd/%.0s' $(seq 999)); mkdir top; for i in $(seq 15); do mkdir -p new/$p && mv \
          top new/$p && mv new top; done; echo created; exec sleep 100000";
     let mount = "volumeMounts: [{name: work, mountPath: /work}]";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "deep",
         script,
         mount,
@@ -34,7 +34,7 @@ fn no_pod_exhausts_the_stack_or_the_memory_of_kactor() {
     let doubling = (1..30).map(|n| format!(", {{name: V{n}, value: '$(V{0})$(V{0})'}}", n - 1));
     let env =
         format!("env: [{{name: V0, value: xxxxxxxxxxxxxxxx}}{}]", doubling.collect::<String>());
-    kubectl.apply(&pod_manifest("variables", "true", &env, ""));
+    kubectl.set_up(&pod_manifest("variables", "true", &env, ""));
 
     let big = "x".repeat(900_000);
     let config =
@@ -45,7 +45,7 @@ fn no_pod_exhausts_the_stack_or_the_memory_of_kactor() {
         "volumes: [{{name: work, configMap: {{name: big, items: [{}]}}}}]",
         items.join(", ")
     );
-    kubectl.apply(&pod_manifest("files", "true", mount, &copies));
+    kubectl.set_up(&pod_manifest("files", "true", mount, &copies));
 
     let message = ".status.containerStatuses[0].state.waiting.message";
     wait_pod_field(&kubectl, "variables", message, |it| it.contains("variable V13 is too long"));
@@ -91,7 +91,7 @@ fn cgroups_follow_qos_class_requests_and_pod_level_resize() {
             |file: &str, value| value == if file == "cpu.shares" { shares } else { weight };
         wait_for_cgroup(&cluster, path, ["cpu.shares", "cpu.weight"], condition);
     };
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "guaranteed",
         SLEEP,
         "resources: {limits: {cpu: 125m, memory: 32Mi}}",
@@ -102,7 +102,7 @@ fn cgroups_follow_qos_class_requests_and_pod_level_resize() {
         "resources: {requests: {cpu: 10m, memory: 8Mi}, limits: {cpu: 500m, memory: 32Mi}}";
     let pod_level =
         "resources: {requests: {cpu: 250m, memory: 16Mi}, limits: {cpu: '1', memory: 64Mi}}";
-    kubectl.apply(&pod_manifest("pod-level", SLEEP, container_resources, pod_level));
+    kubectl.set_up(&pod_manifest("pod-level", SLEEP, container_resources, pod_level));
     start_idle_pod(&kubectl, "idle");
     wait_pod_ready(&kubectl, "guaranteed");
     wait_pod_ready(&kubectl, "pod-level");

@@ -103,11 +103,11 @@ fn damaged_only_voter_is_advised_to_recover_its_learner() {
 fn single_host_restores_snapshot_as_advised_and_keeps_pod_and_volume() {
     let Some(mut cluster) = crate::containers::container_cluster() else { return };
     let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
-    kubectl.apply(
+    kubectl.set_up(
         "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: notes}, \
          spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}}}",
     );
-    kubectl.apply(&crate::containers::pod_manifest(
+    kubectl.set_up(&crate::containers::pod_manifest(
         "notes",
         "echo started >>/v/log; exec sleep 100000",
         "volumeMounts: [{name: v, mountPath: /v}]",

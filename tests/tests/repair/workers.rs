@@ -79,7 +79,7 @@ fn quarantined_pod_and_leftover_node_are_resolved_by_following_the_advice() {
     kubectl.ok(&["delete", "pod", "web", "--namespace=default", "--force"]);
 
     // `leave` removes the host, but a policy rejects the deletion of its Node.
-    kubectl.apply(KEEP_NODES);
+    kubectl.set_up(KEEP_NODES);
     kubectl.wait_for_failure(&["delete", "node", "host-w", "--dry-run=server"], "nodes must stay");
     let error = a.kactor(&["leave", "--host", "host-w", "--yes", "--timeout", "20"]).stderr;
     assert!(error.contains("nodes must stay"), "{error}");

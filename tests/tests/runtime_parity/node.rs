@@ -49,7 +49,7 @@ impl RuntimeNode {
             node.import(&busybox::tarball_with_command(node.cluster.dir(), PAUSE_IMAGE, &command));
         }
         node.import(&busybox::tarball(node.cluster.dir()));
-        node.kubectl.wait_for(&["get", "serviceaccount", "default"], |_| true);
+        node.kubectl.wait_for(&["get", "serviceaccount", "default", "-o", "name"], |_| true);
         Some(node)
     }
 
@@ -75,13 +75,14 @@ impl RuntimeNode {
     /// its container. Returns each pod's status by name.
     pub fn wait_until_settled(&self) -> BTreeMap<String, Value> {
         wait_until("all pods have settled", || {
-            let list = self.kubectl.json(&["get", "pods"]);
+            let list = self.kubectl.wait_for(&["get", "pods", "-o", "json"], |_| true);
+            let list: Value = list.parse().unwrap();
             let pods = list["items"].as_array().unwrap();
             if let Some(pod) = pods.iter().rfind(|it| !has_settled(it)) {
-                // Listing many pods is costly, so watch the last one before the next poll. It may never succeed.
+                // Listing many pods is costly, so wait for the last one before the next poll.
                 let name = pod["metadata"]["name"].as_str().unwrap();
-                let succeeded = "--for=jsonpath={.status.phase}=Succeeded";
-                self.kubectl.run(&["wait", succeeded, "--timeout=3s", "pod", name]);
+                let is_settled = |it: &str| has_settled(&it.parse().unwrap());
+                self.kubectl.wait_for(&["get", "pod", name, "-o", "json"], is_settled);
                 return Err(format!("{name}: {}", pod["status"]));
             }
             let entry = |it: &Value| {

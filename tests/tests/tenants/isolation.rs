@@ -71,7 +71,7 @@ metadata: {name: t, annotations: {kubernetes.io/service-account.name: privileged
 fn token_needs_read_permission_and_nodes_cannot_proxy() {
     let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(UPLOADER);
+    kubectl.set_up(UPLOADER);
     kubectl.ok(&["create", "rolebinding", "upload", "--role=upload", "--user=uploader"]);
     let create = ["--as=uploader", "create", "-f", "-", "-o", "jsonpath={.data}"];
     assert_eq!(kubectl.ok_with_stdin(&create, TOKEN_SECRET), "");
@@ -109,7 +109,7 @@ rules:
 fn constrained_impersonation_allows_only_the_granted_requests() {
     let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(HELP_DESK);
+    kubectl.set_up(HELP_DESK);
     kubectl.ok(&["create", "serviceaccount", "desk"]);
     let account = format!("--serviceaccount={}:desk", kubectl.namespace);
     kubectl.ok(&["create", "clusterrolebinding", "desk", "--clusterrole=desk", &account]);

@@ -20,7 +20,7 @@ fn additional_service_cidr_works_and_is_kept_while_in_use() {
     let range = slot.service_cidr();
     let (with_endpoints, without_endpoints) =
         (range.replace(".0/16", ".5"), range.replace(".0/16", ".6"));
-    kubectl.apply(&format!(
+    kubectl.set_up(&format!(
         "{{apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {{name: extra}}, spec: {{cidrs: \
              [{range}]}}}}"
     ));
@@ -32,14 +32,14 @@ fn additional_service_cidr_works_and_is_kept_while_in_use() {
         "jsonpath={.status.conditions[0]['status','reason']}",
     ];
     kubectl.wait_for(&reason, |it| it.starts_with("True"));
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "web",
         "mkdir /www; echo hello >/www/index.html; exec httpd -f -p 8080 -h /www",
         "",
         "",
     ));
     wait_pod_ready(&kubectl, "web");
-    kubectl.apply(
+    kubectl.set_up(
         &[
             service("in-extra-cidr", "web", &with_endpoints),
             service("empty", "none", &without_endpoints),
@@ -50,7 +50,7 @@ fn additional_service_cidr_works_and_is_kept_while_in_use() {
     kubectl.wait_for(&slices, |it| it.contains(r#""ready":true"#));
 
     // Once a later Service responds, the node has the rules of the earlier ones, so no packet leaves the host.
-    kubectl.apply(&service("later", "web", ""));
+    kubectl.set_up(&service("later", "web", ""));
     let fetch = |host: &str| {
         let url = format!("http://{host}:8080/");
         // A connection that starts before its rule exists can hang for longer than the harness waits.

@@ -37,14 +37,14 @@ spec:
 fn anti_affinity_honors_namespace_selector() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(NAMESPACES);
+    kubectl.set_up(NAMESPACES);
     for namespace in ["affinity-a", "affinity-b"] {
         kubectl.wait_for(&["get", "serviceaccount", "default", "-n", namespace], |_| true);
     }
-    kubectl.apply(DB_POD);
+    kubectl.set_up(DB_POD);
     let phase = ["get", "pod", "db", "-n", "affinity-a", "-o", "jsonpath={.status.phase}"];
     kubectl.wait_for(&phase, |it| it == "Running");
-    kubectl.apply(ANTI_AFFINITY_POD);
+    kubectl.set_up(ANTI_AFFINITY_POD);
     let in_namespace_b = kubectl.with_namespace("affinity-b");
     let message_path = "jsonpath={.status.conditions[?(@.type==\"PodScheduled\")].message}";
     in_namespace_b.wait_for(&["get", "pod", "anti-affinity", "-o", message_path], |it| {

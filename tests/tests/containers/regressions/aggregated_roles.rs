@@ -29,7 +29,7 @@ fn aggregated_roles_gain_and_lose_rules() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let viewer = format!("--as=system:serviceaccount:{}:viewer", kubectl.namespace);
     let can_list = ["auth", "can-i", "list", "roles", &viewer];
-    kubectl.apply(VIEW_ROLES_OBJECTS);
+    kubectl.set_up(VIEW_ROLES_OBJECTS);
     kubectl.wait_for(&can_list, |it| it.trim() == "yes");
     for role in ["view", "edit", "admin"] {
         kubectl

@@ -16,7 +16,7 @@ const VOLUMES: &str = "volumes: [{name: map, configMap: {name: api-volumes}}, \
 fn api_volumes_are_always_read_only_and_follow_updates() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(OBJECTS);
+    kubectl.set_up(OBJECTS);
     let mounts = "volumeMounts: [{name: map, mountPath: /map}, {name: secret, mountPath: /secret, readOnly: false}, \
                   {name: pod, mountPath: /pod}, {name: all, mountPath: /all}, \
                   {name: map, mountPath: /one, subPath: key}]";
@@ -24,13 +24,13 @@ fn api_volumes_are_always_read_only_and_follow_updates() {
                   /all/new /all/..data/key /one; do (echo mine > $f) 2>&1 && echo $f written; done; \
                   cat /map/key /one";
     let spec = format!("restartPolicy: Never, {VOLUMES}");
-    kubectl.apply(&pod_manifest("writer", script, mounts, &spec));
+    kubectl.set_up(&pod_manifest("writer", script, mounts, &spec));
     wait_pod_field(&kubectl, "writer", ".status.phase", |it| it == "Succeeded");
     let logs = kubectl.ok(&["logs", "writer"]);
     assert_eq!(logs.matches("Read-only file system").count(), 9, "{logs}");
     assert!(logs.ends_with("valuevalue") && !logs.contains("written"), "{logs}");
 
-    kubectl.apply(&pod_manifest("reader", "exec sleep 1d", mounts, VOLUMES));
+    kubectl.set_up(&pod_manifest("reader", "exec sleep 1d", mounts, VOLUMES));
     wait_pod_ready(&kubectl, "reader");
     kubectl.ok(&["patch", "configmap", "api-volumes", "-p", r#"{"data":{"key":"later"}}"#]);
     kubectl.wait_for(&["exec", "reader", "--", "cat", "/map/key"], |it| it == "later");

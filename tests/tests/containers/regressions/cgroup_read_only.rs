@@ -17,7 +17,7 @@ fn only_privileged_container_can_write_its_limits() {
     let limits = "resources: {limits: {memory: 64Mi, cpu: 200m}}";
     let run = |name: &str, security: &str| {
         let container = format!("{limits}, securityContext: {{{security}}}");
-        kubectl.apply(&pod_manifest(name, SCRIPT, &container, "restartPolicy: Never"));
+        kubectl.set_up(&pod_manifest(name, SCRIPT, &container, "restartPolicy: Never"));
         wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Succeeded");
         kubectl.ok(&["logs", name])
     };
@@ -38,7 +38,7 @@ fn privileged_container_sees_host_devices() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let script = "busybox find /dev -type c -o -type b | busybox sort";
     let privileged = "securityContext: {privileged: true}";
-    kubectl.apply(&pod_manifest("devices", script, privileged, "restartPolicy: Never"));
+    kubectl.set_up(&pod_manifest("devices", script, privileged, "restartPolicy: Never"));
     wait_pod_field(&kubectl, "devices", ".status.phase", |it| it == "Succeeded");
     let devices = kubectl.ok(&["logs", "devices"]);
     for device in ["/dev/kmsg", "/dev/net/tun", "/dev/fuse"] {

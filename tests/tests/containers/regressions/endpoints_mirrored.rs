@@ -26,10 +26,10 @@ spec: {ports: [{port: 80}]}
 fn service_routes_to_manual_endpoints() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(MANIFESTS);
+    kubectl.set_up(MANIFESTS);
     wait_pod_ready(&kubectl, "by-hand-web");
     let ip = kubectl.field("pod/by-hand-web", ".status.podIP");
-    kubectl.apply(&format!(
+    kubectl.set_up(&format!(
         "apiVersion: v1
 kind: Endpoints
 metadata: {{name: by-hand, labels: {{team: a}}}}

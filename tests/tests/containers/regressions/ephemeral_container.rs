@@ -25,7 +25,7 @@ const IMAGE_FLAGS: [&str; 2] = ["--image=busybox:latest", "--image-pull-policy=I
 fn debug_container_runs_once_next_to_the_others() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(POD);
+    kubectl.set_up(POD);
     wait_pod_ready(&kubectl, "ephemeral");
     let pod_state = || {
         let pod = kubectl.json(&["get", "pod", "ephemeral"]);

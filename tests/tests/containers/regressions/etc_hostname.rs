@@ -13,7 +13,7 @@ fn pod_sees_its_hostname_address_and_aliases() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let run = |name: &str, container: &str, spec: &str| {
         let spec = format!("restartPolicy: Never, {ALIASES}{spec}");
-        kubectl.apply(&pod_manifest(name, SCRIPT, container, &spec));
+        kubectl.set_up(&pod_manifest(name, SCRIPT, container, &spec));
         wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Succeeded");
         kubectl.ok(&["logs", name])
     };

@@ -25,7 +25,7 @@ spec:
 fn timed_out_probe_leaves_no_process() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(SLOW_PROBE_POD);
+    kubectl.set_up(SLOW_PROBE_POD);
     let message = r#"Readiness probe failed: command timed out: "sleep 4711" timed out after 1s"#;
     let events =
         ["get", "events", "-o", "jsonpath={range .items[*]}{.count} {.message}{'\\n'}{end}"];

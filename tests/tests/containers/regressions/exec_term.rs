@@ -20,7 +20,7 @@ fn term_is_set_only_with_a_tty() {
         [("plain", "", "<xterm>"), ("named", ", env: [{name: TERM, value: vt100}]", "<vt100>")]
     {
         let script = "echo \"<$TERM>\"; exec sleep 1d";
-        kubectl.apply(&pod_manifest(name, script, &format!("tty: true, stdin: true{env}"), ""));
+        kubectl.set_up(&pod_manifest(name, script, &format!("tty: true, stdin: true{env}"), ""));
         wait_pod_ready(&kubectl, name);
         let log = kubectl.wait_for(&["logs", name], |it| it.ends_with('\n'));
         assert_eq!(log.trim(), expected);

@@ -31,7 +31,7 @@ spec: {type: ExternalName, externalName: externalname-web.test.svc.cluster.local
 fn external_name_service_resolves_to_its_target() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(MANIFESTS);
+    kubectl.set_up(MANIFESTS);
     wait_pod_ready(&kubectl, "externalname-web");
     let address = kubectl.field("service/externalname-web", ".spec.clusterIP");
     let exec = ["exec", "externalname-web", "--"];

@@ -58,7 +58,7 @@ fn image_id_is_the_registry_digest() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let port = ReservedPort::reserve();
-    kubectl.apply(&REGISTRY.replace("PORT", &port.number.to_string()));
+    kubectl.set_up(&REGISTRY.replace("PORT", &port.number.to_string()));
     wait_pod_ready(&kubectl, "image-id-registry");
     let repository = format!("localhost:{}/fault/digest", port.number);
     let tag = format!("{repository}:v1");
@@ -67,7 +67,7 @@ fn image_id_is_the_registry_digest() {
     assert!(digest.starts_with(&format!("{repository}@sha256:")), "{digest}");
 
     let pulled = pod_manifest("image-id", "exec sleep 100000", "", "");
-    kubectl.apply(&pulled.replace("busybox:latest", &tag).replace("Never", "IfNotPresent"));
+    kubectl.set_up(&pulled.replace("busybox:latest", &tag).replace("Never", "IfNotPresent"));
     wait_pod_ready(&kubectl, "image-id");
     let image_id = |pod: &str| kubectl.field(pod, ".status.containerStatuses[0].imageID");
     assert_eq!(image_id("pod/image-id"), digest);
@@ -80,7 +80,7 @@ fn image_id_is_the_registry_digest() {
     // The digest takes precedence over the tag.
     let tag_and_digest = format!("{repository}:other@{}", digest.split_once('@').unwrap().1);
     let pinned = pod_manifest("pinned", "exec sleep 100000", "", "");
-    kubectl.apply(&pinned.replace("busybox:latest", &tag_and_digest).replace("Never", "Always"));
+    kubectl.set_up(&pinned.replace("busybox:latest", &tag_and_digest).replace("Never", "Always"));
     wait_pod_ready(&kubectl, "pinned");
     assert_eq!(image_id("pod/pinned"), digest);
 

@@ -26,7 +26,7 @@ spec:
 fn match_label_keys_narrow_affinity() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(&["1", "2"].map(|it| POD.replace("VERSION", it)).concat());
+    kubectl.set_up(&["1", "2"].map(|it| POD.replace("VERSION", it)).concat());
     wait_pod_ready(&kubectl, "keys-1");
     wait_pod_ready(&kubectl, "keys-2");
     let term = ".spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0]";

@@ -19,7 +19,7 @@ fn memory_volume_uses_smallest_limit() {
         let spec = format!(
             "restartPolicy: Never, volumes: [{{name: mem, emptyDir: {{medium: Memory{volume}}}}}]"
         );
-        kubectl.apply(&pod_manifest(name, "busybox df -k /mem | tail -n 1", &container, &spec));
+        kubectl.set_up(&pod_manifest(name, "busybox df -k /mem | tail -n 1", &container, &spec));
         wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Succeeded");
         let logs = kubectl.ok(&["logs", name]);
         let size = logs.split_whitespace().nth(1).and_then(|it| it.parse::<u64>().ok());

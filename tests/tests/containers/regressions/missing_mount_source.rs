@@ -24,7 +24,7 @@ fn creates_missing_mount_sources_with_correct_modes() {
     };
     let script = "stat -c '%n %a %u' /data /named /host /any /file; \
                   echo x > /data/file && echo x > /host/file && echo x > /file && echo written";
-    kubectl.apply(&pod_manifest("mount-source", script, mounts, &volumes("")));
+    kubectl.set_up(&pod_manifest("mount-source", script, mounts, &volumes("")));
     wait_pod_field(&kubectl, "mount-source", ".status.phase", |it| it == "Succeeded");
     assert_eq!(
         kubectl.ok(&["logs", "mount-source"]),
@@ -35,7 +35,7 @@ fn creates_missing_mount_sources_with_correct_modes() {
     // New files in the subPath get the fsGroup too.
     let group = ", securityContext: {fsGroup: 2000, runAsUser: 1000}";
     let script = "stat -c '%n %a %g' /data; touch /data/mine && stat -c %g /data/mine";
-    kubectl.apply(&pod_manifest("mount-group", script, mounts, &volumes(group)));
+    kubectl.set_up(&pod_manifest("mount-group", script, mounts, &volumes(group)));
     wait_pod_field(&kubectl, "mount-group", ".status.phase", |it| it == "Succeeded");
     assert_eq!(kubectl.ok(&["logs", "mount-group"]), "/data 2777 2000\n2000\n");
 }

@@ -19,7 +19,7 @@ fn low_ports_and_ping_are_allowed_in_pod_network_by_default() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let script = format!("{SETTINGS}; exec httpd -f -p 80 -h /etc");
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "nonroot-port",
         &script,
         NO_CAPABILITIES,
@@ -31,13 +31,13 @@ fn low_ports_and_ping_are_allowed_in_pod_network_by_default() {
     kubectl.wait_for(&["logs", "nonroot-port"], |it| words(it) == ["0", "0", "2147483647"]);
 
     let sysctls = "sysctls: [{name: net.ipv4.ip_unprivileged_port_start, value: '1024'}]";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "custom-sysctl",
         SETTINGS,
         "",
         &format!("restartPolicy: Never, {NON_ROOT}, {sysctls}}}"),
     ));
-    kubectl.apply(&pod_manifest("host", SETTINGS, "", "restartPolicy: Never, hostNetwork: true"));
+    kubectl.set_up(&pod_manifest("host", SETTINGS, "", "restartPolicy: Never, hostNetwork: true"));
     for name in ["custom-sysctl", "host"] {
         wait_pod_field(&kubectl, name, ".status.phase", |it| it == "Succeeded");
     }

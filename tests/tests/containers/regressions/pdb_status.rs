@@ -29,7 +29,7 @@ spec:
 fn pdb_status_reports_allowed_disruptions() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(DEPLOYMENT_AND_PDB);
+    kubectl.set_up(DEPLOYMENT_AND_PDB);
     kubectl.ok(&["rollout", "status", "deployment/budget", "--timeout=100s"]);
     let path = "jsonpath={.status.expectedPods} {.status.desiredHealthy} {.status.currentHealthy} \
                 {.status.disruptionsAllowed} {.status.observedGeneration} {.status.conditions[0].reason}";

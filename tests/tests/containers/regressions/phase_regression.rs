@@ -28,7 +28,7 @@ spec:
 fn pod_stays_running_while_container_restart_fails() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(MANIFESTS);
+    kubectl.set_up(MANIFESTS);
     wait_pod_ready(&kubectl, "phase");
     kubectl.ok(&["delete", "configmap", "phase"]);
     // Creating the file makes the container exit. That can kill `touch` before it exits, so its result is ignored.

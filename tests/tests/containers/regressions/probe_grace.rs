@@ -33,7 +33,7 @@ fn pod_ignoring_sigterm(name: &str, container: &str) -> String {
 fn probe_uses_own_grace_period_and_deletion_shortens_any() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(POD);
+    kubectl.set_up(POD);
     wait_pod_field(&kubectl, "probe-grace", ".status.containerStatuses[0].restartCount", |it| {
         it >= "1"
     });
@@ -45,13 +45,13 @@ fn probe_uses_own_grace_period_and_deletion_shortens_any() {
     // without its own grace period, then one caused by an earlier deletion.
     let probe =
         "livenessProbe: {exec: {command: ['false']}, periodSeconds: 1, failureThreshold: 1}";
-    kubectl.apply(&pod_ignoring_sigterm("unhealthy", probe));
+    kubectl.set_up(&pod_ignoring_sigterm("unhealthy", probe));
     kubectl
         .wait_for(&["get", "events", "--field-selector", "involvedObject.name=unhealthy"], |it| {
             it.contains("failed liveness probe, will be restarted")
         });
     kubectl.ok(&["delete", "pod", "unhealthy", "--grace-period=1"]);
-    kubectl.apply(&pod_ignoring_sigterm("long-grace", ""));
+    kubectl.set_up(&pod_ignoring_sigterm("long-grace", ""));
     wait_pod_ready(&kubectl, "long-grace");
     kubectl.ok(&["delete", "pod", "long-grace", "--wait=false"]);
     kubectl

@@ -36,7 +36,7 @@ fn probe_follows_local_redirects_only() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let apply = |name: &str, path: &str| {
-        kubectl.apply(&SERVER.replace("NAME", name).replace("PATH", path));
+        kubectl.set_up(&SERVER.replace("NAME", name).replace("PATH", path));
     };
     let wait_for_event = |pod: &str, message: &str| {
         let selector = format!("involvedObject.name={pod}");

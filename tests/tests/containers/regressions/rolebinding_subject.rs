@@ -27,7 +27,7 @@ subjects: [{kind: ServiceAccount, name: reader}]
 fn subject_without_namespace_uses_binding_namespace() {
     let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(MANIFESTS);
+    kubectl.set_up(MANIFESTS);
     let subjects = kubectl.field("rolebinding/reader", ".subjects");
     assert_eq!(subjects, r#"[{"kind":"ServiceAccount","name":"reader"}]"#);
     let user = format!("--as=system:serviceaccount:{}:reader", kubectl.namespace);

@@ -17,9 +17,9 @@ fn pod_exceeding_storage_limit_is_evicted_but_not_deleted() {
     // The eviction must not wait for the pod's one-hour grace period.
     let long_grace = pod_manifest("volume", &ignore_term, mount, &volume("5Mi"))
         .replace("terminationGracePeriodSeconds: 1,", "terminationGracePeriodSeconds: 3600,");
-    kubectl.apply(&long_grace);
-    kubectl.apply(&pod_manifest("root", &write("/big"), &limit("5Mi"), ""));
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&long_grace);
+    kubectl.set_up(&pod_manifest("root", &write("/big"), &limit("5Mi"), ""));
+    kubectl.set_up(&pod_manifest(
         "within-limit",
         &write("/scratch/big"),
         &format!("{mount}, {}", limit("60Mi")),

@@ -37,7 +37,7 @@ fn rejects_escaping_symlinks_without_leaking_host_paths() {
     let outside = cluster.dir().join("outside");
     std::fs::create_dir(&outside).unwrap();
     std::fs::write(outside.join("file"), "of the host").unwrap();
-    kubectl.apply(&manifest(outside.to_str().unwrap()));
+    kubectl.set_up(&manifest(outside.to_str().unwrap()));
     kubectl.wait_for(&["logs", "subpath-escape", "-c", "inside"], |it| it == "kept\n");
     for name in ["absolute", "relative", "middle"] {
         let waiting = format!(".status.containerStatuses[?(@.name==\"{name}\")].state.waiting");

@@ -35,7 +35,7 @@ fn numbered(from: u32, to: u32, prefix: &str) -> String {
 fn termination_message_keeps_the_end() {
     let Some(cluster) = container_cluster() else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(POD);
+    kubectl.set_up(POD);
     wait_pod_field(&kubectl, "termination-message", ".status.phase", |it| it == "Failed");
     let pod = kubectl.json(&["get", "pod", "termination-message"]);
     let message = |name: &str| {

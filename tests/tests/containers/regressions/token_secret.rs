@@ -20,7 +20,7 @@ type: kubernetes.io/service-account-token
 fn token_secret_authenticates_while_account_exists() {
     let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(SECRET);
+    kubectl.set_up(SECRET);
     let get = |key: &str| {
         let template = format!("go-template={{{{index .data \"{key}\" | base64decode}}}}");
         kubectl.wait_for(&["get", "secret", "robot", "-o", &template], |it| !it.is_empty())
@@ -51,6 +51,6 @@ fn token_secret_must_name_an_existing_account() {
     let error = kubectl.fails_with_stdin(&["apply", "-f", "-"], &without_annotation);
     assert!(error.contains("service-account.name"), "{error}");
     let orphan = SECRET.split_once("---").unwrap().1.replace("name: robot", "name: orphan");
-    kubectl.apply(&orphan);
+    kubectl.set_up(&orphan);
     kubectl.wait_for_failure(&["get", "secret", "orphan"], "not found");
 }

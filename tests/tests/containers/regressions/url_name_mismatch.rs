@@ -33,7 +33,7 @@ const NAME_MISMATCH: &str = "the name of the object (other) does not match the n
 async fn permission_for_one_name_cannot_write_another() {
     let cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
-    kubectl.apply(MANIFESTS);
+    kubectl.set_up(MANIFESTS);
     let other = kubectl.write_file("other.json", OTHER);
     let mine = format!("{CONFIGMAPS}/mine");
     let absent = format!("{CONFIGMAPS}/absent");

@@ -18,7 +18,7 @@ fn modes_and_owners_survive_container_and_kactor_restarts() {
         "volumeMounts: [{name: data, mountPath: /data}, {name: memory, mountPath: /memory}]";
     let volumes =
         "volumes: [{name: data, emptyDir: {}}, {name: memory, emptyDir: {medium: Memory}}]";
-    kubectl.apply(&pod_manifest("volume-mode", script, mounts, volumes));
+    kubectl.set_up(&pod_manifest("volume-mode", script, mounts, volumes));
     let restarts = ".status.containerStatuses[0].restartCount";
     wait_pod_field(&kubectl, "volume-mode", restarts, |it| it == "1");
     kubectl.wait_for(&["logs", "volume-mode"], |it| it == "700 999\n700 999\n");
