@@ -47,3 +47,8 @@ fn lock_directory(kind: &str) -> std::path::PathBuf {
 pub fn is_full_run() -> bool {
     std::env::var("KACTOR_CLUSTER_FULL").is_ok_and(|it| it == "1")
 }
+
+/// Returns how often a test repeats a step: `usual` times, or `full` times with `KACTOR_CLUSTER_FULL=1`.
+pub fn repetitions(usual: usize, full: usize) -> usize {
+    if is_full_run() { full } else { usual }
+}

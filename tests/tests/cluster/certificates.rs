@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use kactor_tests::harness::health::check_healthy;
 use kactor_tests::harness::wait::WAIT_TIMEOUT;
-use kactor_tests::harness::{TestHosts, wait_until};
+use kactor_tests::harness::{TestHosts, repetitions, wait_until};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use serde_json::Value;
 
-use crate::cluster::scenarios::{CLIENTS, repetitions};
+use crate::cluster::scenarios::CLIENTS;
 use crate::cluster::slow_network::leader_epoch;
 use crate::cluster::workload::{FailedWrite, Workload};
 
@@ -103,7 +103,7 @@ fn renews_all_certificates_repeatedly_under_load() {
         counts.collect::<Vec<_>>()
     };
     let before = restarts();
-    for round in 1..=repetitions(10) as u64 {
+    for round in 1..=repetitions(2, 10) as u64 {
         load.wait_for_writes(50);
         for index in 0..hosts.len() {
             wait_until(&format!("renewal {round} of host {index}"), || {

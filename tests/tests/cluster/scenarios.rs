@@ -2,16 +2,11 @@
 
 use std::time::Duration;
 
-use kactor_tests::harness::{TestHosts, is_full_run};
+use kactor_tests::harness::{TestHosts, repetitions};
 
 use crate::cluster::workload::Workload;
 
 pub const CLIENTS: usize = 6;
-
-/// Returns how often to repeat a fault: at most three times, or `full` times with `KACTOR_CLUSTER_FULL=1`.
-pub fn repetitions(full: usize) -> usize {
-    if is_full_run() { full } else { full.min(3) }
-}
 
 #[track_caller]
 pub fn verify(scenario: &str, load: Workload) {
@@ -32,7 +27,7 @@ fn three_hosts_serve_each_others_writes() {
 fn repeated_leader_kills_lose_no_write() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(20) {
+    for _ in 0..repetitions(2, 20) {
         load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).kill();
@@ -61,7 +56,7 @@ fn rolling_restart_loses_no_write() {
 fn partitioned_leader_acknowledges_nothing_and_rejoins() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(5) {
+    for _ in 0..repetitions(1, 5) {
         load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.isolate(leader);
@@ -70,6 +65,7 @@ fn partitioned_leader_acknowledges_nothing_and_rejoins() {
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
+    load.wait_for_writes(20);
     verify("leader partitioned", load);
 }
 
@@ -77,7 +73,7 @@ fn partitioned_leader_acknowledges_nothing_and_rejoins() {
 fn leader_that_can_send_but_not_receive_is_replaced() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(5) {
+    for _ in 0..repetitions(1, 5) {
         load.wait_for_writes(50);
         let leader = hosts.leader();
         for other in (0..hosts.len()).filter(|it| *it != leader) {
@@ -88,6 +84,7 @@ fn leader_that_can_send_but_not_receive_is_replaced() {
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
+    load.wait_for_writes(20);
     verify("one-way partition", load);
 }
 
@@ -95,7 +92,7 @@ fn leader_that_can_send_but_not_receive_is_replaced() {
 fn frozen_leader_is_deposed() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(5) {
+    for _ in 0..repetitions(1, 5) {
         load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).freeze();
@@ -104,6 +101,7 @@ fn frozen_leader_is_deposed() {
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
+    load.wait_for_writes(20);
     verify("frozen leader", load);
 }
 
@@ -136,7 +134,7 @@ fn hung_disk_slows_one_host_but_not_the_cluster() {
     hosts.join(2, "any");
     hosts.wait_voters(3);
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(5) {
+    for _ in 0..repetitions(1, 5) {
         load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).disk().freeze();
@@ -145,6 +143,7 @@ fn hung_disk_slows_one_host_but_not_the_cluster() {
         hosts.host(leader).wait_ready();
         hosts.wait_voters(3);
     }
+    load.wait_for_writes(20);
     verify("slow disk", load);
 }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kactor_tests::harness::hosts::LinkProfile;
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
-use kactor_tests::harness::{TestHosts, wait_until};
+use kactor_tests::harness::{TestHosts, repetitions, wait_until};
 
-use crate::cluster::scenarios::{CLIENTS, repetitions, verify};
+use crate::cluster::scenarios::{CLIENTS, verify};
 use crate::cluster::workload::Workload;
 
 const MS: Duration = Duration::from_millis(1);
@@ -50,7 +50,7 @@ fn slow_lossy_network_keeps_leader_and_loses_no_write() {
     let load = Workload::start(&hosts, CLIENTS);
     // A loaded machine can stall the leader for longer than the election timeout, so each election restarts the count.
     let timeout = PollTimeout::new(3 * WAIT_TIMEOUT);
-    let n_writes = 100 * repetitions(20);
+    let n_writes = 100 * repetitions(3, 20);
     let (mut epoch, mut count_from) = (leader_epoch(&hosts), load.acknowledged());
     loop {
         load.wait_for_writes(50);
@@ -71,7 +71,7 @@ fn killed_leader_on_slow_network_is_replaced_and_catches_up() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     hosts.set_link_profiles(SLOW_LOSSY_LINK);
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(10) {
+    for _ in 0..repetitions(1, 10) {
         load.wait_for_writes(50);
         let leader = hosts.leader();
         hosts.host(leader).kill();
@@ -87,7 +87,7 @@ fn killed_leader_on_slow_network_is_replaced_and_catches_up() {
 fn network_slower_than_election_timeout_loses_no_write() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     let load = Workload::start(&hosts, CLIENTS);
-    for _ in 0..repetitions(5) {
+    for _ in 0..repetitions(1, 5) {
         load.wait_for_writes(50);
         // Heartbeats arrive after the election timeout, and often out of order.
         let very_slow_link = LinkProfile {

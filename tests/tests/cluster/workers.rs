@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use kactor_tests::harness::{Kubectl, RestRequest, TestHosts, busybox, kubectl, skip, wait_until};
+use kactor_tests::harness::{
+    Kubectl, RestRequest, TestHosts, busybox, kubectl, repetitions, skip, wait_until,
+};
 use serde_json::{Value, json};
 
 use crate::cluster::recovery::request;
@@ -66,7 +68,7 @@ fn pods_on_two_workers_reach_each_other_also_after_worker_restart() {
     let kubectl = Kubectl::for_host(binary, &hosts.all()[0], "default");
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
-    kubectl.apply(PODS);
+    kubectl.set_up(PODS);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
     let address = kubectl.field("pod/server", ".status.podIP");
     let service = kubectl.field("service/server", ".spec.clusterIP");
@@ -115,7 +117,7 @@ fn dual_stack_pods_reach_each_other_and_service_over_ipv6() {
     kubectl
         .wait_for(&["get", "serviceaccount", "default", "-o", "name"], |it| it.contains("default"));
     // The Service (the last object) is IPv6 only, so its name only resolves to IPv6.
-    kubectl.apply(&format!("{}  ipFamilies: [IPv6]\n", PODS.replace("host-3", "host-1")));
+    kubectl.set_up(&format!("{}  ipFamilies: [IPv6]\n", PODS.replace("host-3", "host-1")));
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "--all", "--timeout=120s"]);
     let addresses = kubectl.field("node/host-2", ".status.addresses[*].address");
     assert_eq!(addresses, format!("{} {} host-2", hosts.all()[1].address(), ipv6_addresses[1]));
@@ -173,7 +175,8 @@ fn pods_created_during_session_loss_start_exactly_once() {
     hosts.wait_voters(3);
     hosts.join(3, "worker");
     hosts.join(4, "worker");
-    for round in 0..3 {
+    let n_rounds = repetitions(2, 3);
+    for round in 0..n_rounds {
         create_pods(&hosts, &format!("before-{round}"));
         let host = session_of(&hosts, 3 + round % 2);
         hosts.host(host).kill();
@@ -182,7 +185,7 @@ fn pods_created_during_session_loss_start_exactly_once() {
         create_pods(&hosts, &format!("after-{round}"));
         hosts.wait_voters(3);
     }
-    let n_pods = 9 * PODS_PER_PHASE;
+    let n_pods = 3 * n_rounds * PODS_PER_PHASE;
     let admin = hosts.all()[0].kubeconfig();
     let pods = wait_until("all pods run", || {
         let list = request(&admin, &RestRequest::get(ALL_PODS))?;

@@ -29,7 +29,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between two requests of a client. Without it, the clients would take all CPU time from the hosts.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause while the test waits for something else, such as an election or a certificate's renewal.
-const BACKGROUND_REQUEST_INTERVAL: Duration = Duration::from_millis(120);
+const BACKGROUND_REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 /// How long the clients keep the full rate after the test has checked their progress. Tests inject a fault right after
 /// such a check, so the fault occurs under full load.
 const FULL_RATE_TIME: Duration = Duration::from_millis(1500);

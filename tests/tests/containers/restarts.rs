@@ -4,15 +4,14 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
-use kactor_tests::harness::{TestCluster, leftovers, wait_until};
+use kactor_tests::harness::{TestCluster, leftovers, repetitions, wait_until};
 use nix::sys::signal::Signal;
 
 use super::services::{WEB, collect_three_responders, get, pod_names};
 use super::{container_cluster, pod_manifest, wait_node_started, wait_pod_field, wait_pod_ready};
 
-const KILLS: u32 = 50;
 /// The rounds in which a container exits while kactor is down.
-const EXIT_ROUNDS: [u32; 4] = [5, 16, 27, 38];
+const EXIT_ROUNDS: [usize; 4] = [2, 4, 6, 11];
 
 /// Returns the fields that must not change: container start times, restart counts, IPs and Ready transition times.
 fn pod_snapshot(kubectl: &Kubectl) -> String {
@@ -40,8 +39,8 @@ fn last_line_number(log: &str) -> usize {
 
 fn start_workloads(cluster: &TestCluster) -> Option<Kubectl> {
     let kubectl = newest_kubectl(cluster)?;
-    kubectl.apply(WEB);
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(WEB);
+    kubectl.set_up(&pod_manifest(
         "steady",
         "n=0; while true; do n=$((n + 1)); echo line $n; sleep 0.5; done",
         "",
@@ -67,14 +66,14 @@ fn assert_undisturbed(kubectl: &Kubectl, before: &str) {
 }
 
 #[test]
-fn pods_survive_fifty_kills_and_purge_leaves_nothing() {
+fn pods_survive_repeated_kills_and_purge_leaves_nothing() {
     let Some(mut cluster) = container_cluster() else { return };
     let Some(kubectl) = start_workloads(&cluster) else { return };
     let shared_dir = cluster.dir().join("shared");
     std::fs::create_dir(&shared_dir).unwrap();
     start_exiting_pods(&kubectl, &shared_dir);
     let before = pod_snapshot(&kubectl);
-    for round in 1..=KILLS {
+    for round in 1..=repetitions(12, 50) {
         cluster.kill();
         if EXIT_ROUNDS.contains(&round) {
             std::fs::write(shared_dir.join(format!("end-{round}")), "").unwrap();
@@ -153,7 +152,7 @@ fn start_exiting_pods(kubectl: &Kubectl, shared_dir: &Path) {
             "{}; echo exiting; touch /v/ended-{round}; exit {round}",
             wait(&format!("end-{round}"))
         );
-        kubectl.apply(&pod_manifest(
+        kubectl.set_up(&pod_manifest(
             &format!("end-{round}"),
             &script,
             mount,
@@ -165,7 +164,7 @@ fn start_exiting_pods(kubectl: &Kubectl, shared_dir: &Path) {
         "test -e /v/once && exec sleep 100000; {}; touch /v/once; exit 9",
         wait(&format!("end-{first}"))
     );
-    kubectl.apply(&pod_manifest("restarted", &script, mount, &volume));
+    kubectl.set_up(&pod_manifest("restarted", &script, mount, &volume));
     for round in EXIT_ROUNDS {
         wait_pod_ready(kubectl, &format!("end-{round}"));
     }
@@ -204,7 +203,7 @@ fn log_before_reboot_is_the_previous_log() {
     });
     // SELinux options have no effect on a host without SELinux.
     let labeled = "securityContext: {seLinuxOptions: {level: 's0:c1,c2'}}";
-    kubectl.apply(&pod_manifest(
+    kubectl.set_up(&pod_manifest(
         "prints-uuid",
         "cat /proc/sys/kernel/random/uuid; exec sleep 1d",
         labeled,

@@ -4,8 +4,8 @@
 //! change to the data directory, then before the second, and so on; then the same is done with a full disk instead of a
 //! kill. After each fault it is restarted and checked.
 //!
-//! CI tries a few crash points per operation, chosen from a fixed seed. The environment variable `KACTOR_SWEEP`
-//! selects others:
+//! CI tries one kill and one full disk per operation, chosen from a fixed seed. The environment variable
+//! `KACTOR_SWEEP` selects others:
 //!
 //! ```text
 //! KACTOR_SWEEP=full cargo test -p kactor-tests -- crash_points::recovers --nocapture    all crash points
@@ -35,15 +35,12 @@ use std::sync::{Arc, Mutex};
 
 use kactor_simulations::SimRng;
 use kactor_tests::harness::intercept::{FileOperation, InterceptAction, InterceptHook};
-use kactor_tests::harness::skip;
+use kactor_tests::harness::{repetitions, skip};
 
 use acknowledged::AcknowledgedWrites;
 use operations::{CrashOperation, OPERATIONS, OperationFactory};
 
-/// The number of crash points per operation that CI tries.
-const CI_KILL_POINTS: u64 = 2;
-const CI_FULL_DISK_POINTS: u64 = 1;
-/// The seed that selects those crash points.
+/// The seed that selects the crash points of CI.
 const DEFAULT_SEED: u64 = 1;
 /// The number of operations that run in parallel, each with its own hosts.
 const JOBS: usize = 2;
@@ -141,8 +138,7 @@ impl Selection {
             Self::Every(n) => candidates.into_iter().step_by(n.max(1) as usize).collect(),
             Self::Random { seed } => {
                 let rng = SimRng::new(seed, &format!("{operation} {fault:?}"));
-                let n =
-                    if fault == CrashKind::Killed { CI_KILL_POINTS } else { CI_FULL_DISK_POINTS };
+                let n = if fault == CrashKind::Killed { repetitions(1, 2) } else { 1 };
                 let draw = |_| candidates.get(rng.below(candidates.len() as u64) as usize).copied();
                 (0..n).filter_map(draw).collect()
             }

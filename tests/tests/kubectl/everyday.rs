@@ -1,8 +1,10 @@
 //! Other everyday commands: edit, replace, wait, taint, run, expose, set, undo, explain, describe and whoami.
 
+use std::cell::Cell;
+
 use kactor_tests::harness::cluster::NODE;
-use kactor_tests::harness::kubectl::with_each_kubectl;
-use kactor_tests::harness::wait_until;
+use kactor_tests::harness::kubectl::{kubectl_binaries, with_each_kubectl};
+use kactor_tests::harness::{is_full_run, wait_until};
 use kactor_tests::{harness::Kubectl, harness::NodeRuntime, harness::TestCluster};
 
 use crate::kubectl::discovery::assert_matches_kubernetes;
@@ -13,6 +15,9 @@ const ROLLOUT_STATUS: [&str; 4] = ["rollout", "status", "deployment/web", "--tim
 #[test]
 fn every_kind_can_be_explained_listed_and_described() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
+    // Each `explain` parses a whole OpenAPI document, so the kubectl versions take turns unless this is a full run.
+    let n_shares = if is_full_run() { 1 } else { kubectl_binaries().len() };
+    let next_share = Cell::new(0);
     with_each_kubectl(&cluster, |kubectl| {
         kubectl.apply(WEB);
         kubectl.ok(&ROLLOUT_STATUS);
@@ -24,7 +29,10 @@ fn every_kind_can_be_explained_listed_and_described() {
         assert!(kubectl.run(&get_components).stderr.contains(warning));
         let resources = kubectl.ok(&["api-resources", "--no-headers"]);
         let mut n_kinds = 0;
-        for line in resources.lines() {
+        let share = next_share.replace(next_share.get() + 1) % n_shares;
+        let mut lines: Vec<&str> = resources.lines().collect();
+        lines.sort_unstable();
+        for line in lines.into_iter().skip(share).step_by(n_shares) {
             let words: Vec<&str> = line.split_whitespace().collect();
             let [.., version, _, kind] = words.as_slice() else { panic!("{resources}") };
             let explain = ["explain", words[0], "--api-version", version, "--recursive"];

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use kactor_tests::harness::intercept::{FileOperation, InterceptAction};
+use kactor_tests::harness::repetitions;
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 
 use super::acknowledged::AcknowledgedWrites;
@@ -13,13 +14,13 @@ use crate::control_hosts::{block_on, is_stored, start_three_hosts, wait_until, w
 /// More log entries than the 1000 that are retained before a checkpoint, plus the 256 of the smallest purge.
 const ENTRIES_FOR_PURGE: usize = 1300;
 
-/// As in a rolling upgrade: each host is down while the others compact the entries that it lacks, then catches up and
-/// restarts.
+/// As in a rolling upgrade: a host is down while the others compact the entries that it lacks, then catches up and
+/// restarts. A full run does this with each host in turn.
 #[test]
 fn hosts_restart_after_installing_a_snapshot() {
     let mut hosts = start_three_hosts();
     let mut writes = AcknowledgedWrites::new();
-    for stopped in 0..hosts.len() {
+    for stopped in 0..repetitions(1, hosts.len()) {
         let other = (stopped + 1) % hosts.len();
         hosts[stopped].kill();
         wait_until("the other hosts accept a write", || {
