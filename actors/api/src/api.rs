@@ -167,7 +167,10 @@ impl Api {
     ) -> Self {
         let reader = StoreReader::new(store.clone());
         let client = EgressContext { env: env.clone(), egress: config.egress.clone() };
-        let kinds = Arc::new(KindCache::new(reader.clone()));
+        let kinds = Arc::new(match original {
+            Some(original) => original.inner.kinds.for_sandbox(reader.clone()),
+            None => KindCache::new(reader.clone()),
+        });
         let cluster_kinds = original.map(|it| it.inner.kinds.clone());
         let converter = Arc::new(Converter::new(client.clone(), cluster_kinds));
         let tokens = Arc::new(ServiceAccountTokens {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use kactor_objects::custom::NameTable;
 use kactor_objects::registry::{Kind, Registry, Verb, registry};
 use kactor_objects::status::Status;
 use kactor_objects::{custom, json, meta};
@@ -34,6 +35,8 @@ const TERMINATING_VERBS: &[Verb] = &[
 /// A cache of the served kinds.
 pub(crate) struct KindCache {
     store: StoreReader,
+    /// For a sandbox, the state of the cluster that it copies.
+    original: Option<Arc<KindSnapshot>>,
     inner: Mutex<KindCacheState>,
 }
 
@@ -54,22 +57,24 @@ struct KindCacheState {
 struct CachedCrd {
     name: String,
     body: Bytes,
+    name_table: NameTable,
     kinds: OnceLock<Vec<Arc<Kind>>>,
 }
 
 impl CachedCrd {
-    fn new(stored: &StoredObject) -> Self {
+    fn new(stored: &StoredObject, name_table: NameTable) -> Self {
         let (name, body) = (stored.key.name().to_owned(), stored.value.body.clone());
-        Self { name, body, kinds: OnceLock::new() }
+        Self { name, body, name_table, kinds: OnceLock::new() }
     }
 
     fn kinds(&self) -> &[Arc<Kind>] {
-        self.kinds.get_or_init(|| parse_crd_kinds(&self.name, &self.body))
+        self.kinds.get_or_init(|| parse_crd_kinds(&self.name, &self.body, self.name_table))
     }
 }
 
 /// The state at one point in time. The registry is built on first use.
 struct KindSnapshot {
+    /// Sorted by name.
     crds: Vec<Arc<CachedCrd>>,
     fallback_kinds: Vec<Arc<Kind>>,
     aggregated: Arc<ApiServices>,
@@ -104,7 +109,24 @@ impl KindCache {
             aggregated: Arc::default(),
             snapshot: None,
         };
-        Self { store, inner: Mutex::new(state) }
+        Self { store, original: None, inner: Mutex::new(state) }
+    }
+
+    /// Returns the cache for a sandbox, whose `store` is a copy of this cache's store.
+    pub fn for_sandbox(&self, store: StoreReader) -> Self {
+        Self { original: Some(self.snapshot()), ..Self::new(store) }
+    }
+
+    /// A sandbox shares the cluster's unchanged CRDs, and interns the names of other CRDs separately.
+    fn cached_crd(&self, stored: &StoredObject) -> Arc<CachedCrd> {
+        let Some(original) = &self.original else {
+            return Arc::new(CachedCrd::new(stored, NameTable::Cluster));
+        };
+        let index = original.crds.binary_search_by(|it| it.name.as_str().cmp(stored.key.name()));
+        match index.map(|it| &original.crds[it]) {
+            Ok(crd) if crd.body == stored.value.body => crd.clone(),
+            _ => Arc::new(CachedCrd::new(stored, NameTable::Sandbox)),
+        }
     }
 
     /// Adds kinds that are served until a CRD or an APIService provides their group.
@@ -141,7 +163,7 @@ impl KindCache {
             match event {
                 MirrorEvent::Reset => crds_by_name.clear(),
                 MirrorEvent::Put(it) => {
-                    crds_by_name.insert(it.key.name().to_owned(), Arc::new(CachedCrd::new(it)));
+                    crds_by_name.insert(it.key.name().to_owned(), self.cached_crd(it));
                 }
                 MirrorEvent::Delete(key) => {
                     crds_by_name.remove(key.name());
@@ -167,7 +189,7 @@ impl KindCache {
 }
 
 /// Returns the kinds of a stored CRD, or none if it is not established.
-fn parse_crd_kinds(name: &str, body: &[u8]) -> Vec<Arc<Kind>> {
+fn parse_crd_kinds(name: &str, body: &[u8], name_table: NameTable) -> Vec<Arc<Kind>> {
     let crd: Value = serde_json::from_slice(body).unwrap_or_default();
     let has_condition = |condition: &str| {
         let mut conditions = json::list(&crd, "status.conditions").iter();
@@ -176,7 +198,7 @@ fn parse_crd_kinds(name: &str, body: &[u8]) -> Vec<Arc<Kind>> {
     if !has_condition("Established") {
         return Vec::new();
     }
-    let mut kinds = custom::kinds_from_crd(&crd).unwrap_or_else(|error| {
+    let mut kinds = custom::kinds_from_crd_in(&crd, name_table).unwrap_or_else(|error| {
         tracing::warn!(name, error, "failed to serve CRD");
         Vec::new()
     });
@@ -217,17 +239,51 @@ mod tests {
 
     use super::*;
 
+    async fn put_crd(env: &Env, store: &Store, plural: &str) {
+        let schema = serde_json::json!({"openAPIV3Schema": {"type": "object"}});
+        let crd = serde_json::json!({
+            "spec": {
+                "group": "example.com",
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+            },
+            "status": {
+                "acceptedNames": {"plural": plural, "kind": plural.to_uppercase()},
+                "conditions": [{"type": "Established", "status": "True"}],
+            },
+        });
+        let name = format!("{plural}.example.com");
+        let key = Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", &name).unwrap();
+        let body = Bytes::from(crd.to_string());
+        let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("d"), body };
+        let write = Write::Put { key, precondition: Precondition::None, value, expires_at: None };
+        let deadline = Deadline::after(env.monotonic(), Duration::from_secs(20));
+        store.propose(Propose::single_write(write), deadline).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn sandbox_shares_cluster_crds_and_interns_its_own_separately() {
+        let env = Env::host();
+        let store = Store::in_memory(env.clone());
+        let cluster = KindCache::new(StoreReader::new(store.clone()));
+        put_crd(&env, &store, "widgets").await;
+        let copy = store.detached_copy();
+        let sandbox = cluster.for_sandbox(StoreReader::new(copy.clone()));
+        put_crd(&env, &copy, "gadgets").await;
+        put_crd(&env, &store, "gadgets").await;
+
+        let name = |cache: &KindCache, plural: &str| {
+            cache.current().by_group_resource("example.com", plural).unwrap().resource
+        };
+        assert!(std::ptr::eq(name(&sandbox, "widgets"), name(&cluster, "widgets")));
+        assert!(!std::ptr::eq(name(&sandbox, "gadgets"), name(&cluster, "gadgets")));
+    }
+
     #[tokio::test]
     async fn parses_crd_once_outside_lock() {
         let env = Env::host();
         let store = Store::in_memory(env.clone());
         let kinds = KindCache::new(StoreReader::new(store.clone()));
-        let key = Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", "a.b").unwrap();
-        let body = Bytes::from_static(b"{}");
-        let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("d"), body };
-        let write = Write::Put { key, precondition: Precondition::None, value, expires_at: None };
-        let deadline = Deadline::after(env.monotonic(), Duration::from_secs(20));
-        store.propose(Propose::single_write(write), deadline).await.unwrap();
+        put_crd(&env, &store, "widgets").await;
 
         let snapshot = kinds.snapshot();
         assert!(snapshot.crds[0].kinds.get().is_none(), "the CRD is not parsed under the lock");

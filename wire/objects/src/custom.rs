@@ -25,6 +25,7 @@ pub(crate) mod json_path;
 pub mod structural;
 
 pub use info::{CustomResourceInfo, ScalePaths};
+pub use interner::NameTable;
 
 use info::SchemasByVersion;
 use json_path::JsonPath;
@@ -33,6 +34,11 @@ use structural::StructuralSchema;
 /// Builds one `Kind` for each served version of a CRD whose names are accepted. `Err` describes why the CRD cannot be
 /// served.
 pub fn kinds_from_crd(crd: &Value) -> Result<Vec<Kind>, String> {
+    kinds_from_crd_in(crd, NameTable::Cluster)
+}
+
+/// Like [`kinds_from_crd`], but interns the CRD's names in the given table.
+pub fn kinds_from_crd_in(crd: &Value, names: NameTable) -> Result<Vec<Kind>, String> {
     if !has_condition(crd, NAMES_ACCEPTED) && !has_condition(crd, ESTABLISHED) {
         return Ok(Vec::new());
     }
@@ -43,7 +49,7 @@ pub fn kinds_from_crd(crd: &Value) -> Result<Vec<Kind>, String> {
         .ok_or("no version is marked as the storage version")?;
     let served = versions.iter().filter(|it| json::is_true(it, "served"));
     let schemas = Arc::new(parse_schemas(crd));
-    served.map(|version| kind_for_version(crd, version, storage_version, &schemas)).collect()
+    served.map(|version| kind_for_version(crd, version, storage_version, &schemas, names)).collect()
 }
 
 fn parse_schemas(crd: &Value) -> SchemasByVersion {
@@ -73,14 +79,15 @@ fn kind_for_version(
     version: &Value,
     storage_version: &str,
     schemas: &Arc<SchemasByVersion>,
+    names: NameTable,
 ) -> Result<Kind, String> {
     let accepted_names = json::get(crd, "status.acceptedNames");
     let group = json::text(crd, "spec.group");
-    let name = |field| interner::string(json::text(accepted_names, field));
+    let name = |field| names.string(json::text(accepted_names, field));
     let name_list = |field| {
-        let names: Vec<&str> =
+        let list: Vec<&str> =
             json::list(accepted_names, field).iter().filter_map(Value::as_str).collect();
-        interner::list(&names)
+        names.list(&list)
     };
     let selectable: Vec<&str> = json::list(version, "selectableFields")
         .iter()
@@ -89,8 +96,8 @@ fn kind_for_version(
     let subresources = json::get(version, "subresources");
     let has_status = !json::get(subresources, "status").is_null();
     let subresources = interner::SubresourceKey {
-        group: interner::string(group)?,
-        version: interner::string(json::text(version, "name"))?,
+        group: names.string(group)?,
+        version: names.string(json::text(version, "name"))?,
         kind: name("kind")?,
         has_scale: !json::get(subresources, "scale").is_null(),
         has_status,
@@ -108,19 +115,19 @@ fn kind_for_version(
         },
         short_names: name_list("shortNames")?,
         categories: name_list("categories")?,
-        subresources: interner::subresources(subresources, STATUS_STRATEGY)?,
+        subresources: names.subresources(subresources, STATUS_STRATEGY)?,
         storage: Storage::Stored(StorageInfo {
             group: subresources.group,
             resource,
-            api_version: interner::string(&format!("{group}/{storage_version}"))?,
+            api_version: names.string(&format!("{group}/{storage_version}"))?,
             kind: subresources.kind,
             version: 1,
             from_storage: no_conversion,
             to_storage: no_conversion,
         }),
         strategy: if has_status { WITH_STATUS } else { WITHOUT_STATUS },
-        selectable_fields: interner::fields(&selectable)?,
-        custom: Some(Arc::new(custom_resource_info(crd, version, schemas)?)),
+        selectable_fields: names.fields(&selectable)?,
+        custom: Some(Arc::new(custom_resource_info(crd, version, schemas, names)?)),
         ..Kind::DEFAULT
     })
 }
@@ -129,13 +136,14 @@ fn custom_resource_info(
     crd: &Value,
     version: &Value,
     schemas: &Arc<SchemasByVersion>,
+    names: NameTable,
 ) -> Result<CustomResourceInfo, String> {
     let (group, name) = (json::text(crd, "spec.group"), json::text(version, "name"));
     let accepted_names = json::get(crd, "status.acceptedNames");
     let kind = json::text(accepted_names, "kind");
     let structural = schemas.get(&api_version(crd, version));
     let structural = structural.expect("every served version has a schema").clone();
-    let (columns, paths) = printer_columns(version)?;
+    let (columns, paths) = printer_columns(version, names)?;
     let list_kind = match json::text(accepted_names, "listKind") {
         "" => format!("{kind}List"),
         it => it.to_owned(),
@@ -155,7 +163,10 @@ fn custom_resource_info(
 }
 
 /// The printer columns of a version, or just Age if it defines none. An invalid JSONPath ends the list, as upstream.
-fn printer_columns(version: &Value) -> Result<(Vec<Column>, Vec<JsonPath>), String> {
+fn printer_columns(
+    version: &Value,
+    names: NameTable,
+) -> Result<(Vec<Column>, Vec<JsonPath>), String> {
     let (mut columns, mut paths) = (vec![Column::NAME], Vec::new());
     let definitions = json::list(version, "additionalPrinterColumns");
     for it in definitions {
@@ -166,7 +177,7 @@ fn printer_columns(version: &Value) -> Result<(Vec<Column>, Vec<JsonPath>), Stri
             it => it.to_owned(),
         };
         columns.push(Column {
-            name: interner::string(json::text(it, "name"))?,
+            name: names.string(json::text(it, "name"))?,
             kind: match json::text(it, "type") {
                 "integer" => ColumnKind::Integer,
                 "number" => ColumnKind::Number,
@@ -174,8 +185,8 @@ fn printer_columns(version: &Value) -> Result<(Vec<Column>, Vec<JsonPath>), Stri
                 "date" => ColumnKind::Date,
                 _ => ColumnKind::Text,
             },
-            description: interner::string(&description)?,
-            format: interner::string(json::text(it, "format"))?,
+            description: names.string(&description)?,
+            format: names.string(json::text(it, "format"))?,
             priority: json::integer(it, "priority").and_then(|it| it.try_into().ok()).unwrap_or(0),
         });
         paths.push(path);

@@ -5,28 +5,56 @@
 //! is limited; at the limit, new names are rejected and existing ones remain.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::descriptor::{SelectableField, Subresource, SubresourceStrategy};
 
 /// A cluster with a thousand CRDs needs about 1 MiB.
 const INTERNED_BYTES_MAX: usize = 16 << 20;
+const SANDBOX_BYTES_MAX: usize = 4 << 20;
 
-static INTERNER: Mutex<Interner> = Mutex::new(Interner::new(INTERNED_BYTES_MAX));
+static CLUSTER_NAMES: Mutex<Interner> = Mutex::new(Interner::new(INTERNED_BYTES_MAX));
+static SANDBOX_NAMES: Mutex<Interner> = Mutex::new(Interner::new(SANDBOX_BYTES_MAX));
 
-/// Interns a string.
-pub(super) fn string(string: &str) -> Result<&'static str, String> {
-    with_interner(|interner| interner.string(string))
+/// Where the names of a CRD are interned. Each table has its own limit.
+#[derive(Debug, Clone, Copy)]
+pub enum NameTable {
+    Cluster,
+    /// For CRDs that exist only in a what-if query, so that they cannot use up the space for real ones.
+    Sandbox,
 }
 
-/// Interns a list of strings, preserving their order.
-pub(super) fn list(strings: &[&str]) -> Result<&'static [&'static str], String> {
-    with_interner(|interner| interner.list(strings))
-}
+impl NameTable {
+    /// Interns a string.
+    pub(super) fn string(self, string: &str) -> Result<&'static str, String> {
+        self.lock().string(string)
+    }
 
-/// Interns selectable fields. Each field's label is also its path.
-pub(super) fn fields(paths: &[&str]) -> Result<&'static [SelectableField], String> {
-    with_interner(|interner| interner.fields(paths))
+    /// Interns a list of strings, preserving their order.
+    pub(super) fn list(self, strings: &[&str]) -> Result<&'static [&'static str], String> {
+        self.lock().list(strings)
+    }
+
+    /// Interns selectable fields. Each field's label is also its path.
+    pub(super) fn fields(self, paths: &[&str]) -> Result<&'static [SelectableField], String> {
+        self.lock().fields(paths)
+    }
+
+    pub(super) fn subresources(
+        self,
+        key: SubresourceKey,
+        status: SubresourceStrategy,
+    ) -> Result<&'static [Subresource], String> {
+        self.lock().subresources(key, status)
+    }
+
+    fn lock(self) -> MutexGuard<'static, Interner> {
+        let interner = match self {
+            Self::Cluster => &CLUSTER_NAMES,
+            Self::Sandbox => &SANDBOX_NAMES,
+        };
+        interner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Identifies the subresources of a custom resource version.
@@ -39,18 +67,8 @@ pub(super) struct SubresourceKey {
     pub has_status: bool,
 }
 
-pub(super) fn subresources(
-    key: SubresourceKey,
-    status: SubresourceStrategy,
-) -> Result<&'static [Subresource], String> {
-    with_interner(|interner| interner.subresources(key, status))
-}
-
-fn with_interner<T>(f: impl FnOnce(&mut Interner) -> Result<T, String>) -> Result<T, String> {
-    f(&mut INTERNER.lock().unwrap_or_else(PoisonError::into_inner))
-}
-
 struct Interner {
+    bytes_max: usize,
     bytes_left: usize,
     strings: BTreeSet<&'static str>,
     lists: BTreeSet<&'static [&'static str]>,
@@ -61,6 +79,7 @@ struct Interner {
 impl Interner {
     const fn new(bytes_max: usize) -> Self {
         Self {
+            bytes_max,
             bytes_left: bytes_max,
             strings: BTreeSet::new(),
             lists: BTreeSet::new(),
@@ -141,7 +160,7 @@ impl Interner {
             None => Err(format!(
                 "too many distinct custom resource names since this host started: they exceed the limit \
                      of {} MiB",
-                INTERNED_BYTES_MAX >> 20
+                self.bytes_max >> 20
             )),
         }
     }
@@ -153,14 +172,14 @@ mod tests {
 
     #[test]
     fn deduplicates_names_and_enforces_limit() {
-        let mut interner = Interner::new(256);
+        let mut interner = Interner::new(1 << 20);
         let first = interner.list(&["widgets", "wd"]).expect("below the limit");
         let left = interner.bytes_left;
         let again = interner.list(&["widgets", "wd"]).expect("already interned");
         assert!(std::ptr::eq(first, again));
         assert_eq!(interner.bytes_left, left);
-        let error = interner.string(&"x".repeat(256)).expect_err("over the limit");
-        assert!(error.contains("limit of 16 MiB"), "{error}");
+        let error = interner.string(&"x".repeat(1 << 20)).expect_err("over the limit");
+        assert!(error.contains("limit of 1 MiB"), "{error}");
         assert_eq!(interner.string("widgets"), Ok("widgets"), "interned names remain");
     }
 
