@@ -52,6 +52,7 @@ pub async fn execute(
     if let InspectCommand::Checksum { .. } = command {
         return checksum::run(client, output).await;
     }
+    let command = &why::resolve_object(client, command).await;
     let request = InspectRequest::from_command(command, &client.namespace)?;
     if let (InspectCommand::Why { to: Some(destination), .. }, InspectionQuery::Why { key, .. }) =
         (command, &request.query)

@@ -7,13 +7,14 @@ use kactor_control::what_if::WhatIfQuery;
 use kactor_host::admin_api::WHAT_IF_PATH;
 use kactor_host::client::ApiClient;
 use kactor_host::terminal::escape;
+use kactor_objects::registry::registry;
 use kactor_protocol::inspection::TraceEventRow;
 use kactor_why::{
     ApiReadError, ApiReader, Explanation, HealthVerdict, ObjectRef, TrafficDestination,
 };
 use serde_json::{Value, json};
 
-use crate::flags::OutputFormat;
+use crate::flags::{InspectCommand, OutputFormat};
 use crate::print;
 
 struct ClientReader<'a>(&'a ApiClient);
@@ -27,6 +28,28 @@ impl ApiReader for ClientReader<'_> {
         };
         body.map(Some).map_err(|error| ApiReadError { message: format!("{error:#}") })
     }
+}
+
+/// Replaces the object of `why` or `trace` with its store key, if discovery lists its kind.
+pub async fn resolve_object(client: &ApiClient, command: &InspectCommand) -> InspectCommand {
+    let mut command = command.clone();
+    if let InspectCommand::Why { object, .. } | InspectCommand::Trace { target: object, .. } =
+        &mut command
+        && !has_built_in_kind(object)
+        && let Some(key) =
+            kactor_why::discover_key(&ClientReader(client), object, &client.namespace).await
+    {
+        *object = key;
+    }
+    command
+}
+
+/// The usual names of built-in kinds need no discovery requests.
+fn has_built_in_kind(object: &str) -> bool {
+    let name = object.split('/').next().unwrap_or_default();
+    registry()
+        .iter()
+        .any(|it| [it.resource, it.singular].contains(&name) || it.short_names.contains(&name))
 }
 
 pub async fn explain(client: &ApiClient, key: &str, history: &[TraceEventRow]) -> Explanation {

@@ -104,6 +104,7 @@ items:
 - {apiVersion: apps/v1, kind: DaemonSet, metadata: {name: nowhere}, spec: {selector: {matchLabels: {app: d}}, template: {metadata: {labels: {app: d}}, spec: {nodeSelector: {disk: ssd}, containers: [{BUSYBOX}]}}}}
 # why hpa/no-target | cannot scale its target | spec.scaleTargetRef
 - {apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: no-target}, spec: {maxReplicas: 2, scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: absent}}}
+# why widget/broken | Widget broken reports Ready=False
 # why widgets.example.com/default/broken | Widget broken reports Ready=False (NoPaint): out of paint
 - apiVersion: apiextensions.k8s.io/v1
   kind: CustomResourceDefinition
