@@ -25,11 +25,10 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{BoxFuture, Env, Executor};
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::api_server::ApiServer;
 use crate::pki::TlsIdentity;
-use crate::proxy::aggregated;
+use crate::proxy::aggregated::{self, Duplex};
 use crate::stream_target::RequestContext;
 use crate::{proxy, tls_outgoing};
 
@@ -274,13 +273,13 @@ impl EgressState {
         // Disable Nagle's algorithm, because an API request is waiting for this one.
         let _ = stream.set_nodelay(true);
         if endpoint.is_plain_http() {
-            return self.handshake(stream).await;
+            return self.handshake(Box::new(stream)).await;
         }
         let identity = endpoint.identity.as_ref();
         let tls =
             tls_outgoing::connect_as(stream, endpoint.server_name(), endpoint.ca_bundle, identity)
                 .await;
-        self.handshake(tls.map_err(RequestError::Tls)?).await
+        self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await
     }
 
     /// Uses a new connection each time, because fetches are rare.
@@ -344,20 +343,17 @@ impl EgressState {
             let opened = proxy::open_service(&api_server, context, (namespace, name, *port)).await;
             let stream = opened.map_err(RequestError::service)?;
             let tls = tls_outgoing::connect_verified(stream, host, &target.ca_bundle).await;
-            return self.handshake(tls.map_err(RequestError::Tls)?).await;
+            return self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await;
         }
         let stream = dial(host, port).await?;
         if is_plain_http {
-            return self.handshake(stream).await;
+            return self.handshake(Box::new(stream)).await;
         }
         let tls = tls_outgoing::connect_verified(stream, host, &target.ca_bundle).await;
-        self.handshake(tls.map_err(RequestError::Tls)?).await
+        self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await
     }
 
-    async fn handshake<S>(&self, stream: S) -> Result<HttpConnection, RequestError>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn handshake(&self, stream: Box<dyn Duplex>) -> Result<HttpConnection, RequestError> {
         let result = http1::handshake(TokioIo::new(stream)).await;
         let (connection, connection_task) = result?;
         self.env.spawn(Executor::Gateway(0), async move {

@@ -41,7 +41,8 @@ pub(crate) async fn serve(
         .map_err(|it| Status::bad_request(format!("invalid image request: {it}")))?;
     let connection = api_server.node_streams.open_kubelet(node).await;
     let connection = duplex(connection.map_err(stream_error_status)?);
-    forward(api_server, request, (uri, HeaderValue::from_static("kubelet")), connection).await
+    forward(api_server, request, (uri, HeaderValue::from_static("kubelet")), Box::new(connection))
+        .await
 }
 
 async fn find_source(

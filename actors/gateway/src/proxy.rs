@@ -21,7 +21,6 @@ use kactor_objects::status::GroupResource;
 use kactor_protocol::ErrorChain;
 use kactor_streams::DialRequest;
 use serde_json::json;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::api_server::ApiServer;
 use crate::egress::dial::dial;
@@ -166,7 +165,7 @@ pub(crate) async fn forward(
     api_server: &ApiServer,
     http_request: HttpRequest,
     (uri, host): (Uri, HeaderValue),
-    connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    connection: Box<dyn Duplex>,
 ) -> Result<Reply, Status> {
     let (mut sender, connection_task) =
         hyper::client::conn::http1::handshake(TokioIo::new(connection))

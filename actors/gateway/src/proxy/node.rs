@@ -43,7 +43,7 @@ pub(super) async fn serve(
         .await
         .map_err(stream_error_status)?;
     let host = HeaderValue::from_static("kubelet");
-    forward(api_server, http_request, (uri, host), duplex(connection)).await
+    forward(api_server, http_request, (uri, host), Box::new(duplex(connection))).await
 }
 
 /// Checks that the node exists and that the port is its kubelet's, the only one that is proxied.

@@ -76,9 +76,9 @@ pub(super) async fn serve(
             let tls = tls_outgoing::connect_insecure(duplex(connection));
             let tls = tls.map_err(unreachable);
             let tls = api_server.with_deadline(http_request.deadline, tls).await?;
-            forward(api_server, http_request, destination, tls).await
+            forward(api_server, http_request, destination, Box::new(tls)).await
         }
-        _ => forward(api_server, http_request, destination, duplex(connection)).await,
+        _ => forward(api_server, http_request, destination, Box::new(duplex(connection))).await,
     };
     response.map(|it| rewriter.rewrite_response(it))
 }
