@@ -1,5 +1,7 @@
 //! Reads the object that the user asked about and passes it to the module for its kind.
 
+use std::pin::Pin;
+
 use kactor_model::{json, meta};
 use serde_json::Value;
 
@@ -14,7 +16,16 @@ const WARNINGS_MAX: usize = 3;
 const NOTABLE_REASONS: [&str; 1] = ["SizeNotEnforced"];
 
 /// Explains the state of an object. `rejection` is the API's error for the last write to it, if that write failed.
-pub async fn explain(
+/// The future is boxed so that it is compiled once, and not in each crate that awaits it.
+pub fn explain<'a>(
+    reader: &'a dyn ApiReader,
+    target: &'a ObjectRef,
+    rejection: Option<&'a str>,
+) -> Pin<Box<dyn Future<Output = Explanation> + Send + 'a>> {
+    Box::pin(read_and_explain(reader, target, rejection))
+}
+
+async fn read_and_explain(
     reader: &dyn ApiReader,
     target: &ObjectRef,
     rejection: Option<&str>,
