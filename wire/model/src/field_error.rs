@@ -31,16 +31,21 @@ impl FieldPath {
         if self.0.is_empty() {
             return Self::new(name);
         }
-        Self(format!("{}.{name}", self.0))
+        self.with_suffix(".", name, "")
     }
 
     pub fn index(&self, index: usize) -> Self {
-        Self(format!("{}[{index}]", self.0))
+        self.key(&index.to_string())
     }
 
     /// Appends a map key.
     pub fn key(&self, key: &str) -> Self {
-        Self(format!("{}[{key}]", self.0))
+        self.with_suffix("[", key, "]")
+    }
+
+    /// Validation builds a path for nearly every field, and `format!` would reallocate twice for each.
+    fn with_suffix(&self, opening: &str, text: &str, closing: &str) -> Self {
+        Self([self.0.as_str(), opening, text, closing].concat())
     }
 
     pub fn as_str(&self) -> &str {

@@ -14,14 +14,29 @@ use serde_json::{Map, Value};
 
 static NULL: Value = Value::Null;
 
+/// Splits at an ASCII character. For text this short, it is faster than `str::split`, which calls `memchr` and
+/// `memcmp` for each segment.
+fn segments(path: &str, separator: u8) -> impl Iterator<Item = &str> {
+    let mut rest = Some(path);
+    std::iter::from_fn(move || {
+        let text = rest?;
+        let mut end = 0;
+        while end < text.len() && text.as_bytes()[end] != separator {
+            end += 1;
+        }
+        rest = text.get(end + 1..);
+        Some(&text[..end])
+    })
+}
+
 /// The value at `path`, which may be an explicit `null`. An empty path is the value itself.
 pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     match path.strip_prefix('/') {
         None if path.is_empty() => Some(value),
-        None => path.split('.').try_fold(value, |it, key| it.get(key)),
+        None => segments(path, b'.').try_fold(value, |it, key| it.get(key)),
         Some(pointer) if pointer.contains('~') => value.pointer(path),
         // `Value::pointer` allocates to unescape each segment, and this runs for every change of every object.
-        Some(pointer) => pointer.split('/').try_fold(value, |it, key| match it {
+        Some(pointer) => segments(pointer, b'/').try_fold(value, |it, key| match it {
             Value::Object(map) => map.get(key),
             Value::Array(list) => list.get(key.parse::<usize>().ok()?),
             _ => None,
@@ -99,7 +114,7 @@ pub fn is_empty(value: &Value) -> bool {
 /// A mutable reference to the value at `path`. Creates missing parent maps, and replaces parents that are not maps.
 pub fn entry_mut<'a>(value: &'a mut Value, path: &str) -> &'a mut Value {
     let mut current = value;
-    for key in path.split('.') {
+    for key in segments(path, b'.') {
         current = ensure_object(current).entry(key).or_insert(Value::Null);
     }
     current
@@ -107,7 +122,7 @@ pub fn entry_mut<'a>(value: &'a mut Value, path: &str) -> &'a mut Value {
 
 /// A mutable reference to the value at `path`, if it exists and is not null.
 pub fn find_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    path.split('.').try_fold(value, |it, key| it.get_mut(key)).filter(|it| !it.is_null())
+    segments(path, b'.').try_fold(value, |it, key| it.get_mut(key)).filter(|it| !it.is_null())
 }
 
 pub fn set(value: &mut Value, path: &str, new: impl Into<Value>) {

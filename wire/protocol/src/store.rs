@@ -39,7 +39,7 @@ pub enum KeyError {
 impl Key {
     /// Fails if a part contains a slash, or if the resource or name is empty.
     pub fn new(group: &str, resource: &str, namespace: &str, name: &str) -> Result<Self, KeyError> {
-        Self::parse(&format!("/{group}/{resource}/{namespace}/{name}"))
+        Self::parse(&["", group, resource, namespace, name].join("/"))
     }
 
     pub fn parse(text: &str) -> Result<Self, KeyError> {
@@ -69,17 +69,29 @@ impl Key {
     }
 
     fn part(&self, index: usize) -> &str {
-        self.0.split('/').nth(index).expect("validate_key checked the number of parts")
+        // This runs many times for each change, and `str::split` is slow on short text.
+        let (text, bytes) = (self.as_str(), self.0.as_bytes());
+        let (mut start, mut end, mut n_slashes) = (0, 0, 0);
+        while end < bytes.len() {
+            if bytes[end] == b'/' {
+                if n_slashes == index {
+                    break;
+                }
+                (start, n_slashes) = (end + 1, n_slashes + 1);
+            }
+            end += 1;
+        }
+        &text[start..end]
     }
 
     /// Returns the key prefix of a resource: `/{group}/{resource}/`.
     pub fn resource_prefix(group: &str, resource: &str) -> String {
-        format!("/{group}/{resource}/")
+        ["", group, resource, ""].join("/")
     }
 
     /// Returns the key prefix of a resource in a namespace.
     pub fn namespace_prefix(group: &str, resource: &str, namespace: &str) -> String {
-        format!("/{group}/{resource}/{namespace}/")
+        ["", group, resource, namespace, ""].join("/")
     }
 }
 
