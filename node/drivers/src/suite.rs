@@ -219,9 +219,11 @@ pub(crate) struct CaseContext<'a> {
     uid: String,
 }
 
-/// The maximum number of times that a case polls a condition before it times out. Generous, for slow hosts.
-const POLLS_MAX: u32 = 6000;
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a case waits for a condition. Generous, for slow hosts.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Polls back off, because each is a request to the runtime.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 pub(crate) fn ensure(condition: bool, message: impl FnOnce() -> String) -> CaseResult {
     match condition {
@@ -338,11 +340,14 @@ impl CaseContext<'_> {
         description: &str,
         mut poll: impl AsyncFnMut() -> Result<Option<T>, String>,
     ) -> Result<T, String> {
-        for _ in 0..POLLS_MAX {
+        let mut slept = Duration::ZERO;
+        while slept < WAIT_TIMEOUT {
             if let Some(value) = poll().await? {
                 return Ok(value);
             }
-            self.fixture.env.sleep(POLL_INTERVAL).await;
+            let interval = (slept / 2).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+            self.fixture.env.sleep(interval).await;
+            slept += interval;
         }
         Err(format!("timed out waiting until {description}"))
     }

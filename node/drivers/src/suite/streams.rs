@@ -41,7 +41,7 @@ async fn read_until(
 ) -> Result<String, String> {
     let mut output = Vec::new();
     let mut buffer = [0_u8; 1024];
-    let timeout = ctx.fixture.env.sleep(POLL_INTERVAL * POLLS_MAX);
+    let timeout = ctx.fixture.env.sleep(WAIT_TIMEOUT);
     let mut timeout = std::pin::pin!(timeout);
     loop {
         let read = std::pin::pin!(stream.read(&mut buffer));
