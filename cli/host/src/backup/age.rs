@@ -18,7 +18,10 @@ use crate::text_file;
 
 /// The first line of every encrypted file.
 pub const MAGIC: &str = "age-encryption.org/v1\n";
-const HEADER_BYTES_MAX: usize = 1 << 20;
+/// The `age` crate parses a header in quadratic time.
+const HEADER_BYTES_MAX: usize = 64 << 10;
+/// Each takes about 100 bytes of the header, which must stay readable.
+const RECIPIENTS_MAX: usize = 500;
 
 /// A public key, `age1…`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +83,10 @@ pub(super) fn encrypt<W: Write>(
     recipients: &[AgeRecipient],
     out: W,
 ) -> anyhow::Result<StreamWriter<W>> {
+    ensure!(
+        recipients.len() <= RECIPIENTS_MAX,
+        "at most {RECIPIENTS_MAX} age recipients are supported"
+    );
     let recipients = recipients.iter().map(|it| &it.0 as &dyn age::Recipient);
     Ok(age::Encryptor::with_recipients(recipients)?.wrap_output(out)?)
 }
@@ -158,7 +165,7 @@ fn describe_header_error(error: &DecryptError) -> &'static str {
              of its recipients"
         }
         DecryptError::Io(error) if error.kind() == ErrorKind::WouldBlock => {
-            "the age header is larger than 1 MiB"
+            "the age header is larger than 64 KiB; decrypt the file with `age --decrypt` first"
         }
         DecryptError::Io(_) => "the encrypted file is truncated in its header",
         _ => "the age header is corrupt",

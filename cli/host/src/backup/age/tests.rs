@@ -67,7 +67,7 @@ fn opens_file_of_earlier_version() {
 fn rejects_oversized_header() {
     let file = format!("{MAGIC}-> {}", "a".repeat(2 * HEADER_BYTES_MAX));
     let error = decrypt(file.as_bytes(), 5000).unwrap_err();
-    assert_eq!(error.to_string(), "the age header is larger than 1 MiB");
+    assert!(error.to_string().starts_with("the age header is larger than 64 KiB"), "{error}");
 }
 
 #[test]
