@@ -85,7 +85,7 @@ fn needs_data_dir(matches: &ArgMatches) -> bool {
 
 /// A file that cannot be parsed is an error, because `down --purge` must never fall back to another directory.
 fn configured_data_dir() -> anyhow::Result<Option<String>> {
-    if config_file::is_default_off_limits() {
+    if config_file::is_default_unreadable() {
         return Ok(None);
     }
     let files = config_file::read_all(None);

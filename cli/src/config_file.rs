@@ -66,7 +66,7 @@ pub fn read_all(explicit: Option<&Path>) -> anyhow::Result<Vec<ConfigFile>> {
 }
 
 /// Whether the default file belongs to another user, as root's does if it holds a join token.
-pub fn is_default_off_limits() -> bool {
+pub fn is_default_unreadable() -> bool {
     path_from_environment().is_none()
         && std::fs::File::open(DEFAULT_PATH)
             .is_err_and(|it| it.kind() == ErrorKind::PermissionDenied)

@@ -231,7 +231,7 @@ impl SimCluster {
 
     /// Accepts a host into the cluster, as the join handler does.
     async fn join_host(&self, name: &str, token: &Token) -> Result<HostRecord, WaitTimeout> {
-        let applicant = JoiningHost {
+        let joining_host = JoiningHost {
             host: HostId::new(name).expect("simulated host names are valid"),
             key_hash: KeyHash::of(name.as_bytes()),
             secret_hash: token.secret_hash(),
@@ -241,7 +241,7 @@ impl SimCluster {
             worker_unsupported: None,
         };
         let join = async |leader: &SimControlHost, deadline| {
-            leader.records().join(&applicant, &token.id, &leader.voters(), deadline).await
+            leader.records().join(&joining_host, &token.id, &leader.voters(), deadline).await
         };
         self.on_leader(&format!("{name} has joined"), join).await
     }

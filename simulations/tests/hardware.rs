@@ -107,7 +107,7 @@ fn sleep_follows_the_drifting_clock() {
         let elapsed = world.now() - now;
         assert!(
             elapsed > Duration::from_secs(15),
-            "5 s fast, the rest at half the speed: {elapsed:?}"
+            "5 s at full speed, then half speed: {elapsed:?}"
         );
     });
 }

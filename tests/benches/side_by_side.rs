@@ -134,7 +134,7 @@ async fn run(part: &str) -> Vec<Figure> {
         "binary" => vec![measure_binary()],
         "churn" => churn::measure().await,
         "largest" => rollout::measure_largest().await,
-        other => unreachable!("{other} is not a part"),
+        other => unreachable!("unknown benchmark {other}"),
     }
 }
 

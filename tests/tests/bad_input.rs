@@ -77,7 +77,7 @@ async fn malformed_body_is_bad_request_naming_the_field() {
     assert!(!message.is_empty());
     let wrong_type = raw_post(r#"{"metadata": {"name": "c"}, "data": {"x": 1}}"#);
     let (_, message) = server.assert_rejected(&wrong_type, &[400]).await;
-    assert!(message.contains("data"), "names the field: {message}");
+    assert!(message.contains("data"), "the error must name the field: {message}");
     let wrong_kind = raw_post(r#"{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "c"}}"#);
     let (_, message) = server.assert_rejected(&wrong_kind, &[400]).await;
     assert!(message.contains("Pod") && message.contains("ConfigMap"), "{message}");
@@ -133,7 +133,10 @@ async fn unsupported_media_type_error_lists_supported_ones() {
     let request = raw_post("name: c").with_content_type("text/plain");
     let (reason, message) = server.assert_rejected(&request, &[415]).await;
     assert_eq!(reason, "UnsupportedMediaType");
-    assert!(message.contains("application/json"), "lists the supported types: {message}");
+    assert!(
+        message.contains("application/json"),
+        "the error must list the supported types: {message}"
+    );
     let path = format!("{CONFIGMAPS}/kube-root-ca.crt");
     let patch = RestRequest::new(Method::PATCH, &path, "{}".into());
     let (_, message) = server.assert_rejected(&patch, &[415]).await;

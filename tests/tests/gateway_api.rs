@@ -138,7 +138,7 @@ fn check_status_and_events(kubectl: &Kubectl) {
 fn check_load_balancers(kubectl: &Kubectl) {
     kubectl.ok(&["create", "service", "loadbalancer", "rival", "--tcp=443"]);
     let selector = "--field-selector=involvedObject.name=rival,reason=IngressPortTaken";
-    kubectl.wait_for(&["get", "events", selector], |it| it.contains("takes port 443"));
+    kubectl.wait_for(&["get", "events", selector], |it| it.contains("uses port 443"));
 
     let pool = "kactor.dev/load-balancer-pool=192.0.2.69-192.0.2.79";
     kubectl.ok(&["annotate", "namespace", "kube-system", "--overwrite", pool]);

@@ -115,14 +115,14 @@ fn changes_are_listed_and_undone() {
     let reader = Client::with_token(&cluster, &token);
     check_updates(&kubectl, &admin);
     check_secrets(&kubectl, &admin);
-    check_rights(&admin, &reader);
+    check_permissions(&admin, &reader);
     check_deleted_crd(&kubectl, &admin);
     check_deleted_namespace(&kubectl, &admin, &reader);
     for (line, message) in [
         ("history web", "expected KIND/NAME"),
         ("history nonsense/web", "unknown resource type"),
-        ("history lease/a", "leases have no history"),
-        ("history event/a", "events have no history"),
+        ("history lease/a", "history is not recorded for leases"),
+        ("history event/a", "history is not recorded for events"),
         ("get cm/settings --at yesterday", "expected an age"),
         ("get cm/settings --at 2d", "the history begins at"),
         ("get cm/never --at 0s", "did not exist"),
@@ -182,7 +182,7 @@ fn check_secrets(kubectl: &Kubectl, admin: &Client) {
     assert_eq!(kubectl.field("secret/db", ".data.password"), STANDARD.encode(CANARIES[0]));
 }
 
-fn check_rights(admin: &Client, reader: &Client) {
+fn check_permissions(admin: &Client, reader: &Client) {
     assert_eq!(reader.column("cm/settings", "diff"), admin.column("cm/settings", "diff"));
     for line in ["history secret/db", "get secret/db --at 0s", "undo secret/db --dry-run"] {
         reader.fails(line, "cannot get resource \"secrets\"");

@@ -267,7 +267,11 @@ fn every_file_starts_with_a_module_comment() {
         })
         .map(|it| it.path)
         .collect();
-    assert!(undocumented.is_empty(), "no `//!` line at the head of:\n{}", undocumented.join("\n"));
+    assert!(
+        undocumented.is_empty(),
+        "these files lack a `//!` header comment:\n{}",
+        undocumented.join("\n")
+    );
 }
 
 /// Longer files are hard to navigate.
@@ -279,7 +283,7 @@ fn files_are_not_too_long() {
         .iter()
         .map(|it: &SourceFile| (it.production_lines().count(), &it.path))
         .filter(|(lines, _)| *lines > FILE_LINES_MAX)
-        .map(|(lines, path)| format!("{path}: {lines} lines, at most {FILE_LINES_MAX}"))
+        .map(|(lines, path)| format!("{path} has {lines} lines; the limit is {FILE_LINES_MAX}"))
         .collect();
     assert!(long.is_empty(), "{}", long.join("\n"));
 }
@@ -292,7 +296,7 @@ fn no_catch_all_file_names() {
         let name = source.path.rsplit('/').next().unwrap_or_default();
         assert!(
             !CATCH_ALL_NAMES.contains(&name),
-            "{}: name the file for what it holds",
+            "{}: name the file after what it implements",
             source.path
         );
     }
@@ -319,7 +323,7 @@ fn nothing_reads_the_directory_next_to_the_checkout() {
             let mentions_it = line.contains(&relative) || line.contains(&absolute);
             assert!(
                 !mentions_it,
-                "{}:{}: users do not have that directory",
+                "{}:{}: refers to a directory outside the repository",
                 source.path,
                 number + 1
             );
@@ -356,13 +360,10 @@ fn is_permissive(expression: &str) -> bool {
 
 /// Packages whose license was reviewed and allowed manually, with the reason. This list may only shrink.
 const LICENSES_ALLOWED: &[(&str, &str)] = &[
-    (
-        "pathrs",
-        "MPL-2.0: copyleft of its own files only; linked unchanged, comes with libcontainer",
-    ),
+    ("pathrs", "MPL-2.0: file-level copyleft; linked unmodified, as a dependency of libcontainer"),
     (
         "rust-criu",
-        "MIT by its LICENSE file, which its manifest does not name; comes with libcontainer",
+        "MIT according to its LICENSE file, but not declared in Cargo.toml; a dependency of libcontainer",
     ),
 ];
 

@@ -36,7 +36,11 @@ fn parse_steps() -> Vec<TutorialStep> {
             };
             match (0..3).find_map(prompt) {
                 Some(step) => steps.push(step),
-                None => steps.last_mut().expect("a prompt came first").expected_lines.push(line),
+                None => steps
+                    .last_mut()
+                    .expect("the block starts with a prompt")
+                    .expected_lines
+                    .push(line),
             }
         }
     }

@@ -56,19 +56,19 @@ impl BodyLayout {
 
     /// The text of the `metadata` object.
     pub fn metadata<'a>(&self, body: &'a [u8]) -> &'a [u8] {
-        &body[widen(&self.metadata)]
+        &body[to_usize_range(&self.metadata)]
     }
 
     /// The text of `metadata.labels`, which is empty if there are none.
     pub fn labels<'a>(&self, body: &'a [u8]) -> &'a [u8] {
-        &body[widen(&self.labels)]
+        &body[to_usize_range(&self.labels)]
     }
 
     /// The text of the field `parent.name`, if it exists.
     pub fn field<'a>(&self, body: &'a [u8], parent: &str, name: &str) -> Option<&'a [u8]> {
         let mut cursor = match parent {
             "metadata" => self.cursor(body),
-            _ => JsonCursor::with_known_value(body, widen(&self.metadata)),
+            _ => JsonCursor::with_known_value(body, to_usize_range(&self.metadata)),
         };
         (cursor.enter_member(parent)? && cursor.enter_member(name)?).then_some(())?;
         cursor.skip_value()
@@ -88,11 +88,11 @@ impl BodyLayout {
     /// A cursor at the start of the body that skips `managedFields` (half the size of most objects) without reading
     /// them.
     pub fn cursor<'a>(&self, body: &'a [u8]) -> JsonCursor<'a> {
-        JsonCursor::with_known_value(body, widen(&self.managed_fields))
+        JsonCursor::with_known_value(body, to_usize_range(&self.managed_fields))
     }
 }
 
-fn widen(range: &Range<u32>) -> Range<usize> {
+fn to_usize_range(range: &Range<u32>) -> Range<usize> {
     range.start as usize..range.end as usize
 }
 

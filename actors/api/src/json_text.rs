@@ -166,7 +166,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn truncated_text_has_no_end(value in any_json(), cut in any::<prop::sample::Index>()) {
+        fn finds_no_value_end_in_truncated_json(value in any_json(), cut in any::<prop::sample::Index>()) {
             let text = serde_json::json!({"a": value}).to_string();
             let truncated = &text.as_bytes()[..cut.index(text.len())];
             prop_assert_eq!(JsonCursor::new(truncated).skip_value(), None);

@@ -207,9 +207,9 @@ impl MembershipInput<'_> {
         eligible.extend(promotable);
         let has_rejoined =
             |id: &ReplicaId| self.host_record(*id).is_some_and(|it| self.is_member(it));
-        let is_worth_waiting =
+        let expects_replacement =
             || self.is_any_learner_catching_up() || leaving.iter().all(has_rejoined);
-        if eligible.len() < voters.len() && is_worth_waiting() {
+        if eligible.len() < voters.len() && expects_replacement() {
             // Wait for the replacement, even if a rejoined host has not replied yet. With fewer voters in the meantime,
             // acknowledged writes would be on fewer disks.
             return None;

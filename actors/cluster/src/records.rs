@@ -525,6 +525,7 @@ fn cache_host(
 }
 
 fn min_host_level_key() -> Result<Key, KeyError> {
+    // `level-bar` is the stored name of the minimum feature level for joining.
     Key::new(GROUP, "counters", "", "level-bar")
 }
 

@@ -119,6 +119,7 @@ fn affected_nodes(cache: &ClusterCache, object: &Object) -> Vec<String> {
         }
         Object::PersistentVolume(volume) => nodes.extend(nodes_using_volume(cache, volume)),
         Object::VolumeAttachment(it) => nodes.push(it.node.clone()),
+        // `StorageDriver` is a CSIDriver object.
         Object::StorageDriver(_) => {
             nodes.extend(cache.nodes().iter().map(|it| it.name().to_owned()))
         }
@@ -151,6 +152,7 @@ fn affected_volumes<'a>(
                 volumes.extend(on_node(&it.node));
             }
         }
+        // `StorageDriver` is a CSIDriver object.
         Object::StorageDriver(_) => {
             volumes.extend(cache.persistent_volumes().iter().map(|it| &**it))
         }
@@ -204,7 +206,7 @@ fn volume_of<'a>(
 /// A driver without a CSIDriver object requires attaching.
 fn requires_attach(cache: &ClusterCache, driver: &str) -> bool {
     let key = Key::new("storage.k8s.io", "csidrivers", "", driver).ok();
-    key.and_then(|it| cache.storage_drivers().get(&it)).is_none_or(|it| it.is_attached)
+    key.and_then(|it| cache.storage_drivers().get(&it)).is_none_or(|it| it.requires_attach())
 }
 
 fn unique_name(cache: &ClusterCache, attachment: &VolumeAttachment) -> Option<String> {

@@ -52,7 +52,7 @@ impl Controller for AttributesClassProtection {
 }
 
 fn referenced_classes(claim: &PersistentVolumeClaim) -> impl Iterator<Item = &String> {
-    claim.attributes_class.iter().chain(&claim.held_attributes_classes)
+    claim.attributes_class.iter().chain(claim.status_attributes_classes())
 }
 
 fn is_used(class: &str, cache: &ClusterCache) -> bool {

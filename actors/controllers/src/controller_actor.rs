@@ -534,6 +534,7 @@ impl Inspect for ControllerActor {
             "reign": self.leader_epoch.map(|it| it.0),
             "waiting": self.queue.n_waiting(),
             "inFlight": self.queue.n_running(),
+            // The number of keys with in-memory state, and the number of reconciles.
             "remembered": self.state.len(),
             "passes": self.n_reconciles,
             "panics": self.n_panics,

@@ -74,9 +74,14 @@ impl Controller for CronJobController {
                 &mut plan,
                 cron_job,
                 with_condition("Complete"),
-                cron_job.successful_kept,
+                cron_job.successful_jobs_history_limit(),
             );
-            prune_history(&mut plan, cron_job, with_condition("Failed"), cron_job.failed_kept);
+            prune_history(
+                &mut plan,
+                cron_job,
+                with_condition("Failed"),
+                cron_job.failed_jobs_history_limit(),
+            );
         }
         if !cron_job.meta.is_terminating() {
             create_due_job(&mut plan, cron_job, &jobs, &mut status, ctx);

@@ -507,7 +507,7 @@ fn may_keep_addresses(
 
 /// Removes the addresses. The Service still needs a load balancer, so the finalizer stays.
 fn withdraw_addresses(plan: &mut Plan, service: &Service) {
-    let (key, message) = (&service.meta.key, "Withdrew the address of the load balancer");
+    let (key, message) = (&service.meta.key, "Removed the load balancer's address");
     let success_event =
         ObjectEvent::new(key, EventSeverity::Normal, "UpdatedLoadBalancer", message);
     patch_status_and_metadata(

@@ -434,7 +434,8 @@ fn with_etag(mut reply: Reply, etag: &str) -> Reply {
 }
 
 fn with_vary(mut reply: Reply, header: &HeaderName) -> Reply {
-    let header = HeaderValue::from_str(header.as_str()).expect("header names are header values");
+    let header =
+        HeaderValue::from_str(header.as_str()).expect("a header name is a valid header value");
     reply.headers_mut().append(VARY, header);
     reply
 }

@@ -75,7 +75,7 @@ pub(crate) async fn serve(
         return Err(method_not_allowed());
     }
     // The request was for an aggregated API whose APIService was removed while the request waited for a seat.
-    Err(Status::service_unavailable("the server of this API has changed").retry_after(1))
+    Err(Status::service_unavailable("the APIService was removed; try again").retry_after(1))
 }
 
 /// A request for objects that is authorized and has reserved its memory. Its body has not been read yet.

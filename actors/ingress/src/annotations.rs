@@ -95,7 +95,7 @@ pub(crate) fn parse(
     if is_passthrough && annotations.keys().any(|it| may_restrict_access(it)) {
         reader.block(
             "ssl-passthrough",
-            "cannot be combined with access control, because the proxy sees no requests",
+            "cannot be combined with access control, because the proxy does not decrypt the requests",
         );
     }
     // `canary: "false"` disables the other canary annotations.

@@ -20,7 +20,7 @@ impl DesiredCondition {
     }
 
     /// Returns `failure` if there is one, or else a `True` condition whose reason is its type.
-    pub fn unless(kind: &'static str, failure: Option<&Self>) -> Self {
+    pub fn from_failure(kind: &'static str, failure: Option<&Self>) -> Self {
         failure.cloned().unwrap_or_else(|| Self::satisfied(kind, kind))
     }
 

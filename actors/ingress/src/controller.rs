@@ -74,7 +74,7 @@ pub fn start(config: IngressConfig) -> IngressWorkers {
         load_deadline: Duration::MAX,
         workers: workers.clone(),
         events: EventWriter::start(&env, config.cache.clone(), requests::event_sink(&config.api)),
-        objects: RoutingObjects::adopting(config.adopted_classes.clone()),
+        objects: RoutingObjects::with_adopted_classes(config.adopted_classes.clone()),
         stale: WATCHED.iter().copied().collect(),
         data: BTreeMap::new(),
         data_revisions: BTreeMap::new(),

@@ -266,7 +266,7 @@ impl AcceptLoop {
         });
         let mut http = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         // `FuturesUnordered` polls these futures only when they are woken, and not for each request.
-        let mut endings = FuturesUnordered::from_iter(self.endings(client));
+        let mut close_triggers = FuturesUnordered::from_iter(self.close_triggers(client));
         loop {
             tokio::select! {
                 biased;
@@ -276,7 +276,7 @@ impl AcceptLoop {
                     }
                     return;
                 }
-                ending = endings.next() => match ending {
+                close_mode = close_triggers.next() => match close_mode {
                     Some(CloseMode::Graceful) => http.as_mut().graceful_shutdown(),
                     Some(CloseMode::Immediate) | None => return,
                 },
@@ -285,7 +285,7 @@ impl AcceptLoop {
     }
 
     /// Returns the reasons for which the proxy ends a connection.
-    fn endings<'a>(&'a self, client: &'a ClientConnection) -> [BoxFuture<'a, CloseMode>; 4] {
+    fn close_triggers<'a>(&'a self, client: &'a ClientConnection) -> [BoxFuture<'a, CloseMode>; 4] {
         [
             Box::pin(async {
                 client.wait_until_idle(client.timeout).await;

@@ -165,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damaged_hashes_accept_nothing(
+        fn malformed_hashes_match_no_password(
             hash in r"(\$apr1\$|\$2y\$04\$|\{SSHA\}|\$5\$x)([a-zé./$]{0,9}\$?[a-z]{22}|[a-zé]{53})",
         ) {
             prop_assert!(!PasswordHash::parse(&hash).is_some_and(|it| it.verify(b"test")));

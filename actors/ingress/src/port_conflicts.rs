@@ -36,7 +36,7 @@ pub(crate) fn warnings(
         };
         for port in ports.into_iter().filter(|it| is_used(it) && has_node_address(service)) {
             let message = format!(
-                "LoadBalancer Service {}/{} takes port {port} of the nodes, so kactor's ingress gets no traffic \
+                "LoadBalancer Service {}/{} uses port {port} on the nodes, so kactor's ingress gets no traffic \
                  there; use another port, or start kactor with --load-balancer-pool or --disable ingress",
                 service.meta.namespace(),
                 service.meta.name(),

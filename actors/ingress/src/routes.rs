@@ -68,7 +68,7 @@ pub struct RoutingObjects {
 }
 
 impl RoutingObjects {
-    pub fn adopting(adopted_classes: Vec<String>) -> Self {
+    pub fn with_adopted_classes(adopted_classes: Vec<String>) -> Self {
         Self { adopted_classes, ..Self::default() }
     }
 
@@ -102,9 +102,10 @@ impl RoutingObjects {
     }
 
     /// Returns the objects that are not being deleted.
-    fn undeleted(&self, resource: &str) -> impl Iterator<Item = &Value> {
-        let is_undeleted = |it: &&Value| json::text(it, "/metadata/deletionTimestamp").is_empty();
-        self.list(resource).iter().filter(is_undeleted)
+    fn non_terminating(&self, resource: &str) -> impl Iterator<Item = &Value> {
+        let is_not_terminating =
+            |it: &&Value| json::text(it, "/metadata/deletionTimestamp").is_empty();
+        self.list(resource).iter().filter(is_not_terminating)
     }
 }
 

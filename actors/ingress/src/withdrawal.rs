@@ -50,7 +50,7 @@ async fn try_withdraw(
     adopted_classes: &[String],
     addresses: &StatusAddresses,
 ) -> bool {
-    let mut routing_objects = RoutingObjects::adopting(adopted_classes.to_vec());
+    let mut routing_objects = RoutingObjects::with_adopted_classes(adopted_classes.to_vec());
     for entry in WATCHED {
         match requests::list(api, cache, *entry).await {
             Ok(items) => routing_objects.put(entry.1, items),

@@ -148,7 +148,7 @@ pub(crate) enum MailboxItem {
 
 /// A reserved mailbox slot, released when the message is dequeued.
 pub(crate) struct MailboxPermit(
-    #[expect(dead_code, reason = "held for its drop")] OwnedSemaphorePermit,
+    #[expect(dead_code, reason = "dropping it releases the slot")] OwnedSemaphorePermit,
 );
 
 pub(crate) struct Mailbox {

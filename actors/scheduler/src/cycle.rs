@@ -348,7 +348,7 @@ fn find_feasible_nodes(
             PreFilterResult::Skip => {}
             PerNodeFilter(evaluate) | PerClassFilter(evaluate) => filters.push((name, evaluate)),
             RejectAllNodes(reason) => {
-                fit_error.of_pod.get_or_insert_with(|| reason.clone());
+                fit_error.pod_level_reason_mut().get_or_insert_with(|| reason.clone());
                 fit_error.plugins.insert(name);
                 filters.push((name, Box::new(move |_| Verdict::rejected(reason.clone()))));
             }

@@ -26,6 +26,7 @@ use crate::dry_run::{CandidateFound, PreemptionCandidate, PreemptionContext, Pre
 use crate::node_cache::NodeInfoCache;
 
 // Standard names for variants that keep their old names in the plugin API.
+pub use PreBindStatus::{Never as PreBindFailed, Waits as PreBindPending};
 pub use PreFilterResult::{
     Alike as PerClassFilter, Ask as PerNodeFilter, Nowhere as RejectAllNodes,
 };

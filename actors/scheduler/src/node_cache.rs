@@ -418,7 +418,7 @@ mod tests {
             assert_eq!(nodes.count_matching_pods("default", has_label), expected);
         }
         let (mut grouped, mut n_with_affinity) = (BTreeMap::<usize, usize>::new(), 0);
-        for group in nodes.herds.iter() {
+        for group in nodes.pod_groups().iter() {
             for (node, n) in group.nodes() {
                 *grouped.entry(node).or_insert(0) += usize::try_from(n).unwrap();
             }
@@ -435,7 +435,7 @@ mod tests {
         let pods_per_node = nodes.nodes().map(|it| (it, nodes.pods[it].len()));
         let pods_per_node: BTreeMap<usize, usize> = pods_per_node.filter(|it| it.1 > 0).collect();
         assert_eq!(grouped, pods_per_node);
-        assert_eq!(nodes.herds.with_affinity_terms().count(), n_with_affinity);
+        assert_eq!(nodes.pod_groups().with_affinity_terms().count(), n_with_affinity);
     }
 
     proptest! {

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_node_helps_in_empty_cluster() {
+    fn only_new_node_requeues_pod_in_empty_cluster() {
         let (mut queue, profile) = build_queue("pod/a");
         take(&mut queue, &profile, secs(0));
         queue.mark_unschedulable(&fixture::key_of("pod/a"), BTreeSet::new());

@@ -373,7 +373,7 @@ impl Scheduler {
                     self.handle_unschedulable(pending_pod, fit_error, None, step);
                 } else if !best.is_empty() {
                     let best = self.with_node_names(&best);
-                    step.compared.push(TopScores { pod: pending_pod.key.clone(), best });
+                    step.top_scores_mut().push(TopScores { pod: pending_pod.key.clone(), best });
                 }
             }
             NoFeasibleNode(fit_error) => {
@@ -418,7 +418,7 @@ impl Scheduler {
         }
         let nominated = self.nodes.nominated.node_of(&pending_pod.key).cloned();
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.told.push(SchedulingOutcome::Unschedulable {
+        step.outcomes_mut().push(SchedulingOutcome::Unschedulable {
             pod,
             uid,
             refusals: fit_error,

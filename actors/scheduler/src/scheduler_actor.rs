@@ -546,6 +546,7 @@ impl Inspect for SchedulerActor {
     fn state(&self) -> Value {
         // The keys are part of `-o json` output and must not change. `reign` is the leader epoch.
         json!({
+            // `reign` is the released JSON key of the leader epoch.
             "reign": self.leader_epoch.map(|it| it.0),
             "summary": self.scheduler.summary(),
             "bound": self.n_bound,

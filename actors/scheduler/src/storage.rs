@@ -1,4 +1,6 @@
 //! The scheduler's cache of PVCs, PVs, StorageClasses and CSI objects.
+//!
+//! `StorageDriver` is a CSIDriver object, and `StorageCapacity` is a CSIStorageCapacity object.
 
 mod capacities;
 

@@ -15,6 +15,7 @@ use crate::node_watch::NodeWatchTask;
 pub fn start(system: &ActorSystem, api: &Api) -> Result<NodeCache, ActorStartError> {
     let cache = NodeCache::default();
     let (api, actor_cache) = (api.clone(), cache.clone());
+    // `neighbours` is the released name of the node cache actor.
     let child = ChildSpec::new("neighbours", Executor::Control);
     system.start(child, move || NodeCacheActor { api: api.clone(), cache: actor_cache.clone() })?;
     Ok(cache)

@@ -136,6 +136,7 @@ impl Inspect for PeerDiscoveryActor {
     fn state(&self) -> Value {
         let overrides =
             self.overrides.iter().map(|(host, it)| (host.to_string(), json!(it.to_string())));
+        // The hosts whose address differs from their record.
         json!({ "moved": overrides.collect::<serde_json::Map<_, _>>() })
     }
 }

@@ -5,6 +5,7 @@
 use kactor_model::resources::Resources;
 use serde_json::Value;
 
+use crate::cron_jobs::CronJob;
 use crate::devices::ResourceClaim;
 use crate::jobs::Job;
 use crate::persistent_volume_claims::PersistentVolumeClaim;
@@ -29,9 +30,23 @@ impl Job {
     }
 }
 
+impl CronJob {
+    pub fn successful_jobs_history_limit(&self) -> Option<i64> {
+        self.successful_kept
+    }
+
+    pub fn failed_jobs_history_limit(&self) -> Option<i64> {
+        self.failed_kept
+    }
+}
+
 impl PersistentVolumeClaim {
     pub fn bound_access_modes(&self) -> &[String] {
         &self.held_modes
+    }
+
+    pub fn status_attributes_classes(&self) -> &[String] {
+        &self.held_attributes_classes
     }
 }
 
@@ -80,5 +95,9 @@ impl StorageClass {
 impl StorageDriver {
     pub fn reports_capacity(&self) -> bool {
         self.tells_capacity
+    }
+
+    pub fn requires_attach(&self) -> bool {
+        self.is_attached
     }
 }

@@ -126,7 +126,7 @@ impl PersistentVolume {
 
     /// Whether the volume is bound or pre-bound to this PVC.
     pub fn is_bound_to(&self, claim: &Meta) -> bool {
-        self.holder.as_ref().is_some_and(|it| {
+        self.claim_ref().is_some_and(|it| {
             it.namespace == claim.namespace()
                 && it.name == claim.name()
                 && (it.uid.is_empty() || it.uid == claim.uid.as_str())
@@ -191,7 +191,7 @@ pub fn find_match<'a>(
         if volume.is_bound_to(&claim.meta) {
             return Some(volume);
         }
-        let is_free = volume.holder.is_none()
+        let is_free = volume.claim_ref().is_none()
             && volume.phase == "Available"
             && !matches!(topology, VolumeTopology::Undecided)
             && volume.mismatch(claim).is_none()

@@ -185,7 +185,7 @@ impl PodSpec {
 
     /// Whether the node matches `nodeSelector` and the required node affinity.
     pub fn accepts_node(&self, name: &str, labels: &Labels) -> bool {
-        let required = self.demands_affinity.then_some(self.required_nodes.as_slice());
+        let required = self.has_required_node_affinity().then_some(self.required_nodes.as_slice());
         node_affinity::matches_node(&self.node_selector, required, name, labels)
     }
 

@@ -57,7 +57,7 @@ impl<'a> HostLossSimulation<'a> {
         hosts
     }
 
-    pub fn lose(&self, host: &str) -> anyhow::Result<HostLoss> {
+    pub fn fail_host(&self, host: &str) -> anyhow::Result<HostLoss> {
         let api_outage = self.quorum.outage_without(host);
         let mut availability = Availability::new(self.source, host);
         let outages = match &api_outage {

@@ -33,7 +33,7 @@ fn install_filter(flags: libc::c_ulong) -> io::Result<()> {
     match unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) } {
         0 => Ok(()),
         -1 => Err(io::Error::last_os_error()),
-        thread => Err(io::Error::other(format!("thread {thread} has another filter"))),
+        thread => Err(io::Error::other(format!("thread {thread} has a different seccomp filter"))),
     }
 }
 

@@ -123,7 +123,7 @@ impl History {
         };
         let coverage = coverage(&found, time, next.map(|it| it.change.time));
         let Some(object) = object else {
-            let caveat = if coverage.gaps.is_empty() { "" } else { ", unless a gap hides it" };
+            let caveat = if coverage.gaps.is_empty() { "" } else { ", but the history has gaps" };
             let name = display_name(key);
             let message =
                 format!("{name} did not exist at {time}{caveat}; see `kactor history {name}`");

@@ -106,6 +106,7 @@ impl Recorder {
     fn catch_up(&mut self, filter: &mut ChangeFilter, until: Revision) {
         let now = self.api.env().wall();
         while self.processed.revision < until {
+            // `time_marks` holds periodic (timestamp, revision) samples.
             let (page, time_marks) = {
                 let state = self.api.store().shared_state().read();
                 let page = state.changes_after(self.processed.revision, CATCH_UP_PAGE_LEN);

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn users_take_turns_and_wait_until_their_deadline() {
+    async fn searches_are_queued_fairly_per_user_and_time_out() {
         let (env, queue, order) = (Env::host(), SearchQueue::default(), Mutex::new(Vec::new()));
         let acquire = async |name: &'static str, seconds: u64| {
             let caller = Caller::internal(User::authenticated(name, &[]), "test", TraceId::NONE);

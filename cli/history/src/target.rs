@@ -48,7 +48,7 @@ pub(crate) fn resolve(api: &Api, query: &Query) -> Result<Key, Status> {
 }
 
 fn not_recorded(resource: &str) -> Status {
-    Status::bad_request(format!("{resource} have no history, because it is not recorded for them"))
+    Status::bad_request(format!("history is not recorded for {resource}"))
 }
 
 /// Formats a key in a form that the commands accept, such as `deployments.apps/default/web`.

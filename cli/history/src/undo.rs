@@ -63,8 +63,10 @@ pub(crate) async fn run(
             Err(status) => step.error = Some(status.message.clone()),
             Ok(_) => {}
         }
-        let is_content = first.key != request.key;
-        if confirmed.is_some() && (result.is_ok() || is_content) {
+        // If the namespace to restore already exists, the first write is for an object in it, and the other writes do
+        // not depend on its success.
+        let is_independent_write = first.key != request.key;
+        if confirmed.is_some() && (result.is_ok() || is_independent_write) {
             plan.response.applied = true;
             writer.complete(&mut plan, result.ok()).await;
         }
@@ -108,8 +110,10 @@ impl UndoWriter<'_> {
             };
             patch["metadata"]["uid"] = json!(uid);
             if let Err(status) = self.send(write, Operation::Patch(PatchType::Merge), patch).await {
-                let warning =
-                    format!("failed to restore its owners and managers: {}", status.message);
+                let warning = format!(
+                    "failed to restore its ownerReferences and managedFields: {}",
+                    status.message
+                );
                 plan.response.steps[write.step].warnings.push(warning);
             }
         }

@@ -223,8 +223,8 @@ impl History {
         Ok(())
     }
 
-    /// `is_alone` is false for a namespace or a CRD and for its contents, whose owners are restored too.
-    fn plan_create(&self, plan: &mut UndoPlan, key: &Key, old: &Value, is_alone: bool) {
+    /// `is_single_object` is false for a namespace or a CRD and for its contents, whose owners are restored too.
+    fn plan_create(&self, plan: &mut UndoPlan, key: &Key, old: &Value, is_single_object: bool) {
         let volume_key = Key::new("", "persistentvolumes", "", json::text(old, "spec.volumeName"));
         let volume = volume_key.ok().and_then(|it| self.current(&it));
         let (mut object, mut warnings) = restore::prepare(key, old, volume.as_ref());
@@ -237,17 +237,17 @@ impl History {
             owners.retain(|it| {
                 let exists = self.owner_exists(key, it);
                 let owner = format!("{} {}", json::text(it, "kind"), json::text(it, "name"));
-                if is_alone && !exists {
+                if is_single_object && !exists {
                     warnings.push(format!(
                         "its owner, {owner}, no longer exists; the owner reference is removed"
                     ));
-                } else if is_alone && it["controller"] == true {
+                } else if is_single_object && it["controller"] == true {
                     warnings.push(format!("{owner} controls it, and may delete it again"));
                 }
                 exists
             });
         }
-        let diff = if is_alone { unified_diff(None, Some(&object)) } else { String::new() };
+        let diff = if is_single_object { unified_diff(None, Some(&object)) } else { String::new() };
         let step =
             UndoStep { operation: HistoryOperation::Create, diff, warnings, ..UndoStep::default() };
         let api_version = meta::api_version(&object).to_owned();
@@ -334,8 +334,9 @@ impl History {
             }
         }
         if n_forbidden > 0 {
-            let warning =
-                format!("{n_forbidden} objects are left out, because you may not get them");
+            let warning = format!(
+                "{n_forbidden} objects are omitted, because you lack permission to get them"
+            );
             plan.response.warnings.push(warning);
         }
         if found.is_truncated {

@@ -159,7 +159,7 @@ pub fn is_running(dir: &DataDir) -> bool {
 /// Kills the processes, including those that are draining, and removes the saved zone, routes and keys.
 pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
     let paths = DataplanePaths::new(dir);
-    standby::stop_all(&paths, || pid_files::kill_others(&paths))?;
+    standby::stop_all(&paths, || pid_files::kill_other_processes(&paths))?;
     paths.remove_all()
 }
 

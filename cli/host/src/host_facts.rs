@@ -175,11 +175,11 @@ pub fn advertised_address(listen: SocketAddr, preferred: Option<IpAddr>) -> Sock
     if !listen.ip().is_unspecified() {
         return listen;
     }
-    let still_held = preferred
+    let still_assigned = preferred
         .filter(|it| it.is_loopback() || interface_addresses().any(|address| address == *it));
     let current = addresses(listen.ip())[0];
     // A host that briefly has no address keeps advertising its previous one.
-    let address = still_held.or(preferred.filter(|_| current.is_loopback())).unwrap_or(current);
+    let address = still_assigned.or(preferred.filter(|_| current.is_loopback())).unwrap_or(current);
     SocketAddr::new(address, listen.port())
 }
 

@@ -12,7 +12,7 @@ const K3S_HINTS: [(&str, &str); 4] = [
     ("server", "use `join: HOST:PORT`"),
     ("bind-address", "use `listen: IP:PORT`"),
     ("https-listen-port", "use `listen: IP:PORT`"),
-    ("kubelet-arg", "the kubelet's flags are keys of their own, such as `max-pods: 200`"),
+    ("kubelet-arg", "set kubelet flags as top-level keys, such as `max-pods: 200`"),
 ];
 
 /// What the files say about one flag.

@@ -16,7 +16,8 @@ use super::file_flags::{FileSettings, setting_flags, value_name};
 const CREDENTIAL_SUFFIXES: [&str; 7] =
     ["token", "secret", "key", "password", "passphrase", "header", "headers"];
 const REDACTED: &str = "<redacted>";
-const SHARED_PHRASES: [&str; 2] = ["the same on each control host", "the same on all hosts"];
+const SHARED_SETTING_MARKERS: [&str; 2] =
+    ["the same on each control host", "the same on all hosts"];
 
 pub fn describe(
     command: &Command,
@@ -59,7 +60,7 @@ fn help_text(flag: &Arg) -> String {
 
 fn is_shared(flag: &Arg) -> bool {
     let (heading, help) = (flag.get_help_heading().unwrap_or_default(), help_text(flag));
-    SHARED_PHRASES.iter().any(|it| heading.contains(it) || help.contains(it))
+    SHARED_SETTING_MARKERS.iter().any(|it| heading.contains(it) || help.contains(it))
 }
 
 /// Paths may differ between hosts. An input file is compared by its content, except for a kubeconfig, which may hold

@@ -167,7 +167,7 @@ fn print_object(response: &ObjectResponse, format: ObjectFormat) {
         ObjectFormat::Yaml => print!("{}", yaml()),
     }
     if response.object["kind"] == "Secret" && response.object["apiVersion"] == "v1" {
-        warn("the values of a Secret are hidden; `kactor undo` brings them back");
+        warn("the values of a Secret are hidden; `kactor undo` can restore them");
     }
     warn_about_gaps(&response.coverage);
 }
@@ -187,7 +187,10 @@ fn print_diff(diff: &DiffResponse, is_brief: bool, is_full: bool) {
         }
     }
     if diff.objects.is_empty() {
-        print_text(&format!("nothing that you may read has changed since {}\n", diff.since));
+        print_text(&format!(
+            "no object that you have access to has changed since {}\n",
+            diff.since
+        ));
     }
     if diff.truncated {
         warn("older changes are omitted, because there are too many; use -n or a later --since");

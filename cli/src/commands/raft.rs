@@ -88,7 +88,7 @@ fn format_segment_count(n: u64) -> String {
 fn describe_checkpoint(checkpoint: &CheckpointReport) -> String {
     let latest = match (checkpoint.index, checkpoint.age_ms) {
         (None, _) => "none yet".to_owned(),
-        (Some(index), None) => format!("at entry {index}, from before this start"),
+        (Some(index), None) => format!("at entry {index}, written before kactor started"),
         (Some(index), Some(age)) => {
             format!("at entry {index}, {} ago", format_duration(age / 1000))
         }

@@ -146,10 +146,12 @@ fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result
             let dir = path.parent().unwrap_or(Path::new("."));
             let read_relative = |relative_path: &Path| text_file::read(&dir.join(relative_path));
             let scenario = Scenario::parse(&path.display().to_string(), &text, &read_relative)?;
-            if let Err(mut mistakes) = check_manifests(&scenario)
-                && let Some(last) = mistakes.pop()
+            if let Err(mut manifest_errors) = check_manifests(&scenario)
+                && let Some(last) = manifest_errors.pop()
             {
-                mistakes.iter().for_each(|it| eprintln!("kactor: {}", escape(&it.to_string())));
+                manifest_errors
+                    .iter()
+                    .for_each(|it| eprintln!("kactor: {}", escape(&it.to_string())));
                 return Err(last.into());
             }
             scenario
@@ -160,7 +162,7 @@ fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result
         None => scenario,
     };
     let chaos = args.chaos.as_deref().map(str::parse::<FaultProfile>).transpose()?;
-    let duration = match &args.lasts {
+    let duration = match &args.min_duration {
         Some(duration) => Some(parse_duration(duration).map_err(|it| anyhow!("--lasts: {it}"))?),
         None => args.hours.map(|it| Duration::from_secs(3600 * u64::from(it))),
     };
@@ -175,7 +177,8 @@ fn run_config(scenario: &Scenario, seed: u64, args: &ScenarioArgs) -> RunConfig 
 /// Returns the command-line arguments that select what is simulated.
 fn scenario_cli_args(source: &ScenarioSource, args: &ScenarioArgs) -> Vec<String> {
     let mut scenario_cli_args = source.arguments();
-    let options = [("--hosts", &args.hosts), ("--chaos", &args.chaos), ("--lasts", &args.lasts)];
+    let options =
+        [("--hosts", &args.hosts), ("--chaos", &args.chaos), ("--lasts", &args.min_duration)];
     for (name, value) in options {
         scenario_cli_args.extend(value.iter().flat_map(|it| [name.to_owned(), it.clone()]));
     }
@@ -212,7 +215,7 @@ fn shrink_scenario(args: &SimShrinkArgs) -> anyhow::Result<ExitCode> {
         .with_context(|| format!("failed to write the scenario {}", args.out.display()))?;
     let (n_before, n_left, n_runs) = (shrunk.n_initial_steps, shrunk.n_steps(), shrunk.n_runs);
     println!(
-        "{}, seed {}: {n_left} of {n_before} faults and changes are enough ({n_runs} runs)",
+        "{}, seed {}: {n_left} of {n_before} faults and changes reproduce the failure ({n_runs} runs)",
         scenario.name, args.seed
     );
     shrunk.scenario.faults.faults.iter().for_each(|it| println!("  {it}"));

@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_text_and_lines_with_any_line_end() {
+    fn preserves_values_and_line_numbers_with_any_line_ending() {
         let text = "---\n# comment\na: off\nb:\n  - 0644\n  - 'x: y'\nc: \"\"\n---\n";
         let entry = |key: &str, line, value| DocumentEntry { key: key.to_owned(), line, value };
         let expected = [
@@ -153,7 +153,7 @@ mod tests {
 
     /// Tries every sequence of four fragments.
     #[test]
-    fn every_input_gives_entries_or_a_line() {
+    fn any_input_parses_or_fails_with_a_line_number() {
         const FRAGMENTS: [&str; 10] = ["a", ": ", "\n", "- ", "[", "]", "{", "'", "---", "*a"];
         for n in 0..10_000 {
             let text = [1, 10, 100, 1000].map(|it| FRAGMENTS[n / it % 10]).concat();

@@ -51,10 +51,10 @@ pub struct ScenarioArgs {
     #[arg(long, value_name = "KIND")]
     pub chaos: Option<String>,
     /// Minimum simulated duration.
-    #[arg(long, value_name = "TIME")]
-    pub lasts: Option<String>,
+    #[arg(long = "lasts", value_name = "TIME")]
+    pub min_duration: Option<String>,
     /// Minimum simulated duration, in hours.
-    #[arg(long, value_name = "N", conflicts_with = "lasts")]
+    #[arg(long, value_name = "N", conflicts_with = "min_duration")]
     pub hours: Option<u32>,
     /// Replace Raft with a simplified in-memory log that only orders writes; about four times as fast.
     #[arg(long)]

@@ -5,14 +5,15 @@ use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;
-use crate::object::{some_of, title};
+use crate::object::{join_truncated, title};
 use crate::service;
 
 /// Parts of an error message, each with its fix.
 const FIXES: [(&str, &str); 8] = [
     (
         "violates PodSecurity",
-        "Set the securityContext fields that the message names, or change the namespace's label pod-security.kubernetes.io/enforce.",
+        "Set the securityContext fields listed in the error, or change the namespace's label \
+         pod-security.kubernetes.io/enforce.",
     ),
     (
         "error looking up service account",
@@ -121,9 +122,9 @@ pub(crate) fn explain_quota(quota: &Value) -> Finding {
         })
         .collect();
     match exhausted.is_empty() {
-        true => Finding::healthy(format!("{} has room for every resource.", title(quota))),
+        true => Finding::healthy(format!("{} is not exhausted.", title(quota))),
         false => Finding::problem(
-            format!("{} is used up for {}.", title(quota), some_of(exhausted)),
+            format!("{} is exhausted for {}.", title(quota), join_truncated(exhausted)),
             "Raise the quota, or delete objects in the namespace.",
         ),
     }

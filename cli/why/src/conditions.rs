@@ -4,7 +4,7 @@ use kactor_model::{json, meta};
 use serde_json::Value;
 
 use crate::finding::Finding;
-use crate::object::{condition, kubectl_name, message, some_of, title};
+use crate::object::{condition, join_truncated, kubectl_name, message, title};
 
 /// Condition types that are commonly a problem when they are false, or when they are true.
 const EXPECTED_TRUE: [&str; 11] = [
@@ -34,7 +34,7 @@ pub(crate) fn explain(object: &Value) -> Finding {
         return Finding::waiting(format!(
             "The controller of {this} has not processed its latest change."
         ))
-        .with_fix("If this lasts, check that the controller is running, and read its log.");
+        .with_fix("If this persists, check that the controller is running, and read its log.");
     }
     let conditions = json::list(object, "status.conditions").iter();
     let states: Vec<String> = conditions
@@ -47,7 +47,9 @@ pub(crate) fn explain(object: &Value) -> Finding {
             message(&object["status"])
         )),
         (true, Some(phase)) => Finding::healthy(format!("{this} is in the phase {phase}.")),
-        (false, _) => Finding::healthy(format!("{this} has the conditions {}.", some_of(states))),
+        (false, _) => {
+            Finding::healthy(format!("{this} has the conditions {}.", join_truncated(states)))
+        }
     }
 }
 
@@ -66,7 +68,7 @@ pub(crate) fn explain_failed_condition(object: &Value) -> Option<Finding> {
             let state = format!("{name}={status}{}", reason.unwrap_or_default());
             let cause = format!("{} reports {state}: {}.", title(object), message(it));
             let fix =
-                "Correct what the message names. The log of the object's controller may say more.";
+                "Fix the reported problem. The log of the object's controller may have details.";
             return Some(Finding::problem(cause, fix).at(object, state));
         }
     }
@@ -80,7 +82,7 @@ pub(crate) fn explain_finalizer(object: &Value) -> Finding {
         "{} was deleted at {} and waits for the finalizer {}.",
         title(object),
         json::text(object, "metadata.deletionTimestamp"),
-        some_of(finalizers)
+        join_truncated(finalizers)
     );
     let fix = format!(
         "Start the controller that owns the finalizer. To skip its cleanup, remove the finalizer with `kubectl edit {} {}`.",
@@ -113,15 +115,15 @@ pub(crate) fn explain_autoscaler(autoscaler: &Value) -> Finding {
         let cause = format!("{this} is at its limit: {}.", message(it));
         return Finding::problem(cause, "Raise spec.maxReplicas.");
     }
-    let able = condition(autoscaler, "AbleToScale", "True");
-    if let Some(it) = able.filter(|it| json::text(it, "reason").ends_with("Stabilized")) {
+    let able_to_scale = condition(autoscaler, "AbleToScale", "True");
+    if let Some(it) = able_to_scale.filter(|it| json::text(it, "reason").ends_with("Stabilized")) {
         return Finding::waiting(format!(
             "{this} is in its stabilization window: {}.",
             message(it)
         ));
     }
     let desired = json::integer(autoscaler, "status.desiredReplicas").unwrap_or_default();
-    match able {
+    match able_to_scale {
         Some(_) => Finding::healthy(format!("{this} is active and asks for {desired} replicas.")),
         None => Finding::waiting(format!("{this} has not been evaluated yet.")),
     }

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;
-use crate::object::{condition, kubectl_name, message, some_of, title};
+use crate::object::{condition, join_truncated, kubectl_name, message, title};
 use crate::{conditions, pod, service};
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Finding {
@@ -40,7 +40,11 @@ async fn explain_claim_in_use(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     match users.is_empty() {
         true => Finding::waiting(format!("{} is deleted once no pod uses it.", title(claim))),
         false => Finding::problem(
-            format!("{} is not deleted while these pods use it: {}.", title(claim), some_of(users)),
+            format!(
+                "{} is not deleted while these pods use it: {}.",
+                title(claim),
+                join_truncated(users)
+            ),
             "Delete those pods, or scale their workload to zero.",
         ),
     }

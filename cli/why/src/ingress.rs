@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::{Finding, HealthVerdict};
-use crate::object::{message, some_of, title};
+use crate::object::{join_truncated, message, title};
 use crate::{conditions, service};
 
 const BUILT_IN_CONTROLLER: &str = "kactor.dev/ingress";
@@ -59,7 +59,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
         let time = json::text(&event, "lastTimestamp");
         return Finding::problem(
             format!("At {time} the controller refused to serve {this}: {}.", message(&event)),
-            "Correct what the message names, unless you have already done so in another object.",
+            "Fix the reported problem. If it was in another object, it may already be fixed.",
         );
     }
     if has_address {
@@ -68,7 +68,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     match cluster.last_warning(ingress).await {
         Some(event) => Finding::reported(format!("{this} has no address: {}.", message(&event))),
         None => Finding::waiting(format!("{this} has no address yet."))
-            .with_fix("If this lasts, check that kactor does not run with `--disable ingress`."),
+            .with_fix("If this persists, check that kactor does not run with `--disable ingress`."),
     }
 }
 
@@ -86,7 +86,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
         true => "Install an ingress controller".to_owned(),
         false => format!(
             "Set spec.ingressClassName to one of: {}",
-            some_of(classes.iter().map(meta::name))
+            join_truncated(classes.iter().map(meta::name))
         ),
     };
     let name = json::opt_text(ingress, "spec.ingressClassName");
@@ -96,10 +96,10 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
             None => {
                 let finding = Finding::problem(
                     format!(
-                        "No controller takes {this}, because IngressClass {name} does not exist."
+                        "No controller serves {this}, because IngressClass {name} does not exist."
                     ),
                     format!(
-                        "{choices}. Or let kactor take this class with `kactor up --ingress-class`."
+                        "{choices}. Or let kactor serve this class with `kactor up --ingress-class`."
                     ),
                 );
                 return Some(finding.at_path(format!("ingressclass/{name}"), "does not exist"));
@@ -111,7 +111,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
             let Some(class) = classes.iter().find(is_default) else {
                 return Some(Finding::problem(
                     format!(
-                        "No controller takes {this}, because it has no class and no IngressClass is the default."
+                        "No controller serves {this}, because it has no class and no IngressClass is the default."
                     ),
                     format!("{choices}."),
                 ));
@@ -123,7 +123,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
     (controller != BUILT_IN_CONTROLLER).then(|| {
         Finding::problem(
             format!("{this} belongs to the controller {controller}, which has not given it an address."),
-            "Check that this controller is running, or let kactor take its class with `kactor up --ingress-class`.",
+            "Check that this controller is running, or let kactor serve its class with `kactor up --ingress-class`.",
         )
         .at(class, format!("belongs to {controller}"))
     })

@@ -51,7 +51,8 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
     }
     let ready = condition(node, "Ready", "Unknown")?;
     let fix = format!(
-        "Start kactor on that host or repair its network. If the host is gone for good, run `kactor leave --host {name}`."
+        "Start kactor on that host or repair its network. If the host is permanently gone, run `kactor leave \
+         --host {name}`."
     );
     let cause = format!("Node {name} is unreachable{}.", since(ready));
     Some(Finding::problem(cause, fix).at(node, "unreachable"))

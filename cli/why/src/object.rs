@@ -76,7 +76,7 @@ pub(crate) fn message(value: &Value) -> &str {
 }
 
 /// Lists at most five names.
-pub(crate) fn some_of<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
+pub(crate) fn join_truncated<T: AsRef<str>>(names: impl IntoIterator<Item = T>) -> String {
     const LISTED_MAX: usize = 5;
     let names: Vec<T> = names.into_iter().collect();
     let listed: Vec<&str> = names.iter().take(LISTED_MAX).map(AsRef::as_ref).collect();

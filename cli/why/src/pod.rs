@@ -129,7 +129,7 @@ async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         reason => Finding::problem(
             format!("Node {node} rejected or stopped {this} ({reason}): {}.", message(status)),
             format!(
-                "Correct what the message names, then run `kubectl delete pod {}` and create it again.",
+                "Fix the reported problem, then run `kubectl delete pod {}` and create it again.",
                 kubectl_name(pod)
             ),
         ),
@@ -198,13 +198,9 @@ async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     };
     let fix = match json::text(&event, "reason") {
         "Pulling" => return Finding::waiting(format!("{this} is starting: {}.", message(&event))),
-        "FailedCreatePodSandBox" => {
-            "Correct what the message names; `kactor doctor` checks the host."
-        }
+        "FailedCreatePodSandBox" => "Fix the reported problem; `kactor doctor` checks the host.",
         "FailedPrepareDynamicResources" => "Check the device driver on the pod's node.",
-        _ => {
-            "Correct the volume that the message names, or check its CSI driver on the pod's node."
-        }
+        _ => "Correct the volume named in the error, or check its CSI driver on the pod's node.",
     };
     Finding::problem(format!("{this} cannot start: {}.", message(&event)), fix)
 }

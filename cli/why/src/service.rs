@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
 use crate::network_policy::{self, Direction, container_ports, named_port, protocol_of};
-use crate::object::{condition, message, some_of, title};
+use crate::object::{condition, join_truncated, message, title};
 use crate::{conditions, pod};
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, service: &Value) -> Finding {
@@ -24,7 +24,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, service: &Value) -> Finding {
     let finding = match cluster.last_warning(service).await {
         Some(event) => Finding::problem(
             format!("{this} has no external address: {}.", message(&event)),
-            "Correct what the message names, or add addresses to the load balancer pool.",
+            "Fix the reported problem, or add addresses to the load balancer pool.",
         ),
         None => match json::opt_text(service, "spec.loadBalancerClass") {
             Some(class) => Finding::problem(
@@ -71,7 +71,7 @@ pub(crate) fn explain_missing(namespace: &str, name: &str) -> Finding {
 
 pub(crate) fn explain_missing_port(service: &Value, port: &str) -> Finding {
     let ports = json::list(service, "spec.ports").iter();
-    let ports = some_of(ports.map(|it| format!("{}/{}", it["port"], protocol_of(it))));
+    let ports = join_truncated(ports.map(|it| format!("{}/{}", it["port"], protocol_of(it))));
     Finding::problem(
         format!("{} has no port {port}.", title(service)),
         format!("Add the port to the Service, or use one of its ports: {ports}."),
@@ -158,7 +158,7 @@ pub(crate) async fn explain_empty_selection(
         true => "Correct the selector, or create pods with those labels.".to_owned(),
         false => format!(
             "Correct the selector or the pods' labels. Pods here have: {}.",
-            some_of(similar)
+            join_truncated(similar)
         ),
     };
     let cause = format!(
@@ -201,8 +201,8 @@ fn explain_port(
     let isolating = network_policy::isolating(policies, first, Direction::Ingress);
     let finding = Finding::problem(
         format!(
-            "NetworkPolicy {} isolates the pods of {this}, and no rule lets anyone in on port {number}/{protocol}.",
-            some_of(isolating.iter().map(|it| meta::name(it)))
+            "NetworkPolicy {} isolates the pods of {this}, and no rule allows ingress on port {number}/{protocol}.",
+            join_truncated(isolating.iter().map(|it| meta::name(it)))
         ),
         "Add an ingress rule for that port and its clients.",
     );
@@ -218,7 +218,7 @@ fn describe_undeclared_port(port: &Value, ready: &[&Value]) -> Option<String> {
     (!declared.is_empty() && !declared.contains(&target)).then(|| {
         format!(
             "If connections are refused, check targetPort {target}: the pods declare only {}.",
-            some_of(declared.iter().map(i64::to_string))
+            join_truncated(declared.iter().map(i64::to_string))
         )
     })
 }

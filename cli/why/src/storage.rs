@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
-use crate::object::{kubectl_name, message, some_of, title};
+use crate::object::{join_truncated, kubectl_name, message, title};
 
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 const BUILT_IN_PROVISIONER_PREFIX: &str = "kactor.dev/";
@@ -95,7 +95,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
 async fn class_choices(cluster: &Cluster<'_>) -> String {
     match cluster.list(ApiResourceType::STORAGE_CLASSES, "").await {
         Some(classes) if !classes.is_empty() => {
-            format!(" (available: {})", some_of(classes.iter().map(meta::name)))
+            format!(" (available: {})", join_truncated(classes.iter().map(meta::name)))
         }
         _ => String::new(),
     }

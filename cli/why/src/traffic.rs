@@ -9,7 +9,7 @@ use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
 use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::network_policy::{self, Connection, Direction, Peer, protocol_of};
-use crate::object::{ObjectRef, some_of, title};
+use crate::object::{ObjectRef, join_truncated, title};
 use crate::{pod, service};
 
 /// The most endpoints of a Service that are checked.
@@ -115,7 +115,7 @@ async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> Chec
         addresses.filter_map(|it| json::text(it, "ip").parse().ok()).collect();
     if addresses.is_empty() || pod::has_finished(&pod) {
         let finding = pod::explain(cluster, &pod).await;
-        let cause = format!("Pod {name} is not on the network. {}", finding.cause);
+        let cause = format!("Pod {name} has no active IP address. {}", finding.cause);
         return Err(Finding { fix: finding.fix, chain: finding.chain, ..Finding::reported(cause) });
     }
     peer(cluster, pod, addresses).await
@@ -145,7 +145,7 @@ impl TrafficCheck<'_> {
         let destination = running_pod(self.cluster, namespace, name).await?;
         self.check_policies(&destination, port, self.protocol).await?;
         Ok(Finding::healthy(format!(
-            "Traffic passes: no NetworkPolicy blocks {} from port {port}/{} of Pod {name}.",
+            "Traffic passes: no NetworkPolicy blocks {} from reaching port {port}/{} of Pod {name}.",
             title(&self.source.pod),
             self.protocol
         )))
@@ -313,7 +313,7 @@ impl TrafficCheck<'_> {
         }
         let connection = Connection { source: self.source, destination, port, protocol };
         let target = match to.is_null() {
-            true => some_of(destination.addresses.iter().map(IpAddr::to_string)),
+            true => join_truncated(destination.addresses.iter().map(IpAddr::to_string)),
             false => title(to),
         };
         for (direction, subject, word) in
@@ -334,7 +334,7 @@ impl TrafficCheck<'_> {
             if let Some(first) = blocking.first() {
                 let cause = format!(
                     "NetworkPolicy {} blocks the traffic: no {word} rule allows {} to reach {target} on port {port}/{protocol}.",
-                    some_of(blocking.iter().map(|it| meta::name(it))),
+                    join_truncated(blocking.iter().map(|it| meta::name(it))),
                     title(from)
                 );
                 let fix = format!(

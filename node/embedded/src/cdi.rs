@@ -192,7 +192,7 @@ fn array_at<'a>(runtime_spec: &'a mut Value, path: &[&str]) -> &'a mut Vec<Value
     if !value.is_array() {
         *value = json!([]);
     }
-    value.as_array_mut().expect("set to an array above")
+    value.as_array_mut().expect("the value was just set to an array")
 }
 
 fn apply_edits(runtime_spec: &mut Value, edits: &ContainerEdits) -> Result<(), DriverError> {

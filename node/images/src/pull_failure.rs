@@ -28,7 +28,7 @@ pub enum PullFailure {
 
 /// Lowercase phrases that identify each failure. The first match wins, because dockerd reports denied access as "does
 /// not exist or may require" a login.
-const PHRASES: &[(PullFailure, &[&str])] = &[
+const MESSAGE_PATTERNS: &[(PullFailure, &[&str])] = &[
     (PullFailure::DiskFull, &["no space left on device"]),
     (
         PullFailure::PlatformMismatch,
@@ -90,7 +90,7 @@ impl PullFailure {
         }
         let detail = detail.to_lowercase();
         let contains_any = |phrases: &[&str]| phrases.iter().any(|it| detail.contains(it));
-        PHRASES
+        MESSAGE_PATTERNS
             .iter()
             .find(|(_, phrases)| contains_any(phrases))
             .map_or(PullFailure::Other, |(cause, _)| *cause)

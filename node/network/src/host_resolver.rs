@@ -158,7 +158,7 @@ mod tests {
         assert_eq!((searches.len(), searches[31].as_str()), (32, "d32.example"));
         let name = |it| format!(" {it:0>9}.{}", "a".repeat(192)); // 202 bytes
         let searches = parse(&format!("search{}", repeat_lines(&name, 20))).searches;
-        assert_eq!(searches.len(), 10, "ten take 2029 bytes with spaces, eleven take 2232");
+        assert_eq!(searches.len(), 10, "ten domains take 2029 bytes with spaces; eleven take 2232");
         let exact = format!("search {0}1 {0}2 {0}3 {0}4 {0}5 {0}6 {0}7 {0}8", "b".repeat(252));
         assert_eq!(parse(&exact).searches.len(), 8, "2031 bytes");
         assert_eq!(parse(&format!("search {} b.example", "a".repeat(254))).searches, ["b.example"]);

@@ -1,6 +1,6 @@
 //! Calls over a real socket: responses, error statuses, and plugins that are missing, hung or not speaking gRPC.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::path::Path;
 use std::time::Duration;

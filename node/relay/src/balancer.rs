@@ -49,8 +49,9 @@ mod tests {
     #[test]
     fn connections_rotate_round_robin() {
         let (hosts, mut balancer) = (hosts(), HostBalancer::default());
-        let firsts: Vec<_> = (0..6).map(|_| balancer.order(&hosts, Duration::ZERO)[0]).collect();
-        assert_eq!(firsts, [hosts.clone(), hosts].concat());
+        let first_choices: Vec<_> =
+            (0..6).map(|_| balancer.order(&hosts, Duration::ZERO)[0]).collect();
+        assert_eq!(first_choices, [hosts.clone(), hosts].concat());
         assert_eq!(balancer.order(&[], Duration::ZERO), []);
     }
 

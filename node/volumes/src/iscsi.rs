@@ -114,7 +114,10 @@ pub fn from_pv(volume: &Value, is_claim_read_only: bool) -> Result<Option<Lun>, 
     lun.options = file_system::mount_options(spec);
     if spec["volumeMode"] == "Block" {
         if lun.is_read_only && !is_claim_read_only {
-            return Err("iscsi.readOnly of a raw device needs a claim with readOnly".to_owned());
+            return Err(
+                "iscsi.readOnly with volumeMode Block requires persistentVolumeClaim.readOnly"
+                    .to_owned(),
+            );
         }
         lun.fs_type = None;
     }

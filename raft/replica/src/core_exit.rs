@@ -43,7 +43,7 @@ pub(crate) async fn watch_for_core_exit(log: Arc<RaftLog>) {
         None => log.raft.trigger().heartbeat().await.err().unwrap_or(Fatal::Panicked),
     };
     let error = RaftCoreExited { reason: describe_fatal(&fatal) };
-    tracing::error!(%error, "the Raft log stopped");
+    tracing::error!(%error, "the Raft core task failed");
     log.disk_failure.report(&error);
 }
 

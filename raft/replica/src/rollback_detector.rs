@@ -187,7 +187,7 @@ impl RollbackDetector {
                 }
             }
             BootReply::Outdated { known } => format!(
-                "the peer has recorded boot {} of this replica, but this disk is at boot {}",
+                "the peer recorded this replica's start count as {}, but this disk has {}",
                 known.number, self.boot_info.boot.number
             ),
             BootReply::LostEntry { index } => {

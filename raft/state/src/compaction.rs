@@ -123,7 +123,7 @@ impl ClusterState {
     fn revision_as_of(&self, time: Timestamp) -> Option<Revision> {
         let (last, _) = self.time_marks.back()?;
         if last.0.saturating_add(TIME_MARK_INTERVAL_MS) <= time.0 {
-            return Some(self.revision); // Any later command would have added a time mark.
+            return Some(self.revision); // Any later command would have recorded a newer timestamp.
         }
         let marks = self.time_marks.iter().rev();
         marks.into_iter().find(|(marked_at, _)| *marked_at <= time).map(|(_, revision)| *revision)

@@ -75,7 +75,7 @@ fn idle_cluster_compacts_all_history() {
     assert_eq!(
         fixture.compact_if_due(),
         Some(Revision(300)),
-        "changes after the last time mark are compacted too"
+        "revisions after the last recorded timestamp are compacted too"
     );
     assert_eq!((fixture.state.history_bytes(), fixture.state.n_objects()), (0, 10));
     fixture.wait(3_000);

@@ -29,6 +29,7 @@ pub struct FencingOracle {
 
 impl Oracle for FencingOracle {
     fn name(&self) -> &'static str {
+        // In this released name, a "reign" is a leader epoch.
         "deposed-reign-changes-nothing"
     }
 

@@ -78,27 +78,27 @@ impl<'a> PendingPods<'a> {
         self.expectations.iter().any(|(_, key)| pod.owner_chain.contains(key))
     }
 
-    fn has_stayed(&self, pod: &PendingPodRecord) -> bool {
+    fn is_stuck(&self, pod: &PendingPodRecord) -> bool {
         self.now - pod.since >= STAYS_PENDING_AFTER
     }
 
     /// Whether the run must go on to see if a pod starts.
     pub fn is_undecided(&self) -> bool {
-        self.pods.values().any(|it| !self.is_expected(it) || !self.has_stayed(it))
+        self.pods.values().any(|it| !self.is_expected(it) || !self.is_stuck(it))
     }
 
     /// Returns the unmet expectations, and one failure per workload with unexpected Pending pods.
     pub fn failures(&self) -> Vec<String> {
-        let stayed: Vec<&PendingPodRecord> =
-            self.pods.values().filter(|it| self.has_stayed(it)).collect();
+        let stuck_pods: Vec<&PendingPodRecord> =
+            self.pods.values().filter(|it| self.is_stuck(it)).collect();
         let unmet = self.expectations.iter().filter(|(expectation, key)| {
             matches!(expectation, Expectation::StaysPending(_))
-                && !stayed.iter().any(|it| it.owner_chain.contains(key))
+                && !stuck_pods.iter().any(|it| it.owner_chain.contains(key))
         });
         let unmet =
             unmet.map(|(it, _)| format!("expected \"{it}\", but no pod of it stayed Pending"));
         let mut reported = BTreeSet::new();
-        let unexpected = stayed.iter().filter(|it| !self.is_expected(it));
+        let unexpected = stuck_pods.iter().filter(|it| !self.is_expected(it));
         let unexpected = unexpected.filter(|it| reported.insert(it.root.to_string())).map(|it| {
             let (pod, root) = (&it.owner_chain[0], &it.root);
             format!(

@@ -11,7 +11,7 @@ use super::{Scenario, ScenarioError};
 use crate::cluster::{Consensus, SimCluster, SimClusterSpec};
 use crate::world::SimWorld;
 
-const MISTAKES_MAX: usize = 20;
+const MANIFEST_ERRORS_MAX: usize = 20;
 /// Long enough for the CRD controller in a cluster without faults.
 const CRD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How server-side apply reports an unknown field. Its status is 500, as in Kubernetes.
@@ -38,31 +38,35 @@ pub fn check_manifests(scenario: &Scenario) -> Result<(), Vec<ScenarioError>> {
     if manifests.is_empty() {
         return Ok(());
     }
-    let mistakes = SimWorld::run(0, |world| async move {
+    let manifest_errors = SimWorld::run(0, |world| async move {
         let spec = SimClusterSpec { consensus: Consensus::Model, ..SimClusterSpec::new(1, 0) };
         // If the cluster does not start, the actual scenario run reports that failure.
         let Ok(cluster) = SimCluster::start(world, &spec).await else { return Vec::new() };
         let kubectl = SimKubectl::new(&cluster, &scenario.kinds);
-        let (mut mistakes, mut follows_failure) = (Vec::new(), false);
+        let (mut manifest_errors, mut follows_failure) = (Vec::new(), false);
         for (manifest, follows_deletion) in manifests {
             let Err(error) = kubectl.apply_once(manifest, CRD_TIMEOUT).await else { continue };
-            if is_mistake(&error, follows_failure, follows_deletion) {
+            if is_manifest_error(&error, follows_failure, follows_deletion) {
                 let cause = error.to_string();
                 let cause: Vec<&str> = cause.lines().map(str::trim).collect();
                 let message = format!("{}: {}", manifest.location, cause.join(" "));
-                mistakes.push(ScenarioError { file: scenario.file.clone(), message });
+                manifest_errors.push(ScenarioError { file: scenario.file.clone(), message });
             }
             follows_failure = true;
-            if mistakes.len() == MISTAKES_MAX {
+            if manifest_errors.len() == MANIFEST_ERRORS_MAX {
                 break;
             }
         }
-        mistakes
+        manifest_errors
     });
-    if mistakes.is_empty() { Ok(()) } else { Err(mistakes) }
+    if manifest_errors.is_empty() { Ok(()) } else { Err(manifest_errors) }
 }
 
-fn is_mistake(error: &KubectlApplyError, follows_failure: bool, follows_deletion: bool) -> bool {
+fn is_manifest_error(
+    error: &KubectlApplyError,
+    follows_failure: bool,
+    follows_deletion: bool,
+) -> bool {
     match error {
         // The object may depend on the namespace or CRD that failed.
         KubectlApplyError::CrdNotEstablished(_) | KubectlApplyError::Rejected { code: 404, .. } => {

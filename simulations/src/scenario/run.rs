@@ -277,17 +277,17 @@ impl ScenarioRunner<'_> {
             let has_settled = converged_since.is_some_and(|it| world.now() - it >= SETTLE_PERIOD);
             // If the cluster never converges, poll the liveness oracles long enough to identify the stuck controller.
             let is_near_deadline = world.now() + PENDING_MAX + SETTLE_PERIOD >= converge_deadline;
-            let should_poll = (has_settled || is_near_deadline) && !self.may_stay_broken();
+            let should_poll = (has_settled || is_near_deadline) && !self.has_permanent_disk_fault();
             let is_pending = should_poll && self.oracle_runner.is_pending(&final_state);
             let is_idle = has_settled && !is_pending;
-            if is_idle && (self.may_stay_broken() || !pending_pods.is_undecided()) {
+            if is_idle && (self.has_permanent_disk_fault() || !pending_pods.is_undecided()) {
                 break;
             }
             world.sleep(if is_idle { PENDING_POD_POLL_INTERVAL } else { POLL_INTERVAL * 10 }).await;
         }
         self.oracle_runner.check_final(&capture(&mut pending_pods));
         let stayed_pending =
-            if self.may_stay_broken() { Vec::new() } else { pending_pods.failures() };
+            if self.has_permanent_disk_fault() { Vec::new() } else { pending_pods.failures() };
         let unmet = self.scenario.expectations.iter().filter(|it| self.check(it).is_err());
         let unmet = unmet.map(|it| format!("at the end: {}", self.describe_unmet(it, world.now())));
         self.hosts_not_restarted().into_iter().chain(stayed_pending).chain(unmet).collect()
@@ -295,7 +295,7 @@ impl ScenarioRunner<'_> {
 
     /// Returns whether a host may stay unable to write: it has a corrupt journal, which needs manual repair, or a
     /// permanently full disk.
-    fn may_stay_broken(&self) -> bool {
+    fn has_permanent_disk_fault(&self) -> bool {
         let is_permanent_damage = |it: &TimedFault| match it.fault {
             Fault::OnHost(_, HostFault::CorruptWrites(_)) => true,
             Fault::OnHost(_, HostFault::FullDisk(_)) => it.duration.is_none(),
@@ -305,9 +305,9 @@ impl ScenarioRunner<'_> {
     }
 
     /// Lists the control hosts that are down although no fault holds them down. A host must always restart unless it
-    /// `may_stay_broken`.
+    /// `has_permanent_disk_fault`.
     fn hosts_not_restarted(&self) -> Vec<String> {
-        if self.may_stay_broken() {
+        if self.has_permanent_disk_fault() {
             return Vec::new();
         }
         let hosts = self.cluster.control_hosts();

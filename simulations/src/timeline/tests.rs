@@ -246,7 +246,11 @@ fn trace_content_is_never_interpreted_as_html() {
     let run = data(&page);
     assert_eq!(run["title"], malicious);
     assert_eq!(run["events"]["text"][0], format!("disk {malicious}"));
-    assert_eq!(page.matches("<script").count(), 2, "the run and the script that draws it");
+    assert_eq!(
+        page.matches("<script").count(),
+        2,
+        "one script element for the data and one for the viewer"
+    );
     for external_reference in ["http:", "https:", "src=", "url(", "@import", "fetch("] {
         assert!(
             !page.contains(external_reference),

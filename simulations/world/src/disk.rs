@@ -372,7 +372,7 @@ impl SimFile {
             return Err(io_error(io::ErrorKind::StorageFull, &self.path));
         }
         self.disk.check_crash_point(&mut state, "writes", &self.path)?;
-        let file = state.files.get_mut(&self.id).expect("files stay until a crash");
+        let file = state.files.get_mut(&self.id).expect("file data is removed only by a crash");
         change(file);
         Ok(())
     }
@@ -395,7 +395,7 @@ impl SimFile {
     fn begin_sync(&self) -> io::Result<(PendingSync, Duration)> {
         let mut state = self.lock_if_valid()?;
         let DiskState { files, faults, rng, .. } = &mut *state;
-        let file = files.get_mut(&self.id).expect("files stay until a crash");
+        let file = files.get_mut(&self.id).expect("file data is removed only by a crash");
         if faults.failing_syncs > 0 {
             faults.failing_syncs -= 1;
             file.fail_sync(rng);
@@ -408,7 +408,11 @@ impl SimFile {
     fn end_sync(&self, snapshot: PendingSync) -> io::Result<()> {
         let mut state = self.lock_if_valid()?;
         self.disk.check_crash_point(&mut state, "syncs", &self.path)?;
-        state.files.get_mut(&self.id).expect("files stay until a crash").complete_sync(snapshot);
+        state
+            .files
+            .get_mut(&self.id)
+            .expect("file data is removed only by a crash")
+            .complete_sync(snapshot);
         *state.syncs.entry(self.path.clone()).or_default() += 1;
         (self.disk.on_change)(&format!("synced {}", self.path.display()));
         Ok(())

@@ -137,7 +137,7 @@ async fn replica(env: &Env, dir: &Path) -> anyhow::Result<Arc<Replica>> {
 
 fn config() -> anyhow::Result<ApiConfig> {
     Ok(ApiConfig {
-        service_range: SERVICE_CIDR.parse().context("the range of Services")?,
+        service_range: SERVICE_CIDR.parse().context("parsing the Service CIDR")?,
         node_ports: 30000..=32767,
         encryption_keys: vec![EncryptionKey { id: 1, secret: [7; 32] }],
         token_keys: vec![rcgen::KeyPair::generate()?.serialize_der()],

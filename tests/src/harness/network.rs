@@ -28,8 +28,8 @@ impl NetworkSlot {
             .expect("the remainder is less than SLOT_COUNT");
         for step in 0..SLOT_COUNT {
             let second_octet = SECOND_OCTET_MIN + (start + step) % SLOT_COUNT;
-            let file =
-                File::create(dir.join(second_octet.to_string())).expect("the lock file is ours");
+            let file = File::create(dir.join(second_octet.to_string()))
+                .expect("failed to create the lock file");
             let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
                 continue;
             };

@@ -31,7 +31,8 @@ impl ReservedPort {
             let position = std::process::id() + PORTS_TRIED.fetch_add(1, Ordering::Relaxed);
             let offset = u16::try_from(position % u32::from(PORT_COUNT));
             let number = FIRST_PORT + offset.expect("the remainder is less than PORT_COUNT");
-            let file = File::create(dir.join(number.to_string())).expect("the lock file is ours");
+            let file =
+                File::create(dir.join(number.to_string())).expect("failed to create the lock file");
             let Ok(lock) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else {
                 continue;
             };

@@ -63,10 +63,10 @@ impl TestWebhook {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the provider knows the default versions")
+            .expect("the provider supports the default TLS versions")
             .with_no_client_auth()
             .with_single_cert(vec![cert.der().clone()], key)
-            .expect("key and certificate belong together");
+            .expect("the key matches the certificate");
         let port = ReservedPort::reserve();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a thread can be started");

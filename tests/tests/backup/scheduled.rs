@@ -149,7 +149,7 @@ fn restores_encrypted_snapshot_from_s3() {
     wait_status(&host, "the failed upload is reported", |it| {
         it["wrong"].as_str().is_some_and(|it| it.contains("failed to upload s3://backups/edge/"))
     });
-    assert_eq!(metric(&host, LAST_SUCCESS), None, "a snapshot without its upload is no success");
+    assert_eq!(metric(&host, LAST_SUCCESS), None, "a failed upload must not count as a success");
     server.start();
     wait_for_snapshots(&host, 3);
 

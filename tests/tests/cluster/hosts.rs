@@ -65,7 +65,7 @@ fn loop_disk_fills_and_hangs() {
     let Some(mut hosts) = TestHosts::new(1) else { return };
     hosts.host(0).attach_disk(1024);
     hosts.host(0).start();
-    wait_until("the host serves", || {
+    wait_until("the host is serving", || {
         let result = hosts.all()[0].kactor(&["status"]);
         if result.is_ok() { Ok(()) } else { Err(result.combined()) }
     });

@@ -136,7 +136,7 @@ fn pods_survive_repeated_kills_and_purge_leaves_nothing() {
     let purged = cluster.kactor(&["down", "--purge"]);
     assert!(purged.is_ok(), "{}", purged.combined());
     // Nothing of kactor runs now, but init may still have to reap the killed processes.
-    wait_until("the purge has left nothing", || {
+    wait_until("all resources are removed after the purge", || {
         let left = leftovers::list(&cluster.data_dir());
         if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
     });

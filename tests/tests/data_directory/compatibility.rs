@@ -410,7 +410,7 @@ fn type_of(value: &Value) -> &'static str {
 }
 
 /// Returns sample rows that a healthy cluster does not produce, serialized by the current kactor.
-fn rare_rows() -> [Value; 2] {
+fn unhealthy_cluster_rows() -> [Value; 2] {
     let (text, trace, id) = (String::new, TraceId(1), EnvelopeId(1));
     let waiting = MailboxRow {
         message: text(),
@@ -468,7 +468,7 @@ fn check_json_fields(hosts: &TwoHosts) -> Vec<String> {
                 Value::Null
             });
         }
-        let samples = rare_rows();
+        let samples = unhealthy_cluster_rows();
         let values = match select(&output, path) {
             Ok(values) if values.is_empty() => {
                 samples.iter().find_map(|it| select(it, path).ok()).unwrap_or_default()

@@ -210,7 +210,7 @@ fn three_hosts_reconnect(release: &Release) {
     }
     for host in &hosts {
         let access = ClientAccess::admin(host);
-        wait_until("every host has the write from while c3 was down", || {
+        wait_until("every host has the object written while c3 was down", || {
             get(&access, "/api/v1/namespaces/shop/configmaps/after-c3")
         });
     }

@@ -102,7 +102,7 @@ fn prepare(cluster: &TestCluster) {
         }
     });
     for name in ["large", "selective"] {
-        wait_until("the Pod is found unschedulable", || {
+        wait_until("the Pod is marked unschedulable", || {
             let object = send(cluster, &RestRequest::get(&format!("{PODS}/{name}")));
             match object["status"]["conditions"][0]["reason"].as_str() {
                 Some("Unschedulable") => Ok(()),

@@ -79,7 +79,7 @@ items:
 - {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: no-certificate}, spec: {tls: [{secretName: absent}], defaultBackend: {service: {name: web, port: {number: 80}}}}}
 
 # why deployment/limited/app | exceeded quota: none | → resourcequota/limited/none
-# why quota/limited/none | is used up for pods (0 of 0)
+# why quota/limited/none | is exhausted for pods (0 of 0)
 - {apiVersion: v1, kind: Namespace, metadata: {name: limited}}
 - {apiVersion: v1, kind: ResourceQuota, metadata: {name: none, namespace: limited}, spec: {hard: {pods: "0"}}}
 - {apiVersion: apps/v1, kind: Deployment, metadata: {name: app, namespace: limited}, spec: {replicas: 0, selector: {matchLabels: {app: a}}, template: {metadata: {labels: {app: a}}, spec: {containers: [{BUSYBOX}]}}}}

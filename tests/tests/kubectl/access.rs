@@ -53,8 +53,8 @@ fn token_of_deleted_service_account_is_invalid() {
         kubectl.ok(&["delete", "serviceaccount", "robot"]);
         let robot = kubectl.with_token("robot", token.trim());
         robot.wait_for_failure(&["get", "pods"], "You must be logged in to the server");
-        let nonsense = kubectl.with_token("nobody", "a.b.c");
-        assert!(nonsense.fails(&["get", "pods"]).contains("You must be logged in"));
+        let with_invalid_token = kubectl.with_token("nobody", "a.b.c");
+        assert!(with_invalid_token.fails(&["get", "pods"]).contains("You must be logged in"));
     });
 }
 

@@ -42,8 +42,8 @@ fn anonymous_gets_401_unauthorized_403_and_authorized_200() {
         let reply = kubelet.get(anonymous(), path);
         assert_eq!((reply.code, reply.text().as_str()), (401, "Unauthorized"), "{path}");
     }
-    let nonsense = ClientAccess::with_token(&config, "a.b.c").unwrap();
-    assert_eq!(kubelet.get(nonsense, "/healthz").code, 401);
+    let with_invalid_token = ClientAccess::with_token(&config, "a.b.c").unwrap();
+    assert_eq!(kubelet.get(with_invalid_token, "/healthz").code, 401);
 
     let unauthorized =
         ClientAccess::with_token(&config, &service_account_token(&kubectl, "unauthorized"))

@@ -40,9 +40,9 @@ pub struct RaftHeader {
 /// Why a replica rejected a message. The sender either retries or learns that it addressed the wrong replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RaftRejection {
-    #[error("the receiver belongs to cluster {ours}")]
+    #[error("cluster ID mismatch: the receiver belongs to cluster {ours}")]
     OtherCluster { ours: String },
-    #[error("the receiver is replica {}", ours.0)]
+    #[error("replica ID mismatch: the receiver is replica {}", ours.0)]
     OtherReplica { ours: ReplicaId },
     /// The receiver's disk is almost full: it accepts no entries but still votes.
     #[error("the receiver's disk is almost full")]
@@ -55,7 +55,7 @@ pub enum RaftRejection {
     #[error("the receiver's disk is slow")]
     Slow,
     /// The receiver has just started, and the sender has not confirmed that start yet (see `ConfirmBoot`).
-    #[error("the receiver's boot is not confirmed yet")]
+    #[error("the receiver has not finished its startup check for a disk rollback")]
     Unconfirmed,
 }
 

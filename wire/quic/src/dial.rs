@@ -17,8 +17,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Timeout of one dial attempt. It is short so that a healed partition is noticed quickly: within one attempt QUIC
 /// retransmits less and less often.
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection on which this host no longer sends waits for the peer to start using it, and how long an
-/// incoming stream waits for the sender's previous stream.
+/// Timeout for the peer to open its first stream on an incoming or superseded connection. It also limits how long an
+/// incoming stream waits for the sender's previous stream to finish.
 pub(crate) const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
 /// The host with the larger name delays its first dial by this much, so that usually only one connection is made.
 const FIRST_DIAL_DELAY: Duration = Duration::from_millis(100);

@@ -40,7 +40,7 @@ impl Hello {
     pub fn decode(bytes: &[u8; HELLO_BYTES]) -> Option<Self> {
         let u64_at = |offset: usize| {
             u64::from_le_bytes(
-                bytes[offset..offset + 8].try_into().expect("eight bytes of the array"),
+                bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"),
             )
         };
         let predecessor = match bytes[20] {

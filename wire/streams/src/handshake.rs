@@ -138,7 +138,8 @@ pub fn accept_upgrade(
                 let message = "a WebSocket needs Sec-WebSocket-Version: 13 and a Sec-WebSocket-Key";
                 return Err(HttpUpgradeError::BadRequest(message.to_owned()));
             };
-            let accept = HeaderValue::from_str(&accept_key(key)).expect("base64 is a header value");
+            let accept =
+                HeaderValue::from_str(&accept_key(key)).expect("base64 is a valid header value");
             response.insert(UPGRADE, HeaderValue::from_static("websocket"));
             response.insert(SEC_WEBSOCKET_ACCEPT, accept);
         }

@@ -135,7 +135,7 @@ async fn sandbox_calls_only_the_webhook_of_the_cluster() {
         create(&fixture, "v1", "a", json!({})).await;
         fixture.api = fixture.api.sandbox();
         let url = "https://sandbox.example.com/";
-        fixture.egress.register(url, Arc::new(|_: &Value| panic!("the sandbox chose the webhook")));
+        fixture.egress.register(url, Arc::new(|_: &Value| panic!("a new webhook was called")));
         let mut crd = widget_crd();
         crd["spec"]["conversion"] = json!({
             "strategy": "Webhook",

@@ -166,12 +166,12 @@ fn any_pod() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn pod_rows_agree(pod in any_pod()) {
+    fn pod_rows_from_stored_text_match_parsed_object(pod in any_pod()) {
         assert_same_rows(pod_kind(), pod);
     }
 
     #[test]
-    fn pod_selectors_agree(
+    fn pod_selectors_on_stored_text_match_parsed_object(
         pod in any_pod(),
         labels in subsequence(vec!["app=a", "app!=b", "tier", "!tier", "tier in (a,)", "tier notin (a)"], 0..3),
         fields in subsequence(vec![

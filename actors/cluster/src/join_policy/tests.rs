@@ -194,7 +194,7 @@ fn binds_name_to_key_and_allows_retry() {
     cluster.token = Some(first.token);
     cluster.hosts.insert(host("new"), first.record);
     let retry = cluster.join(&joining_host("new")).unwrap();
-    assert_eq!(retry.token.used_by, [host("new")], "one use is counted once");
+    assert_eq!(retry.token.used_by, [host("new")], "a retry does not count as another use");
     assert_eq!(
         retry.record.replica,
         Some(ReplicaId(9)),

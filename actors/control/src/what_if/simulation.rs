@@ -172,7 +172,7 @@ impl Simulation {
         while let ControllerStep::Progress(event) =
             self.workload_controllers.step(&self.cache).await
         {
-            if let Some(event) = event.filter(is_worth_reporting) {
+            if let Some(event) = event.filter(should_report) {
                 self.record_step(event.message);
             }
             self.sync().await?;
@@ -251,7 +251,7 @@ impl Simulation {
 
 /// Leaves out Events about created Pods, which are listed separately, and about PVCs that wait for a provisioner,
 /// because that wait is temporary.
-fn is_worth_reporting(event: &ObjectEvent) -> bool {
+fn should_report(event: &ObjectEvent) -> bool {
     !["SuccessfulCreate", "ExternalProvisioning"].contains(&event.reason)
 }
 

@@ -112,7 +112,7 @@ fn zone_quotas<'a>(
     if n_assigned > n_endpoints {
         let n_zones = quotas.len();
         return Err(format!(
-            "{n_endpoints} ready endpoints are too few to load {n_zones} zones evenly"
+            "{n_endpoints} ready endpoints are too few to balance traffic across {n_zones} zones"
         ));
     }
     let n_local = |zone: &str| endpoint_zones.iter().filter(|it| *it == zone).count();

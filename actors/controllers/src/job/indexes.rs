@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn contains_missing_and_intersection() {
+    fn computes_membership_missing_indexes_and_intersection() {
         let set = IndexSet::parse("1,3-5", 8);
         let members: Vec<i64> = (0..8).filter(|it| set.contains(*it)).collect();
         assert_eq!((members, set.count()), (vec![1, 3, 4, 5], 4));

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn contains_and_overlaps() {
+    fn detects_contained_addresses_and_overlaps() {
         let pool: AddressPool = "192.0.2.10-192.0.2.11,fd00::/64,198.51.100.0/30".parse().unwrap();
         assert_eq!(pool.addresses().count(), 4);
         assert!(pool.contains([198, 51, 100, 2]) && !pool.contains([192, 0, 2, 12]));

@@ -212,7 +212,7 @@ fn sync_bound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &Per
         }
         // Only the first binding sets the current class. After that, the CSI driver's resizer owns the field.
         let has_class =
-            volume.attributes_class.is_some() || !claim.held_attributes_classes.is_empty();
+            volume.attributes_class.is_some() || !claim.status_attributes_classes().is_empty();
         if is_new && claim.phase != "Lost" && has_class {
             status[CURRENT_ATTRIBUTES_CLASS] = json!(volume.attributes_class);
         }
@@ -223,7 +223,7 @@ fn sync_bound_claim(plan: &mut Plan, claim: &PersistentVolumeClaim, volume: &Per
 fn mark_lost(plan: &mut Plan, claim: &PersistentVolumeClaim, reason: &'static str, message: &str) {
     if claim.phase != "Lost" {
         let mut status = json!({"phase": "Lost", "accessModes": null, "capacity": null});
-        if !claim.held_attributes_classes.is_empty() {
+        if !claim.status_attributes_classes().is_empty() {
             status[CURRENT_ATTRIBUTES_CLASS] = Value::Null;
         }
         let event = ObjectEvent::new(&claim.meta.key, EventSeverity::Warning, reason, message);

@@ -4,7 +4,7 @@
 //! Tests poll for the expected state and make no timing assertions. No pods run here; a test that needs a ready pod
 //! sets its status.
 
-#![expect(clippy::unwrap_used, reason = "a test cluster that cannot be built is a failed test")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod certificates;
 mod fixture;

@@ -25,7 +25,7 @@ fn creates_and_recreates_cluster_dns_objects() {
         cluster.wait_until(path, is_new).await;
         cluster.request(Operation::Delete, slice, None).await.unwrap();
         let created = cluster.wait_until(slice, Result::is_ok).await;
-        assert_eq!(created["endpoints"], json!([]), "no node serves yet");
+        assert_eq!(created["endpoints"], json!([]), "no node serves DNS yet");
         let labels = json!({SERVES_DNS_LABEL: "true"});
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": labels}});
         cluster.create("nodes", node).await;

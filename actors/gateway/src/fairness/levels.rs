@@ -72,7 +72,7 @@ impl SeatShare {
             u32::try_from(exact).unwrap_or(u32::MAX)
         };
         let nominal = (u64::from(seats) * u64::from(limit.shares)).div_ceil(shares.max(1));
-        let nominal = u32::try_from(nominal).expect("no more than all seats");
+        let nominal = u32::try_from(nominal).expect("a level's seats do not exceed the total");
         let borrowed = limit.borrowing_percent.map_or(u32::MAX, |it| percent_of(nominal, it));
         Self {
             nominal,

@@ -18,7 +18,7 @@ pub(super) fn deal(mut hash: u64, n_queues: u32, hand_size: u32) -> Vec<u32> {
     for n_dealt in 0..hand_size.min(n_queues) {
         let n_left = u64::from(n_queues - n_dealt);
         // Pick an index among the remaining queues, then skip over those that were already dealt.
-        let mut queue = u32::try_from(hash % n_left).expect("less than the number of queues");
+        let mut queue = u32::try_from(hash % n_left).expect("the index is less than n_queues");
         hash /= n_left;
         for dealt in &hand {
             queue += u32::from(queue >= *dealt);

@@ -165,7 +165,7 @@ fn kubelet_ca_is_deterministic_and_distinct_from_cluster_ca() {
     // A client that trusts only the cluster CA accepts neither certificate as the API server's.
     let is_trusted =
         |certificate: &str, ca: &str| tls::tests::is_accepted_for(certificate, ca, "192.0.2.7");
-    assert!(is_trusted(&issued.pem, &issued.ca), "a scraper's verification works");
+    assert!(is_trusted(&issued.pem, &issued.ca), "a metrics scraper can verify the certificate");
     assert!(!is_trusted(&issued.pem, first.ca_pem()));
     assert!(!is_trusted(&client_cert.pem, first.ca_pem()));
 }

@@ -61,7 +61,7 @@ mod tests {
     use crate::route::parse_route;
 
     #[test]
-    fn session_only_reads() {
+    fn session_is_read_only() {
         for (method, path, header, is_allowed) in [
             ("GET", "/api/v1/pods", ("sec-fetch-site", "same-origin"), true),
             ("GET", "/api/v1/pods", ("sec-fetch-site", "same-site"), false),

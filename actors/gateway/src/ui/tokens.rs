@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn link_is_used_once_and_both_kinds_expire() {
+    fn link_is_single_use_and_links_and_sessions_expire() {
         let (tokens, session) = (UiTokens::default(), UiToken("session".to_owned()));
         let link = add(&tokens, "link", &User::authenticated("ada", &[]), START).unwrap();
         let is_valid = |token, kind, age| tokens.credential(token, kind, START.plus(age)).is_some();

@@ -24,9 +24,9 @@ pub(super) fn apply(
     references: &mut dyn References,
 ) -> bool {
     let policies = &mut route.policies;
-    let older_name = reader.strict("whitelist-source-range", values::networks);
+    let legacy_allowlist = reader.strict("whitelist-source-range", values::networks);
     policies.allowed_sources =
-        reader.strict("allowlist-source-range", values::networks).or(older_name);
+        reader.strict("allowlist-source-range", values::networks).or(legacy_allowlist);
     policies.denied_sources =
         reader.strict("denylist-source-range", values::networks).unwrap_or_default();
     policies.basic_auth = basic_auth(reader, references);
@@ -49,7 +49,7 @@ pub(super) fn secret(
     let name = reader.strict(annotation, |it| values::secret_name(it, references.namespace()))?;
     let data = references.secret(name);
     if data.is_none() {
-        reader.block(annotation, &format!("names the Secret {name:?}, which does not exist"));
+        reader.block(annotation, &format!("refers to the Secret {name:?}, which does not exist"));
     }
     data
 }
@@ -81,12 +81,13 @@ fn basic_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Optio
         supported.iter().rev().map(|it| (it.0.to_owned(), it.1.to_owned())).collect();
     if users.is_empty() {
         let problem = format!(
-            "names a Secret without a usable user: its key `auth` must be an htpasswd file in UTF-8, with {SUPPORTED_HASHES}"
+            "refers to a Secret with no valid user: its key `auth` must be an htpasswd file in UTF-8, with \
+             {SUPPORTED_HASHES}"
         );
         reader.block("auth-secret", &problem);
     } else if !unsupported.is_empty() {
         let problem = format!(
-            "names a Secret in which {} users cannot log in: use {SUPPORTED_HASHES}",
+            "refers to a Secret in which {} users cannot log in: use {SUPPORTED_HASHES}",
             unsupported.len()
         );
         reader.warn("auth-secret", &problem);
@@ -174,9 +175,9 @@ fn auth_service(url: &Uri, references: &mut dyn References) -> Option<Backend> {
 }
 
 fn rate_limit(reader: &mut Reader<'_>) -> Option<RateLimit> {
-    let older_name = reader.strict("limit-whitelist", values::networks);
+    let legacy_allowlist = reader.strict("limit-whitelist", values::networks);
     let exempt_sources =
-        reader.strict("limit-allowlist", values::networks).or(older_name).unwrap_or_default();
+        reader.strict("limit-allowlist", values::networks).or(legacy_allowlist).unwrap_or_default();
     let mut read = |name| reader.strict(name, values::number).filter(|it| *it > 0);
     let limit = RateLimit {
         per_second: read("limit-rps"),
@@ -211,7 +212,10 @@ fn client_certificates(
     else {
         reader.lenient("auth-tls-secret", Ok);
         if has_subject {
-            reader.block("auth-tls-match-cn", "cannot match while auth-tls-verify-client is off");
+            reader.block(
+                "auth-tls-match-cn",
+                "cannot be checked while auth-tls-verify-client is off",
+            );
         }
         return false;
     };
@@ -222,7 +226,7 @@ fn client_certificates(
     if data.has_key("ca.crl") {
         reader.block(
             "auth-tls-secret",
-            "names a Secret with a ca.crl, and revocation lists are not supported",
+            "refers to a Secret with a ca.crl, and revocation lists are not supported",
         );
     }
     match data.ca_bundle() {
@@ -231,7 +235,9 @@ fn client_certificates(
             route.client_validation =
                 Some(ClientValidation { ca_bundle: bundle.to_owned(), mode, intermediates_max });
         }
-        None => reader.block("auth-tls-secret", "names a Secret without CA certificates in ca.crt"),
+        None => {
+            reader.block("auth-tls-secret", "refers to a Secret without CA certificates in ca.crt")
+        }
     }
     true
 }

@@ -28,7 +28,7 @@ const CONTROLLER_DOMAINS: &[&str] = &[
     "zalando.org",
 ];
 
-const RESTRICTING_WORDS: &[&str] = &[
+const ACCESS_CONTROL_KEYWORDS: &[&str] = &[
     "access-control",
     "allow-list",
     "allowed",
@@ -65,7 +65,7 @@ const RESTRICTING_WORDS: &[&str] = &[
 ];
 
 /// Annotations of ingress-nginx whose names suggest access control, but that do not restrict access.
-const NOT_RESTRICTING: &[&str] = &[
+const NOT_ACCESS_CONTROL: &[&str] = &[
     "auth-always-set-cookie",
     "auth-cache-duration",
     "auth-cache-key",
@@ -113,11 +113,12 @@ pub(crate) fn is_controller_annotation(name: &str) -> bool {
 }
 
 pub(crate) fn may_restrict_access(name: &str) -> bool {
-    let is_exempt = name.strip_prefix(NGINX_PREFIX).is_some_and(|it| NOT_RESTRICTING.contains(&it));
+    let is_exempt =
+        name.strip_prefix(NGINX_PREFIX).is_some_and(|it| NOT_ACCESS_CONTROL.contains(&it));
     let lowercase = name.to_ascii_lowercase();
     // Pomerium authenticates every request, unless an annotation says otherwise.
     let has_word = lowercase.starts_with("ingress.pomerium.io/")
-        || RESTRICTING_WORDS.iter().any(|it| lowercase.contains(it));
+        || ACCESS_CONTROL_KEYWORDS.iter().any(|it| lowercase.contains(it));
     is_controller_annotation(name) && has_word && !is_exempt
 }
 
@@ -133,15 +134,15 @@ pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
     let (restricting, others): (Vec<&str>, Vec<&str>) =
         names.map(|it| it.0).partition(|it| may_restrict_access(it));
     for (names, is_blocking) in [(restricting, true), (others, false)] {
-        let remark = if is_blocking {
+        let consequence = if is_blocking {
             ", so serving the Ingress could bypass an access restriction"
         } else {
             ""
         };
         findings.extend(names.chunks(NAMES_PER_FINDING_MAX).map(|it| {
             let message = match it {
-                [name] => format!("annotation {name} is not supported{remark}"),
-                _ => format!("annotations {} are not supported{remark}", it.join(", ")),
+                [name] => format!("annotation {name} is not supported{consequence}"),
+                _ => format!("annotations {} are not supported{consequence}", it.join(", ")),
             };
             AnnotationProblem { is_blocking, message }
         }));

@@ -109,7 +109,7 @@ pub(super) fn path(text: &str) -> Parsed<String> {
 }
 
 pub(super) fn rewrite_target(text: &str) -> Parsed<String> {
-    let expected = ExpectedFormat("a path, in which only $1 to $9 may stand for groups");
+    let expected = ExpectedFormat("a path whose only variables are the capture groups $1 to $9");
     let mut target = String::new();
     for byte in printable(text)?.bytes() {
         match byte.is_ascii_graphic() {
@@ -192,7 +192,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_value_can_end_a_header(start in "(/|https://a|a)[a-z]{0,3}", end in "[\r\n\0][ -~]{0,9}") {
+        fn values_cannot_inject_headers(start in "(/|https://a|a)[a-z]{0,3}", end in "[\r\n\0][ -~]{0,9}") {
             let text = start + &end;
             for parse in [token, printable, host, path, rewrite_target, url] {
                 prop_assert!(parse(&text).is_err());

@@ -97,8 +97,11 @@ pub(super) fn attach<'a>(
     }
     let entries = parents.into_iter().map(|(parent, not_attached)| {
         let mut conditions = vec![
-            DesiredCondition::unless("Accepted", not_attached.as_ref().or(rejection.as_ref())),
-            DesiredCondition::unless("ResolvedRefs", unresolved.as_ref()),
+            DesiredCondition::from_failure(
+                "Accepted",
+                not_attached.as_ref().or(rejection.as_ref()),
+            ),
+            DesiredCondition::from_failure("ResolvedRefs", unresolved.as_ref()),
         ];
         conditions.extend(partial.clone().filter(|_| not_attached.is_none()));
         (parent.clone(), conditions)
@@ -144,7 +147,7 @@ fn select_listeners(
         !common_hosts(route.value, it.hostname()).is_empty()
     })?;
     let requirement =
-        "is free: an HTTPRoute and a GRPCRoute cannot share a hostname, and the other one is older";
+        "can accept the route: its hostname conflicts with an older HTTPRoute or GRPCRoute";
     narrow("HostnameConflict", requirement, &|it| {
         let taken = if kind == RouteKind::Grpc { &it.http_hosts } else { &it.grpc_hosts };
         let hosts = common_hosts(route.value, it.hostname());

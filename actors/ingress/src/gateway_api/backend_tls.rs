@@ -85,8 +85,8 @@ impl<'a> BackendTlsPolicies<'a> {
                 let reference =
                     json!({"group": GROUP, "kind": "Gateway", "namespace": it.namespace(), "name": it.name()});
                 let conditions = vec![
-                    DesiredCondition::unless("Accepted", policy.rejection.as_ref()),
-                    DesiredCondition::unless("ResolvedRefs", policy.unresolved.as_ref()),
+                    DesiredCondition::from_failure("Accepted", policy.rejection.as_ref()),
+                    DesiredCondition::from_failure("ResolvedRefs", policy.unresolved.as_ref()),
                 ];
                 (reference, conditions)
             });
@@ -103,7 +103,7 @@ impl<'a> BackendTlsPolicy<'a> {
         match policy.parse_tls(translation) {
             Ok(tls) => policy.tls = Some(tls),
             Err((reason, cause)) => {
-                policy.reject(reason, format!("the policy's backends get no requests: {cause}"));
+                policy.reject(reason, format!("requests to the policy's backends fail: {cause}"));
             }
         }
         for target in json::list(object.value, "/spec/targetRefs") {

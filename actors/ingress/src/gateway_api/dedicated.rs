@@ -75,7 +75,9 @@ pub(super) fn add(
         None => "the cluster has no load balancer pool; start kactor with --load-balancer-pool"
             .to_owned(),
         Some(_) if translation.output.dedicated.len() >= GATEWAYS_MAX => {
-            format!("at most {GATEWAYS_MAX} Gateways can have their own; remove others")
+            format!(
+                "at most {GATEWAYS_MAX} Gateways can have a dedicated address; remove other Gateways"
+            )
         }
         Some(pool) => {
             let cause = format!("see the Events of Service kube-system/{service}");

@@ -48,7 +48,7 @@ pub(super) fn build<'a>(translation: &mut Translation<'a>) -> Vec<Gateway<'a>> {
         classes.filter(|it| it.value["spec"]["controllerName"] == inputs.controller).collect();
     for class in &classes {
         fields::CLASS.warn_ignored(translation, class, ("spec", &class.value["spec"]));
-        let desired = [DesiredCondition::unless("Accepted", check_class(class).as_ref())];
+        let desired = [DesiredCondition::from_failure("Accepted", check_class(class).as_ref())];
         let conditions = translation.conditions(class, &class.value["status"], &desired);
         translation.output.statuses.push((class.key.clone(), json!({"conditions": conditions})));
     }
@@ -81,8 +81,9 @@ fn local_addresses(cache: &ClusterCache, gateway: &Value) -> BTreeSet<IpAddr> {
 fn check_class(class: &ApiObject<'_>) -> Option<DesiredCondition> {
     let parameters = json::find(class.value, "/spec/parametersRef").map(|_| {
         let name = class.key.name();
-        let message =
-            format!("kactor has no parameters; remove spec.parametersRef of GatewayClass {name}");
+        let message = format!(
+            "kactor does not support parameters; remove spec.parametersRef of GatewayClass {name}"
+        );
         DesiredCondition::unsatisfied("Accepted", "InvalidParameters", message)
     });
     parameters.or_else(|| dedicated::check_class(class))
@@ -94,7 +95,7 @@ fn check_spec(spec: &Value) -> Option<DesiredCondition> {
         Some(DesiredCondition::unsatisfied("Accepted", reason, message))
     };
     if json::find(spec, "/infrastructure/parametersRef").is_some() {
-        let cause = "kactor has no parameters; remove spec.infrastructure.parametersRef";
+        let cause = "kactor does not support parameters; remove spec.infrastructure.parametersRef";
         return reject("InvalidParameters", cause.to_owned());
     }
     let is_ip_address = |it: &Value| {
@@ -189,7 +190,7 @@ impl<'a> Gateway<'a> {
         let rejected = self.listeners.iter().filter(|it| !it.is_accepted());
         let rejected: Vec<&str> = rejected.map(GatewayListener::name).collect();
         if self.rejection.is_some() || rejected.is_empty() {
-            return DesiredCondition::unless("Accepted", self.rejection.as_ref());
+            return DesiredCondition::from_failure("Accepted", self.rejection.as_ref());
         }
         DesiredCondition {
             kind: "Accepted",
@@ -241,7 +242,7 @@ impl<'a> Gateway<'a> {
             desired.push(DesiredCondition::satisfied(kind, "ConfigurationChanged"));
         }
         if self.identity != BackendIdentity::Anonymous {
-            desired.push(DesiredCondition::unless("ResolvedRefs", self.unresolved.as_ref()));
+            desired.push(DesiredCondition::from_failure("ResolvedRefs", self.unresolved.as_ref()));
         }
         let conditions = translation.conditions(object, &object.value["status"], &desired);
         let listeners = self.listeners.iter().zip(programmed);

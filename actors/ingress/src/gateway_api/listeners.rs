@@ -232,9 +232,9 @@ impl<'a> GatewayListener<'a> {
         programmed: DesiredCondition,
     ) -> Value {
         let mut desired = vec![
-            DesiredCondition::unless("Accepted", self.rejection.as_ref()),
+            DesiredCondition::from_failure("Accepted", self.rejection.as_ref()),
             programmed,
-            DesiredCondition::unless("ResolvedRefs", self.unresolved.as_ref()),
+            DesiredCondition::from_failure("ResolvedRefs", self.unresolved.as_ref()),
         ];
         let conflict = self.rejection.clone().filter(|it| it.reason == "ProtocolConflict");
         desired.extend(conflict.map(|it| DesiredCondition {
@@ -278,8 +278,9 @@ pub(crate) fn allows_namespace(
 /// Returns the client certificate validation that applies to an HTTPS listener, or null.
 pub(crate) fn client_validation_spec<'a>(gateway: &'a Value, listener: &Value) -> &'a Value {
     let frontend = &gateway["spec"]["tls"]["frontend"];
-    let of_port = json::list(frontend, "/perPort").iter().find(|it| it["port"] == listener["port"]);
-    &of_port.map_or(&frontend["default"], |it| &it["tls"])["validation"]
+    let per_port =
+        json::list(frontend, "/perPort").iter().find(|it| it["port"] == listener["port"]);
+    &per_port.map_or(&frontend["default"], |it| &it["tls"])["validation"]
 }
 
 /// Returns the DNS names of the leaf certificate.

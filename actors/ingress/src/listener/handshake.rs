@@ -98,7 +98,7 @@ async fn negotiate(
             })
         }
         TlsDecision::Passthrough(addresses) => {
-            let mut error = io::Error::other("no endpoint serves the server name");
+            let mut error = io::Error::other("the TLS passthrough backend has no endpoints");
             for address in addresses {
                 let endpoint = UpstreamEndpoint {
                     address,

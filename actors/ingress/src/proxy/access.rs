@@ -107,8 +107,8 @@ impl RouteAuthenticator<'_> {
             .external_auth
             .as_ref()
             .is_some_and(|it| it.response_headers.contains(&AUTHORIZATION));
-        let has_servers_value = is_replaced && !is_decided;
-        if (policies.basic_auth.is_some() || is_replaced) && !has_servers_value {
+        let is_from_auth_server = is_replaced && !is_decided;
+        if (policies.basic_auth.is_some() || is_replaced) && !is_from_auth_server {
             request.headers.remove(AUTHORIZATION);
         }
         refusal

@@ -10,7 +10,7 @@ use http::StatusCode;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::BoxFuture;
 
-use super::balancer::{BackendState, Balancer, Turns, cookie_value};
+use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::metrics::{RouteLabels, RouteMetrics};
 use super::rate_limit::RateLimiter;
 use crate::config::{DedicatedGateway, ProxyConfig, ProxySettings};
@@ -32,7 +32,7 @@ pub(super) struct ActiveRoute {
     pub route: Route,
     pub balancer: Balancer,
     /// For each mirror, the counter that selects its share of the requests, and its backend.
-    pub mirrors: Vec<(Turns, BackendState)>,
+    pub mirrors: Vec<(RoundRobinCounter, BackendState)>,
     pub auth_server: Option<AuthServerState>,
     pub validator: Option<Arc<ClientValidator>>,
     pub limiter: Option<Arc<RateLimiter>>,
@@ -60,8 +60,8 @@ pub(super) enum AuthAddresses {
 
 struct ActivePassthrough {
     route: PassthroughRoute,
-    turns: Turns,
-    backend_turns: Vec<Turns>,
+    counter: RoundRobinCounter,
+    backend_counters: Vec<RoundRobinCounter>,
 }
 
 pub(crate) struct ActiveConfig {
@@ -124,16 +124,16 @@ impl RouteSet {
         if let Some(it) = candidates.next().filter(outranks_routes) {
             let addresses = &it.route.local_addresses;
             let is_served = addresses.is_empty() || addresses.contains(&local_address);
-            let index = choose_by_weight(&it.route.backends, it.turns.next());
+            let index = choose_by_weight(&it.route.backends, it.counter.next());
             let Some(index) = index.filter(|_| is_served) else {
                 return TlsDecision::Passthrough(Vec::new());
             };
             let endpoints = &it.route.backends[index].endpoints;
             let first =
-                it.backend_turns[index].next().checked_rem(endpoints.len() as u64).unwrap_or(0);
-            let in_turn = endpoints.iter().cycle().skip(first as usize);
+                it.backend_counters[index].next().checked_rem(endpoints.len() as u64).unwrap_or(0);
+            let rotated = endpoints.iter().cycle().skip(first as usize);
             return TlsDecision::Passthrough(
-                in_turn.take(endpoints.len().min(ENDPOINTS_TRIED_MAX)).copied().collect(),
+                rotated.take(endpoints.len().min(ENDPOINTS_TRIED_MAX)).copied().collect(),
             );
         }
         // The Gateway API requires that a name without a listener is refused.
@@ -268,10 +268,15 @@ impl Compiler {
         let (mut passthrough, mut routes) = (HostMap::default(), passthrough);
         routes.sort_by_key(|it| it.created);
         for route in routes {
-            let backend_turns = route.backends.iter().map(|_| Turns::starting_at(seed)).collect();
+            let backend_counters =
+                route.backends.iter().map(|_| RoundRobinCounter::starting_at(seed)).collect();
             passthrough.push(
                 route.host.clone(),
-                ActivePassthrough { route, turns: Turns::starting_at(seed), backend_turns },
+                ActivePassthrough {
+                    route,
+                    counter: RoundRobinCounter::starting_at(seed),
+                    backend_counters,
+                },
             );
         }
         RouteSet { table, passthrough, server }
@@ -288,8 +293,11 @@ impl Compiler {
         {
             *path = canonical.into_owned();
         }
-        let balancer =
-            Balancer { turns: Turns::starting_at(self.seed), backends: Vec::new(), canary: None };
+        let balancer = Balancer {
+            counter: RoundRobinCounter::starting_at(self.seed),
+            backends: Vec::new(),
+            canary: None,
+        };
         let mut active = ActiveRoute {
             route,
             balancer,
@@ -301,7 +309,7 @@ impl Compiler {
         };
         if let Err(error) = self.compile_backends(&mut active, server) {
             let route = &mut active.route;
-            tracing::warn!(route = route.source, error = %ErrorChain(&error), "invalid TLS settings; the route answers 503");
+            tracing::warn!(route = route.source, error = %ErrorChain(&error), "invalid TLS settings; the route returns 503");
             route.fixed_status = Some(StatusCode::SERVICE_UNAVAILABLE);
         }
         active
@@ -327,9 +335,10 @@ impl Compiler {
             active.balancer.canary = Some(self.backend_state(route, &canary.backend)?);
         }
         for mirror in &route.mirrors {
-            active
-                .mirrors
-                .push((Turns::starting_at(self.seed), self.backend_state(route, &mirror.backend)?));
+            active.mirrors.push((
+                RoundRobinCounter::starting_at(self.seed),
+                self.backend_state(route, &mirror.backend)?,
+            ));
         }
         if let Some(auth) = &route.policies.external_auth {
             let backend = self.backend_state(route, &auth_backend(auth))?;
@@ -352,7 +361,7 @@ impl Compiler {
         let pinnable = backend.endpoints.iter().filter(|_| route.policies.affinity.is_some());
         let cookie_values = pinnable.map(|it| cookie_value(&route.source, *it)).collect();
         Ok(BackendState {
-            turns: Turns::starting_at(self.seed),
+            counter: RoundRobinCounter::starting_at(self.seed),
             tls: tls.transpose()?,
             cookie_values,
         })

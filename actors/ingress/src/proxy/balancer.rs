@@ -13,11 +13,11 @@ use crate::tls::BackendConnector;
 
 /// The round-robin counter of one route or backend. With a shared counter, one route's traffic would skew another
 /// route's balancing.
-pub(super) struct Turns(AtomicU64);
+pub(super) struct RoundRobinCounter(AtomicU64);
 
-impl Turns {
-    pub fn starting_at(turn: u64) -> Self {
-        Self(AtomicU64::new(turn))
+impl RoundRobinCounter {
+    pub fn starting_at(sequence: u64) -> Self {
+        Self(AtomicU64::new(sequence))
     }
 
     pub fn next(&self) -> u64 {
@@ -27,7 +27,7 @@ impl Turns {
 
 /// What the proxy keeps for a `Backend`.
 pub(super) struct BackendState {
-    pub turns: Turns,
+    pub counter: RoundRobinCounter,
     pub tls: Option<Arc<BackendConnector>>,
     /// The affinity cookie's value for each endpoint, if the route has affinity.
     pub cookie_values: Vec<String>,
@@ -56,7 +56,7 @@ impl<'a> Destination<'a> {
     pub fn first_endpoint(&self) -> usize {
         self.pinned.unwrap_or_else(|| match self.backend.endpoints.len() as u64 {
             1 => 0,
-            n_endpoints => (self.state.turns.next() % n_endpoints) as usize,
+            n_endpoints => (self.state.counter.next() % n_endpoints) as usize,
         })
     }
 
@@ -77,7 +77,7 @@ impl<'a> Destination<'a> {
 
 /// The state of a route's backends.
 pub(super) struct Balancer {
-    pub turns: Turns,
+    pub counter: RoundRobinCounter,
     pub backends: Vec<BackendState>,
     pub canary: Option<BackendState>,
 }
@@ -93,8 +93,8 @@ impl Balancer {
         };
         // All executors write to the counter, so it is used only if there is a choice.
         let has_choice = route.backends.len() > 1 || self.canary.is_some();
-        let turn = if has_choice { self.turns.next() } else { 0 };
-        let index = choose_by_weight(&route.backends, turn)?;
+        let sequence = if has_choice { self.counter.next() } else { 0 };
+        let index = choose_by_weight(&route.backends, sequence)?;
         let primary = destination(&route.backends[index], &self.backends[index]);
         let canary = route.policies.canary.as_ref().zip(self.canary.as_ref());
         let Some((canary, state)) = canary.filter(|it| !it.0.backend.endpoints.is_empty()) else {
@@ -109,7 +109,7 @@ impl Balancer {
                 _ if primary.pinned.is_some() => false,
                 weight => {
                     alternative.pinned.is_some()
-                        || spread(turn, canary.weight_total.into()) < weight.into()
+                        || spread(sequence, canary.weight_total.into()) < weight.into()
                 }
             });
         Some(if is_canary { alternative } else { primary })

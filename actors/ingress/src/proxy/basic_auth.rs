@@ -19,7 +19,7 @@ use crate::passwords::PasswordHash;
 use crate::route_table::BasicAuth;
 use crate::sync::locked;
 
-const REMEMBERED_MAX: usize = 1024;
+const CACHE_ENTRIES_MAX: usize = 1024;
 /// Maximum requests that wait for their password to be hashed. Further ones get a 429.
 const WAITING_MAX: usize = 256;
 
@@ -63,7 +63,7 @@ impl PasswordVerifier {
             return Ok(false);
         }
         let mut accepted = locked(&self.accepted);
-        if accepted.len() >= REMEMBERED_MAX {
+        if accepted.len() >= CACHE_ENTRIES_MAX {
             accepted.pop_first();
         }
         accepted.insert(key);

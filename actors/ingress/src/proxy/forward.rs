@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::active_config::{ActiveConfig, ActiveRoute};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
-use super::balancer::{BackendState, Destination, Turns};
+use super::balancer::{BackendState, Destination, RoundRobinCounter};
 use super::headers;
 use super::record::RequestRecord;
 use super::request::ProxyRequest;
@@ -133,9 +133,10 @@ impl Forwarder<'_> {
     }
 
     fn send_to_mirrors(&self, head: &OutboundHead, body: &mut RequestBody) {
-        for (mirror, (turns, state)) in self.active.route.mirrors.iter().zip(&self.active.mirrors) {
+        for (mirror, (counter, state)) in self.active.route.mirrors.iter().zip(&self.active.mirrors)
+        {
             let is_selected =
-                spread(turns.next(), mirror.denominator.into()) < mirror.numerator.into();
+                spread(counter.next(), mirror.denominator.into()) < mirror.numerator.into();
             if !is_selected || head.upgrade.is_some() {
                 continue;
             }
@@ -145,8 +146,8 @@ impl Forwarder<'_> {
                 (self.upstreams.clone(), mirror.backend.clone(), Box::new(head.clone()));
             // The task outlives this configuration, so it gets its own state, which starts at the mirror's round-robin
             // position.
-            let turns = Turns::starting_at(state.turns.next());
-            let state = BackendState { turns, tls: state.tls.clone(), cookie_values: Vec::new() };
+            let counter = RoundRobinCounter::starting_at(state.counter.next());
+            let state = BackendState { counter, tls: state.tls.clone(), cookie_values: Vec::new() };
             self.upstreams.env.spawn(self.upstreams.executor, async move {
                 let attempts = Attempts::limited(
                     &upstreams,

@@ -52,10 +52,10 @@ fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 
 /// Removes `Connection` and the headers that it names.
 fn remove_connection(headers: &mut HeaderMap) {
-    let is_usual =
+    let is_keep_alive_or_close =
         |it: &[u8]| it.eq_ignore_ascii_case(b"keep-alive") || it.eq_ignore_ascii_case(b"close");
-    if !headers.get_all(CONNECTION).iter().all(|it| is_usual(it.as_bytes())) {
-        let named = connection_options(headers).filter(|it| !is_usual(it.as_bytes()));
+    if !headers.get_all(CONNECTION).iter().all(|it| is_keep_alive_or_close(it.as_bytes())) {
+        let named = connection_options(headers).filter(|it| !is_keep_alive_or_close(it.as_bytes()));
         let named: Vec<HeaderName> = named.filter_map(|it| it.parse().ok()).collect();
         for name in named {
             headers.remove(name);

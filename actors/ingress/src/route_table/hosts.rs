@@ -48,9 +48,9 @@ impl<T> HostMap<T> {
                 applies.then_some((host.len() - dot, group, index == 0))
             })
         };
-        let (specificity, group, takes_all) =
+        let (specificity, group, includes_single_label) =
             exact.or_else(wildcard).unwrap_or((0, &self.any, true));
-        let entries = group.iter().filter(move |it| takes_all || !it.is_single_label);
+        let entries = group.iter().filter(move |it| includes_single_label || !it.is_single_label);
         (specificity, entries.map(|it| &it.item))
     }
 

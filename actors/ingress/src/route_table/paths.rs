@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings_of_one_path_have_one_form() {
+    fn equivalent_paths_have_one_canonical_form() {
         for (path, expected) in [
             ("/a/b.c", Some("/a/b.c")),
             ("/%61dmin", Some("/admin")),

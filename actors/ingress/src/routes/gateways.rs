@@ -17,7 +17,7 @@ use crate::gateway_api::{self, ApiObject, GatewayInputs};
 /// Returns the GatewayClasses of this controller.
 pub(super) fn classes(objects: &RoutingObjects) -> Vec<&Value> {
     let is_ours = |it: &&Value| json::text(it, "/spec/controllerName") == CONTROLLER;
-    objects.undeleted("gatewayclasses").filter(is_ours).collect()
+    objects.non_terminating("gatewayclasses").filter(is_ours).collect()
 }
 
 /// Returns the Gateways of these classes.
@@ -26,7 +26,7 @@ pub(super) fn managed<'a>(objects: &'a RoutingObjects, classes: &[&Value]) -> Ve
         let class = json::text(it, "/spec/gatewayClassName");
         classes.iter().any(|it| name(it) == class)
     };
-    objects.undeleted("gateways").filter(is_ours).collect()
+    objects.non_terminating("gateways").filter(is_ours).collect()
 }
 
 /// Adds the listeners that are served at the same addresses as the Ingresses. `namespaces` are the namespaces of those
@@ -103,5 +103,5 @@ fn api_objects<'a>(objects: &'a RoutingObjects, resource: &str) -> Vec<ApiObject
         let key = key_of(GATEWAY_GROUP, resource, value)?;
         Some(ApiObject { key, value, created: creation_time(value) })
     };
-    objects.undeleted(resource).filter_map(object).collect()
+    objects.non_terminating(resource).filter_map(object).collect()
 }

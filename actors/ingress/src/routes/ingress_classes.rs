@@ -40,7 +40,7 @@ pub(super) fn explain_unmanaged(
         return (EventSeverity::Trace, "OtherController", message.to_owned());
     }
     let Some(class) = class_of(ingress) else {
-        let message = "no controller has taken the Ingress: it has no class, and kactor is not the default IngressClass; \
+        let message = "no controller serves the Ingress: it has no class, and kactor is not the default IngressClass; \
                        set spec.ingressClassName to kactor";
         return (EventSeverity::Warning, "NoClass", message.to_owned());
     };
@@ -52,13 +52,14 @@ pub(super) fn explain_unmanaged(
         Some(it) => {
             let controller = json::text(it, "/spec/controller");
             let message = format!(
-                "no controller has taken the Ingress yet: its class belongs to {controller}; if that is not running, {advice}"
+                "no controller serves the Ingress yet: its class belongs to {controller}; if that is not \
+                 running, {advice}"
             );
             (EventSeverity::Trace, "OtherController", message)
         }
         None => {
             let message = format!(
-                "no controller has taken the Ingress: there is no IngressClass {class:?}; {advice}, or create that \
+                "no controller serves the Ingress: there is no IngressClass {class:?}; {advice}, or create that \
                  IngressClass with the controller {CONTROLLER}"
             );
             (EventSeverity::Warning, "NoClass", message)

@@ -223,8 +223,8 @@ impl HostClaims {
             .or_insert_with(|| (ingress.clone(), rules.clone()));
         if used.as_ref().zip(rules.as_ref()).is_some_and(|(used, rules)| used.0 != rules.0) {
             let message = format!(
-                "the older {} validates the client certificates of {host} differently, so this Ingress answers 421; give \
-                 both the same auth-tls annotations",
+                "the older {} validates the client certificates of {host} differently, so this Ingress returns \
+                 421; give both the same auth-tls annotations",
                 describe(owner)
             );
             self.warn(ingress, "ClientValidationConflict", message);
@@ -280,7 +280,7 @@ impl HostClaims {
                 route.fixed_status = Some(StatusCode::SERVICE_UNAVAILABLE);
                 if let Some(ingress) = ingress {
                     let message =
-                        format!("some routes of the Ingress answer 503: {limit}; use fewer paths");
+                        format!("some routes of the Ingress return 503: {limit}; use fewer paths");
                     self.warnings.insert((ingress.clone(), "TooLarge", message));
                 }
                 continue;
@@ -303,7 +303,7 @@ impl HostClaims {
             if !matches!(&route.host, HostMatch::Exact(it) if !hosts.contains(it)) {
                 route.fixed_status = Some(StatusCode::SERVICE_UNAVAILABLE);
                 let message = format!(
-                    "the routes for {} answer 503: they would get the requests for an Ingress of this namespace \
+                    "the routes for {} return 503: they would get the requests for an Ingress of this namespace \
                      that restricts access and exceeds a limit; see that Ingress's TooLarge Event",
                     route.host
                 );

@@ -36,7 +36,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     routing.config.settings = settings.proxy;
     routing.config.settings.service_addresses = backends::service_addresses(inputs);
     let (mut primaries, mut canaries) = (Vec::new(), Vec::new());
-    for ingress in inputs.objects.undeleted("ingresses") {
+    for ingress in inputs.objects.non_terminating("ingresses") {
         let Some(key) = key_of("networking.k8s.io", "ingresses", ingress) else { continue };
         if !is_managed(inputs.objects, ingress) {
             let (severity, reason, message) = explain_unmanaged(inputs.objects, ingress);
@@ -77,7 +77,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
 }
 
 pub(super) fn managed(objects: &RoutingObjects) -> impl Iterator<Item = &Value> {
-    objects.undeleted("ingresses").filter(move |it| is_managed(objects, it))
+    objects.non_terminating("ingresses").filter(move |it| is_managed(objects, it))
 }
 
 fn source(ingress: &Key) -> String {
@@ -115,7 +115,7 @@ impl References for IngressBuilder<'_> {
         self.resolve(
             (namespace, name),
             BackendPort::Number(port.into()),
-            "the auth-url fails, so requests get 500",
+            "the auth-url is unreachable, so requests get 500",
         )
     }
 }
@@ -147,12 +147,12 @@ impl IngressBuilder<'_> {
             let finding = self.check_host_ownership(&options, claims);
             options.findings.extend(finding);
         }
-        self.report_findings(&options.findings, "the Ingress is not served and answers 503");
+        self.report_findings(&options.findings, "the Ingress is not served and returns 503");
         let exceeded = route_cost(self.ingress, &options).check().err();
         if let Some(limit) = &exceeded {
             self.warn(
                 "TooLarge",
-                format!("the Ingress is not served and answers 503: {limit}; split it"),
+                format!("the Ingress is not served and returns 503: {limit}; split it"),
             );
             // Without these options, the routes' size is proportional to the size of the Ingress.
             options.aliases.clear();
@@ -209,23 +209,26 @@ impl IngressBuilder<'_> {
                     validation.map(|it| (it, options.template.policies.client_subject.clone()));
                 claims.claim_client_rules(self.key, host, &rules);
             }
-            let twin =
+            let www_alias =
                 host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
             if options.redirects_www
                 && !host.starts_with('*')
-                && !all_hosts.contains(&twin)
-                && claims.admit_host(self.key, bare.created, &twin)
+                && !all_hosts.contains(&www_alias)
+                && claims.admit_host(self.key, bare.created, &www_alias)
             {
                 let redirect = Redirect {
                     host: Some(host.clone()),
                     code: StatusCode::PERMANENT_REDIRECT,
                     ..Redirect::default()
                 };
-                let route =
-                    Route { host: parse_host(&twin), redirect: Some(redirect), ..bare.clone() };
+                let route = Route {
+                    host: parse_host(&www_alias),
+                    redirect: Some(redirect),
+                    ..bare.clone()
+                };
                 self.routing.routes.extend(Entrypoint::ALL.map(|it| (it, route.clone())));
-                claims.claim_host(self.key, &twin);
-                hosts.insert(twin);
+                claims.claim_host(self.key, &www_alias);
+                hosts.insert(www_alias);
             }
         }
         self.add_certificates(&hosts, claims);
@@ -302,7 +305,7 @@ impl IngressBuilder<'_> {
                 else {
                     continue;
                 };
-                for finding in uninherited(annotations, inherited) {
+                for finding in canary_conflicts(annotations, inherited) {
                     if !findings.contains(&finding) {
                         findings.push(finding);
                     }
@@ -594,7 +597,7 @@ fn lists_exactly(ingress: &Value, host: &str) -> bool {
 }
 
 /// Returns a problem for each annotation of a canary that differs from the one that it inherits.
-fn uninherited<'a>(
+fn canary_conflicts<'a>(
     canary: &'a Annotations,
     inherited: &'a Annotations,
 ) -> impl Iterator<Item = AnnotationProblem> + 'a {

@@ -10,7 +10,7 @@ const WRONG_LOGIN: &str = "authorization: Basic YWRhOnRlc3Qy";
 const BASIC: [(&str, &str); 2] = [("auth-type", "basic"), ("auth-secret", "users")];
 
 #[test]
-fn unusable_restrictions_stop_the_ingress_and_name_the_annotation() {
+fn invalid_access_annotation_fails_closed_and_is_reported() {
     run(|env| async move {
         let backend = MockBackend::start(&env, "ledger").await;
         let cases: &[&[(&str, &str)]] = &[
@@ -67,7 +67,7 @@ fn unusable_restrictions_stop_the_ingress_and_name_the_annotation() {
 }
 
 #[test]
-fn passwords_source_lists_and_rate_limits_hold() {
+fn enforces_basic_auth_source_ranges_and_rate_limits() {
     run(|env| async move {
         let mut cluster = Cluster::default();
         cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
@@ -172,7 +172,7 @@ fn auth_server(request: &Message) -> Option<String> {
 }
 
 #[test]
-fn auth_url_decides_and_its_failure_admits_nobody() {
+fn external_auth_is_enforced_and_fails_closed() {
     run(|env| async move {
         let server = MockBackend::start_with(&env, "auth", None, auth_server).await;
         let mut cluster = Cluster::default();
@@ -207,10 +207,13 @@ fn auth_url_decides_and_its_failure_admits_nobody() {
         assert!(response.has_line("x-user: ada") && response.has_line("data"), "{response:?}");
         assert!(!response.body.contains("root") && !response.body.contains("x-other"));
         assert_eq!(response.header("set-cookie"), Some("session=new"));
-        let asked = server.take_requests().remove(0);
-        assert_eq!((asked.first_line.as_str(), asked.body.as_str()), ("GET /check HTTP/1.1", ""));
-        assert_eq!(asked.header("x-original-url"), Some("http://a.test/x?y=1"));
-        assert_eq!(asked.header("x-original-method"), Some("POST"));
+        let auth_request = server.take_requests().remove(0);
+        assert_eq!(
+            (auth_request.first_line.as_str(), auth_request.body.as_str()),
+            ("GET /check HTTP/1.1", "")
+        );
+        assert_eq!(auth_request.header("x-original-url"), Some("http://a.test/x?y=1"));
+        assert_eq!(auth_request.header("x-original-method"), Some("POST"));
 
         let forged =
             ["cookie: session=anonymous", "x-user: root", "x_user: root", "authorization: root"];

@@ -23,7 +23,7 @@ async fn count_backends(
 }
 
 #[test]
-fn each_route_takes_turns_among_its_own_endpoints() {
+fn round_robin_is_independent_per_route() {
     run(|env| async move {
         let mut cluster = Cluster::default();
         for (name, pods) in
@@ -54,7 +54,7 @@ fn each_route_takes_turns_among_its_own_endpoints() {
 }
 
 #[test]
-fn only_idempotent_requests_are_repeated_when_a_kept_connection_closes() {
+fn only_idempotent_requests_are_retried_when_a_pooled_connection_closes() {
     run(|env| async move {
         let mut cluster = Cluster::default();
         cluster.service("brief", &[MockBackend::start(&env, "brief").await.port]);
@@ -81,7 +81,7 @@ fn only_idempotent_requests_are_repeated_when_a_kept_connection_closes() {
 }
 
 #[test]
-fn backends_learn_the_client_only_from_trusted_peers() {
+fn forwarded_client_address_is_accepted_only_from_trusted_proxies() {
     run(|env| async move {
         let mut cluster = Cluster::default();
         cluster.service("web", &[MockBackend::start(&env, "web").await.port]);

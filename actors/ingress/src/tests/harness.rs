@@ -104,7 +104,7 @@ impl Cluster {
     }
 
     pub fn build(&self) -> Routing {
-        let mut objects = RoutingObjects::adopting(self.adopted_classes.clone());
+        let mut objects = RoutingObjects::with_adopted_classes(self.adopted_classes.clone());
         let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
         let class = json!({"metadata": {"name": "kactor", "annotations": annotations}, "spec": {"controller": CONTROLLER}});
         objects.put("ingressclasses", vec![class]);

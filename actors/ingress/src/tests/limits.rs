@@ -107,7 +107,7 @@ fn slow_backends_time_out() {
             let response = Message::read_response(&mut client, false).await;
             assert!(
                 response.as_ref().map_or(true, |it| it.status() == 504),
-                "a cut response looks complete: {response:?}"
+                "a truncated response looks complete: {response:?}"
             );
         }
     });

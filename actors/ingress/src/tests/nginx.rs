@@ -85,7 +85,7 @@ async fn start_nginx(
 }
 
 #[test]
-fn backends_and_clients_see_the_same_as_through_nginx() {
+fn requests_and_responses_match_nginx() {
     if !has_program("nginx") || !has_program("curl") {
         return;
     }

@@ -68,7 +68,7 @@ fn the_oldest_ingress_owns_a_hosts_certificate_and_paths() {
 }
 
 #[test]
-fn events_give_the_true_reason_for_a_missing_backend() {
+fn events_explain_why_a_backend_is_missing() {
     let mut cluster = Cluster::default();
     cluster.service("printer", &[]);
     cluster.service("web", &[8080]);

@@ -114,7 +114,7 @@ proptest! {
                     let taken = mailbox.next(std::task::Waker::noop());
                     let taken = taken.map(|it| match it {
                         MailboxItem::Message(envelope) => message_value(envelope),
-                        MailboxItem::Control(_) => unreachable!("the test sends none"),
+                        MailboxItem::Control(_) => unreachable!("the test sends no control messages"),
                     });
                     prop_assert_eq!(taken, model.pop_front().map(|it| it.1));
                     continue;

@@ -359,7 +359,7 @@ fn collect_config(claim: &ResourceClaim, chosen: &[DeviceAssignment<'_>]) -> Vec
 fn build_node_selector(chosen: &[DeviceAssignment<'_>], node: &str) -> Option<Value> {
     let mut expressions: Vec<Value> = Vec::new();
     for it in chosen {
-        if *it.device.reach == DeviceAvailability::Everywhere {
+        if *it.device.availability() == DeviceAvailability::Everywhere {
             continue;
         }
         // A device may have its own node selector.

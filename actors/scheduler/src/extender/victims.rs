@@ -27,7 +27,7 @@ impl Extender {
         };
         let node_entry = |it: &PreemptionCandidate| {
             let pods: Vec<Value> = it.victims.iter().filter_map(victim).collect();
-            (it.node.to_string(), json!({"Pods": pods, "NumPDBViolations": it.n_budgets_broken}))
+            (it.node.to_string(), json!({"Pods": pods, "NumPDBViolations": it.n_pdb_violations()}))
         };
         let candidates = Value::Object(candidates.iter().map(node_entry).collect());
         match self.is_node_cache_capable() {
@@ -120,7 +120,7 @@ mod tests {
         ]);
         let describe = |it: &PreemptionCandidate| {
             let names: Vec<&str> = it.victims.iter().map(|it| it.0.name()).collect();
-            format!("{}: {} ({})", it.node, names.join(" "), it.n_budgets_broken)
+            format!("{}: {} ({})", it.node, names.join(" "), it.n_pdb_violations())
         };
         let empty = json!({"a": null, "b": {"Pods": [{"UID": "z"}]}});
         for (is_ignorable, entry, expected) in [

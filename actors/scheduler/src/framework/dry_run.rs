@@ -41,11 +41,15 @@ impl PreemptionContext<'_> {
         &self,
         node: usize,
         victims: &[Key],
-        n_budgets_broken: usize,
+        n_pdb_violations: usize,
     ) -> PreemptionCandidate {
         let uid_of = |key: &Key| Some((key.clone(), self.view.pods().get(key)?.meta.uid.clone()));
         let victims = victims.iter().filter_map(uid_of).collect();
-        PreemptionCandidate { node: self.nodes.name(node).clone(), victims, n_budgets_broken }
+        PreemptionCandidate {
+            node: self.nodes.name(node).clone(),
+            victims,
+            n_budgets_broken: n_pdb_violations,
+        }
     }
 }
 

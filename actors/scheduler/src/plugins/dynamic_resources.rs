@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use crate::devices::allocator::{ClaimAllocation, DeviceAllocator};
 use crate::fit_error::{FitError, NodeRejection};
 use crate::framework::{
-    Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindPatch, PreBindStatus,
-    PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
+    Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindFailed, PreBindPatch,
+    PreBindPending, PreBindStatus, PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
 };
 use crate::node_cache::NodeInfoCache;
 
@@ -159,16 +159,17 @@ impl Filter for DynamicResources {
 }
 
 impl PreBind for DynamicResources {
+    /// Runs PreBind: allocates the pod's ResourceClaims and reserves them for it.
     fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
         if pod.spec.device_claims.is_empty() {
             return PreBindStatus::Ready;
         }
-        let Ok(claims) = collect_claims(pod, nodes) else { return PreBindStatus::Never };
+        let Ok(claims) = collect_claims(pod, nodes) else { return PreBindFailed };
         let allocator =
             DeviceAllocator::for_claims(claims.unallocated.clone(), &nodes.storage.devices);
         let allocations =
             allocator.and_then(|allocator| allocate_on_node(&claims, &allocator, nodes, node));
-        let Ok(allocations) = allocations else { return PreBindStatus::Never };
+        let Ok(allocations) = allocations else { return PreBindFailed };
         let mut patches = Vec::new();
         for (claim, allocation) in claims.unallocated.iter().zip(allocations) {
             if !claim.meta.has_finalizer(CLAIM_FINALIZER) {
@@ -176,6 +177,7 @@ impl PreBind for DynamicResources {
             }
             let status = json!({"allocation": allocation.allocation, "reservedFor": reserved_for_with(claim, pod)});
             patches.push(PreBindPatch {
+                // The devices that the patch allocates.
                 takes: allocation.devices,
                 ..status_patch(&claim.meta, &status)
             });
@@ -186,7 +188,7 @@ impl PreBind for DynamicResources {
                 &json!({"reservedFor": reserved_for_with(claim, pod)}),
             ));
         }
-        if patches.is_empty() { PreBindStatus::Ready } else { PreBindStatus::Waits(patches) }
+        if patches.is_empty() { PreBindStatus::Ready } else { PreBindPending(patches) }
     }
 }
 
@@ -261,7 +263,7 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
         let allocated_on =
             |node: &str| match DynamicResources.before(&pod, &nodes, nodes.index_of(node).unwrap())
             {
-                PreBindStatus::Waits(changes) => {
+                PreBindPending(changes) => {
                     let names = changes
                         .iter()
                         .flat_map(|it| it.allocated_devices())
@@ -370,7 +372,7 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
         let mut fixture = cluster_with_claim(&gpu_request(""), "");
         let (nodes, pod) = (build_node_cache(&fixture), pending_pod(&fixture));
         let a = nodes.index_of("a").unwrap();
-        let PreBindStatus::Waits(changes) = DynamicResources.before(&pod, &nodes, a) else {
+        let PreBindPending(changes) = DynamicResources.before(&pod, &nodes, a) else {
             panic!("expected patches that allocate the devices")
         };
         let [finalizer_patch, allocation_patch] = &changes[..] else { panic!("{changes:?}") };
@@ -391,7 +393,7 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
         let nodes = build_node_cache(&fixture);
         assert_eq!(DynamicResources.before(&pod, &nodes, a), PreBindStatus::Ready);
         let b = nodes.index_of("b").unwrap();
-        assert_eq!(DynamicResources.before(&pod, &nodes, b), PreBindStatus::Never);
+        assert_eq!(DynamicResources.before(&pod, &nodes, b), PreBindFailed);
     }
 
     #[test]

@@ -127,6 +127,7 @@ impl PostFilter for DefaultPreemption {
         CandidateFound { node: best.node, victims: best.keys() }
     }
 
+    /// Finds the preemption candidates.
     fn rooms(
         &self,
         context: &mut PreemptionContext<'_>,
@@ -143,7 +144,7 @@ impl PostFilter for DefaultPreemption {
             let pods = candidate.victims.iter().filter_map(|it| cache.pods().get(&it.0));
             let victims: Vec<Victim> =
                 pods.map(|it| to_victim(&to_placed_pod(it), cache)).collect();
-            preemption_cost(&victims, candidate.n_budgets_broken)
+            preemption_cost(&victims, candidate.n_pdb_violations())
         });
     }
 }

@@ -133,7 +133,7 @@ impl Plugin for PodTopologySpread {
     /// Applies the configured default constraints to a pod that has none.
     fn complete(&self, pod: &mut PendingPod) {
         let Some(defaults) = &self.defaults else { return };
-        let selectors = std::mem::take(&mut pod.kin);
+        let selectors = pod.take_default_spread_selectors();
         if !pod.spec.spread.is_empty() || selectors.is_empty() || defaults.is_empty() {
             return;
         }

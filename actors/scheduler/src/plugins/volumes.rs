@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use crate::arguments::{self, ConfigFieldError};
 use crate::framework::{
-    Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindPatch, PreBindStatus,
-    PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
+    Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindFailed, PreBindPatch,
+    PreBindPending, PreBindStatus, PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
 };
 use crate::node_cache::NodeInfoCache;
 
@@ -347,9 +347,10 @@ impl PreBind for VolumeBinding {
         Duration::from_secs(self.bind_timeout_seconds.into())
     }
 
+    /// Runs PreBind: binds or provisions the pod's volumes.
     fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
-        let Ok(claims) = collect_claims(pod, nodes) else { return PreBindStatus::Never };
-        let Ok(bindings) = find_bindings(&claims, nodes, node) else { return PreBindStatus::Never };
+        let Ok(claims) = collect_claims(pod, nodes) else { return PreBindFailed };
+        let Ok(bindings) = find_bindings(&claims, nodes, node) else { return PreBindFailed };
         if bindings.is_empty() {
             return PreBindStatus::Ready;
         }
@@ -362,7 +363,7 @@ impl PreBind for VolumeBinding {
                 Some(PreBindPatch::new(&claim.meta, patch))
             }
         });
-        PreBindStatus::Waits(changes.collect())
+        PreBindPending(changes.collect())
     }
 }
 
@@ -379,6 +380,7 @@ fn pre_bind_volume(
         "spec": {"claimRef": claim_ref(&claim.meta)},
     });
     Some(PreBindPatch {
+        // The PVC to which the patch binds the volume.
         promises: Some(claim.meta.key.clone()),
         ..PreBindPatch::new(&volume.meta, patch)
     })

@@ -55,7 +55,7 @@ impl Scheduler {
         self.queue.mark_unschedulable(&pending_pod.key, plugins.clone());
         self.evaluation_state.n_reused += self.nodes.n_nodes() as u64;
         let equivalent = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.twins.entry(evaluated_pod.key.clone()).or_default().push(equivalent);
+        step.equivalent_pods_mut().entry(evaluated_pod.key.clone()).or_default().push(equivalent);
         true
     }
 }

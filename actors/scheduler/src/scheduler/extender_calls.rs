@@ -138,7 +138,7 @@ impl Scheduler {
         };
         self.extender_calls.filter_calls.insert(pending_pod.uid.clone(), call);
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.inquiries.push(ExtenderQuery { pod, uid, extenders, nodes });
+        step.extender_queries_mut().push(ExtenderQuery { pod, uid, extenders, nodes });
     }
 
     /// Stores the extenders' result, which the next step acts on.

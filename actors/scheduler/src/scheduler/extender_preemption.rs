@@ -58,7 +58,7 @@ impl Scheduler {
         let call =
             PendingPreemptCall { pod: pod.clone(), fit_error, n_cluster_events, response: None };
         self.extender_calls.preempt_calls.insert(pending_pod.uid.clone(), call);
-        step.room_inquiries.push(PreemptionQuery {
+        step.preemption_queries_mut().push(PreemptionQuery {
             pod,
             uid,
             extenders,

@@ -12,7 +12,9 @@ use kactor_protocol::{Revision, Uid};
 
 use super::{Scheduler, SchedulerStep};
 use crate::fit_error::FitError;
-use crate::framework::{PendingPod, PreBind, PreBindPatch, PreBindStatus, QueueingHint};
+use crate::framework::{
+    PendingPod, PreBind, PreBindFailed, PreBindPatch, PreBindPending, PreBindStatus, QueueingHint,
+};
 use crate::plugins::dynamic_resources::deallocate_blocking_claim;
 
 /// The patches to apply before a pod is bound.
@@ -46,8 +48,8 @@ impl Scheduler {
     ) {
         let patches = match self.run_pre_bind(pending_pod, node) {
             PreBindStatus::Ready => return self.enqueue_binding(&pending_pod.key, node, step),
-            PreBindStatus::Never => return self.forget_and_requeue(&pending_pod.key),
-            PreBindStatus::Waits(patches) => patches,
+            PreBindFailed => return self.forget_and_requeue(&pending_pod.key),
+            PreBindPending(patches) => patches,
         };
         let profile = self.profile_of(&pending_pod.spec.scheduler_name);
         let timeout = profile.and_then(|it| it.pre_binds().map(PreBind::wait_max).max());
@@ -77,17 +79,18 @@ impl Scheduler {
     fn run_pre_bind(&self, pending_pod: &PendingPod, node: &str) -> PreBindStatus {
         let profile = self.profile_of(&pending_pod.spec.scheduler_name);
         let (Some(profile), Some(index)) = (profile, self.nodes.index_of(node)) else {
-            return PreBindStatus::Never;
+            return PreBindFailed;
         };
         let mut patches: Option<Vec<PreBindPatch>> = None;
         for plugin in profile.pre_binds() {
+            // `before` is the plugin API's name for running PreBind.
             match plugin.before(pending_pod, &self.nodes, index) {
                 PreBindStatus::Ready => {}
-                PreBindStatus::Waits(changes) => patches.get_or_insert_default().extend(changes),
-                PreBindStatus::Never => return PreBindStatus::Never,
+                PreBindPending(changes) => patches.get_or_insert_default().extend(changes),
+                PreBindFailed => return PreBindFailed,
             }
         }
-        patches.map_or(PreBindStatus::Ready, PreBindStatus::Waits)
+        patches.map_or(PreBindStatus::Ready, PreBindPending)
     }
 
     fn enqueue_binding(&mut self, pod: &Key, node: &Arc<str>, step: &mut SchedulerStep) {
@@ -116,9 +119,9 @@ impl Scheduler {
                 continue;
             }
             match self.run_pre_bind(&pending_pod, &node) {
-                PreBindStatus::Waits(patches) if patches.is_empty() && !is_timed_out => continue,
+                PreBindPending(patches) if patches.is_empty() && !is_timed_out => continue,
                 PreBindStatus::Ready => self.enqueue_binding(&pod, &node, step),
-                PreBindStatus::Waits(_) | PreBindStatus::Never => self.forget_and_requeue(&pod),
+                PreBindPending(_) | PreBindFailed => self.forget_and_requeue(&pod),
             }
             self.pre_binding.remove(&pod);
         }
@@ -244,7 +247,7 @@ mod tests {
         assert_eq!(request.changes[0].patch["spec"]["claimRef"]["uid"], "uid-pvc-data");
         harness.apply_line("pvc/other class=s size=1Gi mode=ReadWriteOnce");
         harness.apply_line("pod/q claim=other");
-        let outcomes = harness.step().told;
+        let outcomes = std::mem::take(harness.step().outcomes_mut());
         assert_eq!(outcomes.len(), 1, "the volume is assumed for the first PVC: {outcomes:?}");
     }
 

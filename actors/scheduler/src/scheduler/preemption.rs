@@ -63,6 +63,7 @@ impl Scheduler {
         let result = if extenders.is_empty() {
             plugin.preempt(&mut context)
         } else {
+            // `rooms` is the plugin API's name for finding preemption candidates.
             match plugin.rooms(&mut context) {
                 Ok(candidates) => {
                     return self.query_preemption_extenders(

@@ -22,6 +22,7 @@ pub struct CapacityIndex {
 impl CapacityIndex {
     pub fn apply(&mut self, change: &ObjectChange) {
         match &change.before {
+            // `StorageDriver` is a CSIDriver object.
             Some(Object::StorageDriver(it)) => drop(self.drivers.remove(it.meta.name())),
             Some(Object::StorageCapacity(it)) => {
                 let bucket = bucket_of(it);

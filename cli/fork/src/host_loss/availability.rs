@@ -182,9 +182,9 @@ impl<'a> Availability<'a> {
                     }
                     (_, None) => "its only ready pod belongs to this node".to_owned(),
                     _ if ended_at.is_some() => {
-                        causes::of_delay(self.source, lost_pod, self.host, self.detected_at)
+                        causes::explain_delay(self.source, lost_pod, self.host, self.detected_at)
                     }
-                    (Some(store), _) => causes::of_lasting_loss(
+                    (Some(store), _) => causes::explain_missing_replacement(
                         self.source,
                         store,
                         lost_pod,

@@ -21,7 +21,7 @@ pub(super) fn controller(object: &Value) -> Option<&Value> {
 }
 
 /// Explains the time until the pod was replaced. The loss was detected after `detected_at` seconds.
-pub(super) fn of_delay(
+pub(super) fn explain_delay(
     source: &SourceCluster,
     pod: &Value,
     host: &str,
@@ -50,7 +50,7 @@ pub(super) fn of_delay(
 }
 
 /// Explains why the pod had no ready replacement at the end. `unscheduled` is a pod of the same workload.
-pub(super) fn of_lasting_loss(
+pub(super) fn explain_missing_replacement(
     source: &SourceCluster,
     store: &Store,
     pod: &Value,

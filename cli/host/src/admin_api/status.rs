@@ -166,7 +166,8 @@ pub struct MemberStatus {
     pub joined_at: String,
     pub started_at: String,
     pub leaving: bool,
-    pub certificate_until: Option<String>,
+    #[serde(rename = "certificateUntil")]
+    pub certificate_not_after: Option<String>,
     pub certificate_seconds_left: Option<u64>,
     /// Replication lag in log entries. Only the leader knows this and the next field.
     pub lag: Option<u64>,

@@ -235,7 +235,7 @@ pub(super) fn problem(store: &Store, pki: &SharedPki) -> Option<String> {
             "the rotation of the CA is unfinished; unless it is running, run `kactor rotate ca` again"
         }
         _ if is_behind => {
-            "this host does not use the cluster's current CA; if that lasts, stop kactor and copy \
+            "this host does not use the cluster's current CA; if this persists, stop kactor and copy \
              pki/ca-rotation.json from another control host or restore a snapshot"
         }
         CaPhase::Switched { .. } => {

@@ -82,7 +82,7 @@ impl HostsSnapshot<'_> {
             joined_at: record.joined_at.rfc3339(),
             started_at: record.started_at.rfc3339(),
             leaving: record.leaving,
-            certificate_until: self.certificates.not_after.get(host).map(|it| it.rfc3339()),
+            certificate_not_after: self.certificates.not_after.get(host).map(|it| it.rfc3339()),
             certificate_seconds_left: self.certificates.time_left(host).map(|it| it.as_secs()),
             lag: progress.map(|it| self.members.last_index.saturating_sub(it.matched_index)),
             last_response_age_ms: progress

@@ -158,7 +158,7 @@ impl JoinHandler {
         let token =
             split_credential(&request.token).map_err(|it| Status::bad_request(it.to_string()));
         let (id, secret) = token?;
-        let applicant = JoiningHost {
+        let joining_host = JoiningHost {
             host: request.node.clone(),
             key_hash: KeyHash(host_csr.key_hash()),
             secret_hash: KeyHash::of(secret.as_bytes()),
@@ -171,7 +171,7 @@ impl JoinHandler {
         };
         let voters: BTreeSet<ReplicaId> =
             self.members.state().voters.into_iter().flatten().collect();
-        let joined = self.records.join(&applicant, id, &voters, deadline).await;
+        let joined = self.records.join(&joining_host, id, &voters, deadline).await;
         let record = joined.map_err(to_status)?;
         let control = match record.replica {
             Some(replica) => Some(ControlCredentials { replica, keys: self.read_cluster_keys()? }),

@@ -85,7 +85,7 @@ pub fn has_exited(pid: Pid) -> bool {
 }
 
 /// Kills the processes other than this one, and waits until they have exited.
-pub fn kill_others(paths: &DataplanePaths) -> anyhow::Result<()> {
+pub fn kill_other_processes(paths: &DataplanePaths) -> anyhow::Result<()> {
     let mut waited = Duration::ZERO;
     while let Some(&pid) = running(paths).first() {
         match kill(pid, Signal::SIGKILL) {

@@ -148,10 +148,10 @@ impl DataplaneProcess {
             reason = self.maintain() => reason,
             never = self.serve_control(listener) => match never {},
             never = self.trim_heaps() => match never {},
-            never = self.keep_saved(StateFile::Zone) => match never {},
-            never = self.keep_saved(StateFile::Ingress) => match never {},
+            never = self.run_save_loop(StateFile::Zone) => match never {},
+            never = self.run_save_loop(StateFile::Ingress) => match never {},
         };
-        standby.dismiss();
+        standby.request_exit();
         tracing::info!(?reason, "the dataplane is stopping");
         match reason {
             DataplaneExit::Replaced => tokio::select! {
@@ -223,7 +223,7 @@ impl DataplaneProcess {
             Ok(it) => it,
             Err(error) => {
                 tracing::warn!(%error, "the running dataplane process did not hand over its sockets; killing it");
-                return pid_files::kill_others(&self.paths).map(|()| None);
+                return pid_files::kill_other_processes(&self.paths).map(|()| None);
             }
         };
         // Sockets whose state cannot be read stay open, so that clients wait until `kactor up` has sent the state.
@@ -389,7 +389,7 @@ impl DataplaneProcess {
         })
     }
 
-    async fn keep_saved(&self, file: StateFile) -> Infallible {
+    async fn run_save_loop(&self, file: StateFile) -> Infallible {
         let mut has_failed = false;
         loop {
             self.unsaved(file).added.notified().await;

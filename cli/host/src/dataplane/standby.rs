@@ -22,7 +22,7 @@ pub struct Standby(PipeWriter);
 
 impl Standby {
     /// Makes the standby exit, because this process is about to shut down normally.
-    pub fn dismiss(mut self) {
+    pub fn request_exit(mut self) {
         let _ = self.0.write_all(b"."); // This fails only if the standby was killed.
     }
 }
@@ -43,7 +43,7 @@ pub fn start(dir: &DataDir, paths: &DataplanePaths) -> anyhow::Result<Option<Sta
             ForkResult::Child => drop(writer),
         }
         let _ = nix::sys::prctl::set_name(c"kactor-standby");
-        if !wait_for_death(reader, dir, paths, parent) {
+        if !wait_for_parent_crash(reader, dir, paths, parent) {
             // The kernel releases the lock when the process has exited.
             std::mem::forget(lock);
             return Ok(None);
@@ -53,10 +53,15 @@ pub fn start(dir: &DataDir, paths: &DataplanePaths) -> anyhow::Result<Option<Sta
 }
 
 /// Returns whether the process died and nothing has replaced it. A replacement removes the dead process's PID file.
-fn wait_for_death(mut pipe: PipeReader, dir: &DataDir, paths: &DataplanePaths, pid: u32) -> bool {
+fn wait_for_parent_crash(
+    mut pipe: PipeReader,
+    dir: &DataDir,
+    paths: &DataplanePaths,
+    pid: u32,
+) -> bool {
     let is_needed = || paths.standby_lock().exists() && paths.pid_file(pid).exists();
-    let is_dismissed = pipe.read_exact(&mut [0]).is_ok();
-    if is_dismissed || !is_needed() {
+    let is_exit_requested = pipe.read_exact(&mut [0]).is_ok();
+    if is_exit_requested || !is_needed() {
         return false;
     }
     std::thread::sleep(TAKEOVER_DELAY);

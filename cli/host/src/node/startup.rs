@@ -217,25 +217,25 @@ pub fn start_node(
         eviction_memory_bytes: Some(eviction_memory_bytes),
         ..machine_info
     });
-    let mut agent_host = dependencies.agent_dependencies(
+    let mut agent_deps = dependencies.agent_dependencies(
         system.env(),
         session.clone(),
         node_config(context, &machine_info),
     );
-    agent_host.addresses = HostAddresses::new(machine_info.addresses.clone(), move || {
+    agent_deps.addresses = HostAddresses::new(machine_info.addresses.clone(), move || {
         add_ip_families(host_facts::current_addresses(listen))
     });
     let stats: Arc<dyn HostStatsProvider> = Arc::new(ProcfsStats::new(dir));
-    agent_host.stats_provider = (!dependencies.driver.is_ephemeral()).then_some(stats); // Simulated pods use no resources.
-    agent_host.kubelet_config = config.kubelet_config.clone();
+    agent_deps.stats_provider = (!dependencies.driver.is_ephemeral()).then_some(stats); // Simulated pods use no resources.
+    agent_deps.kubelet_config = config.kubelet_config.clone();
     if !dependencies.driver.is_ephemeral() {
-        agent_host.node_credentials =
+        agent_deps.node_credentials =
             Some(config.images.node_credentials(system.env(), &config.kubelet_dir)?);
         let node_id = data_dir_id(&config.dir);
         let reserved = config.kubelet_config.node.system_reserved.memory_bytes;
         let memory_bytes = machine_info.memory_bytes.saturating_sub(reserved);
         let unreserved = MachineInfo { memory_bytes, ..(*machine_info).clone() };
-        agent_host.qos_cgroups = QosCgroups::detect(&node_id, &unreserved).map(Arc::new);
+        agent_deps.qos_cgroups = QosCgroups::detect(&node_id, &unreserved).map(Arc::new);
         if let Err(error) =
             host_logs::mount_logs(&config.dir, config.kubelet_config.host_log_dir.as_deref())
         {
@@ -245,19 +245,19 @@ pub fn start_node(
         }
     }
     let manifest_dir = config.static_pod_dir.clone();
-    agent_host.static_pod_source =
+    agent_deps.static_pod_source =
         manifest_dir.map(|it| -> Arc<dyn StaticPodSource> { Arc::new(ManifestDir(it)) });
     let name = actor_name(AGENT, context.actor_suffix().as_deref());
     let kubelet = kubelet::new_kubelet(
         (system, &name),
         &config.dir,
-        &agent_host,
+        &agent_deps,
         &dependencies.dialer,
         kubelet,
     );
     let setup = NodeSetup {
         name_suffix: context.actor_suffix(),
-        deps: agent_host,
+        deps: agent_deps,
         machine_info,
         network: dependencies.network,
         dialer: dependencies.dialer,

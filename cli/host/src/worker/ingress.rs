@@ -101,7 +101,7 @@ impl IngressPoller {
             namespace: None,
             name: None,
         };
-        let body = serde_json::to_vec(&poll).expect("a poll has no maps").into();
+        let body = serde_json::to_vec(&poll).expect("a poll request serializes to JSON").into();
         CallApi { verb: ApiVerb::Create, target, options: Vec::new(), body }
     }
 

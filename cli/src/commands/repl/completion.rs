@@ -42,7 +42,7 @@ impl LineCompleter {
                 namespace = Some(it).filter(|_| flag.get_id() == "namespace").or(namespace);
             } else if it.starts_with('-') {
                 let flag =
-                    command.get_arguments().find(|arg| spellings(arg).any(|name| name == it));
+                    command.get_arguments().find(|arg| flag_names(arg).any(|name| name == it));
                 open_flag = flag.filter(|it| it.get_action().takes_values());
             } else if let Some(subcommand) = command.find_subcommand(it) {
                 command = if it == "help" { command } else { subcommand };
@@ -73,7 +73,7 @@ impl LineCompleter {
     }
 }
 
-fn spellings(flag: &Arg) -> impl Iterator<Item = String> {
+fn flag_names(flag: &Arg) -> impl Iterator<Item = String> {
     let long = flag.get_long().map(|it| format!("--{it}"));
     long.into_iter().chain(flag.get_short().map(|it| format!("-{it}")))
 }

@@ -126,7 +126,7 @@ mod tests {
         token create, token revoke, ui, undo, up, upgrade";
 
     #[test]
-    fn every_command_is_in_the_repl_or_known_not_to_belong_there() {
+    fn every_command_is_in_the_repl_or_explicitly_excluded() {
         fn hidden(command: &Command, parent: &str) -> Vec<String> {
             let visit = |it: &Command| match format!("{parent}{}", it.get_name()) {
                 path if it.is_hide_set() => vec![path],

@@ -25,7 +25,7 @@ const TIME_LIMIT_DEFAULT: Duration = Duration::from_secs(15 * 60);
 const TIME_LIMIT_MAX: Duration = Duration::from_secs(6 * 3600);
 
 pub fn run(file: &Path, args: &SimRunArgs) -> anyhow::Result<ExitCode> {
-    let time_limit = args.scenario_args.lasts.as_deref().map(parse_duration).transpose();
+    let time_limit = args.scenario_args.min_duration.as_deref().map(parse_duration).transpose();
     let time_limit =
         time_limit.map_err(|it| anyhow!("--lasts: {it}"))?.unwrap_or(TIME_LIMIT_DEFAULT);
     ensure!(time_limit <= TIME_LIMIT_MAX, "--lasts must be at most 6h with --from-snapshot");
@@ -46,8 +46,9 @@ pub fn run(file: &Path, args: &SimRunArgs) -> anyhow::Result<ExitCode> {
     for (index, host) in hosts.iter().enumerate() {
         let mut progress = Progress::new(&env);
         progress.show(&format!("losing {host}, host {} of {}", index + 1, hosts.len()));
-        let loss =
-            simulation.lose(host).with_context(|| format!("failed to simulate losing {host}"))?;
+        let loss = simulation
+            .fail_host(host)
+            .with_context(|| format!("failed to simulate losing {host}"))?;
         drop(progress);
         n_critical += usize::from(loss.outages.iter().any(|it| it.impact == Impact::Down));
         match is_text {

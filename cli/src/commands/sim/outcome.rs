@@ -86,7 +86,7 @@ impl fmt::Display for RunMetrics {
         let n_passed = self.oracles.values().filter(|it| **it).count();
         writeln!(
             f,
-            "  time      {simulated:.1} s simulated in {wall:.2} s ({ratio:.digits$} times as fast)"
+            "  time      {simulated:.1} s simulated in {wall:.2} s ({ratio:.digits$}x real time)"
         )?;
         writeln!(f, "  messages  {} between hosts", self.messages)?;
         writeln!(f, "  faults    {}", self.faults)?;

@@ -87,7 +87,7 @@ impl fmt::Display for SoakSummary<'_> {
         writeln!(f, "runs       {n_runs} in {wall:.0} s ({per_hour:.0} an hour)")?;
         writeln!(
             f,
-            "simulated  {:.1} h, {:.0} times as fast as the clock ({:.0} on each core)",
+            "simulated  {:.1} h, {:.0}x real time ({:.0}x per core)",
             simulated_seconds / 3600.0,
             simulated_seconds / wall,
             simulated_seconds / core
@@ -141,7 +141,7 @@ mod tests {
             output,
             "\
 runs       2 in 10 s (720 an hour)
-simulated  1.0 h, 360 times as fast as the clock (180 on each core)
+simulated  1.0 h, 360x real time (180x per core)
 each core  2000 events and 500 messages a second
 failed     kactor sim run --scenario clocks --seed 2
 1 passed, 1 failed

@@ -68,7 +68,7 @@ const EVENT_FIELDS: &[&str] = &[
 ];
 
 /// The messages of Events and waiting containers with these reasons quote a container's command or its output.
-const QUOTING_REASONS: &[&str] = &[
+const SENSITIVE_REASONS: &[&str] = &[
     "Unhealthy",
     "ProbeWarning",
     "FailedPostStartHook",
@@ -86,7 +86,7 @@ pub(super) fn reduce_object(object: &Value) -> Value {
         // A failed container start and a failed image pull have the same reason, so the message must distinguish them.
         let is_pull = object["message"].as_str().is_some_and(|it| it.starts_with("Failed to pull"));
         redact_message(&mut reduced, |reason| {
-            QUOTING_REASONS.contains(&reason) || (reason == "Failed" && !is_pull)
+            SENSITIVE_REASONS.contains(&reason) || (reason == "Failed" && !is_pull)
         });
     }
     reduced["metadata"] = pick(&object["metadata"], METADATA_FIELDS);
@@ -100,7 +100,9 @@ pub(super) fn reduce_object(object: &Value) -> Value {
             for pointer in ["/state/terminated", "/lastState/terminated", "/state/waiting"] {
                 if let Some(state) = status.pointer_mut(pointer) {
                     let is_output = pointer.ends_with("terminated");
-                    redact_message(state, |reason| is_output || QUOTING_REASONS.contains(&reason));
+                    redact_message(state, |reason| {
+                        is_output || SENSITIVE_REASONS.contains(&reason)
+                    });
                 }
             }
         }
@@ -156,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keeps_diagnosis_and_drops_what_users_and_containers_wrote() {
+    fn keeps_diagnostic_fields_and_drops_user_and_container_data() {
         let container = json!({
             "name": "app", "image": "app:1", "args": ["canary"], "env": [{ "name": "A", "value": "canary" }],
             "livenessProbe": { "httpGet": { "httpHeaders": [{ "name": "A", "value": "canary" }] } },

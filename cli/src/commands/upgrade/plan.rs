@@ -29,7 +29,7 @@ pub(super) fn check_quorum(voters: &[&str], unready: &[&str], host: &str) -> any
     let n_needed = (voters.len() / 2 + 1).min(voters.len().saturating_sub(1));
     ensure!(
         !voters.contains(&host) || voters.iter().filter(is_available).count() >= n_needed,
-        "restarting {host} would lose quorum, because of {}; see `kactor status`",
+        "restarting {host} would lose quorum (not ready: {}); see `kactor status`",
         unready.join(", ")
     );
     Ok(())

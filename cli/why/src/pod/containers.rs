@@ -104,7 +104,7 @@ pub(super) async fn explain_failure(cluster: &Cluster<'_>, pod: &Value) -> Optio
             "" => explain_exit(cluster, &container, exit).await,
             reason => Finding::problem(
                 format!("{this} cannot start ({reason}): {}.", message(waiting)),
-                "Correct what the message names in the pod's spec.",
+                "Fix the reported problem in the pod's spec.",
             ),
         });
     }
@@ -130,7 +130,7 @@ async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> F
     } else {
         "Check the image name and that the node can reach the registry, or use `kactor image import`."
     };
-    Finding::problem(format!("{} cannot get its image {image}: {error}.", container.title()), fix)
+    Finding::problem(format!("{} cannot pull its image {image}: {error}.", container.title()), fix)
 }
 
 async fn explain_exit(
@@ -181,7 +181,7 @@ async fn explain_exit(
     if code == 0 {
         return Finding::problem(
             format!("{this} exits successfully and is restarted each time."),
-            "Run a command that stays in the foreground, or use a Job for work that ends.",
+            "Run a command that stays in the foreground, or use a Job for a task that runs to completion.",
         );
     }
     let detail = json::opt_text(exit, "message").map(|_| format!(": {}", message(exit)));
@@ -214,7 +214,7 @@ pub(super) async fn explain_running(cluster: &Cluster<'_>, pod: &Value) -> Optio
         Some(answer) => Finding::problem(
             format!("{this} is not ready because its {field} ({probe}) fails: {answer}."),
             format!(
-                "Check that the program answers there, or correct the probe; see {}.",
+                "Check that the program responds to the probe, or correct the probe; see {}.",
                 container.logs_command()
             ),
         ),

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
-use crate::object::{some_of, title};
+use crate::object::{join_truncated, title};
 use crate::storage;
 
 /// The most objects of one sort that are read for a pod.
@@ -71,7 +71,9 @@ pub(super) async fn explain_missing_configuration(
                 if let Some(key) = keys.difference(&present).next() {
                     let fix = match present.is_empty() {
                         true => "Add the key.".to_owned(),
-                        false => format!("Add the key, or use one of: {}.", some_of(&present)),
+                        false => {
+                            format!("Add the key, or use one of: {}.", join_truncated(&present))
+                        }
                     };
                     let cause = format!("{kind} {name} has no key {key}, which {this} needs.");
                     return Some(

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::references;
 use crate::cluster::Cluster;
 use crate::finding::Finding;
-use crate::object::{condition, message, some_of, title};
+use crate::object::{condition, join_truncated, message, title};
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
@@ -53,7 +53,7 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let this = title(pod);
     let gates = json::list(pod, "spec.schedulingGates");
     if !gates.is_empty() {
-        let gates = some_of(gates.iter().map(|it| json::text(it, "name")));
+        let gates = join_truncated(gates.iter().map(|it| json::text(it, "name")));
         return Finding::problem(
             format!("{this} is not scheduled while it has the scheduling gate {gates}."),
             "Check the controller that removes the gate, or remove it from spec.schedulingGates.",

@@ -86,7 +86,7 @@ fn names_cause_and_fix() {
             "/gateway.networking.k8s.io/httproutes/default/a",
             "- {kind: HTTPRoute, name: a, status: {parents: [{conditions: [{type: ResolvedRefs, status: 'False', reason: RefNotPermitted, message: no grant}]}]}}".to_owned(),
             "ResolvedRefs=False (RefNotPermitted): no grant",
-            "Correct",
+            "Fix the reported problem",
         ),
         (
             "/autoscaling/horizontalpodautoscalers/default/a",

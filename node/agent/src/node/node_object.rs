@@ -287,7 +287,11 @@ fn conditions(
         ),
     ];
     let network = match &node_state.network_problem {
-        None => (false, "HostNetworkIsUsable".to_owned(), "nothing on the host blocks pods".into()),
+        None => (
+            false,
+            "HostNetworkIsUsable".to_owned(),
+            "nothing on the host blocks pod traffic".into(),
+        ),
         Some(problem) => (true, "PodTrafficBlocked".to_owned(), problem.clone()),
     };
     // Nodes with simulated pods have no network.

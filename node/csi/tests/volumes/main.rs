@@ -1,7 +1,7 @@
 //! Volume tests against a driver that enforces the specification's call order: with several pods, with faults, and
 //! across a restart.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod driver;
 
@@ -256,7 +256,7 @@ fn recovers_after_driver_hang_or_crash() {
         assert_eq!(
             calls,
             ["stage", "publish a", "unpublish b", "unpublish a", "unstage"],
-            "the call that hung may have been made"
+            "the call that hung may have taken effect"
         );
     });
 }

@@ -1,6 +1,6 @@
 //! Tests of device plugins and DRA drivers, with several pods, failures and restarts.
 
-#![allow(clippy::unwrap_used, reason = "a test's failure is a panic")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod plugin;
 mod pod_resources;

@@ -57,7 +57,7 @@ fn create_and_pin(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -> io
     // SAFETY: this process is single-threaded, so the child may run any code.
     let child = unsafe { libc::fork() };
     if child < 0 {
-        return Err(with_context("forking for namespaces")(io::Error::last_os_error()));
+        return Err(with_context("forking to create the namespaces")(io::Error::last_os_error()));
     }
     if child == 0 {
         drop((status_reader, done_writer));

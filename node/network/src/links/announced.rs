@@ -157,7 +157,7 @@ fn add_request(
     let message = request.message_mut();
     message.attributes.push(label(names, family));
     let mut lifetimes = CacheInfo::default();
-    lifetimes.ifa_valid = u32::try_from(LIFETIME.as_secs()).expect("less than a minute");
+    lifetimes.ifa_valid = u32::try_from(LIFETIME.as_secs()).expect("LIFETIME fits in u32");
     // An IPv6 address gets a preferred lifetime of zero. The address may move to another node, so host processes must
     // not use it as their source address.
     lifetimes.ifa_preferred = if family == IpFamily::V4 { lifetimes.ifa_valid } else { 0 };

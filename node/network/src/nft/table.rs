@@ -59,11 +59,16 @@ const ELEMENTS_PER_MESSAGE: usize = 128;
 /// The packet mark bit that requests masquerading, the same as in Kubernetes.
 pub const MASQUERADE_MARK: u32 = 0x4000;
 
+/// Filters packets before NAT.
+const PREROUTING_FILTER_CHAIN: &str = "guard";
+/// Rejects the host's own packets to Services without endpoints.
+const OUTPUT_FILTER_CHAIN: &str = "refuse-own";
 const SERVICE_ADDRESS_MAP: &str = "service-addresses";
 const NODE_PORT_MAP: &str = "service-node-ports";
 const HOST_PORT_MAP: &str = "host-ports";
 const HAIRPIN_PODS_SET: &str = "pods";
 const NO_ENDPOINTS_SET: &str = "refused";
+/// Maps a load balancer address and port to the chain that enforces its `loadBalancerSourceRanges`.
 const SOURCE_RANGES_MAP: &str = "guarded";
 
 pub fn create_table(name: &str, batch: &mut NftBatch) {
@@ -164,18 +169,18 @@ impl TableWriter<'_> {
         self.write_input_rules(rules);
         self.clamp_mss(rules);
         self.write_reject_rules(rules, "forward");
-        self.write_reject_rules(rules, "refuse-own");
+        self.write_reject_rules(rules, OUTPUT_FILTER_CHAIN);
     }
 
     fn write_base_chains(&mut self) {
         self.chain("services", None);
-        self.chain("guard", Some(("filter", 0, -300)));
+        self.chain(PREROUTING_FILTER_CHAIN, Some(("filter", 0, -300)));
         self.chain("prerouting", Some(("nat", 0, -100)));
         self.chain("output", Some(("nat", 3, -100)));
         self.chain("postrouting", Some(("nat", 4, 100)));
         self.chain("input", Some(("filter", 1, -300)));
         self.chain("forward", Some(("filter", 2, 0)));
-        self.chain("refuse-own", Some(("filter", 3, 0)));
+        self.chain(OUTPUT_FILTER_CHAIN, Some(("filter", 3, 0)));
     }
 
     fn chain(&mut self, chain: &str, hook: Option<ChainHook>) {
@@ -259,7 +264,7 @@ impl TableWriter<'_> {
     /// of `route_localnet`, and enforces `loadBalancerSourceRanges`.
     fn write_early_filter_rules(&mut self) {
         for field in [PacketField::Source, PacketField::Destination] {
-            self.rule("guard", |it| {
+            self.rule(PREROUTING_FILTER_CHAIN, |it| {
                 it.meta(MetaKey::InputInterfaceName, REG1).compare(
                     REG1,
                     CompareOp::NotEqual,
@@ -269,7 +274,7 @@ impl TableWriter<'_> {
                 it.verdict(NftVerdict::Drop);
             });
         }
-        self.rule("guard", |it| {
+        self.rule(PREROUTING_FILTER_CHAIN, |it| {
             it.destination_tuple().verdict_map(SOURCE_RANGES_MAP, REG1);
         });
     }

@@ -252,7 +252,7 @@ fn termination_messages_share_pod_limit() {
         compute_status(&pod, &with_container(AttemptState::Terminated(termination), 1), &json!({}));
     let message =
         status["containerStatuses"][0]["state"]["terminated"]["message"].as_str().unwrap();
-    assert_eq!(message.len(), 3071, "a quarter of 12 KiB, less half a character");
+    assert_eq!(message.len(), 3071, "a quarter of 12 KiB, truncated at a character boundary");
     assert!(message.starts_with("first"));
 }
 

@@ -85,7 +85,7 @@ fn list_in_pages(store: &Store, node: &str, revision: Revision) -> Vec<StoredObj
     let (mut items, mut after) = (Vec::new(), None);
     loop {
         let page = store.scan_by_index(PODS, node, after.as_ref(), 2, revision).unwrap();
-        assert!(after.is_none() || !page.items.is_empty(), "the previous page announced more");
+        assert!(after.is_none() || !page.items.is_empty(), "only the first page may be empty");
         items.extend(page.items);
         after = page.resume_after;
         if after.is_none() {

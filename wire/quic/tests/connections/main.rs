@@ -24,7 +24,7 @@ async fn one_dial_lets_both_hosts_ask_at_both_priorities() {
         assert_eq!(b.ask("a", priority, 1, b"you too").await, (FrameKind::Reply, "you too".into()));
     }
     let events = a.handler.wait_until("b is connected", |it| !it.connected.is_empty()).await;
-    assert_eq!(events.connected, [host("b")], "once, not once per priority");
+    assert_eq!(events.connected, [host("b")], "the connection is reported once, not per priority");
     assert!(a.manager.status().iter().all(|it| it.pending == 0 && it.round_trip.is_some()));
 }
 

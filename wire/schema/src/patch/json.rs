@@ -196,7 +196,7 @@ impl Patcher {
         self.steps += steps;
         if self.steps > JSON_PATCH_STEPS_MAX {
             return Err(PatchError::TooLarge(format!(
-                "The operations of a JSON patch may move at most {JSON_PATCH_STEPS_MAX} values together"
+                "The operations of a JSON patch may move at most {JSON_PATCH_STEPS_MAX} values in total"
             )));
         }
         Ok(())

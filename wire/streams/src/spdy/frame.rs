@@ -183,8 +183,8 @@ fn put_control_header(out: &mut BytesMut, kind: u16, flags: u8, len: usize) {
 }
 
 fn put_length(out: &mut BytesMut, flags: u8, len: usize) {
-    let len = u32::try_from(len).expect("frames are cut to FRAME_BYTES_MAX");
-    assert!(len < 1 << 24, "a SPDY frame has a length of 24 bits");
+    let len = u32::try_from(len).expect("frames are limited to FRAME_BYTES_MAX");
+    assert!(len < 1 << 24, "a SPDY frame's length must fit in 24 bits");
     out.put_u32(u32::from(flags) << 24 | len);
 }
 

@@ -63,7 +63,7 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let mut out = Vec::with_capacity(1423);
     for word in DICTIONARY_WORDS.split(' ') {
         let word = word.replace('_', " ");
-        out.put_u32(u32::try_from(word.len()).expect("words are short"));
+        out.put_u32(u32::try_from(word.len()).expect("a dictionary word's length fits in u32"));
         out.put_slice(word.as_bytes());
     }
     out.put_slice(DICTIONARY_TAIL.as_bytes());
@@ -77,7 +77,7 @@ pub(super) struct Compressor {
 impl Compressor {
     pub fn new() -> Self {
         let mut zlib = Compress::new(Compression::default(), true);
-        zlib.set_dictionary(&DICTIONARY).expect("a fresh zlib stream takes a dictionary");
+        zlib.set_dictionary(&DICTIONARY).expect("a new zlib stream accepts a dictionary");
         Self { zlib }
     }
 

@@ -109,7 +109,7 @@ fn backend_of_an_invalid_policy_gets_no_requests() {
 }
 
 #[test]
-fn policy_for_the_port_wins_and_then_the_oldest() {
+fn prefers_port_specific_policy_then_oldest() {
     let names = format!("{CA}, subjectAltNames: [{{type: URI, uri: 'spiffe://test/a'}}]");
     let output = run(&[
         gateway(HTTP, "tls: {backend: {clientCertificateRef: {name: cert}}}"),

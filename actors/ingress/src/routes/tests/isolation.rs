@@ -202,7 +202,7 @@ fn certificates_of_other_namespaces_are_not_replaced() {
 }
 
 #[test]
-fn restricted_https_only_path_does_not_fall_to_an_open_route() {
+fn restricted_https_only_path_does_not_fall_back_to_an_open_route() {
     for (annotation, expected) in [
         (OFFICE, "admin 404"),
         (("configuration-snippet", "deny all;"), "admin 404"),
@@ -233,7 +233,7 @@ fn default_backend_of_a_protected_host_serves_no_other_host() {
 }
 
 #[test]
-fn younger_ingress_cannot_take_a_name_of_a_listener() {
+fn newer_ingress_cannot_claim_a_listener_hostname() {
     let ingress = |namespace, created: u64, host: &str| {
         let rule =
             json!({"host": host, "http": {"paths": [path("/", "web", json!({"number": 80}))]}});

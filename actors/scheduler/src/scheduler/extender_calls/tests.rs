@@ -118,7 +118,7 @@ fn schedules_other_pods_during_call_and_applies_scores() {
 #[test]
 fn reports_extender_rejection_and_retries_on_any_event() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().inquiries.remove(0);
+    let query = harness.step().extender_queries_mut().remove(0);
     let messages = fit_error_messages(&harness.respond(&query, &[]));
     assert_eq!(messages.len(), 1);
     assert!(
@@ -134,7 +134,7 @@ fn reports_extender_rejection_and_retries_on_any_event() {
 #[test]
 fn retries_failed_extender_after_backoff() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().inquiries.remove(0);
+    let query = harness.step().extender_queries_mut().remove(0);
     harness
         .scheduler
         .finish_extender_query(&query, Err("extender http://x: no such host".to_owned()));
@@ -148,7 +148,7 @@ fn retries_failed_extender_after_backoff() {
 #[test]
 fn rechecks_capacity_after_response() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().inquiries.remove(0);
+    let query = harness.step().extender_queries_mut().remove(0);
     let change = harness.fixture.apply_line(&format!("pod/other node=b {GPU_REQUEST}"));
     harness.scheduler.apply_changes(&[change], harness.fixture.cache());
     harness.respond(&query, &[("a", 0), ("b", 10_000)]);
@@ -159,9 +159,9 @@ fn rechecks_capacity_after_response() {
 #[test]
 fn does_not_miss_events_during_call() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().inquiries.remove(0);
+    let query = harness.step().extender_queries_mut().remove(0);
     harness.apply_line(&format!("node/d {GPU_ALLOCATABLE}"));
-    let n_new_queries = harness.respond(&query, &[]).inquiries.len();
+    let n_new_queries = harness.respond(&query, &[]).extender_queries().len();
     assert_eq!(n_new_queries, 1);
 }
 
@@ -211,7 +211,7 @@ fn preempts_accepted_victims_only_if_pod_still_fits() {
 fn concurrent_preemptors_get_different_nodes() {
     let mut harness =
         Harness::with_preempt_extender(&format!("{FULL_CLUSTER}\npod/q cpu=1 .spec.priority=5"));
-    let queries = harness.step().room_inquiries;
+    let queries = std::mem::take(harness.step().preemption_queries_mut());
     let candidates =
         queries.iter().map(|it| describe_preemption(&harness.accept_victims(it, "a: x, b: y")));
     assert_eq!(candidates.collect::<Vec<_>>(), ["a: x", "b: y"]);
@@ -220,7 +220,7 @@ fn concurrent_preemptors_get_different_nodes() {
 #[test]
 fn does_not_preempt_when_extender_fails() {
     let mut harness = Harness::with_preempt_extender(FULL_CLUSTER);
-    let query = harness.step().room_inquiries.remove(0);
+    let query = harness.step().preemption_queries_mut().remove(0);
     harness
         .scheduler
         .finish_preemption_query(&query, Err("extender http://x: no such host".to_owned()));
@@ -234,7 +234,7 @@ fn limits_concurrent_calls_and_defers_the_rest() {
     let extra_pods: String =
         (0..IN_FLIGHT_MAX).map(|n| format!("\npod/p{n} cpu=1 .spec.priority=5")).collect();
     let mut harness = Harness::with_preempt_extender(&format!("{FULL_CLUSTER}{extra_pods}"));
-    let queries = harness.step().room_inquiries;
+    let queries = std::mem::take(harness.step().preemption_queries_mut());
     assert_eq!(queries.len(), IN_FLIGHT_MAX);
-    assert_eq!(harness.accept_victims(&queries[0], "").room_inquiries.len(), 1);
+    assert_eq!(harness.accept_victims(&queries[0], "").preemption_queries().len(), 1);
 }

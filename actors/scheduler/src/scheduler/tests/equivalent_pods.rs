@@ -18,7 +18,7 @@ fn evaluated_pods(step: &SchedulerStep) -> Vec<&str> {
 }
 
 fn equivalent_pairs(step: &SchedulerStep) -> Vec<(&str, &str)> {
-    let groups = step.twins.iter();
+    let groups = step.equivalent_pods().iter();
     groups
         .flat_map(|(evaluated, others)| {
             others.iter().map(move |it| (it.0.name(), evaluated.name()))

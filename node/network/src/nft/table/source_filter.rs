@@ -5,9 +5,6 @@
 //!
 //! Policies see only routed traffic. So a pod may send IP frames only to the host's MAC address, its ARP requests reach
 //! no other pod, and it receives only packets for its own addresses, even if it claims another pod's MAC address.
-//!
-//! The chain `own` accepts only frames with the sending pod's own source address, and the set `links` holds the names
-//! of the pods' host-side veths.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,6 +18,10 @@ use crate::cidr::{IpFamily, octets};
 
 /// A chain that always has a rule. It has the same name as in the policy table, so that one `TableMonitor` covers both.
 const CHAIN: &str = "ingress";
+/// Accepts only frames with the sending pod's own source address.
+const SOURCE_CHECK_CHAIN: &str = "own";
+/// The names of the pods' host-side veths.
+const POD_VETHS_SET: &str = "links";
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
 const ARP: u16 = 0x0806;
@@ -42,10 +43,10 @@ pub fn write(name: &str, sources: &AllowedSources, batch: &mut NftBatch) {
     let mut table = TableWriter { table_name: name, batch, n_sets: 0 };
     // Runs before br_netfilter (priority 0) passes the frame to conntrack.
     table.chain(CHAIN, Some(("filter", 0, -300)));
-    table.chain("own", None);
+    table.chain(SOURCE_CHECK_CHAIN, None);
     let links: Vec<_> =
         sources.keys().map(|it| (padded_link_name(it).to_vec(), ElementValue::None)).collect();
-    table.set("links", &SetType { key: INTERFACE_NAME_TYPE, data: None }, &links);
+    table.set(POD_VETHS_SET, &SetType { key: INTERFACE_NAME_TYPE, data: None }, &links);
     for (family, address) in [(IpFamily::V4, (TYPE_IPV4, 4)), (IpFamily::V6, (TYPE_IPV6, 16))] {
         let pairs = sources
             .iter()
@@ -62,15 +63,15 @@ pub fn write(name: &str, sources: &AllowedSources, batch: &mut NftBatch) {
     }
     table.rule(CHAIN, |it| {
         it.meta(MetaKey::InputInterfaceName, REG1)
-            .in_set("links", REG1)
-            .verdict(NftVerdict::Goto("own"));
+            .in_set(POD_VETHS_SET, REG1)
+            .verdict(NftVerdict::Goto(SOURCE_CHECK_CHAIN));
     });
     for (ether_type, family, sender) in [
         (IPV4, IpFamily::V4, PacketField::Source),
         (IPV6, IpFamily::V6, PacketField::Source),
         (ARP, IpFamily::V4, PacketField::ArpSender),
     ] {
-        table.rule("own", |it| {
+        table.rule(SOURCE_CHECK_CHAIN, |it| {
             it.1 = family;
             match_ether_type(it, ether_type);
             if ether_type != ARP {
@@ -80,7 +81,7 @@ pub fn write(name: &str, sources: &AllowedSources, batch: &mut NftBatch) {
             it.in_set(&family.to_string(), REG1).verdict(NftVerdict::Accept);
         });
     }
-    table.rule("own", |it| {
+    table.rule(SOURCE_CHECK_CHAIN, |it| {
         it.verdict(NftVerdict::Drop);
     });
     restrict_delivery(&mut table);
@@ -90,13 +91,15 @@ fn restrict_delivery(table: &mut TableWriter<'_>) {
     table.chain("between-pods", Some(("filter", 2, -300)));
     table.rule("between-pods", |it| {
         match_ether_type(it, ARP);
-        it.meta(MetaKey::InputInterfaceName, REG1).in_set("links", REG1).verdict(NftVerdict::Drop);
+        it.meta(MetaKey::InputInterfaceName, REG1)
+            .in_set(POD_VETHS_SET, REG1)
+            .verdict(NftVerdict::Drop);
     });
     table.chain("egress", Some(("filter", 4, 0)));
     table.chain("to-pod", None);
     table.rule("egress", |it| {
         it.meta(MetaKey::OutputInterfaceName, REG1)
-            .in_set("links", REG1)
+            .in_set(POD_VETHS_SET, REG1)
             .verdict(NftVerdict::Goto("to-pod"));
     });
     for (ether_type, family) in [(IPV4, IpFamily::V4), (IPV6, IpFamily::V6)] {

@@ -3,9 +3,6 @@
 //! A host decapsulates anything sent to that port, and policies would trust the inner source address. A host cannot
 //! distinguish a remote pod's masqueraded packets from those of its node, so each host blocks its own pods. The tunnel
 //! listens only on IPv4.
-//!
-//! The chain `tunnel-here` drops packets to the port on this host. The chain `tunnel-elsewhere` sends forwarded packets
-//! to that port to `pods-alone`, which accepts only those addressed to a pod.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +13,13 @@ use super::{
 use crate::cidr::Cidr;
 use crate::ipam::Protocol;
 use crate::links::remote::TUNNEL_PORT;
+
+/// Drops pods' packets to the VXLAN port of this host.
+const INPUT_CHAIN: &str = "tunnel-here";
+/// Sends pods' forwarded packets for the VXLAN port to `POD_DESTINATIONS_CHAIN`.
+const FORWARD_CHAIN: &str = "tunnel-elsewhere";
+/// Accepts only packets that are addressed to a pod.
+const POD_DESTINATIONS_CHAIN: &str = "pods-alone";
 
 /// The bridge and the IPv4 pod networks from which the VXLAN port filter is built.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,30 +39,30 @@ impl TableWriter<'_> {
             rule.meta(MetaKey::InputInterfaceName, REG1);
             rule.compare(REG1, CompareOp::Equal, &padded_link_name(&filter.bridge));
         };
-        self.chain("tunnel-here", Some(("filter", 1, 0)));
-        self.rule("tunnel-here", |it| {
+        self.chain(INPUT_CHAIN, Some(("filter", 1, 0)));
+        self.rule(INPUT_CHAIN, |it| {
             from_pods(it);
             it.verdict(NftVerdict::Drop);
         });
         // Also block the gateway address: other hosts let their pods send to it, and the tunnel never uses it.
-        self.rule("tunnel-here", |it| {
+        self.rule(INPUT_CHAIN, |it| {
             match_tunnel_port(it);
             match_address(it, PacketField::Destination, filter.pod_cidr, CompareOp::Equal);
             it.verdict(NftVerdict::Drop);
         });
-        self.chain("tunnel-elsewhere", Some(("filter", 2, 5)));
-        self.chain("pods-alone", None);
-        self.rule("tunnel-elsewhere", |it| {
+        self.chain(FORWARD_CHAIN, Some(("filter", 2, 5)));
+        self.chain(POD_DESTINATIONS_CHAIN, None);
+        self.rule(FORWARD_CHAIN, |it| {
             from_pods(it);
-            it.verdict(NftVerdict::Goto("pods-alone"));
+            it.verdict(NftVerdict::Goto(POD_DESTINATIONS_CHAIN));
         });
         for cidr in [&filter.pod_cidr].into_iter().chain(&filter.all_pod_cidrs) {
-            self.rule("pods-alone", |it| {
+            self.rule(POD_DESTINATIONS_CHAIN, |it| {
                 match_address(it, PacketField::Destination, *cidr, CompareOp::Equal);
                 it.verdict(NftVerdict::Accept);
             });
         }
-        self.rule("pods-alone", |it| {
+        self.rule(POD_DESTINATIONS_CHAIN, |it| {
             it.verdict(NftVerdict::Drop);
         });
     }
