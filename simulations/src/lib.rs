@@ -26,9 +26,9 @@ pub use faults::{
     TimedFault,
 };
 pub use kactor_sim_world::{
-    ConnectionTimeouts, DurationRange, DurationRangeError, FaultyDisk, NetworkConditions, SimHost,
-    SimNetwork, SimRng, SimWorld, Trace, disk, duration_range, network, parse_duration, rng, trace,
-    world,
+    DurationRange, DurationRangeError, FaultyDisk, NetworkConditions, SimConnectionTimeouts,
+    SimHost, SimNetwork, SimRng, SimWorld, Trace, disk, duration_range, network, parse_duration,
+    rng, trace, world,
 };
 pub use observer::HostObserver;
 pub use oracle::{Oracle, OracleRunner, Violation};

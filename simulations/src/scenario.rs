@@ -108,7 +108,7 @@ pub struct ScenarioError {
 }
 
 /// Reads a file that a scenario refers to.
-pub type ReadFile<'a> = &'a dyn Fn(&Path) -> Result<String, String>;
+pub type ScenarioFileReader<'a> = &'a dyn Fn(&Path) -> Result<String, String>;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -153,7 +153,11 @@ impl Scenario {
     ///
     /// # Errors
     /// The error names the file and the invalid sentence or field.
-    pub fn parse(file: &str, text: &str, read: ReadFile<'_>) -> Result<Self, ScenarioError> {
+    pub fn parse(
+        file: &str,
+        text: &str,
+        read: ScenarioFileReader<'_>,
+    ) -> Result<Self, ScenarioError> {
         let error = |message: String| ScenarioError { file: file.to_owned(), message };
         let parsed: ScenarioFile =
             serde_saphyr::from_str(text).map_err(|it| error(it.to_string()))?;

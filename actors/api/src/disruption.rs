@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::references::controller_of;
 use kactor_objects::registry::registry;
 use kactor_objects::status::{Status, StatusCause, StatusReason};
@@ -177,7 +177,7 @@ fn parse(stored: &StoredObject) -> Value {
 fn covers(budget: &Value, pod: &Value) -> bool {
     let selector = json::get(budget, "spec.selector");
     !selector.is_null()
-        && Selector::from_object(selector).is_ok_and(|it| it.matches(meta::labels(pod)))
+        && LabelSelector::from_object(selector).is_ok_and(|it| it.matches(meta::labels(pod)))
 }
 
 fn is_healthy(pod: &Value) -> bool {

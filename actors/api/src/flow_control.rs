@@ -18,14 +18,14 @@ mod level;
 mod schema;
 
 pub use level::{LevelLimit, PriorityLevel, QueuingConfig};
-pub use schema::{DigestTarget, FlowSchema, RequestDigest};
+pub use schema::{DigestTarget, FlowSchemaMatcher, RequestDigest};
 
 const PREFIX: &str = "/flowcontrol.apiserver.k8s.io/";
 
 /// A FlowSchema with its priority level.
 #[derive(Debug, Clone)]
 pub struct FlowClassification {
-    pub schema: Arc<FlowSchema>,
+    pub schema: Arc<FlowSchemaMatcher>,
     pub level: Arc<PriorityLevel>,
 }
 
@@ -52,14 +52,14 @@ impl FlowControlConfig {
 /// The stored FlowSchemas and priority levels.
 #[derive(Debug, Clone, Default)]
 struct StoredFlowConfig {
-    schemas: BTreeMap<String, Arc<FlowSchema>>,
+    schemas: BTreeMap<String, Arc<FlowSchemaMatcher>>,
     levels: BTreeMap<String, Arc<PriorityLevel>>,
 }
 
 impl StoredFlowConfig {
     fn put(&mut self, resource: &str, uid: &str, object: &Value) {
         if resource == defaults::FLOW_SCHEMAS {
-            let schema = FlowSchema::parse(uid, object);
+            let schema = FlowSchemaMatcher::parse(uid, object);
             self.schemas.insert(schema.name.clone(), Arc::new(schema));
         } else {
             let level = PriorityLevel::from_object(uid, object);
@@ -85,7 +85,7 @@ impl StoredFlowConfig {
             };
             config.put(resource, uid.unwrap_or_default(), &object);
         }
-        let flow = |schema: &Arc<FlowSchema>| {
+        let flow = |schema: &Arc<FlowSchemaMatcher>| {
             let level = config.levels.get(&schema.level)?.clone();
             Some(FlowClassification { schema: schema.clone(), level })
         };

@@ -96,8 +96,8 @@ pub use egress::{Egress, EgressError, MockEgress};
 pub use encrypt::EncryptionKey;
 pub use field_mask::parse_without_managed_fields;
 pub use flow_control::{
-    DigestTarget, FlowClassification, FlowControlConfig, FlowSchema, LevelLimit, PriorityLevel,
-    QueuingConfig, RequestDigest,
+    DigestTarget, FlowClassification, FlowControlConfig, FlowSchemaMatcher, LevelLimit,
+    PriorityLevel, QueuingConfig, RequestDigest,
 };
 pub use go_duration::parse_go_duration;
 pub use internal_keys::{INTERNAL_GROUP, allocation_key};

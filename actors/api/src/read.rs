@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use crate::api::Api;
 use crate::body_layout::BodyLayout;
 use crate::continue_token::ContinueToken;
-use crate::representation::{storage_of, to_json_bytes, to_table_include};
+use crate::representation::{storage_of, to_json_bytes};
 use crate::request::{ApiResponseBody, Request, Response, ResponseFormat};
 use crate::resource_version::{self, ReadAt, RequestedVersion};
 use crate::selection::Selection;
@@ -260,8 +260,7 @@ impl<'a> ListWriter<'a> {
             }
             ResponseFormat::Table(include) => {
                 let now = self.api.env().wall();
-                let row =
-                    to_json_bytes(&table::row(self.kind, &object, to_table_include(include), now));
+                let row = to_json_bytes(&table::row(self.kind, &object, include, now));
                 self.push(|buffer| buffer.put_slice(&row));
             }
         }

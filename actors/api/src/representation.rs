@@ -193,17 +193,9 @@ pub(crate) fn single_row_table(
     now: Timestamp,
     columns: ColumnDefinitions,
 ) -> Value {
-    let rows = vec![table::row(kind, object, to_table_include(include), now)];
+    let rows = vec![table::row(kind, object, include, now)];
     let metadata = json!({"resourceVersion": json::text(object, "metadata.resourceVersion")});
     table::table(kind, metadata, rows, columns)
-}
-
-pub(crate) fn to_table_include(include: IncludeObject) -> table::IncludeObject {
-    match include {
-        IncludeObject::None => table::IncludeObject::None,
-        IncludeObject::Metadata => table::IncludeObject::Metadata,
-        IncludeObject::Object => table::IncludeObject::Object,
-    }
 }
 
 pub(crate) fn to_json_bytes(value: &Value) -> Vec<u8> {

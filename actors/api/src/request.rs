@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_objects::kinds::service_account::user_name;
+pub use kactor_objects::table::IncludeObject;
 use kactor_protocol::ids::{LeaderEpoch, Revision, TraceId};
 use kactor_protocol::store::Guard;
 use kactor_protocol::time::Deadline;
@@ -271,15 +272,6 @@ pub enum ResponseFormat {
     Table(IncludeObject),
     /// `as=PartialObjectMetadata` (`PartialObjectMetadataList` for a list)
     Metadata,
-}
-
-/// `includeObject`: what a Table's rows contain besides their cells.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum IncludeObject {
-    None,
-    #[default]
-    Metadata,
-    Object,
 }
 
 /// The query parameters and `DeleteOptions` fields of a request. A `DeleteOptions` body overrides them.

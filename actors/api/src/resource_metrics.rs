@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_objects::fields::FieldSelector;
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::quantity::{Format, Quantity};
 use kactor_objects::registry::{Kind, Scope, Verb};
 use kactor_objects::status::Status;
@@ -20,7 +20,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::api::Api;
-use crate::representation::to_table_include;
 use crate::request::{ApiResponseBody, Operation, Request, Response, ResponseFormat};
 use crate::resource_version::RequestedVersion;
 
@@ -149,9 +148,9 @@ fn format_go_duration(duration: Duration) -> String {
     if minutes == 0 { format!("{seconds}s") } else { format!("{minutes}m{seconds}s") }
 }
 
-fn parse_label_selector(request: &Request) -> Result<Selector, Status> {
+fn parse_label_selector(request: &Request) -> Result<LabelSelector, Status> {
     let labels = request.options.label_selector.as_deref().unwrap_or_default();
-    Selector::parse(labels).map_err(|it| Status::bad_request(it.to_string()))
+    LabelSelector::parse(labels).map_err(|it| Status::bad_request(it.to_string()))
 }
 
 impl Api {
@@ -254,7 +253,7 @@ impl Api {
             }
             ResponseFormat::Table(include) => {
                 let now = self.env().wall();
-                let row = |it: &Value| table::row(kind, it, to_table_include(include), now);
+                let row = |it: &Value| table::row(kind, it, include, now);
                 let rows = objects.iter().map(row).collect();
                 return table::table(kind, json!({}), rows, ColumnDefinitions::Included);
             }

@@ -3,7 +3,7 @@
 //! Authorization used the URL's namespace and name, so selectors may only narrow that scope.
 
 use kactor_objects::fields::{FieldOperator, FieldRequirement, FieldSelector};
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::meta;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
@@ -24,7 +24,7 @@ pub(crate) struct Selection {
     pub key: Option<Key>,
     /// Set if only the Pods of one node can match, so that the index of Pods by node applies.
     node: Option<String>,
-    labels: Selector,
+    labels: LabelSelector,
     fields: FieldSelector,
     /// The parts of an object that `fields` reads.
     field_paths: FieldPaths,
@@ -38,7 +38,7 @@ impl Selection {
         fields: Option<&str>,
     ) -> Result<Self, Status> {
         let stored = kind.storage_info().ok_or_else(|| Status::method_not_allowed(kind, "list"))?;
-        let labels = Selector::parse(labels.unwrap_or_default())
+        let labels = LabelSelector::parse(labels.unwrap_or_default())
             .map_err(|error| Status::bad_request(error.to_string()))?;
         let fields = FieldSelector::parse(kind, fields.unwrap_or_default())?;
         let namespace = match resource.namespace.as_deref().unwrap_or_default() {

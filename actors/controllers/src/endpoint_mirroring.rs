@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
+use kactor_model::well_known::{
+    ENDPOINT_SLICE_MANAGED_BY_LABEL, LAST_APPLIED_ANNOTATION, SERVICE_NAME_LABEL,
+};
 use kactor_protocol::store::Key;
 use kactor_view::watches::{self, Watches};
 use kactor_view::{ClusterCache, EndpointSlice, Endpoints, Labels, Object, ObjectChange, json};
@@ -25,10 +27,8 @@ const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 const LEADER_ELECTION_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that apply only to the Endpoints and are not mirrored.
-const ANNOTATIONS_TO_SKIP: &[&str] = &[
-    "endpoints.kubernetes.io/last-change-trigger-time",
-    "kubectl.kubernetes.io/last-applied-configuration",
-];
+const ANNOTATIONS_TO_SKIP: &[&str] =
+    &["endpoints.kubernetes.io/last-change-trigger-time", LAST_APPLIED_ANNOTATION];
 
 pub struct EndpointMirroring;
 

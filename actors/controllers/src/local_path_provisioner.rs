@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use kactor_model::well_known::HOSTNAME_LABEL;
+use kactor_model::well_known::{EXPANDED_ANNOTATION, HOSTNAME_LABEL};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_protocol::store::Key;
@@ -26,8 +26,6 @@ use crate::{finalizers, pv_protection};
 
 /// How long a Node must be gone before its volumes are released, because it may be recreated under the same name.
 const MISSING_NODE_GRACE_PERIOD: Duration = Duration::from_secs(40);
-/// PV annotation: the volume was expanded, and its node must update the PVC's capacity (in `kactor-agent`).
-const EXPANDED_ANNOTATION: &str = "kactor.dev/grown";
 const DATA_SOURCE_UNSUPPORTED: &str = "claim dataSource is not supported: a local directory starts empty. Use a StorageClass of the CSI driver \
      that holds the snapshot or volume";
 

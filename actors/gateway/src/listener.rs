@@ -21,6 +21,7 @@ use hyper::body::{Body, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use kactor_api::Status;
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use rustls::ServerConfig;
@@ -404,7 +405,7 @@ async fn serve_connection<S>(
             match select(http.as_mut(), select(changed, activity.next_check())).await {
                 Either::Left((Ok(()), _)) => return,
                 Either::Left((Err(error), _)) => {
-                    tracing::debug!(%address, %error, "connection closed with an error");
+                    tracing::debug!(%address, error = %ErrorChain(&*error), "connection closed with an error");
                     return;
                 }
                 Either::Right((Either::Left((Ok(state), _)), _))

@@ -174,7 +174,7 @@ pub(crate) async fn forward(
     let executor = http_request.connection.executor;
     api_server.env.spawn(executor, async move {
         if let Err(error) = connection_task.with_upgrades().await {
-            tracing::debug!(%error, "proxied connection closed with an error");
+            tracing::debug!(error = %ErrorChain(&error), "proxied connection closed with an error");
         }
     });
     let is_upgrade = http_request.headers.contains_key(UPGRADE);

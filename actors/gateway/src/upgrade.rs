@@ -104,7 +104,12 @@ pub(crate) fn spawn_session(
         let io = match upgrade.await {
             Ok(upgraded) => TokioIo::new(upgraded).compat(),
             Err(error) => {
-                tracing::debug!(%audit_id, %address, %error, "the client disconnected before the upgrade");
+                tracing::debug!(
+                    %audit_id,
+                    %address,
+                    error = %ErrorChain(&error),
+                    "the client disconnected before the upgrade"
+                );
                 return;
             }
         };

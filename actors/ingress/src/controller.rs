@@ -40,6 +40,8 @@ pub(crate) const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 const CLASS_CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limits the time spent on status writes, so that routes keep updating even if a webhook or a lost quorum blocks them.
 const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits the warnings about rejected status writes, which are retried for every object at each resync.
+const STATUS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a starting controller leaves the proxies with the configuration of an earlier run while reads are failing.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of routing rebuilds per reconcile. The first rebuild finds the referenced Secrets, and the next ones
@@ -82,6 +84,7 @@ pub fn start(config: IngressConfig) -> IngressWorkers {
         listeners: ListenerStatus::default(),
         reported: BTreeSet::new(),
         last_status_key: None,
+        next_status_warning: Duration::ZERO,
         env: env.clone(),
         config,
     };
@@ -129,6 +132,7 @@ struct IngressController {
     reported: BTreeSet<String>,
     /// The object whose status write was attempted last; that write may have hung.
     last_status_key: Option<Key>,
+    next_status_warning: Duration,
 }
 
 impl IngressController {
@@ -431,7 +435,14 @@ impl IngressController {
             if let Err(status) =
                 requests::patch_status(&self.config.api, target, object, status).await
             {
-                tracing::debug!(%key, %status, "failed to write status; will retry");
+                // Timeouts and write conflicts between hosts are transient. A failing webhook causes a 500.
+                let now = self.env.monotonic();
+                if matches!(status.code, 400 | 403 | 422 | 500) && now >= self.next_status_warning {
+                    self.next_status_warning = now + STATUS_WARNING_INTERVAL;
+                    tracing::warn!(%key, %status, "failed to write status; will retry");
+                } else {
+                    tracing::debug!(%key, %status, "failed to write status; will retry");
+                }
             }
         }
     }

@@ -18,6 +18,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 use tokio::net::{TcpListener, TcpStream};
@@ -272,7 +273,11 @@ impl AcceptLoop {
                 biased;
                 result = http.as_mut() => {
                     if let Err(error) = result {
-                        tracing::debug!(address = %client.address, %error, "ingress connection failed");
+                        tracing::debug!(
+                            address = %client.address,
+                            error = %ErrorChain(&*error),
+                            "ingress connection failed"
+                        );
                     }
                     return;
                 }

@@ -20,6 +20,7 @@ pub mod window;
 
 pub use actor_ref::{ActorRef, Recipient, RequestSender, TELL_WAIT_MAX, UndeliveredMessage};
 pub use cell::Inspect;
+pub use kactor_protocol::ErrorChain;
 pub use message::{
     ActorMessage, Ask, MessageCodec, MessageOrigin, ReplySender, Tell, TraceContext, annotate,
     current_trace, with_trace,

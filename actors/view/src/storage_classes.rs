@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
+use kactor_model::well_known::NO_PROVISIONER;
 use serde_json::Value;
 
 use crate::json;
 use crate::meta::{Labels, Meta};
 use crate::table::{Projected, Table};
 
-/// The provisioner of classes whose volumes are created manually.
-const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",

@@ -22,7 +22,9 @@ use kactor_host::access::authentication::SERVICE_ACCOUNT_ISSUER;
 use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_host::network::cidrs::parse_pod_cidrs;
 use kactor_host::replica::snapshot::check_keys;
-use kactor_model::well_known::SERVICE_ACCOUNT_TOKEN_TYPE;
+use kactor_model::well_known::{
+    BOOTSTRAP_TOKEN_TYPE, LAST_APPLIED_ANNOTATION, SERVICE_ACCOUNT_TOKEN_TYPE,
+};
 use kactor_model::{json, meta};
 use kactor_protocol::store::{Key, Precondition, Propose, Write};
 use kactor_protocol::{Deadline, ReplicaId, Timestamp};
@@ -37,8 +39,6 @@ use crate::egress::NoEgress;
 
 /// The internal records that are copied. The others hold hosts, join tokens and keys.
 const ALLOCATION_RESOURCES: [&str; 4] = ["allocations", "clusterips", "nodeports", "podcidrs"];
-const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
-const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The fallback for a snapshot of a stopped host, which does not record the host's flags.
 const DEFAULT_POD_CIDR: &str = "10.244.0.0/16";
 const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";

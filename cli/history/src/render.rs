@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kactor_objects::well_known::LAST_APPLIED_ANNOTATION;
 use kactor_objects::{json, meta};
 use serde_json::Value;
 use similar::TextDiff;
@@ -9,7 +10,6 @@ use similar::TextDiff;
 const DIFF_BYTES_MAX: usize = 256 << 10;
 /// After this timeout, the diff algorithm returns an approximate result.
 const DIFF_TIME_MAX: Duration = Duration::from_millis(200);
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const HIDDEN: &str = "(hidden)";
 const HIDDEN_CHANGED: &str = "(hidden, changed)";
 
@@ -50,7 +50,7 @@ pub(crate) fn unified_diff(before: Option<&Value>, after: Option<&Value>) -> Str
             return String::new();
         };
         // The last-applied annotation repeats the whole object on one line.
-        if remove_annotation(&mut object, LAST_APPLIED)
+        if remove_annotation(&mut object, LAST_APPLIED_ANNOTATION)
             && json::is_empty(meta::annotations(&object))
         {
             json::remove(&mut object, "metadata.annotations");
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn diff_ignores_status_and_bookkeeping() {
         let before = json!({ "metadata": { "name": "a", "generation": 1 }, "status": 1 });
-        let metadata = json!({ "name": "a", "annotations": { LAST_APPLIED: "{}" } });
+        let metadata = json!({ "name": "a", "annotations": { LAST_APPLIED_ANNOTATION: "{}" } });
         assert_eq!(unified_diff(Some(&before), Some(&json!({ "metadata": metadata }))), "");
     }
 }

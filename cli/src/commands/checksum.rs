@@ -69,14 +69,17 @@ fn rows(report: &ChecksumReport) -> Vec<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use kactor_protocol::ids::ReplicaId;
-    use kactor_protocol::raft::{RangeChecksum, ReplicaChecksums, StateComparison};
+    use kactor_protocol::raft::{RangeChecksumEntry, ReplicaChecksums, StateComparison};
 
     use super::*;
 
     #[test]
     fn renders_differing_resource_and_object() {
-        let range =
-            |range: &str, sum| RangeChecksum { range: range.into(), n_objects: 2, checksum: sum };
+        let range = |range: &str, sum| RangeChecksumEntry {
+            range: range.into(),
+            n_objects: 2,
+            checksum: sum,
+        };
         let host =
             |name: &str, sums: Option<[u64; 2]>, difference: Option<&str>| ReplicaChecksums {
                 replica: ReplicaId(1),

@@ -9,7 +9,7 @@ use super::ConnectArgs;
 
 /// Which host roles may join with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum TokenRole {
+pub enum TokenRoleArg {
     /// Join as a control host until there are three, then as a worker.
     Any,
     /// Join as a control host, which holds all of the cluster's secrets.
@@ -26,7 +26,7 @@ pub enum TokenCommand {
     )]
     Create {
         #[arg(long, value_enum, default_value = "any")]
-        role: TokenRole,
+        role: TokenRoleArg,
         /// How long the token is valid, such as 90s, 30m or 12h; at most 7d.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
         ttl: Duration,

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use serde_json::Value;
 
@@ -134,9 +134,9 @@ impl<'a> Cluster<'a> {
         &self,
         resource: ApiResourceType<'_>,
         namespace: &str,
-        selector: &Selector,
+        selector: &LabelSelector,
     ) -> Option<Vec<Value>> {
-        if matches!(selector, Selector::Nothing) {
+        if matches!(selector, LabelSelector::Nothing) {
             return Some(Vec::new());
         }
         let query = format!("&labelSelector={}", encode(&selector.to_string()));

@@ -1,5 +1,6 @@
 //! Explains Ingresses and Gateway API routes: their controller, backends and certificates.
 
+use kactor_model::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use serde_json::Value;
@@ -10,8 +11,6 @@ use crate::object::{join_truncated, message, title};
 use crate::{conditions, service};
 
 const BUILT_IN_CONTROLLER: &str = "kactor.dev/ingress";
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 /// An Ingress has no conditions, so the built-in controller can report these only as Events.
 const REFUSAL_REASONS: [&str; 5] =
     ["NotServed", "TooLarge", "ExternalName", "HostEndpoint", "ServiceEndpoint"];
@@ -90,7 +89,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
         ),
     };
     let name = json::opt_text(ingress, "spec.ingressClassName");
-    let class = match name.or_else(|| meta::annotation(ingress, CLASS_ANNOTATION)) {
+    let class = match name.or_else(|| meta::annotation(ingress, INGRESS_CLASS_ANNOTATION)) {
         Some(name) => match classes.iter().find(|it| meta::name(it) == name) {
             Some(class) => class,
             None => {
@@ -106,8 +105,9 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
             }
         },
         None => {
-            let is_default =
-                |it: &&Value| meta::annotation(it, DEFAULT_CLASS_ANNOTATION) == Some("true");
+            let is_default = |it: &&Value| {
+                meta::annotation(it, DEFAULT_INGRESS_CLASS_ANNOTATION) == Some("true")
+            };
             let Some(class) = classes.iter().find(is_default) else {
                 return Some(Finding::problem(
                     format!(

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use serde_json::Value;
 
@@ -135,5 +135,5 @@ fn is_on_pod_network(pod: &Value) -> bool {
 
 /// An absent selector selects everything here.
 fn selects(selector: &Value, labels: &Value) -> bool {
-    selector.is_null() || Selector::from_object(selector).is_ok_and(|it| it.matches(labels))
+    selector.is_null() || LabelSelector::from_object(selector).is_ok_and(|it| it.matches(labels))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
@@ -81,7 +81,7 @@ pub(crate) fn explain_missing_port(service: &Value, port: &str) -> Finding {
 
 pub(crate) async fn endpoint_slices(cluster: &Cluster<'_>, service: &Value) -> Option<Vec<Value>> {
     let selector =
-        Selector::from_map(&json!({ "kubernetes.io/service-name": meta::name(service) }));
+        LabelSelector::from_map(&json!({ "kubernetes.io/service-name": meta::name(service) }));
     cluster.select(ApiResourceType::ENDPOINT_SLICES, meta::namespace(service), &selector).await
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) ->
     if let Some(name) = json::opt_text(service, "spec.externalName") {
         return Finding::healthy(format!("{this} is a DNS alias for {name}."));
     }
-    let selector = Selector::from_map(&service["spec"]["selector"]);
+    let selector = LabelSelector::from_map(&service["spec"]["selector"]);
     if selector.is_everything() {
         return explain_without_selector(cluster, service).await;
     }
@@ -143,7 +143,7 @@ async fn explain_without_selector(cluster: &Cluster<'_>, service: &Value) -> Fin
 pub(crate) async fn explain_empty_selection(
     cluster: &Cluster<'_>,
     object: &Value,
-    selector: &Selector,
+    selector: &LabelSelector,
 ) -> Finding {
     let namespace = meta::namespace(object);
     let pods = cluster.list(ApiResourceType::PODS, namespace).await.unwrap_or_default();

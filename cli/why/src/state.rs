@@ -1,6 +1,6 @@
 //! Summarizes the current state of an object and its pods: `now` in `kactor why -v` and in its JSON output.
 
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
@@ -99,7 +99,7 @@ fn describe_node(name: &str, node: &Value) -> String {
 }
 
 /// Returns `None` unless the object's `spec.selector` selects some pods, but not all.
-fn pod_selector(object: &Value) -> Option<Selector> {
+fn pod_selector(object: &Value) -> Option<LabelSelector> {
     let selects_pods = matches!(
         (meta::api_version(object), meta::kind(object)),
         ("v1", "Service" | "ReplicationController")

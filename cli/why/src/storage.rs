@@ -1,5 +1,6 @@
 //! Explains PersistentVolumeClaims and PersistentVolumes.
 
+use kactor_model::well_known::{NO_PROVISIONER, SELECTED_NODE_ANNOTATION};
 use kactor_model::{json, meta};
 use serde_json::Value;
 
@@ -7,9 +8,7 @@ use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;
 use crate::object::{join_truncated, kubectl_name, message, title};
 
-const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 const BUILT_IN_PROVISIONER_PREFIX: &str = "kactor.dev/";
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 pub(crate) async fn explain_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding {
     let (this, volume) = (title(claim), json::text(claim, "spec.volumeName"));
@@ -69,7 +68,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
     }
     let provisioner = json::text(&class, "provisioner");
     if class["volumeBindingMode"] == "WaitForFirstConsumer"
-        && meta::annotation(claim, SELECTED_NODE).is_none()
+        && meta::annotation(claim, SELECTED_NODE_ANNOTATION).is_none()
     {
         return Finding::waiting(format!(
             "{this} gets its volume when the first pod that uses it is scheduled, as StorageClass {class_name} specifies."

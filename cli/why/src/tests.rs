@@ -2,7 +2,7 @@
 //! `tests/tests/inspection/why.rs` cover the other failures with real controllers and containers.
 
 use futures::executor::block_on;
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use serde_json::{Value, json};
 
@@ -77,7 +77,7 @@ impl ApiReader for FakeApi {
         }
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             objects.retain(|it| match &*name {
-                "labelSelector" => Selector::parse(&value).unwrap().matches(meta::labels(it)),
+                "labelSelector" => LabelSelector::parse(&value).unwrap().matches(meta::labels(it)),
                 "fieldSelector" => {
                     value.ends_with(&format!("name={}", json::text(it, "involvedObject.name")))
                 }

@@ -1,6 +1,6 @@
 //! Explains the objects that create or protect pods, by following them to the pod or the rejection that holds them up.
 
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use serde_json::Value;
 
@@ -9,11 +9,11 @@ use crate::finding::Finding;
 use crate::object::{condition, kubectl_name, message, title};
 use crate::{admission, pod, service};
 
-pub(crate) fn selector_of(object: &Value) -> Selector {
+pub(crate) fn selector_of(object: &Value) -> LabelSelector {
     let selector = &object["spec"]["selector"];
     match meta::kind(object) {
-        "ReplicationController" | "Service" => Selector::from_map(selector),
-        _ => Selector::from_object(selector).unwrap_or(Selector::Nothing),
+        "ReplicationController" | "Service" => LabelSelector::from_map(selector),
+        _ => LabelSelector::from_object(selector).unwrap_or(LabelSelector::Nothing),
     }
 }
 

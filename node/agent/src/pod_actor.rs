@@ -17,7 +17,7 @@ use kactor_drivers::spec::ContainerId;
 use kactor_drivers::status::SandboxStatus;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
 use kactor_pod::container_map::ContainerMap;
-use kactor_pod::event::{EventCorrelator, PodEvent, normal};
+use kactor_pod::event::{PodEvent, PodEventCorrelator, normal};
 use kactor_pod::image_update::delay_image_restarts;
 use kactor_pod::observe;
 use kactor_pod::probes::ContainerProbes;
@@ -127,7 +127,7 @@ pub struct PodActor {
     is_condition_reconcile_scheduled: bool,
     /// Number of volume refreshes in flight.
     n_volume_refreshes: u32,
-    events: EventCorrelator,
+    events: PodEventCorrelator,
     sandbox: Option<SandboxStatus>,
     has_reported_quarantine: bool,
     /// When the node first saw the pod. `None` once it has started, or if it was seen before a restart.
@@ -191,7 +191,7 @@ impl PodActor {
             final_status: FinalStatus::NotSent,
             is_condition_reconcile_scheduled: false,
             n_volume_refreshes: 0,
-            events: EventCorrelator::default(),
+            events: PodEventCorrelator::default(),
             sandbox: None,
             has_reported_quarantine: false,
             starting_since,

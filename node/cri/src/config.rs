@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 
 use kactor_drivers::spec::{MASKED_PATHS, OOM_GROUP_FILE, READ_ONLY_PATHS};
 use kactor_drivers::{
-    AppArmorProfile, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource,
-    NetworkMode, PidMode, Propagation, Resources, SandboxSpec, Seccomp, Security, Stdin, Terminal,
-    validation,
+    AppArmorProfile, CgroupLimits, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount,
+    MountSource, NetworkMode, PidMode, Propagation, SandboxSpec, Seccomp, Security, Stdin,
+    Terminal, validation,
 };
 use kactor_images::store::reported_image_id;
 
@@ -196,7 +196,7 @@ fn device(it: &DeviceNode) -> api::Device {
 
 /// Converts resource limits. Limits that are `None` stay unchanged.
 pub fn resources(
-    limits: &Resources,
+    limits: &CgroupLimits,
     cgroup_features: CgroupFeatures,
 ) -> api::LinuxContainerResources {
     let to_i64 = |it: u64| i64::try_from(it).unwrap_or(i64::MAX);

@@ -10,9 +10,9 @@ use kactor_drivers::cgroups::{Hierarchy, pod_path};
 use kactor_drivers::cri_log::{CriLog, rotated_path};
 use kactor_drivers::features::{Features, wants_recursive_read_only};
 use kactor_drivers::{
-    AttachSpec, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet, Driver,
-    DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession, ExecSpec,
-    ExitReason, Image, OnDrop, RegistryAuth, Resources, SandboxId, SandboxSpec, SandboxStatus,
+    AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
+    Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
+    ExecSpec, ExitReason, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxStatus,
     validation,
 };
 use kactor_plugins::GrpcCallError;
@@ -432,7 +432,11 @@ impl Driver for CriDriver {
         self.inner.sandbox_status(id).await
     }
 
-    async fn resize_sandbox(&self, id: &SandboxId, limits: &Resources) -> Result<(), DriverError> {
+    async fn resize_sandbox(
+        &self,
+        id: &SandboxId,
+        limits: &CgroupLimits,
+    ) -> Result<(), DriverError> {
         validation::validate_ids(id, None)?;
         self.inner.resize_pod(id, limits).await
     }
@@ -460,7 +464,7 @@ impl Driver for CriDriver {
     async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
         self.inner.resize_container(id, limits).await

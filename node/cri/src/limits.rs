@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kactor_drivers::{ContainerId, CpuSet, DriverError, Resources, SandboxId};
+use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
 use kactor_plugins::GrpcCallError;
 
 use crate::api;
@@ -16,8 +16,8 @@ pub fn limits_dir(state_dir: &Path) -> PathBuf {
 }
 
 /// Overlays `limits` on `before`: unset fields keep their previous value.
-fn merge_limits(limits: &Resources, before: &Resources) -> Resources {
-    Resources {
+fn merge_limits(limits: &CgroupLimits, before: &CgroupLimits) -> CgroupLimits {
+    CgroupLimits {
         cpu_shares: limits.cpu_shares.or(before.cpu_shares),
         cpu_quota_us: limits.cpu_quota_us.or(before.cpu_quota_us),
         cpu_period_us: limits.cpu_period_us.or(before.cpu_period_us),
@@ -29,7 +29,11 @@ fn merge_limits(limits: &Resources, before: &Resources) -> Resources {
 
 impl CriDriverInner {
     /// Updates the pod cgroup directly, because the driver creates it, not the runtime.
-    pub async fn resize_pod(&self, id: &SandboxId, limits: &Resources) -> Result<(), DriverError> {
+    pub async fn resize_pod(
+        &self,
+        id: &SandboxId,
+        limits: &CgroupLimits,
+    ) -> Result<(), DriverError> {
         let pod = self.pod(id).await?;
         let result = self.hierarchy.update(&self.pod_cgroup(&pod), limits);
         result.map_err(|it| DriverError::io(format!("changing the limits of pod {id}"), it))?;
@@ -39,7 +43,7 @@ impl CriDriverInner {
     pub async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         let container = self.require_running(id).await?;
         let pod = self.pod(&id.sandbox).await?;
@@ -54,7 +58,7 @@ impl CriDriverInner {
         result
             .map_err(|it| self.runtime.convert_error(format!("changing the limits of {id}"), it))?;
         // Runtimes do not update `pids_max` and `oom_score_adj`.
-        let applied = Resources {
+        let applied = CgroupLimits {
             pids_max: before.pids_max,
             oom_score_adj: before.oom_score_adj,
             ..merge_limits(limits, before)
@@ -76,7 +80,7 @@ impl CriDriverInner {
         limits_dir(&self.state_dir).join(format!("{cri_id}.json"))
     }
 
-    fn save_limits(&self, cri_id: &str, limits: &Resources) -> Result<(), DriverError> {
+    fn save_limits(&self, cri_id: &str, limits: &CgroupLimits) -> Result<(), DriverError> {
         let file = self.limits_file(cri_id);
         let context = || format!("writing {}", file.display());
         let text =
@@ -85,7 +89,7 @@ impl CriDriverInner {
     }
 
     /// Returns the saved limits of a sandbox or container, or `None` if it was never resized.
-    pub fn load_limits(&self, cri_id: &str) -> Option<Resources> {
+    pub fn load_limits(&self, cri_id: &str) -> Option<CgroupLimits> {
         serde_json::from_slice(&std::fs::read(self.limits_file(cri_id)).ok()?).ok()
     }
 
@@ -100,32 +104,32 @@ mod tests {
 
     #[test]
     fn unset_limits_keep_previous_values() {
-        let before = Resources {
+        let before = CgroupLimits {
             cpu_shares: Some(512),
             memory_limit_bytes: Some(64),
             pids_max: Some(7),
-            ..Resources::default()
+            ..CgroupLimits::default()
         };
-        let limits = Resources {
+        let limits = CgroupLimits {
             cpu_shares: Some(1024),
             cpu_quota_us: Some(50_000),
-            ..Resources::default()
+            ..CgroupLimits::default()
         };
         let expected =
-            Resources { memory_limit_bytes: Some(64), pids_max: Some(7), ..limits.clone() };
+            CgroupLimits { memory_limit_bytes: Some(64), pids_max: Some(7), ..limits.clone() };
         assert_eq!(merge_limits(&limits, &before), expected);
-        assert_eq!(merge_limits(&Resources::default(), &before), before);
+        assert_eq!(merge_limits(&CgroupLimits::default(), &before), before);
     }
     #[test]
     fn version_1_format_round_trips() {
         const GOLDEN: &str = r#"{"cpu_shares":512,"cpu_quota_us":null,"cpu_period_us":null,"memory_limit_bytes":64,"pids_max":7,"oom_score_adj":null}"#;
-        let limits = Resources {
+        let limits = CgroupLimits {
             cpu_shares: Some(512),
             memory_limit_bytes: Some(64),
             pids_max: Some(7),
-            ..Resources::default()
+            ..CgroupLimits::default()
         };
         assert_eq!(serde_json::to_string(&limits).unwrap(), GOLDEN);
-        assert_eq!(serde_json::from_str::<Resources>(GOLDEN).unwrap(), limits);
+        assert_eq!(serde_json::from_str::<CgroupLimits>(GOLDEN).unwrap(), limits);
     }
 }

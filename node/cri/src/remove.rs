@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kactor_drivers::cgroups::{self, instance_path, pod_path};
-use kactor_drivers::{ContainerId, DriverError, QosClass, SandboxId};
+use kactor_drivers::{ContainerId, DriverError, QosCgroup, SandboxId};
 use kactor_plugins::GrpcCallError;
 use kactor_runtime::env::Env;
 
@@ -16,8 +16,8 @@ use crate::runtime::{CriRuntime, OPERATION_TIMEOUT, QUERY_TIMEOUT, ignore_not_fo
 use crate::tmpfs;
 use crate::user_namespace;
 
-const QOS_CLASSES: [QosClass; 3] =
-    [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
+const QOS_CLASSES: [QosCgroup; 3] =
+    [QosCgroup::Guaranteed, QosCgroup::Burstable, QosCgroup::BestEffort];
 /// A cgroup stays busy briefly after its last process exits.
 const CGROUP_RETRY_DELAY: Duration = Duration::from_millis(100);
 const CGROUP_RETRIES: u32 = 100;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kactor_cri::{CriConfig, CriDriver};
 use kactor_drivers::cgroups::Hierarchy;
 use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture, find_leftovers};
-use kactor_drivers::{Driver, ImageConfig, Resources, SandboxSpec, SandboxState};
+use kactor_drivers::{CgroupLimits, Driver, ImageConfig, SandboxSpec, SandboxState};
 use kactor_images::build::tarball_from_files;
 use kactor_images::busybox;
 use kactor_runtime::env::HostRuntime;
@@ -115,9 +115,9 @@ async fn assert_running_pod_can_be_resized(driver: &CriDriver) {
     let mut spec = SandboxSpec::new("resized-1", "default", "resized");
     spec.resources.cpu_shares = Some(512);
     driver.create_sandbox(&spec).await.unwrap();
-    let limits = Resources { memory_limit_bytes: Some(64 << 20), ..Resources::default() };
+    let limits = CgroupLimits { memory_limit_bytes: Some(64 << 20), ..CgroupLimits::default() };
     driver.resize_sandbox(&spec.id, &limits).await.unwrap();
     let listed = driver.sandbox(&spec.id).await.unwrap().spec.resources;
-    assert_eq!(listed, Resources { cpu_shares: Some(512), ..limits });
+    assert_eq!(listed, CgroupLimits { cpu_shares: Some(512), ..limits });
     driver.remove_sandbox(&spec.id).await.unwrap();
 }

@@ -14,7 +14,7 @@ use bollard::models::{
 use kactor_drivers::cgroups::pod_path;
 use kactor_drivers::{
     AppArmorProfile, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount, MountSource,
-    NetworkMode, PidMode, Propagation, QosClass, SandboxId, SandboxSpec, Seccomp, Stdin, Terminal,
+    NetworkMode, PidMode, Propagation, QosCgroup, SandboxId, SandboxSpec, Seccomp, Stdin, Terminal,
     validation,
 };
 use kactor_images::store::reported_image_id;
@@ -34,7 +34,7 @@ pub struct PodCgroup {
 pub fn pod_cgroup(
     cgroup_driver: CgroupDriver,
     node_id: &str,
-    qos: QosClass,
+    qos: QosCgroup,
     id: &SandboxId,
 ) -> PodCgroup {
     match cgroup_driver {

@@ -17,9 +17,9 @@ use futures::StreamExt;
 use kactor_drivers::cgroups::Hierarchy;
 use kactor_drivers::usage_counters::{IoUnit, UsageCounters};
 use kactor_drivers::{
-    AttachSpec, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet, Driver,
-    DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession, ExecSpec,
-    Features, Image, QosClass, RegistryAuth, Resources, SandboxId, SandboxSpec, SandboxStatus,
+    AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
+    Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
+    ExecSpec, Features, Image, QosCgroup, RegistryAuth, SandboxId, SandboxSpec, SandboxStatus,
     Seccomp, capabilities, devices, validation,
 };
 use kactor_runtime::env::{Env, Executor};
@@ -34,8 +34,8 @@ use crate::logs::LogCopiers;
 use crate::remove::remove_container;
 use crate::status::DockerContainer;
 
-pub(crate) const QOS_CLASSES: [QosClass; 3] =
-    [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
+pub(crate) const QOS_CLASSES: [QosCgroup; 3] =
+    [QosCgroup::Guaranteed, QosCgroup::Burstable, QosCgroup::BestEffort];
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay before resubscribing to dockerd's events.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(1);
@@ -575,7 +575,7 @@ impl Driver for DockerDriver {
     async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
         let container = self.inner.require_container(id).await?;

@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::cpu_set::CpuSet;
-use crate::spec::{QosClass, Resources, SandboxId};
+use crate::spec::{CgroupLimits, QosCgroup, SandboxId};
 use crate::status::ContainerStats;
 use crate::usage_counters::{IoUnit, UsageCounters};
 
@@ -122,7 +122,7 @@ impl Hierarchy {
     }
 
     /// Returns the cgroup files to write, with their values, in order to apply these limits.
-    pub fn limit_files(&self, path: &str, limits: &Resources) -> Vec<(PathBuf, String)> {
+    pub fn limit_files(&self, path: &str, limits: &CgroupLimits) -> Vec<(PathBuf, String)> {
         let entries: Vec<(&str, &str, String)> = match self {
             Hierarchy::V1(_) => v1_limit_files(limits),
             Hierarchy::V2(_) => v2_limit_files(limits),
@@ -136,7 +136,7 @@ impl Hierarchy {
     }
 
     /// Creates the cgroup and its parents, and sets its limits.
-    pub fn create(&self, path: &str, limits: &Resources) -> io::Result<()> {
+    pub fn create(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
         for dir in self.managed_dirs(path) {
             fs::create_dir_all(&dir).map_err(|it| error_with_path(&dir, it))?;
         }
@@ -150,7 +150,7 @@ impl Hierarchy {
     }
 
     /// Updates the limits of an existing cgroup.
-    pub fn update(&self, path: &str, limits: &Resources) -> io::Result<()> {
+    pub fn update(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
         let memsw = match (self.swap_accounting(path), limits.memory_limit_bytes) {
             (Some(SwapAccounting::Combined), Some(limit)) => self
                 .dir("memory", path)
@@ -322,7 +322,7 @@ fn error_with_path(path: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-fn v1_limit_files(limits: &Resources) -> Vec<(&'static str, &'static str, String)> {
+fn v1_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> {
     let mut entries = Vec::new();
     let mut push = |controller, file, value: Option<String>| {
         entries.extend(value.map(|it| (controller, file, it)));
@@ -336,7 +336,7 @@ fn v1_limit_files(limits: &Resources) -> Vec<(&'static str, &'static str, String
     entries
 }
 
-fn v2_limit_files(limits: &Resources) -> Vec<(&'static str, &'static str, String)> {
+fn v2_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> {
     let mut entries = Vec::new();
     let mut push = |controller, file, value: Option<String>| {
         entries.extend(value.map(|it| (controller, file, it)));
@@ -420,11 +420,11 @@ pub fn instance_path(instance: &str) -> String {
     format!("/kactor-{instance}")
 }
 
-pub fn pod_path(instance: &str, class: QosClass, id: &SandboxId) -> String {
+pub fn pod_path(instance: &str, class: QosCgroup, id: &SandboxId) -> String {
     let class = match class {
-        QosClass::Guaranteed => "guaranteed",
-        QosClass::Burstable => "burstable",
-        QosClass::BestEffort => "besteffort",
+        QosCgroup::Guaranteed => "guaranteed",
+        QosCgroup::Burstable => "burstable",
+        QosCgroup::BestEffort => "besteffort",
     };
     format!("{}/kubepods/{class}/pod{id}", instance_path(instance))
 }
@@ -440,13 +440,13 @@ mod tests {
 28 1 0:26 / /sys/fs/cgroup/systemd rw,relatime - cgroup cgroup rw,xattr,name=systemd
 29 1 0:27 / /sys/fs/cgroup/unified rw,relatime - cgroup2 cgroup2 rw";
 
-    fn limits() -> Resources {
-        Resources {
+    fn limits() -> CgroupLimits {
+        CgroupLimits {
             cpu_shares: Some(512),
             cpu_quota_us: Some(50_000),
             memory_limit_bytes: Some(64 << 20),
             pids_max: Some(100),
-            ..Resources::default()
+            ..CgroupLimits::default()
         }
     }
 
@@ -530,7 +530,7 @@ mod tests {
                 "/sys/fs/cgroup/pids/p/pids.max 100",
             ]
         );
-        assert!(v1.limit_files("/p", &Resources::default()).is_empty());
+        assert!(v1.limit_files("/p", &CgroupLimits::default()).is_empty());
     }
 
     #[test]
@@ -538,7 +538,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("cgroup.controllers"), "cpuset cpu io memory pids\n").unwrap();
         let v2 = Hierarchy::V2(root.path().to_owned());
-        let path = pod_path("test", QosClass::Burstable, &SandboxId("u1".to_owned()));
+        let path = pod_path("test", QosCgroup::Burstable, &SandboxId("u1".to_owned()));
         assert_eq!(path, "/kactor-test/kubepods/burstable/podu1");
         v2.create(&path, &limits()).unwrap();
         let pod = root.path().join(&path[1..]);
@@ -548,7 +548,7 @@ mod tests {
         assert_eq!(read(pod.join("memory.max")), "67108864");
         assert_eq!(read(pod.join("pids.max")), "100");
         let higher_limits =
-            Resources { memory_limit_bytes: Some(128 << 20), ..Resources::default() };
+            CgroupLimits { memory_limit_bytes: Some(128 << 20), ..CgroupLimits::default() };
         v2.update(&path, &higher_limits).unwrap();
         assert_eq!(read(pod.join("memory.max")), "134217728");
         assert_eq!(read(pod.join("cpu.max")), "50000 100000", "unset limits must not change");

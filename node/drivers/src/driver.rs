@@ -20,7 +20,9 @@ use crate::image::{Image, RegistryAuth};
 use crate::session::{
     AttachSpec, EXEC_OUTPUT_BYTES_MAX, ExecOutput, ExecSession, ExecSpec, OnDrop,
 };
-use crate::spec::{ContainerId, ContainerSpec, Resources, SandboxId, SandboxSpec, Stdin, Terminal};
+use crate::spec::{
+    CgroupLimits, ContainerId, ContainerSpec, SandboxId, SandboxSpec, Stdin, Terminal,
+};
 use crate::status::{ContainerStats, SandboxStatus};
 
 /// A container runtime on this host. Object safe: the agent holds an `Arc<dyn Driver>`.
@@ -109,7 +111,7 @@ pub trait Driver: Send + Sync {
     async fn resize_sandbox(
         &self,
         _id: &SandboxId,
-        _limits: &Resources,
+        _limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         Ok(())
     }
@@ -147,7 +149,7 @@ pub trait Driver: Send + Sync {
     async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError>;
     /// Pins a running container to these CPUs and changes nothing else. The container's status need not report the new
     /// cpuset.

@@ -20,7 +20,7 @@ use crate::error::DriverError;
 use crate::event::{DriverEvent, DriverEventPublisher, DriverEventReceiver};
 use crate::image::{Image, ImageConfig, RegistryAuth};
 use crate::session::{AttachSpec, ExecSession, ExecSpec};
-use crate::spec::{ContainerId, ContainerSpec, NetworkMode, Resources, SandboxId, SandboxSpec};
+use crate::spec::{CgroupLimits, ContainerId, ContainerSpec, NetworkMode, SandboxId, SandboxSpec};
 use crate::status::{
     ContainerState, ContainerStats, ContainerStatus, ExitReason, SandboxState, SandboxStatus,
 };
@@ -445,7 +445,7 @@ impl Driver for HollowDriver {
     async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         self.update_container(id, |it| {
             it.spec.resources = limits.clone();

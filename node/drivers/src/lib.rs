@@ -34,8 +34,8 @@ pub use session::{
     AttachSpec, ExecExit, ExecOutput, ExecSession, ExecSpec, OnDrop, SessionWindow, WindowSize,
 };
 pub use spec::{
-    AppArmorProfile, Capabilities, ContainerId, ContainerSpec, DeviceNode, IpcMode, Mount,
-    MountSource, NetworkMode, PidMode, Propagation, QosClass, Resources, SandboxId, SandboxSpec,
+    AppArmorProfile, Capabilities, CgroupLimits, ContainerId, ContainerSpec, DeviceNode, IpcMode,
+    Mount, MountSource, NetworkMode, PidMode, Propagation, QosCgroup, SandboxId, SandboxSpec,
     Seccomp, Security, SelinuxLabel, Stdin, Terminal,
 };
 pub use status::{

@@ -48,7 +48,7 @@ pub struct SandboxSpec {
     pub network: NetworkMode,
     pub pid: PidMode,
     pub ipc: IpcMode,
-    pub qos: QosClass,
+    pub qos: QosCgroup,
     /// Runs the pod in its own user namespace (`hostUsers: false`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "own_users")]
@@ -58,7 +58,7 @@ pub struct SandboxSpec {
     pub runtime_handler: Option<String>,
     /// The pod-level limits, which apply to all containers together. A limit that is `None` leaves the pod cgroup
     /// unlimited.
-    pub resources: Resources,
+    pub resources: CgroupLimits,
     /// Namespaced kernel settings (`net.ipv4.ip_unprivileged_port_start` …), set before any container starts.
     pub sysctls: BTreeMap<String, String>,
     /// Stored and returned by `list`, for the agent's own use. At most 64 KiB in total.
@@ -89,9 +89,9 @@ pub enum IpcMode {
     Host,
 }
 
-/// The Kubernetes QoS class, which selects the branch of the cgroup tree.
+/// The branch of the cgroup tree for a pod's QoS class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum QosClass {
+pub enum QosCgroup {
     Guaranteed,
     Burstable,
     BestEffort,
@@ -99,7 +99,7 @@ pub enum QosClass {
 
 /// Resource limits as cgroup values. `None` means unset.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Resources {
+pub struct CgroupLimits {
     /// 2 to 262144; from requests.cpu, 1024 per core.
     pub cpu_shares: Option<u64>,
     /// Microseconds of CPU per `cpu_period_us`; from limits.cpu. `NO_QUOTA` means explicitly unlimited.
@@ -141,7 +141,7 @@ pub struct ContainerSpec {
     /// Container Device Interface (CDI) device names, `VENDOR/CLASS=NAME`, resolved from the host's CDI spec files.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cdi_devices: Vec<String>,
-    pub resources: Resources,
+    pub resources: CgroupLimits,
     /// The initial cpuset; `None` means all CPUs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cpus: Option<CpuSet>,
@@ -187,7 +187,7 @@ impl ContainerSpec {
             mounts: Vec::new(),
             devices: Vec::new(),
             cdi_devices: Vec::new(),
-            resources: Resources::default(),
+            resources: CgroupLimits::default(),
             cpus: None,
             huge_page_limits: BTreeMap::new(),
             security: Security::default(),
@@ -220,10 +220,10 @@ impl SandboxSpec {
             network: NetworkMode::Pod,
             pid: PidMode::Container,
             ipc: IpcMode::Pod,
-            qos: QosClass::BestEffort,
+            qos: QosCgroup::BestEffort,
             user_namespace: false,
             runtime_handler: None,
-            resources: Resources::default(),
+            resources: CgroupLimits::default(),
             sysctls: BTreeMap::new(),
             annotations: BTreeMap::new(),
         }

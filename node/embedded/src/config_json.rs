@@ -34,7 +34,7 @@ pub struct RuntimeSpecInput<'a> {
     /// The capabilities that this process can grant, with the `CAP_` prefix.
     pub bounding_set: BTreeSet<String>,
     /// Host device nodes, in addition to those that every container has.
-    pub devices: Vec<DeviceNode>,
+    pub devices: Vec<OciDevice>,
     pub shm: PathBuf,
     pub cgroup_mounts: ContainerCgroupMounts,
     /// Additional paths to mask, which exist only on some hosts.
@@ -62,7 +62,7 @@ pub trait NamespacePaths: std::fmt::Debug + Sync {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeviceNode {
+pub struct OciDevice {
     pub path: PathBuf,
     pub kind: char,
     pub major: u32,

@@ -16,9 +16,9 @@ use futures::FutureExt;
 use kactor_drivers::features::{self, Features, LINUX_RECURSIVE_READ_ONLY};
 use kactor_drivers::validation;
 use kactor_drivers::{
-    AttachSpec, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet, Driver,
-    DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession, ExecSpec,
-    Image, OnDrop, RegistryAuth, Resources, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
+    AttachSpec, CgroupLimits, ContainerId, ContainerSpec, ContainerState, ContainerStats, CpuSet,
+    Driver, DriverError, DriverEvent, DriverEventPublisher, DriverEventReceiver, ExecSession,
+    ExecSpec, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
     Stdin, Terminal,
 };
 use kactor_images::error::driver_error;
@@ -514,7 +514,11 @@ impl Driver for EmbeddedDriver {
         .await
     }
 
-    async fn resize_sandbox(&self, id: &SandboxId, limits: &Resources) -> Result<(), DriverError> {
+    async fn resize_sandbox(
+        &self,
+        id: &SandboxId,
+        limits: &CgroupLimits,
+    ) -> Result<(), DriverError> {
         validation::validate_ids(id, None)?;
         let (id, limits) = (id.clone(), limits.clone());
         self.blocking(move |inner| inner.resize_sandbox(&id, &limits)).await
@@ -604,7 +608,7 @@ impl Driver for EmbeddedDriver {
     async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
         let (id, limits) = (id.clone(), limits.clone());

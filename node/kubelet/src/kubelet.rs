@@ -23,7 +23,7 @@ use crate::host_stats::HostStatsSource;
 use crate::local_streams::LocalStreams;
 use crate::metrics::{self, ProbeMetric};
 use crate::reply::{self, KubeletResponse};
-use crate::request_metrics::RequestMetrics;
+use crate::request_metrics::KubeletRequestMetrics;
 use crate::route::{KubeletEndpoint, StreamTarget, required_permission, route};
 use crate::sample::StatsSampler;
 use crate::upgrade::UpgradeTarget;
@@ -64,7 +64,7 @@ struct KubeletState {
     auth: KubeletAuth,
     sampler: StatsSampler,
     streams: Arc<dyn NodeStreams>,
-    requests: RequestMetrics,
+    requests: KubeletRequestMetrics,
     host_metrics: OnceLock<HostMetricsFn>,
 }
 
@@ -94,7 +94,7 @@ impl Kubelet {
                 env: backends.env.clone(),
                 streams: backends.streams.clone(),
             }),
-            requests: RequestMetrics::default(),
+            requests: KubeletRequestMetrics::default(),
             host_metrics: OnceLock::new(),
             backends,
             pods,
@@ -302,7 +302,7 @@ impl KubeletConnector for Kubelet {
                 .serve_connection(TokioIo::new(server), service)
                 .with_upgrades();
             if let Err(error) = served.await {
-                tracing::debug!(%error, "control plane connection to the kubelet API failed");
+                tracing::debug!(error = %ErrorChain(&error), "control plane connection to the kubelet API failed");
             }
         });
         Box::new(client)

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use kactor_drivers::spec::QosClass;
+use kactor_drivers::spec::QosCgroup;
 use kactor_drivers::usage_counters::DiskIo;
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_pod::probes::ProbeKind;
@@ -266,9 +266,9 @@ const NETWORK_FAMILIES: &[(&str, &str, ReadInterface)] = &[
 /// Returns the cgroup-like path of a pod for the `id` label, by which dashboards group.
 fn pod_cgroup_path(pod: &PodSample) -> String {
     let class = match pod.qos {
-        QosClass::Guaranteed => "guaranteed",
-        QosClass::Burstable => "burstable",
-        QosClass::BestEffort => "besteffort",
+        QosCgroup::Guaranteed => "guaranteed",
+        QosCgroup::Burstable => "burstable",
+        QosCgroup::BestEffort => "besteffort",
     };
     format!("/kubepods/{class}/pod{}", pod.uid)
 }

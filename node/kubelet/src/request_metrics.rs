@@ -14,11 +14,11 @@ type RequestLabels = (&'static str, &'static str, bool, u16);
 
 /// Request counters. All label values come from fixed sets, so the cardinality is bounded.
 #[derive(Default)]
-pub struct RequestMetrics {
+pub struct KubeletRequestMetrics {
     counts: Mutex<BTreeMap<RequestLabels, u64>>,
 }
 
-impl RequestMetrics {
+impl KubeletRequestMetrics {
     pub fn record(&self, method: &str, endpoint: &KubeletEndpoint, code: u16) {
         let method = match method {
             "GET" => "GET",
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn counts_requests_with_bounded_labels() {
-        let requests = RequestMetrics::default();
+        let requests = KubeletRequestMetrics::default();
         requests.record("GET", &route("/metrics"), 200);
         requests.record("GET", &route("/metrics"), 200);
         requests.record("BREW", &route("/exec/a/b/c"), 405);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use kactor_drivers::error::DriverError;
-use kactor_drivers::spec::{ContainerId, NetworkMode, QosClass, Resources};
+use kactor_drivers::spec::{CgroupLimits, ContainerId, NetworkMode, QosCgroup};
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus, SandboxStatus};
 use kactor_ports::{KubeletBackends, PodVolumeStats};
 use kactor_protocol::{ErrorChain, Timestamp};
@@ -46,7 +46,7 @@ pub struct PodSample {
     pub namespace: String,
     pub name: String,
     pub uid: String,
-    pub qos: QosClass,
+    pub qos: QosCgroup,
     pub started: Timestamp,
     pub interfaces: Vec<InterfaceStats>,
     pub containers: Vec<ContainerSample>,
@@ -63,7 +63,7 @@ pub struct ContainerSample {
     pub timestamp: Timestamp,
     pub stats: ContainerStats,
     pub cpu_nano_cores: Option<u64>,
-    pub limits: Resources,
+    pub limits: CgroupLimits,
 }
 
 impl PodSample {
@@ -266,7 +266,7 @@ pub mod fixture {
             timestamp: Timestamp(time_ms),
             stats,
             cpu_nano_cores: None,
-            limits: Resources { memory_limit_bytes: Some(8192), ..Resources::default() },
+            limits: CgroupLimits { memory_limit_bytes: Some(8192), ..CgroupLimits::default() },
         }
     }
 
@@ -275,7 +275,7 @@ pub mod fixture {
             namespace: "default".to_owned(),
             name: name.to_owned(),
             uid: format!("uid-{name}"),
-            qos: QosClass::Burstable,
+            qos: QosCgroup::Burstable,
             started: Timestamp(1_000),
             interfaces: Vec::new(),
             containers,

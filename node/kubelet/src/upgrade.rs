@@ -100,7 +100,7 @@ fn spawn_session(
         let io = match upgrade.await {
             Ok(upgraded) => TokioIo::new(upgraded).compat(),
             Err(error) => {
-                tracing::debug!(%error, "kubelet API client disconnected before the upgrade");
+                tracing::debug!(error = %ErrorChain(&error), "kubelet API client disconnected before the upgrade");
                 return;
             }
         };

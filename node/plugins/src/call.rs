@@ -11,6 +11,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::TokioIo;
+use kactor_runtime::ErrorChain;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use prost::Message;
 use tokio::net::UnixStream;
@@ -121,7 +122,7 @@ impl PluginClient {
         let mut call_response = self.send_request(method, encode_frame(request)).await?;
         let (mut buffer, mut trailers) = (BytesMut::new(), None);
         while let Some(frame) = call_response.response.body_mut().frame().await {
-            let frame = frame.map_err(|it| self.transport_error(method, &it))?;
+            let frame = frame.map_err(|it| self.transport_error(method, &ErrorChain(&it)))?;
             match frame.into_data() {
                 Ok(data) => buffer.extend_from_slice(&data),
                 Err(frame) => trailers = frame.into_trailers().ok(),
@@ -159,7 +160,7 @@ impl PluginClient {
         let mut call_response = self.send_request(method, frame).await?;
         let body =
             Limited::new(call_response.response.body_mut(), MESSAGE_BYTES_MAX).collect().await;
-        let body = body.map_err(|it| self.transport_error(method, &it))?;
+        let body = body.map_err(|it| self.transport_error(method, &ErrorChain(&*it)))?;
         check_status(body.trailers().unwrap_or(call_response.response.headers()))?;
         Ok(body.to_bytes())
     }
@@ -174,7 +175,7 @@ impl PluginClient {
         let (mut sender, connection) =
             http2::handshake(NodeExecutor(self.env.clone()), TokioIo::new(stream))
                 .await
-                .map_err(|it| self.unreachable_error(&it))?;
+                .map_err(|it| self.unreachable_error(&ErrorChain(&it)))?;
         let connection = ConnectionGuard(self.env.spawn(Executor::Node, async move {
             let _ = connection.await; // Connection errors are reported to the caller through the response.
         }));
@@ -185,8 +186,10 @@ impl PluginClient {
             .header("te", "trailers")
             .body(Full::new(frame))
             .map_err(|it| self.transport_error(method, &it))?;
-        let response =
-            sender.send_request(request).await.map_err(|it| self.transport_error(method, &it))?;
+        let response = sender
+            .send_request(request)
+            .await
+            .map_err(|it| self.transport_error(method, &ErrorChain(&it)))?;
         if response.status() != StatusCode::OK {
             return Err(self.transport_error(method, &format!("HTTP status {}", response.status())));
         }

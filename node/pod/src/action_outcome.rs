@@ -94,7 +94,7 @@ pub enum ActionOutcome {
         message: String,
     },
     SandboxResized {
-        limits: kactor_drivers::spec::Resources,
+        limits: kactor_drivers::spec::CgroupLimits,
     },
     SandboxResizeFailed {
         message: String,

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::admission::insufficient_resource;
 use crate::requests::{ResourceAmounts, pod_requests};
-use crate::spec::{Container, PendingResize, Pod, Resources};
+use crate::spec::{Container, PendingResize, Pod, ResourceRequirements};
 
 /// Returns `desired` with its own resources if they fit, otherwise with the resources of `current`. `others` are the
 /// node's other pods.
@@ -80,7 +80,11 @@ pub fn restore_allocation(pod: &Pod, status: &Value) -> Pod {
             Value::Null => &it["resources"]["requests"],
             allocated => allocated,
         };
-        Some(Resources { limits, requests: parse_amounts(requests), ..Resources::default() })
+        Some(ResourceRequirements {
+            limits,
+            requests: parse_amounts(requests),
+            ..ResourceRequirements::default()
+        })
     });
     if let Ok(pod_level) = serde_json::from_value(status["resources"].clone()) {
         allocated_pod.spec.resources = pod_level;
@@ -88,7 +92,7 @@ pub fn restore_allocation(pod: &Pod, status: &Value) -> Pod {
     allocated_pod
 }
 
-fn replace_resources(pod: &mut Pod, resources_for: impl Fn(&str) -> Option<Resources>) {
+fn replace_resources(pod: &mut Pod, resources_for: impl Fn(&str) -> Option<ResourceRequirements>) {
     let containers = pod.spec.init_containers.iter_mut().chain(&mut pod.spec.containers);
     for container in containers {
         let Container { name, resources, .. } = container;
@@ -148,7 +152,7 @@ mod tests {
         let mut with_claim = pod("3");
         let claims = serde_json::from_value(json!({"claims": [{"name": "gpu"}]}));
         with_claim.spec.containers[0].resources.claims =
-            claims.map(|it: Resources| it.claims).unwrap();
+            claims.map(|it: ResourceRequirements| it.claims).unwrap();
         let restored =
             restore_allocation(&with_claim, &status).spec.containers[0].resources.claims.clone();
         assert_eq!(restored, with_claim.spec.containers[0].resources.claims);

@@ -17,7 +17,7 @@ enum ProfileRequest {
 }
 
 fn requested_profile(pod: &Pod, container: &Container) -> ProfileRequest {
-    let from_field = |it: &spec::AppArmorProfile| match it.kind {
+    let from_field = |it: &spec::AppArmorProfileSpec| match it.kind {
         AppArmorKind::Unconfined => ProfileRequest::Unconfined,
         AppArmorKind::RuntimeDefault => ProfileRequest::Profile(AppArmorProfile::RuntimeDefault),
         AppArmorKind::Localhost => ProfileRequest::Profile(AppArmorProfile::Localhost(

@@ -8,11 +8,11 @@ use std::path::{Component, Path, PathBuf};
 
 use kactor_drivers::hollow::COMPLETES_ANNOTATION;
 use kactor_drivers::spec::{
-    Capabilities, ContainerId, ContainerSpec, DeviceNode, IpcMode, Mount, MountSource, NO_QUOTA,
-    NetworkMode, PidMode, Propagation, QosClass, Resources, SandboxId, SandboxSpec, Seccomp,
-    Security, SelinuxLabel, Stdin, Terminal,
+    Capabilities, CgroupLimits, ContainerId, ContainerSpec, DeviceNode, IpcMode, Mount,
+    MountSource, NO_QUOTA, NetworkMode, PidMode, Propagation, QosCgroup, SandboxId, SandboxSpec,
+    Seccomp, Security, SelinuxLabel, Stdin, Terminal,
 };
-use kactor_model::QosClass as PodQosClass;
+use kactor_model::QosClass;
 use kactor_model::quantity::Quantity;
 use serde_json::Value;
 
@@ -66,9 +66,9 @@ pub fn sandbox_spec(pod: &Pod, domain: &str) -> SandboxSpec {
         sandbox.ipc = IpcMode::Host;
     }
     sandbox.qos = match qos_class(pod) {
-        PodQosClass::Guaranteed => QosClass::Guaranteed,
-        PodQosClass::Burstable => QosClass::Burstable,
-        PodQosClass::BestEffort => QosClass::BestEffort,
+        QosClass::Guaranteed => QosCgroup::Guaranteed,
+        QosClass::Burstable => QosCgroup::Burstable,
+        QosClass::BestEffort => QosCgroup::BestEffort,
     };
     sandbox.user_namespace = !spec.host_users;
     if !spec.host_network {
@@ -85,17 +85,17 @@ pub fn sandbox_spec(pod: &Pod, domain: &str) -> SandboxSpec {
 }
 
 /// Returns the resources of the pod cgroup: the CPU shares that its containers divide, and its pod-level limits.
-pub fn pod_cgroup_resources(pod: &Pod) -> Resources {
+pub fn pod_cgroup_resources(pod: &Pod) -> CgroupLimits {
     let limit = |name: &str| {
         let overhead = get_quantity(&pod.spec.overhead, name).unwrap_or(Quantity::ZERO);
         get_quantity(&pod.spec.resources.limits, name).map(|it| it.plus(overhead))
     };
-    Resources {
+    CgroupLimits {
         cpu_shares: Some(cpu_shares(pod_requests(pod).cpu_milli)),
         cpu_quota_us: limit("cpu").map(|it| cpu_quota_us(it.milli_value())),
         cpu_period_us: Some(CPU_PERIOD_US),
         memory_limit_bytes: limit("memory").map(|it| it.value()),
-        ..Resources::default()
+        ..CgroupLimits::default()
     }
 }
 
@@ -334,7 +334,7 @@ fn container_cgroup_resources(
     pod: &Pod,
     container: &Container,
     node_memory_bytes: u64,
-) -> Result<Resources, ContainerSpecError> {
+) -> Result<CgroupLimits, ContainerSpecError> {
     let (limits, requests) = (&container.resources.limits, &container.resources.requests);
     // A container without its own limit inherits the pod-level limit.
     let pod_limit = |name: &str| get_quantity(&pod.spec.resources.limits, name);
@@ -348,7 +348,7 @@ fn container_cgroup_resources(
     let memory_request =
         memory_request.map_or(0, |it| it.value()).max(sidecar_memory_floor(pod, container));
     let memory_request = memory_request.saturating_add(remaining_memory_per_container(pod));
-    Ok(Resources {
+    Ok(CgroupLimits {
         cpu_shares: Some(cpu_shares(cpu_request.unwrap_or(0))),
         cpu_quota_us: cpu_limit.filter(|it| *it > 0).map(cpu_quota_us),
         cpu_period_us: Some(CPU_PERIOD_US),
@@ -381,9 +381,13 @@ fn remaining_memory_per_container(pod: &Pod) -> i64 {
 }
 
 /// Returns how a running container must be resized, or `None` if `actual` already matches its spec.
-pub fn resize_method(pod: &Pod, container: &Container, actual: &Resources) -> Option<ResizeMethod> {
+pub fn resize_method(
+    pod: &Pod,
+    container: &Container,
+    actual: &CgroupLimits,
+) -> Option<ResizeMethod> {
     let desired = resized_resources(pod, container, actual).ok()?;
-    let cpu = |it: &Resources| (it.cpu_shares, it.cpu_quota_us);
+    let cpu = |it: &CgroupLimits| (it.cpu_shares, it.cpu_quota_us);
     let differs = |name: &str| match name {
         "cpu" => cpu(&desired) != cpu(actual),
         _ => desired.memory_limit_bytes != actual.memory_limit_bytes,
@@ -404,13 +408,13 @@ pub fn resize_method(pod: &Pod, container: &Container, actual: &Resources) -> Op
 pub fn resized_resources(
     pod: &Pod,
     container: &Container,
-    actual: &Resources,
-) -> Result<Resources, ContainerSpecError> {
+    actual: &CgroupLimits,
+) -> Result<CgroupLimits, ContainerSpecError> {
     let desired = container_cgroup_resources(pod, container, 0)?;
-    let Resources { pids_max, oom_score_adj, .. } = *actual;
+    let CgroupLimits { pids_max, oom_score_adj, .. } = *actual;
     // A container with exclusive CPUs keeps running without a CFS quota.
     let cpu_quota_us = actual.cpu_quota_us.filter(|it| *it == NO_QUOTA).or(desired.cpu_quota_us);
-    Ok(Resources { pids_max, oom_score_adj, cpu_quota_us, ..desired })
+    Ok(CgroupLimits { pids_max, oom_score_adj, cpu_quota_us, ..desired })
 }
 
 fn cpu_shares(milli: i64) -> u64 {
@@ -427,9 +431,9 @@ fn oom_score_adj(pod: &Pod, memory_request: i64, node_memory_bytes: u64) -> i32 
     const NODE_CRITICAL_PRIORITY: i32 = 2_000_001_000;
     match qos_class(pod) {
         _ if pod.spec.priority >= Some(NODE_CRITICAL_PRIORITY) => -997,
-        PodQosClass::Guaranteed => -997,
-        PodQosClass::BestEffort => 1000,
-        PodQosClass::Burstable => {
+        QosClass::Guaranteed => -997,
+        QosClass::BestEffort => 1000,
+        QosClass::Burstable => {
             let node_memory = i64::try_from(node_memory_bytes).unwrap_or(i64::MAX).max(1);
             let request_permille = i128::from(memory_request) * 1000 / i128::from(node_memory);
             (1000 - request_permille).clamp(3, 999) as i32

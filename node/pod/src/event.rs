@@ -23,7 +23,7 @@ const RESEND_INTERVAL_MS: u64 = 10_000;
 
 /// Deduplicates and rate-limits one pod's events.
 #[derive(Debug, Default)]
-pub struct EventCorrelator {
+pub struct PodEventCorrelator {
     recorded: BTreeMap<(&'static str, String), RecordedEvent>,
     n_created: u64,
     /// The last backoff that was reported, by container.
@@ -53,7 +53,7 @@ pub enum EventRequest {
     Suppressed,
 }
 
-impl EventCorrelator {
+impl PodEventCorrelator {
     /// Records an event. `name_suffix` makes a new Event's name unique. Names sort in creation order, which clients
     /// rely on because timestamps have only second resolution.
     pub fn record(
@@ -95,7 +95,7 @@ impl EventCorrelator {
     }
 }
 
-impl EventCorrelator {
+impl PodEventCorrelator {
     /// Returns the events implied by the pod's observed state, as opposed to those caused by actions.
     pub fn state_events(&mut self, pod: &Pod, observed: &ObservedPod) -> Vec<PodEvent> {
         let mut events = self.back_off_events(pod, observed);
@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn deduplicates_and_rate_limits_repeated_event() {
-        let mut correlator = EventCorrelator::default();
+        let mut correlator = PodEventCorrelator::default();
         let mut record =
             |now_ms: u64| correlator.record(&pod(), "n", &warning("x"), Timestamp(now_ms), 7);
         let EventRequest::Create(event) = record(0) else { panic!("not created") };
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn event_names_sort_in_creation_order() {
-        let mut correlator = EventCorrelator::default();
+        let mut correlator = PodEventCorrelator::default();
         let mut name = |message: &str, now_ms: u64, random: u64| {
             let EventRequest::Create(event) =
                 correlator.record(&pod(), "n", &warning(message), Timestamp(now_ms), random)
@@ -252,7 +252,8 @@ mod tests {
             br#"{"metadata":{"name":"web","namespace":"d","uid":"u"},"spec":{"containers":[{"name":"a","image":"i:1"}]}}"#,
         )
         .unwrap();
-        let (mut correlator, mut observed) = (EventCorrelator::default(), ObservedPod::default());
+        let (mut correlator, mut observed) =
+            (PodEventCorrelator::default(), ObservedPod::default());
         let it = observed.containers.get_or_insert_default("a");
         let retry_at = Timestamp(9);
         it.image = SetupState::Failed { message: String::new(), retry_at, attempts: 1 };
@@ -266,7 +267,7 @@ mod tests {
 
     #[test]
     fn limits_recorded_events() {
-        let mut correlator = EventCorrelator::default();
+        let mut correlator = PodEventCorrelator::default();
         for n in 0..100 {
             correlator.record(&pod(), "n", &warning(&n.to_string()), Timestamp(n), n);
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kactor_model::quantity::{self, Quantity};
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
-use crate::spec::{Pod, Resources};
+use crate::spec::{Pod, ResourceRequirements};
 
 /// The prefix of huge page resource names, as in `hugepages-2Mi`.
 pub const HUGE_PAGES_PREFIX: &str = "hugepages-";
@@ -33,7 +33,7 @@ pub fn set_default_page_size(pod: &Pod, volumes: &mut [Volume]) {
 }
 
 /// Returns the limits in bytes by cgroup page size name, such as `2MB`.
-pub fn limits(resources: &Resources) -> BTreeMap<String, i64> {
+pub fn limits(resources: &ResourceRequirements) -> BTreeMap<String, i64> {
     let limits = resources.limits.iter();
     let limits = limits.filter_map(|(name, it)| {
         let page: Quantity = name.strip_prefix(HUGE_PAGES_PREFIX)?.parse().ok()?;

@@ -4,7 +4,7 @@ use kactor_model::pod_resources::{ContainerRole, ResourceQuantities, effective_r
 use kactor_model::qos::QosResources;
 use kactor_model::{QosClass, ResourceList};
 
-use crate::spec::{Container, Pod, Resources};
+use crate::spec::{Container, Pod, ResourceRequirements};
 
 /// Amounts of a node's resources: what pods request, or what is allocatable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) fn containers_with_roles(
 }
 
 /// A missing request defaults to the limit.
-fn requests_or_limits(resources: &Resources) -> ResourceList {
+fn requests_or_limits(resources: &ResourceRequirements) -> ResourceList {
     let mut requests = ResourceList::from_entries(&resources.limits);
     requests.override_with(&ResourceList::from_entries(&resources.requests));
     requests
@@ -65,7 +65,7 @@ pub fn qos_class(pod: &Pod) -> QosClass {
     )
 }
 
-fn qos_resources(it: &Resources) -> QosResources {
+fn qos_resources(it: &ResourceRequirements) -> QosResources {
     QosResources::new(
         |name| it.requests.get(name).or(it.limits.get(name)),
         |name| it.limits.get(name),

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_volumes::volume_spec::FieldRef;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -123,7 +124,7 @@ pub struct PodSpec {
     pub host_users: bool,
     /// Pod-level resources, which take precedence over the containers'.
     #[serde(default)]
-    pub resources: Resources,
+    pub resources: ResourceRequirements,
     pub runtime_class_name: Option<String>,
     /// The RuntimeClass overhead.
     #[serde(default)]
@@ -242,7 +243,7 @@ pub struct PodSecurityContext {
     pub fs_group_change_policy: Option<String>,
     pub supplemental_groups: Vec<u32>,
     pub seccomp_profile: Option<SeccompProfile>,
-    pub app_armor_profile: Option<AppArmorProfile>,
+    pub app_armor_profile: Option<AppArmorProfileSpec>,
     pub se_linux_options: Option<SeLinuxOptions>,
     pub sysctls: Vec<Sysctl>,
     pub supplemental_groups_policy: SupplementalGroupsPolicy,
@@ -265,7 +266,7 @@ pub enum SupplementalGroupsPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct AppArmorProfile {
+pub struct AppArmorProfileSpec {
     #[serde(rename = "type")]
     pub kind: AppArmorKind,
     pub localhost_profile: Option<String>,
@@ -324,7 +325,7 @@ pub struct Container {
     #[serde(default)]
     pub env_from: Vec<EnvFrom>,
     #[serde(default)]
-    pub resources: Resources,
+    pub resources: ResourceRequirements,
     #[serde(default)]
     pub volume_mounts: Vec<VolumeMount>,
     #[serde(default)]
@@ -438,13 +439,6 @@ pub struct FileKeyRef {
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct FieldRef {
-    pub api_version: Option<String>,
-    pub field_path: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ResourceFieldRef {
     pub container_name: Option<String>,
     pub resource: String,
@@ -482,13 +476,13 @@ pub struct EnvSourceRef {
 /// Resource quantities as written, which are canonical after admission.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Resources {
+pub struct ResourceRequirements {
     pub limits: BTreeMap<String, Value>,
     pub requests: BTreeMap<String, Value>,
     pub claims: Vec<ContainerResourceClaim>,
 }
 
-impl Resources {
+impl ResourceRequirements {
     pub fn is_empty(&self) -> bool {
         self.limits.is_empty() && self.requests.is_empty()
     }
@@ -649,9 +643,9 @@ pub struct SecurityContext {
     pub read_only_root_filesystem: Option<bool>,
     pub privileged: Option<bool>,
     pub allow_privilege_escalation: Option<bool>,
-    pub capabilities: Capabilities,
+    pub capabilities: CapabilitiesSpec,
     pub seccomp_profile: Option<SeccompProfile>,
-    pub app_armor_profile: Option<AppArmorProfile>,
+    pub app_armor_profile: Option<AppArmorProfileSpec>,
     pub se_linux_options: Option<SeLinuxOptions>,
     pub proc_mount: Option<String>,
     /// Only for Windows nodes, but allowed so that a manifest can serve both systems.
@@ -661,7 +655,7 @@ pub struct SecurityContext {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Capabilities {
+pub struct CapabilitiesSpec {
     pub add: Vec<String>,
     pub drop: Vec<String>,
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use kactor_protocol::raft::{
-    OBJECT_CHECKSUMS_MAX, ObjectChecksumEntry, RangeChecksum, StateChecksums,
+    OBJECT_CHECKSUMS_MAX, ObjectChecksumEntry, RangeChecksumEntry, StateChecksums,
 };
 use kactor_store::SharedState;
 use tokio::sync::oneshot;
@@ -73,7 +73,7 @@ impl ChecksumRequests {
 fn compute_checksums(shared_state: &SharedState, range: Option<&str>) -> StateChecksums {
     let state = shared_state.read();
     let Some(range) = range else {
-        let to_wire = |(range, sum): (&String, &kactor_state::RangeChecksum)| RangeChecksum {
+        let to_wire = |(range, sum): (&String, &kactor_state::RangeChecksum)| RangeChecksumEntry {
             range: range.clone(),
             n_objects: sum.n_objects,
             checksum: sum.hash_sum,

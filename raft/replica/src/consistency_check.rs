@@ -13,7 +13,7 @@ use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::ReplicaId;
 pub use kactor_protocol::raft::CompareError;
 use kactor_protocol::raft::{
-    ObjectChecksumEntry, RangeChecksum, ReplicaChecksums, StateChecksums, StateComparison,
+    ObjectChecksumEntry, RangeChecksumEntry, ReplicaChecksums, StateChecksums, StateComparison,
 };
 use kactor_protocol::time::Deadline;
 use kactor_state::{ObjectChecksum, first_mismatch};
@@ -217,8 +217,11 @@ impl RaftLog {
 }
 
 /// Returns the first range whose checksums differ.
-fn first_mismatched_range(ours: &[RangeChecksum], theirs: &[RangeChecksum]) -> Option<String> {
-    let is_in = |it: &&RangeChecksum, list: &[RangeChecksum]| list.contains(it);
+fn first_mismatched_range(
+    ours: &[RangeChecksumEntry],
+    theirs: &[RangeChecksumEntry],
+) -> Option<String> {
+    let is_in = |it: &&RangeChecksumEntry, list: &[RangeChecksumEntry]| list.contains(it);
     let only_ours = ours.iter().find(|it| !is_in(it, theirs));
     only_ours.or_else(|| theirs.iter().find(|it| !is_in(it, ours))).map(|it| it.range.clone())
 }

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{join_all, select};
+use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{Boot, BootReply, LogId, RaftRejection, RaftVote, RejectedReply};
 use kactor_runtime::env::{Disk, Env, Executor};
@@ -132,7 +133,7 @@ impl RollbackDetector {
 
     /// Retires this replica because its own disk shows that it lost data.
     pub fn retire(&self, error: &JournalError) {
-        tracing::error!(%error, "this replica lost data and will be replaced");
+        tracing::error!(error = %ErrorChain(error), "this replica lost data and will be replaced");
         self.status.send_replace(Participation::Retired(format!(
             "this host's store lost data ({error}); it has stopped participating and will rejoin as a new \
                  replica once a quorum of the other control hosts admits it"

@@ -177,7 +177,7 @@ fn recovery_includes_checkpoint_and_all_later_entries() {
 
 /// Small, so that the journal's limits are reached after a few writes.
 const SEGMENT_BYTES: u64 = 2 << 20;
-/// The journal's limit (eight sealed segments, the active one and two spares), plus one being allocated.
+/// The journal's limit (eight sealed segments, the active one and one spare), one being allocated, and one of margin.
 const JOURNAL_BYTES_MAX: u64 = 12 * SEGMENT_BYTES;
 
 /// No checkpoint is requested explicitly; the amount of data triggers them.

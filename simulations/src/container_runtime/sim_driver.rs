@@ -13,7 +13,7 @@ use kactor_drivers::event::DriverEventReceiver;
 use kactor_drivers::hollow::COMPLETES_ANNOTATION;
 use kactor_drivers::image::{Image, RegistryAuth};
 use kactor_drivers::session::{AttachSpec, ExecSession, ExecSpec};
-use kactor_drivers::spec::{ContainerId, ContainerSpec, Resources, SandboxId, SandboxSpec};
+use kactor_drivers::spec::{CgroupLimits, ContainerId, ContainerSpec, SandboxId, SandboxSpec};
 use kactor_drivers::status::{ContainerState, ContainerStats, SandboxStatus};
 use kactor_runtime::env::Executor;
 
@@ -331,7 +331,7 @@ impl Driver for SimDriver {
     async fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         self.inner.hollow.resize_container(id, limits).await
     }

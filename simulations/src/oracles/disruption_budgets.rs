@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::references::controller_of;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
@@ -147,7 +147,7 @@ impl DisruptionBudgetsOracle {
             self.budgets.iter().filter(|it| it.0.namespace() == evicted.namespace())
         {
             let selector = json::get(budget, "spec.selector");
-            let Ok(selector) = Selector::from_object(selector) else { continue };
+            let Ok(selector) = LabelSelector::from_object(selector) else { continue };
             if !selector.matches(labels) {
                 continue;
             }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
@@ -86,7 +86,7 @@ impl Oracle for ServicePodsOracle {
             if !is_checked(&service) {
                 continue;
             }
-            let selector = Selector::from_map(json::get(&service, "spec.selector"));
+            let selector = LabelSelector::from_map(json::get(&service, "spec.selector"));
             let is_selected = |it: &&(&Key, Value)| {
                 it.0.namespace() == key.namespace() && selector.matches(meta::labels(&it.1))
             };

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::meta;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
@@ -19,7 +19,7 @@ pub(super) struct MinReadyOracle {
     min_ready: u64,
     target: ObjectTarget,
     target_key: Option<Key>,
-    selector: Option<Selector>,
+    selector: Option<LabelSelector>,
     pods: BTreeMap<Key, Value>,
     ready: BTreeSet<Key>,
     last_revision: Revision,
@@ -50,7 +50,7 @@ impl MinReadyOracle {
 
     fn apply_change(&mut self, key: &Key, after: &Value) {
         if self.target_key.as_ref() == Some(key) {
-            self.selector = Selector::from_object(&after["spec"]["selector"]).ok();
+            self.selector = LabelSelector::from_object(&after["spec"]["selector"]).ok();
             let pods = std::mem::take(&mut self.pods);
             self.ready =
                 pods.iter().filter(|it| self.is_ready(it.1)).map(|it| it.0.clone()).collect();

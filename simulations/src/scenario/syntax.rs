@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kactor_protocol::store::Key;
 
-use super::ReadFile;
+use super::ScenarioFileReader;
 use super::kinds::ScenarioKinds;
 use super::manifests::{self, Manifest};
 use crate::duration_range::{DisplayDuration, parse_duration};
@@ -80,7 +80,7 @@ impl ScenarioStep {
     ///
     /// # Errors
     /// Names the invalid word, or lists the valid forms.
-    pub fn parse(text: &str, read: ReadFile<'_>) -> Result<Self, String> {
+    pub fn parse(text: &str, read: ScenarioFileReader<'_>) -> Result<Self, String> {
         let TimedWords { at, duration, words } = TimedWords::parse(text)?;
         let action_verbs = ["apply", "delete", "scale", "restart", "drain", "write"];
         if words.first().is_none_or(|it| !action_verbs.contains(it)) {
@@ -117,7 +117,7 @@ fn parse_size(text: &str) -> Result<u32, String> {
 }
 
 impl UserAction {
-    fn parse(words: &[&str], read: ReadFile<'_>) -> Result<Self, String> {
+    fn parse(words: &[&str], read: ScenarioFileReader<'_>) -> Result<Self, String> {
         Ok(match *words {
             ["apply", file] => {
                 let path = Path::new(file);

@@ -14,7 +14,7 @@ pub mod world;
 
 pub use disk::FaultyDisk;
 pub use duration_range::{DurationRange, DurationRangeError, parse_duration};
-pub use network::{ConnectionTimeouts, NetworkConditions, SimNetwork};
+pub use network::{NetworkConditions, SimConnectionTimeouts, SimNetwork};
 pub use rng::SimRng;
 pub use trace::Trace;
 pub use world::{SimHost, SimWorld};

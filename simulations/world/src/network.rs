@@ -26,7 +26,7 @@ mod frame_trace;
 mod state;
 
 pub use conditions::NetworkConditions;
-pub use connection::ConnectionTimeouts;
+pub use connection::SimConnectionTimeouts;
 use connection::{HostPair, InFlightKind, SEND_WINDOW_BYTES, priority_index};
 pub use state::TrafficStats;
 use state::{NetworkState, OutgoingFrame};

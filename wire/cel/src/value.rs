@@ -22,7 +22,7 @@ use kactor_quantity::Quantity;
 use serde_json::Value as Json;
 
 use self::authorizer::{AuthorizerCheck, AuthorizerDecision};
-use self::cidr::Cidr;
+use self::cidr::CidrValue;
 pub(crate) use self::equality::{compare, equal};
 pub use self::list::ListValue;
 pub use self::map::{MapKey, MapValue};
@@ -56,7 +56,7 @@ pub enum Value<'a> {
     Quantity(Quantity),
     Url(Arc<Url>),
     Ip(IpAddr),
-    Cidr(Cidr),
+    Cidr(CidrValue),
     Version(Arc<Semver>),
     Format(&'static NamedFormat),
     /// The authorizer, with the attributes set so far.

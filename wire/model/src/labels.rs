@@ -81,7 +81,7 @@ pub struct Requirement {
 
 /// A conjunction of requirements, or a selector that matches nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Selector {
+pub enum LabelSelector {
     #[default]
     Nothing,
     /// An empty list matches everything.
@@ -101,21 +101,21 @@ pub enum SelectorError {
     TooLong,
 }
 
-impl Selector {
-    pub const EVERYTHING: Selector = Selector::All(Vec::new());
+impl LabelSelector {
+    pub const EVERYTHING: LabelSelector = LabelSelector::All(Vec::new());
 
     /// Parses the query form. An empty string matches everything.
-    pub fn parse(text: &str) -> Result<Selector, SelectorError> {
+    pub fn parse(text: &str) -> Result<LabelSelector, SelectorError> {
         if text.len() > SELECTOR_BYTES_MAX {
             return Err(SelectorError::TooLong);
         }
-        parse::SelectorParser::new(text).parse_selector().map(Selector::All)
+        parse::SelectorParser::new(text).parse_selector().map(LabelSelector::All)
     }
 
     /// Converts a `LabelSelector` object; `Null` matches nothing. Use `validate` for detailed errors.
-    pub fn from_object(selector: &Value) -> Result<Selector, SelectorError> {
+    pub fn from_object(selector: &Value) -> Result<LabelSelector, SelectorError> {
         if selector.is_null() {
-            return Ok(Selector::Nothing);
+            return Ok(LabelSelector::Nothing);
         }
         let mut requirements: Vec<Requirement> = json::entries(selector, "matchLabels")
             .map(|(key, value)| {
@@ -133,12 +133,12 @@ impl Selector {
             }
             requirements.push(Requirement::parse(expression));
         }
-        Ok(Selector::All(requirements))
+        Ok(LabelSelector::All(requirements))
     }
 
     /// Converts a plain label map, as used by Services and node selectors. An empty map matches everything.
-    pub fn from_map(labels: &Value) -> Selector {
-        Selector::All(
+    pub fn from_map(labels: &Value) -> LabelSelector {
+        LabelSelector::All(
             json::entries(labels, "")
                 .map(|(key, value)| {
                     let value = value.as_str().unwrap_or("").to_owned();
@@ -151,19 +151,19 @@ impl Selector {
     /// `labels` is an object's `metadata.labels`, or `Null`.
     pub fn matches(&self, labels: &Value) -> bool {
         match self {
-            Selector::Nothing => false,
-            Selector::All(requirements) => requirements.iter().all(|it| it.matches(labels)),
+            LabelSelector::Nothing => false,
+            LabelSelector::All(requirements) => requirements.iter().all(|it| it.matches(labels)),
         }
     }
 
     pub fn is_everything(&self) -> bool {
-        matches!(self, Selector::All(it) if it.is_empty())
+        matches!(self, LabelSelector::All(it) if it.is_empty())
     }
 
     pub fn requirements(&self) -> &[Requirement] {
         match self {
-            Selector::Nothing => &[],
-            Selector::All(it) => it,
+            LabelSelector::Nothing => &[],
+            LabelSelector::All(it) => it,
         }
     }
 }
@@ -239,7 +239,7 @@ impl fmt::Display for Requirement {
 }
 
 /// Formats the query form, sorted by key. Parsing it yields the same selector.
-impl fmt::Display for Selector {
+impl fmt::Display for LabelSelector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut terms: Vec<&Requirement> = self.requirements().iter().collect();
         terms.sort_by(|a, b| a.key.cmp(&b.key));
@@ -254,7 +254,7 @@ impl fmt::Display for Selector {
 /// Formats a `LabelSelector` object for tables: `app=web,tier in (a,b)`, or `<none>` if it matches nothing or
 /// everything.
 pub fn print_object(selector: &Value) -> String {
-    match Selector::from_object(selector) {
+    match LabelSelector::from_object(selector) {
         Err(_) => "<error>".to_owned(),
         Ok(it) if it.requirements().is_empty() => "<none>".to_owned(),
         Ok(it) => it.to_string(),

@@ -44,11 +44,16 @@ pub const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/i
 pub const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";
 pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
+/// The provisioner of classes whose volumes are created manually.
+pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+/// Marks a local PV that was expanded, so that its node updates the PVC's capacity.
+pub const EXPANDED_ANNOTATION: &str = "kactor.dev/grown";
 pub const PV_PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
 pub const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub const VAC_PROTECTION_FINALIZER: &str = "kubernetes.io/vac-protection";
 
 // Service accounts, users and certificates.
+pub const BOOTSTRAP_TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 pub const SERVICE_ACCOUNT_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 pub const SERVICE_ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
 pub const SERVICE_ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
@@ -58,6 +63,9 @@ pub const NODE_NAME_EXTRA_KEY: &str = "authentication.kubernetes.io/node-name";
 pub const API_SERVER_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 pub const KUBELET_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 pub const KUBELET_SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
+
+// Client-side apply.
+pub const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 // Watches.
 /// Marks the bookmark that follows the initial events of a streaming list.

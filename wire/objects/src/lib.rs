@@ -32,6 +32,8 @@ pub mod writes;
 use kactor_model::ip_warnings;
 
 pub use field_error::{FieldError, FieldErrorKind, FieldPath};
-pub use kactor_model::{Quantity, csi_names, field_error, json, labels, names, quantity};
+pub use kactor_model::{
+    Quantity, csi_names, field_error, json, labels, names, quantity, well_known,
+};
 pub use registry::{Kind, Registry, Scope, Verb, registry};
 pub use status::{Status, StatusReason};

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::descriptor::Kind;
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
-use crate::labels::Selector;
+use crate::labels::LabelSelector;
 use crate::meta;
 use crate::table::{self, Column, Printer};
 
@@ -64,11 +64,11 @@ pub fn from_object(kind: &Kind, object: &Value) -> Value {
 }
 
 /// A workload's selector: a `LabelSelector`, or the plain label map of a ReplicationController.
-fn selector_of(object: &Value) -> Option<Selector> {
+fn selector_of(object: &Value) -> Option<LabelSelector> {
     let selector = json::get(object, "spec.selector");
     match json::entries(selector, "").any(|(_, it)| it.is_string()) {
-        true => Some(Selector::from_map(selector)),
-        false => Selector::from_object(selector).ok(),
+        true => Some(LabelSelector::from_map(selector)),
+        false => LabelSelector::from_object(selector).ok(),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::descriptor::Kind;
 pub use crate::printer::{Column, ColumnKind, Printer, age, or_none, since};
 
 /// How much of its object each row includes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum IncludeObject {
     None,
     #[default]

@@ -248,7 +248,7 @@ pub enum StateChecksums {
     AlreadyApplied {
         applied: u64,
     },
-    Ranges(Vec<RangeChecksum>),
+    Ranges(Vec<RangeChecksumEntry>),
     /// The first `OBJECT_CHECKSUMS_MAX` objects of the range, in key order.
     Objects(Vec<ObjectChecksumEntry>),
 }
@@ -258,7 +258,7 @@ pub const OBJECT_CHECKSUMS_MAX: usize = 10_000;
 
 /// The checksum of the live objects of one resource, `/{group}/{resource}/`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RangeChecksum {
+pub struct RangeChecksumEntry {
     pub range: String,
     pub n_objects: u64,
     #[serde(rename = "sum")]
@@ -292,7 +292,7 @@ pub struct ReplicaChecksums {
     pub replica: ReplicaId,
     pub host: String,
     /// `None` if the replica did not respond or had already applied later entries.
-    pub ranges: Option<Vec<RangeChecksum>>,
+    pub ranges: Option<Vec<RangeChecksumEntry>>,
     /// Describes how the replica differs from the leader, naming the object.
     pub difference: Option<String>,
 }

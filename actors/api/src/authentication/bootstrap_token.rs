@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_model::well_known::BOOTSTRAP_TOKEN_TYPE;
 use kactor_objects::json;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
@@ -17,7 +18,6 @@ use super::Authenticator;
 use crate::request::User;
 use crate::token::TokenError;
 
-const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const GROUP: &str = "system:bootstrappers";
 const ID_LEN: usize = 6;
 const SECRET_LEN: usize = 16;
@@ -68,7 +68,7 @@ fn validate_token(
     if !json::text(object, "metadata.deletionTimestamp").is_empty() {
         return Err("the token's Secret is being deleted");
     }
-    if object["type"] != SECRET_TYPE {
+    if object["type"] != BOOTSTRAP_TOKEN_TYPE {
         return Err("the token's Secret is not of type bootstrap.kubernetes.io/token");
     }
     // Compare digests, so that the timing reveals nothing about the secret.
@@ -114,7 +114,7 @@ mod tests {
         const ID: &str = "abcdef";
         const TOKEN_SECRET: &str = "0123456789abcdef";
         let authenticate = |changes: &[(&str, &str)]| {
-            let mut secret = json!({"type": SECRET_TYPE, "data": {}});
+            let mut secret = json!({"type": BOOTSTRAP_TOKEN_TYPE, "data": {}});
             let data = [
                 ("token-id", ID),
                 ("token-secret", TOKEN_SECRET),

@@ -1,7 +1,7 @@
 //! Converts authorization attributes to the SubjectAccessReview that is sent to a webhook and that its match conditions
 //! see.
 
-use kactor_objects::labels::{Operator, Selector};
+use kactor_objects::labels::{LabelSelector, Operator};
 use serde_json::{Value, json};
 
 use super::attributes::{Attributes, RequestTarget};
@@ -85,7 +85,7 @@ fn field_requirements(selector: &str) -> Option<Vec<Value>> {
 }
 
 fn label_requirements(selector: &str) -> Option<Vec<Value>> {
-    let selector = Selector::parse(selector).ok()?;
+    let selector = LabelSelector::parse(selector).ok()?;
     let requirements = selector.requirements().iter().filter_map(|it| {
         let operator = match it.operator {
             Operator::Equals | Operator::DoubleEquals | Operator::In => "In",

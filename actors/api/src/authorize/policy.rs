@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_objects::kinds::service_account::user_name;
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use serde_json::Value;
 
 use super::attributes::Attributes;
@@ -29,7 +29,7 @@ pub struct RbacPolicy {
 struct ClusterRole {
     labels: Value,
     rules: Vec<Arc<PolicyRule>>,
-    aggregation: Vec<Selector>,
+    aggregation: Vec<LabelSelector>,
 }
 
 /// A binding's role and subjects.
@@ -232,7 +232,7 @@ impl ClusterRole {
             aggregation: selectors
                 .into_iter()
                 .flatten()
-                .filter_map(|it| Selector::from_object(it).ok())
+                .filter_map(|it| LabelSelector::from_object(it).ok())
                 .collect(),
         }
     }

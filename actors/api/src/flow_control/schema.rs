@@ -34,7 +34,7 @@ impl<'a> RequestDigest<'a> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct FlowSchema {
+pub struct FlowSchemaMatcher {
     pub name: String,
     pub uid: String,
     /// The name of its priority level.
@@ -52,7 +52,7 @@ enum Distinguisher {
     Namespace,
 }
 
-impl FlowSchema {
+impl FlowSchemaMatcher {
     pub(super) fn parse(uid: &str, object: &Value) -> Self {
         let spec = json::get(object, "spec");
         Self {

@@ -3,7 +3,7 @@
 //! An unparsable requirement is omitted and reported. That is safe, because it only makes the reviewed request broader.
 
 use kactor_objects::json::{get, list, text};
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use serde_json::Value;
 
 pub(super) fn field_selector(attributes: &Value, errors: &mut Vec<String>) -> Option<String> {
@@ -30,7 +30,7 @@ pub(super) fn label_selector(attributes: &Value, errors: &mut Vec<String>) -> Op
         "DoesNotExist" => Some(format!("!{key}")),
         _ => None,
     };
-    selector(attributes, "labelSelector", |raw| Selector::parse(raw).is_ok(), term, errors)
+    selector(attributes, "labelSelector", |raw| LabelSelector::parse(raw).is_ok(), term, errors)
 }
 
 fn selector(

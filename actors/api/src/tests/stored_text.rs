@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, event_summary, item_names, pod};
 use crate::body_layout::pod_node_name;
-use crate::representation::{to_json_bytes, to_table_include};
+use crate::representation::to_json_bytes;
 use crate::selection::Selection;
 use crate::table_rows::RowPrinter;
 use crate::{IncludeObject, Operation, PatchType, Resource, ResponseFormat, User};
@@ -54,7 +54,7 @@ fn assert_same_rows(kind: &Kind, object: Value) {
     for include in [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object] {
         let mut text = BytesMut::new();
         row.append_to(&mut text, include);
-        let expected = table::row(kind, &object, to_table_include(include), NOW);
+        let expected = table::row(kind, &object, include, NOW);
         assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), expected, "{}", kind.kind);
     }
 }

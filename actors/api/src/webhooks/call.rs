@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kactor_objects::admission_cel::{
     AdmissionInput, Authorizer, AuthorizerAttributes, AuthorizerDecision,
 };
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::match_conditions::MatchResult;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
@@ -208,7 +208,7 @@ impl<'a> AdmissionAttributes<'a> {
     /// Matches the labels of the object's namespace. A Namespace that is being written is matched by its new labels.
     pub(super) fn is_in_selected_namespace(
         &self,
-        selector: &Selector,
+        selector: &LabelSelector,
         object: Option<&Value>,
     ) -> bool {
         if selector.is_everything() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kactor_objects::admission_cel::ParamsVariable;
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::match_conditions::MatchConditions;
 use kactor_objects::registry::Scope;
 use kactor_objects::{json, meta};
@@ -43,8 +43,8 @@ pub(super) struct AdmissionWebhook {
     pub phase: AdmissionPhase,
     pub rules: Vec<AdmissionRule>,
     pub match_policy: MatchPolicy,
-    pub namespace_selector: Selector,
-    pub object_selector: Selector,
+    pub namespace_selector: LabelSelector,
+    pub object_selector: LabelSelector,
     pub conditions: MatchConditions,
     pub failure_policy: FailurePolicy,
     pub reinvocation: ReinvocationPolicy,
@@ -59,7 +59,8 @@ pub(super) struct AdmissionWebhook {
 impl AdmissionWebhook {
     pub fn parse(configuration: &str, phase: AdmissionPhase, webhook: &Value) -> Self {
         let text = |field| json::text(webhook, field);
-        let selector = |field| Selector::from_object(json::get(webhook, field)).unwrap_or_default();
+        let selector =
+            |field| LabelSelector::from_object(json::get(webhook, field)).unwrap_or_default();
         let versions = json::list(webhook, "admissionReviewVersions").iter();
         let mut supported = versions.filter_map(|it| match it.as_str() {
             Some("v1") => Some("v1"),

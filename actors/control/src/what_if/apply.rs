@@ -6,6 +6,7 @@ use kactor_api::{
     Api, Body, Caller, DryRun, FieldValidation, Operation, Options, PatchType, Request, Resource,
     Response, Status,
 };
+use kactor_model::well_known::LAST_APPLIED_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_objects::registry::{registry, split_api_version};
 use kactor_protocol::Deadline;
@@ -15,7 +16,6 @@ use serde_json::Value;
 use super::query::{ApplyOutcome, ApplyQuery, ObjectResult};
 use super::three_way_patch::three_way_patch;
 
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends requests as one caller, with kubectl's strict field validation.
@@ -218,12 +218,14 @@ fn check_metadata(object: &Value) -> Result<(), Status> {
 
 /// Stores the manifest in its last-applied annotation, and returns the live object's last applied manifest.
 fn record_last_applied(manifest: &mut Value, live: Option<&Value>) -> Value {
-    json::ensure_object(json::entry_mut(manifest, "metadata.annotations")).remove(LAST_APPLIED);
-    let previous_text = live.and_then(|it| meta::annotation(it, LAST_APPLIED)).unwrap_or_default();
+    json::ensure_object(json::entry_mut(manifest, "metadata.annotations"))
+        .remove(LAST_APPLIED_ANNOTATION);
+    let previous_text =
+        live.and_then(|it| meta::annotation(it, LAST_APPLIED_ANNOTATION)).unwrap_or_default();
     let previous: Value = serde_json::from_str(previous_text).unwrap_or_default();
     // kubectl escapes some characters differently, which is not a change.
     let text =
         if previous == *manifest { previous_text.to_owned() } else { format!("{manifest}\n") };
-    meta::set_annotation(manifest, LAST_APPLIED, &text);
+    meta::set_annotation(manifest, LAST_APPLIED_ANNOTATION, &text);
     previous
 }

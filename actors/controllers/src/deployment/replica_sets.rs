@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_model::well_known::LAST_APPLIED_ANNOTATION;
 use kactor_view::workloads::POD_TEMPLATE_HASH;
 use kactor_view::{Deployment, Labels, ReplicaSet};
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-repl
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 /// Deployment annotations that are not copied to its ReplicaSets.
 const ANNOTATIONS_TO_SKIP: &[&str] = &[
-    "kubectl.kubernetes.io/last-applied-configuration",
+    LAST_APPLIED_ANNOTATION,
     REVISION,
     REVISION_HISTORY,
     DESIRED_REPLICAS,

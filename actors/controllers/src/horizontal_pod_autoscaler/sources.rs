@@ -24,7 +24,7 @@ pub(super) fn parse_selector(text: &str) -> Result<Selector, String> {
     if text.is_empty() {
         return Err(String::new());
     }
-    let query = labels::Selector::parse(text).map_err(|it| it.to_string())?;
+    let query = labels::LabelSelector::parse(text).map_err(|it| it.to_string())?;
     let (mut equal, mut terms) = (json!({}), Vec::new());
     for it in query.requirements() {
         let operator = match it.operator {
@@ -66,7 +66,8 @@ pub(super) fn metric_query(
     let source = &metric[source_of(metric)?];
     let name = json::text(source, "/metric/name").to_owned();
     let metric_selector = json::find(source, "/metric/selector").filter(|it| it.is_object());
-    let metric_selector = metric_selector.and_then(|it| labels::Selector::from_object(it).ok());
+    let metric_selector =
+        metric_selector.and_then(|it| labels::LabelSelector::from_object(it).ok());
     let metric_selector = metric_selector.map(|it| it.to_string()).unwrap_or_default();
     let base_query = |group: &str, resource: String| PlanQuery {
         group: group.to_owned(),

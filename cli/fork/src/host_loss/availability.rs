@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_model::labels::Selector;
+use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use kactor_store::Store;
 use serde_json::Value;
@@ -36,7 +36,7 @@ pub(super) struct Availability<'a> {
     source: &'a SourceCluster,
     host: &'a str,
     /// The name, namespace and selector of each Service.
-    services: Vec<(String, String, Selector)>,
+    services: Vec<(String, String, LabelSelector)>,
     /// The Deployment of each ReplicaSet, both as `KIND/NAMESPACE/NAME`.
     deployments: BTreeMap<String, String>,
     groups: BTreeMap<String, PodSetAvailability>,
@@ -62,7 +62,7 @@ impl<'a> Availability<'a> {
         let services = source.list("//services/");
         let services = services.iter().filter(|it| !json::is_empty(&it["spec"]["selector"]));
         let services = services.map(|it| {
-            let selector = Selector::from_map(&it["spec"]["selector"]);
+            let selector = LabelSelector::from_map(&it["spec"]["selector"]);
             (name_of(it), meta::namespace(it).to_owned(), selector)
         });
         let replica_sets = source.list("/apps/replicasets/");

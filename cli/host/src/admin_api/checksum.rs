@@ -1,6 +1,6 @@
 //! The response to a comparison of the control hosts' states.
 
-use kactor_protocol::raft::{RangeChecksum, ReplicaChecksums, StateComparison};
+use kactor_protocol::raft::{RangeChecksumEntry, ReplicaChecksums, StateComparison};
 use kactor_replica::resource_name;
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ pub struct ResourceChecksum {
 
 impl From<&StateComparison> for ChecksumReport {
     fn from(comparison: &StateComparison) -> Self {
-        let resource = |it: &RangeChecksum| ResourceChecksum {
+        let resource = |it: &RangeChecksumEntry| ResourceChecksum {
             resource: resource_name(&it.range),
             objects: it.n_objects,
             checksum: format!("{:016x}", it.checksum),

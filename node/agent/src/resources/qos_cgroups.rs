@@ -7,7 +7,7 @@
 use std::{fs, io};
 
 use kactor_drivers::cgroups::{Hierarchy, instance_path};
-use kactor_drivers::spec::Resources;
+use kactor_drivers::spec::CgroupLimits;
 use kactor_model::QosClass;
 use kactor_pod::requests::{pod_requests, qos_class};
 use kactor_pod::spec::Pod;
@@ -78,8 +78,11 @@ impl QosCgroups {
         ] {
             // `limit_files` raises the shares to the kernel's minimum of 2.
             let shares = u64::try_from(millicores).unwrap_or(0).saturating_mul(1024) / 1000;
-            let limits =
-                Resources { cpu_shares: Some(shares), memory_limit_bytes, ..Resources::default() };
+            let limits = CgroupLimits {
+                cpu_shares: Some(shares),
+                memory_limit_bytes,
+                ..CgroupLimits::default()
+            };
             for (file, desired) in
                 self.hierarchy.limit_files(&format!("{}{path}", self.root), &limits)
             {

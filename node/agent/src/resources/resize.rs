@@ -6,7 +6,7 @@
 
 use kactor_drivers::driver::Driver;
 use kactor_drivers::error::DriverError;
-use kactor_drivers::spec::{Resources, SandboxId};
+use kactor_drivers::spec::{CgroupLimits, SandboxId};
 use kactor_drivers::status::{ContainerState, SandboxStatus};
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::container_spec::{ContainerSpecError, pod_cgroup_resources, resized_resources};
@@ -45,7 +45,7 @@ pub(crate) async fn resize_sandbox(driver: &dyn Driver, pod: &Pod) -> ActionOutc
 async fn update_sandbox(
     driver: &dyn Driver,
     sandbox: &SandboxStatus,
-    limits: &Resources,
+    limits: &CgroupLimits,
 ) -> Result<(), ResizeError> {
     if let Some(limit) = limits.memory_limit_bytes
         && sandbox.spec.resources.memory_limit_bytes.is_none_or(|current| limit < current)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
+use kactor_model::well_known::EXPANDED_ANNOTATION;
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
@@ -18,9 +19,6 @@ use crate::node::object_event::build_event;
 use crate::volumes::VolumeContext;
 use crate::volumes::csi::{patch_pvc_capacity, pending_expansion};
 use crate::volumes::error::PodVolumeError;
-
-/// Annotation set by the provisioner on a PV that has been expanded, whose PVC may not reflect that yet.
-const EXPANDED_ANNOTATION: &str = "kactor.dev/grown";
 
 #[derive(Debug, Default)]
 pub struct QuotaTracker(Mutex<QuotaState>);

@@ -74,12 +74,12 @@ fn translates_limits_mounts_and_log_path() {
     let (mut spec, pod) = (spec(), SandboxSpec::new("u-1", "default", "web"));
     spec.env = vec![("A".to_owned(), "b c".to_owned())];
     spec.stdin = Stdin::Once;
-    spec.resources = Resources {
+    spec.resources = CgroupLimits {
         cpu_quota_us: Some(50_000),
         cpu_shares: Some(1),
         memory_limit_bytes: Some(64),
         pids_max: Some(77),
-        ..Resources::default()
+        ..CgroupLimits::default()
     };
     let mount = |source| Mount {
         source,

@@ -1,7 +1,7 @@
 //! Tests of the JSON sent to dockerd.
 
 use expect_test::{Expect, expect};
-use kactor_drivers::{ContainerId, ImageConfig, Resources, Security};
+use kactor_drivers::{CgroupLimits, ContainerId, ImageConfig, Security};
 
 use super::*;
 
@@ -130,13 +130,13 @@ fn translates_limits_and_security_context() {
     let mut pod = SandboxSpec::new("u-1", "d", "p");
     (pod.network, pod.pid, pod.ipc) = (NetworkMode::Host, PidMode::Pod, IpcMode::Host);
     let mut spec = spec();
-    spec.resources = Resources {
+    spec.resources = CgroupLimits {
         cpu_shares: Some(1),
         cpu_quota_us: Some(50_000),
         memory_limit_bytes: Some(64 << 20),
         pids_max: Some(7),
         oom_score_adj: Some(900),
-        ..Resources::default()
+        ..CgroupLimits::default()
     };
     spec.security = Security {
         run_as_user: Some(1000),
@@ -262,7 +262,7 @@ fn invalid_spec_error_names_field() {
 #[test]
 fn pod_cgroup_name_follows_cgroup_driver() {
     let id = SandboxId("0c9b-1".to_owned());
-    let cgroup_for = |driver| pod_cgroup(driver, "i-1", QosClass::Burstable, &id);
+    let cgroup_for = |driver| pod_cgroup(driver, "i-1", QosCgroup::Burstable, &id);
     let cgroupfs = cgroup_for(CgroupDriver::Cgroupfs);
     assert_eq!(cgroupfs.parent, "/kactor-i-1/kubepods/burstable/pod0c9b-1");
     assert_eq!(cgroupfs.parent, cgroupfs.path);

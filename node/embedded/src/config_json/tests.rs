@@ -27,7 +27,7 @@ fn build(
 
 #[track_caller]
 fn build_with_devices(
-    devices: Vec<DeviceNode>,
+    devices: Vec<OciDevice>,
     customize: impl FnOnce(&mut SandboxSpec, &mut ContainerSpec),
 ) -> Result<Value, DriverError> {
     let id = ContainerId { sandbox: SandboxId("u".to_owned()), name: "web".to_owned(), attempt: 0 };
@@ -122,7 +122,7 @@ fn privileged_gets_all_available_capabilities() {
 
 #[test]
 fn allows_assigned_devices() {
-    let fuse = DeviceNode {
+    let fuse = OciDevice {
         path: PathBuf::from("/dev/fuse"),
         kind: 'c',
         major: 10,

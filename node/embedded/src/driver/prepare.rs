@@ -24,7 +24,7 @@ use crate::apparmor::AppArmorConfinement;
 use crate::cdi;
 use crate::cgroups::{self, Hierarchy};
 use crate::config_json::{
-    CGROUP_ROOT, ContainerCgroupMounts, DeviceNode, NamespacePaths, RUNTIME_NAME, RuntimeSpecInput,
+    CGROUP_ROOT, ContainerCgroupMounts, NamespacePaths, OciDevice, RUNTIME_NAME, RuntimeSpecInput,
     build_config_json, has_seccomp_filter,
 };
 use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json};
@@ -395,8 +395,8 @@ fn thermal_throttle_paths() -> Vec<String> {
 fn container_devices(
     spec: &ContainerSpec,
     hierarchy: &Hierarchy,
-) -> Result<Vec<DeviceNode>, DriverError> {
-    let mut assigned: Vec<DeviceNode> = Vec::new();
+) -> Result<Vec<OciDevice>, DriverError> {
+    let mut assigned: Vec<OciDevice> = Vec::new();
     for it in &spec.devices {
         // A source that is a directory stands for all devices in it.
         let sources = match it.source.is_dir() {
@@ -437,8 +437,8 @@ fn container_devices(
     Ok(assigned)
 }
 
-fn device(path: PathBuf, metadata: &fs::Metadata, access: &str) -> DeviceNode {
-    DeviceNode {
+fn device(path: PathBuf, metadata: &fs::Metadata, access: &str) -> OciDevice {
+    OciDevice {
         path,
         kind: if metadata.file_type().is_char_device() { 'c' } else { 'b' },
         major: libc::major(metadata.rdev()),
@@ -465,7 +465,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("cgroup.controllers"), "cpu memory pids\n").unwrap();
         let v2 = Hierarchy::V2(root.path().to_owned());
-        v2.create("/pod", &kactor_drivers::Resources::default()).unwrap();
+        v2.create("/pod", &kactor_drivers::CgroupLimits::default()).unwrap();
         create_leaf_cgroup(&v2, "/pod/shim").unwrap();
         assert!(root.path().join("pod/cgroup.subtree_control").exists());
         assert_eq!(fs::read_dir(root.path().join("pod/shim")).unwrap().count(), 0);

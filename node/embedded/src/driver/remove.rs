@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use kactor_drivers::{ContainerId, DriverError, QosClass, SandboxId};
+use kactor_drivers::{ContainerId, DriverError, QosCgroup, SandboxId};
 use kactor_images::rootfs;
 use kactor_runtime::env::tree;
 
@@ -28,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A cgroup that stays busy may be a mount point, because a privileged container's mounts can propagate to the host.
 const POLLS_PER_UNMOUNT: u32 = 50;
 
-const QOS_CLASSES: [QosClass; 3] =
-    [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
+const QOS_CLASSES: [QosCgroup; 3] =
+    [QosCgroup::Guaranteed, QosCgroup::Burstable, QosCgroup::BestEffort];
 
 impl EmbeddedDriverInner {
     pub(super) fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {

@@ -1,7 +1,7 @@
 //! Changes the limits of a running pod or container: first in its cgroup, then in its record, so that the listed limits
 //! are always in effect.
 
-use kactor_drivers::{ContainerId, CpuSet, DriverError, Resources, SandboxId};
+use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
 
 use super::EmbeddedDriverInner;
 use crate::layout::{container_dir_name, write_json};
@@ -11,17 +11,17 @@ use crate::records::{self, ContainerRecord, SandboxRecord};
 const SHIM_OVERHEAD_BYTES: i64 = 16 << 20;
 
 /// Adds the shim's allowance to a pod's limits, so that its containers get their full share.
-pub(super) fn with_shim_overhead(limits: &Resources) -> Resources {
+pub(super) fn with_shim_overhead(limits: &CgroupLimits) -> CgroupLimits {
     let memory_limit_bytes =
         limits.memory_limit_bytes.map(|it| it.saturating_add(SHIM_OVERHEAD_BYTES));
-    Resources { memory_limit_bytes, ..limits.clone() }
+    CgroupLimits { memory_limit_bytes, ..limits.clone() }
 }
 
 impl EmbeddedDriverInner {
     pub(super) fn resize_sandbox(
         &self,
         id: &SandboxId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         let file = self.layout.pod(id).sandbox_json();
         let record: Option<SandboxRecord> = records::read(&file)?;
@@ -47,7 +47,7 @@ impl EmbeddedDriverInner {
     pub(super) fn resize_container(
         &self,
         id: &ContainerId,
-        limits: &Resources,
+        limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
         let pod = self.layout.pod(&id.sandbox);
         let sandbox: Option<SandboxRecord> = records::read(&pod.sandbox_json())?;

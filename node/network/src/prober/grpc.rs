@@ -66,7 +66,7 @@ pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Re
         let body = Limited::new(body, RESPONSE_BYTES_MAX)
             .collect()
             .await
-            .map_err(|it| probe_error(&it))?;
+            .map_err(|it| probe_error(&ErrorChain(&*it)))?;
         let trailers = body.trailers().cloned().unwrap_or(parts.headers);
         check_grpc_status(&trailers)?;
         match decode_status(&body.to_bytes()) {

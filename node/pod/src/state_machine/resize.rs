@@ -1,6 +1,6 @@
 //! Whether the limits of the pod cgroup must change after an in-place resize.
 
-use kactor_drivers::spec::Resources;
+use kactor_drivers::spec::CgroupLimits;
 
 use crate::container_spec::pod_cgroup_resources;
 use crate::spec::Pod;
@@ -11,7 +11,7 @@ use crate::state_machine::{LifecycleStage, ObservedPod, ObservedSandbox, lifecyc
 pub struct SandboxLimits {
     /// The limits first observed or last set. The driver's status is not compared each time, because not every driver
     /// updates it.
-    pub applied: Option<Resources>,
+    pub applied: Option<CgroupLimits>,
     /// Why the last attempt to change the limits failed.
     pub error: Option<String>,
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::spec::{Container, Resources};
+use crate::spec::{Container, ResourceRequirements};
 use crate::state_machine::ObservedContainer;
 
 /// Returns the applied resources. During a resize, they are copied from the previous status.
@@ -24,7 +24,7 @@ pub(super) fn applied_resources(
 }
 
 /// Serializes the resources, omitting empty lists.
-pub(super) fn to_json(resources: &Resources) -> Value {
+pub(super) fn to_json(resources: &ResourceRequirements) -> Value {
     let mut value = json!({});
     for (key, amounts) in [("limits", &resources.limits), ("requests", &resources.requests)] {
         if !amounts.is_empty() {

@@ -6,7 +6,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
 use serde_json::Value;
 use x509_parser::pem::parse_x509_pem;
@@ -119,8 +119,8 @@ fn check_service_cidr_ready(_: &SettledCluster<'_>, service_cidr: &Value) -> Opt
 
 fn check_role_aggregated(cluster: &SettledCluster<'_>, role: &Value) -> Option<String> {
     let selectors = json::get(role, "aggregationRule.clusterRoleSelectors").as_array()?;
-    let selectors: Vec<Selector> =
-        selectors.iter().filter_map(|it| Selector::from_object(it).ok()).collect();
+    let selectors: Vec<LabelSelector> =
+        selectors.iter().filter_map(|it| LabelSelector::from_object(it).ok()).collect();
     let is_selected = |other: &&Value| {
         meta::name(other) != meta::name(role)
             && selectors.iter().any(|it| it.matches(meta::labels(other)))

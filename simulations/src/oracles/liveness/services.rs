@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
 use serde_json::Value;
 
@@ -61,7 +61,7 @@ fn check_endpoints(cluster: &SettledCluster<'_>, service: &Value) -> Option<Stri
     let Some(endpoints) = cluster.get("/endpoints", namespace, meta::name(service)) else {
         return (!cluster.has_quota(namespace)).then(|| "has no Endpoints".to_owned());
     };
-    let selector = Selector::from_map(selector);
+    let selector = LabelSelector::from_map(selector);
     let pods =
         cluster.in_namespace("/pods", namespace).filter(|it| selector.matches(meta::labels(it)));
     let pods: Vec<&Value> = pods.collect();

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use kactor_objects::cron::{self, LocalTime};
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
 use serde_json::Value;
 
@@ -189,7 +189,7 @@ fn check_finished_job(cluster: &SettledCluster<'_>, job: &Value) -> Option<Strin
 }
 
 fn check_disruption_budget(cluster: &SettledCluster<'_>, budget: &Value) -> Option<String> {
-    let selector = Selector::from_object(json::get(budget, "spec.selector")).ok()?;
+    let selector = LabelSelector::from_object(json::get(budget, "spec.selector")).ok()?;
     let pods = cluster.in_namespace("/pods", meta::namespace(budget));
     let healthy = pods.filter(|it| selector.matches(meta::labels(it)) && is_ready(it)).count();
     let reported = integer_or_zero(budget, "status.currentHealthy");

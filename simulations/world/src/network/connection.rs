@@ -19,7 +19,7 @@ pub(super) const SEND_WINDOW_BYTES: usize = 26 << 20;
 
 /// Connection timeouts, matching those of the QUIC transport.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConnectionTimeouts {
+pub struct SimConnectionTimeouts {
     /// An end closes the connection after receiving nothing for this long.
     pub idle: Duration,
     /// The keep-alive interval.
@@ -28,7 +28,7 @@ pub struct ConnectionTimeouts {
     pub reconnect_delay_max: Duration,
 }
 
-impl Default for ConnectionTimeouts {
+impl Default for SimConnectionTimeouts {
     fn default() -> Self {
         let (second, seconds) = (Duration::from_secs(1), Duration::from_secs);
         Self { idle: seconds(4), keep_alive: second, reconnect_delay_max: second }

@@ -15,7 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::conditions::NetworkConditions;
 use super::connection::{
-    ConnectionTimeouts, HostPair, InFlightFrame, InFlightKind, ReplySender, SimConnection,
+    HostPair, InFlightFrame, InFlightKind, ReplySender, SimConnection, SimConnectionTimeouts,
     priority_index,
 };
 use super::frame_trace::trace_message;
@@ -121,7 +121,7 @@ pub(super) struct NetworkState {
     pub default_conditions: NetworkConditions,
     pub conditions_by_path: BTreeMap<(HostId, HostId), NetworkConditions>,
     pub extra_latency: BTreeMap<HostId, Duration>,
-    pub timeouts: ConnectionTimeouts,
+    pub timeouts: SimConnectionTimeouts,
     queue: BTreeMap<(Duration, u64), NetworkEvent>,
     n_scheduled: u64,
     n_asks: u64,
@@ -148,7 +148,7 @@ impl NetworkState {
             default_conditions: NetworkConditions::default(),
             conditions_by_path: BTreeMap::new(),
             extra_latency: BTreeMap::new(),
-            timeouts: ConnectionTimeouts::default(),
+            timeouts: SimConnectionTimeouts::default(),
             queue: BTreeMap::new(),
             n_scheduled: 0,
             n_asks: 0,
@@ -382,7 +382,7 @@ impl NetworkState {
     fn refresh(&mut self, pair: &HostPair) {
         let is_open = self.can_reach_both_ways(pair);
         let now = self.env.monotonic();
-        let ConnectionTimeouts { idle, keep_alive, reconnect_delay_max } = self.timeouts;
+        let SimConnectionTimeouts { idle, keep_alive, reconnect_delay_max } = self.timeouts;
         let blocked = [0, 1].map(|to| self.is_blocked(pair.host(1 - to), pair.host(to)));
         let Some(connection) = self.connections.get_mut(pair) else { return };
         let generation = connection.generation;

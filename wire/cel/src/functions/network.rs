@@ -8,7 +8,7 @@ use crate::error::EvaluateError;
 use crate::overload::TypePattern::{Bool, Int, Opaque, Str};
 use crate::overload::{Overload, TypePattern, function, method, string_arg};
 use crate::value::Value;
-use crate::value::cidr::{Cidr, parse_ip};
+use crate::value::cidr::{CidrValue, parse_ip};
 
 const IP: TypePattern = Opaque("net.IP");
 const CIDR: TypePattern = Opaque("net.CIDR");
@@ -47,10 +47,10 @@ pub(super) const FUNCTIONS: &[Overload] = &[
         Ok(Value::Bool(!is_broadcast && !is_special && !is_link_local(ip)))
     }),
     function("cidr", &[Str], CIDR, CostRule::StringLength(0, 1), |it| {
-        Cidr::parse(string_arg(it, 0)?).map(Value::Cidr)
+        CidrValue::parse(string_arg(it, 0)?).map(Value::Cidr)
     }),
     function("isCIDR", &[Str], Bool, CostRule::StringLength(0, 1), |it| {
-        Ok(Value::Bool(Cidr::parse(string_arg(it, 0)?).is_ok()))
+        Ok(Value::Bool(CidrValue::parse(string_arg(it, 0)?).is_ok()))
     }),
     method("containsIP", &[CIDR, Str], Bool, CostRule::StringLength(1, 2), |it| {
         Ok(Value::Bool(cidr(it, 0)?.contains(parse_ip(string_arg(it, 1)?)?)))
@@ -59,7 +59,7 @@ pub(super) const FUNCTIONS: &[Overload] = &[
         Ok(Value::Bool(cidr(it, 0)?.contains(ip(&it[1..])?)))
     }),
     method("containsCIDR", &[CIDR, Str], Bool, CostRule::StringLength(1, 3), |it| {
-        Ok(Value::Bool(cidr(it, 0)?.covers(Cidr::parse(string_arg(it, 1)?)?)))
+        Ok(Value::Bool(cidr(it, 0)?.covers(CidrValue::parse(string_arg(it, 1)?)?)))
     }),
     method("containsCIDR", &[CIDR, CIDR], Bool, CostRule::StringLength(1, 3), |it| {
         Ok(Value::Bool(cidr(it, 0)?.covers(cidr(it, 1)?)))
@@ -78,7 +78,7 @@ fn ip(arguments: &[Value<'_>]) -> Result<IpAddr, EvaluateError> {
     }
 }
 
-fn cidr(arguments: &[Value<'_>], index: usize) -> Result<Cidr, EvaluateError> {
+fn cidr(arguments: &[Value<'_>], index: usize) -> Result<CidrValue, EvaluateError> {
     match arguments.get(index) {
         Some(Value::Cidr(it)) => Ok(*it),
         _ => Err(EvaluateError::no_overload()),

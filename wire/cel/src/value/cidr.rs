@@ -7,7 +7,7 @@ use crate::error::EvaluateError;
 
 /// An address and a prefix length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cidr {
+pub struct CidrValue {
     pub(crate) ip: IpAddr,
     pub(crate) prefix_len: u8,
 }
@@ -31,8 +31,8 @@ pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, EvaluateError> {
     Err(EvaluateError::Failed(message))
 }
 
-impl Cidr {
-    pub(crate) fn parse(text: &str) -> Result<Cidr, EvaluateError> {
+impl CidrValue {
+    pub(crate) fn parse(text: &str) -> Result<CidrValue, EvaluateError> {
         let error = |detail: &str| {
             let message = "network address parse error during conversion from string";
             EvaluateError::failed(format!("{message}: netip.ParsePrefix({text:?}): {detail}"))
@@ -44,7 +44,7 @@ impl Cidr {
             bits.parse().ok().filter(|it: &u8| is_number && it.to_string() == bits);
         let len_max = if ip.is_ipv4() { 32 } else { 128 };
         match len {
-            Some(len) if len <= len_max => Ok(Cidr { ip, prefix_len: len }),
+            Some(len) if len <= len_max => Ok(CidrValue { ip, prefix_len: len }),
             Some(_) => Err(error("prefix length out of range")),
             None => Err(error("bad bits after slash")),
         }
@@ -55,7 +55,7 @@ impl Cidr {
         if self.ip.is_ipv4() { 4 } else { 16 }
     }
 
-    pub(crate) fn masked(self) -> Cidr {
+    pub(crate) fn masked(self) -> CidrValue {
         let ip = match self.ip {
             IpAddr::V4(it) => {
                 let mask = u32::MAX.checked_shl(32 - u32::from(self.prefix_len)).unwrap_or(0);
@@ -66,20 +66,20 @@ impl Cidr {
                 IpAddr::V6((it.to_bits() & mask).into())
             }
         };
-        Cidr { ip, prefix_len: self.prefix_len }
+        CidrValue { ip, prefix_len: self.prefix_len }
     }
 
     pub(crate) fn contains(self, ip: IpAddr) -> bool {
         self.ip.is_ipv4() == ip.is_ipv4()
-            && Cidr { ip, prefix_len: self.prefix_len }.masked() == self.masked()
+            && CidrValue { ip, prefix_len: self.prefix_len }.masked() == self.masked()
     }
 
-    pub(crate) fn covers(self, other: Cidr) -> bool {
+    pub(crate) fn covers(self, other: CidrValue) -> bool {
         self.prefix_len <= other.prefix_len && self.contains(other.ip)
     }
 }
 
-impl fmt::Display for Cidr {
+impl fmt::Display for CidrValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.ip, self.prefix_len)
     }

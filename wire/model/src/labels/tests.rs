@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 fn selects(text: &str, labels: Value) -> bool {
-    Selector::parse(text).expect(text).matches(&labels)
+    LabelSelector::parse(text).expect(text).matches(&labels)
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn rejects_malformed_selectors() {
         "a b", "a in", "a in (", "a in b", "a,", ",a", "=b", "a=b c", "a>x", "a=b!", "!a=b",
         "_a=b", "a=-b", "a/b/c",
     ] {
-        let error = Selector::parse(text).expect_err(text);
+        let error = LabelSelector::parse(text).expect_err(text);
         out.push_str(&format!("{text}: {error}\n"));
     }
     expect_test::expect![[r#"
@@ -72,16 +72,16 @@ fn rejects_malformed_selectors() {
 #[test]
 fn printed_form_is_sorted_and_round_trips() {
     let text = "z, b in (y,x) ,a!=1,!c,d notin (q),e>1,f=";
-    let selector = Selector::parse(text).expect(text);
+    let selector = LabelSelector::parse(text).expect(text);
     assert_eq!(selector.to_string(), "a!=1,b in (x,y),!c,d notin (q),e>1,f=,z");
-    let reparsed = Selector::parse(&selector.to_string()).expect("printed form");
+    let reparsed = LabelSelector::parse(&selector.to_string()).expect("printed form");
     assert_eq!(reparsed.to_string(), selector.to_string());
 }
 
 #[test]
 fn absent_selector_matches_nothing_and_empty_matches_everything() {
-    let absent = Selector::from_object(&Value::Null).expect("null");
-    let empty = Selector::from_object(&json!({})).expect("empty");
+    let absent = LabelSelector::from_object(&Value::Null).expect("null");
+    let empty = LabelSelector::from_object(&json!({})).expect("empty");
     assert!(!absent.matches(&json!({"a": "b"})));
     assert!(empty.matches(&json!({"a": "b"})) && empty.is_everything());
 }
@@ -95,7 +95,7 @@ fn match_labels_and_expressions_must_all_match() {
             {"key": "old", "operator": "DoesNotExist"},
         ],
     });
-    let it = Selector::from_object(&selector).expect("valid");
+    let it = LabelSelector::from_object(&selector).expect("valid");
     assert!(it.matches(&json!({"app": "web", "tier": "a"})));
     assert!(!it.matches(&json!({"app": "web", "tier": "a", "old": ""})));
     assert_eq!(print_object(&selector), "app=web,!old,tier in (a,b)");

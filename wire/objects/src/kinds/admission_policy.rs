@@ -10,7 +10,7 @@ use crate::descriptor::{
     Kind, Registry, Scope, Storage, Strategy, Subresource, UnconditionalUpdate,
 };
 use crate::json;
-use crate::labels::Selector;
+use crate::labels::LabelSelector;
 use crate::meta;
 use crate::policy::type_check;
 use crate::preparation;
@@ -176,8 +176,8 @@ fn policy_cells(policy: &Value, n_expressions: usize, age: Value) -> Vec<Value> 
 fn format_param_ref(reference: &Value) -> String {
     let (namespace, name) = (json::text(reference, "namespace"), json::text(reference, "name"));
     match (namespace, name) {
-        (_, "") => match Selector::from_object(json::get(reference, "selector")) {
-            Ok(selector @ Selector::All(_)) => selector.to_string(),
+        (_, "") => match LabelSelector::from_object(json::get(reference, "selector")) {
+            Ok(selector @ LabelSelector::All(_)) => selector.to_string(),
             _ => "<unset>".to_owned(),
         },
         // It is not known here whether the parameter kind is namespaced.

@@ -6,7 +6,7 @@ use super::pod_template;
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
-use crate::labels::{self, Selector};
+use crate::labels::{self, LabelSelector};
 use crate::meta;
 use crate::preparation;
 use crate::printer::{self, Column, Printer};
@@ -108,7 +108,7 @@ const PRINTER: Printer = Printer {
         let (containers, images) =
             pod_template::names_and_images(json::get(daemon_set, "spec.template"));
         let node_selector =
-            Selector::from_map(json::get(daemon_set, "spec.template.spec.nodeSelector"));
+            LabelSelector::from_map(json::get(daemon_set, "spec.template.spec.nodeSelector"));
         vec![
             json!(meta::name(daemon_set)),
             count("desiredNumberScheduled"),

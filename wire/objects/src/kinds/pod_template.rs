@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::pod;
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
-use crate::labels::{self, Selector};
+use crate::labels::{self, LabelSelector};
 use crate::meta;
 
 /// Applies defaults to a template.
@@ -61,8 +61,8 @@ pub(crate) fn validate_workload_template(
 }
 
 /// Parses the selector, unless it has an invalid key, value or operator.
-pub(crate) fn parse_valid_selector(selector: &Value) -> Option<Selector> {
-    Selector::from_object(selector)
+pub(crate) fn parse_valid_selector(selector: &Value) -> Option<LabelSelector> {
+    LabelSelector::from_object(selector)
         .ok()
         .filter(|_| labels::validate(selector, &FieldPath::ROOT).is_empty())
 }
@@ -70,7 +70,7 @@ pub(crate) fn parse_valid_selector(selector: &Value) -> Option<Selector> {
 /// Checks that the selector matches the template's labels. An absent selector does not match. An empty selector
 /// matches; the kinds that forbid an empty selector reject it elsewhere.
 pub(crate) fn validate_selector_matches_template(
-    selector: &Selector,
+    selector: &LabelSelector,
     template: &Value,
     path: &FieldPath,
 ) -> Option<FieldError> {

@@ -6,7 +6,7 @@ use super::pod_template;
 use crate::descriptor::{Kind, Storage, Strategy};
 use crate::field_error::FieldPath;
 use crate::json;
-use crate::labels::Selector;
+use crate::labels::LabelSelector;
 use crate::meta;
 use crate::preparation;
 use crate::printer::{self, Column, Printer};
@@ -47,7 +47,7 @@ const PRINTER: Printer = Printer {
     cells: |it, _| {
         let template = json::get(it, "template");
         let (containers, images) = pod_template::names_and_images(template);
-        let labels = Selector::from_map(json::get(template, "metadata.labels"));
+        let labels = LabelSelector::from_map(json::get(template, "metadata.labels"));
         vec![
             json!(meta::name(it)),
             json!(containers),

@@ -8,7 +8,7 @@ use crate::descriptor::{
 };
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
-use crate::labels::Selector;
+use crate::labels::LabelSelector;
 use crate::meta;
 use crate::preparation;
 use crate::printer::{self, Column, Printer};
@@ -66,7 +66,7 @@ const PRINTER: Printer = Printer {
         let count = |path| json!(json::integer(controller, path).unwrap_or(0));
         let template = json::get(controller, "spec.template");
         let (containers, images) = pod_template::names_and_images(template);
-        let selector = Selector::from_map(json::get(controller, "spec.selector"));
+        let selector = LabelSelector::from_map(json::get(controller, "spec.selector"));
         vec![
             json!(meta::name(controller)),
             count("spec.replicas"),
@@ -108,7 +108,7 @@ fn validate(controller: &Value) -> Vec<FieldError> {
         return errors;
     }
     errors.extend(pod_template::validate_selector_matches_template(
-        &Selector::from_map(selector),
+        &LabelSelector::from_map(selector),
         template,
         &template_path,
     ));

@@ -103,7 +103,8 @@ pub const PRINTER: Printer = Printer {
             printer::or_none(format_ports(service)),
             printer::age(service, now),
             printer::or_none(
-                crate::labels::Selector::from_map(json::get(service, "spec.selector")).to_string(),
+                crate::labels::LabelSelector::from_map(json::get(service, "spec.selector"))
+                    .to_string(),
             ),
         ]
     },

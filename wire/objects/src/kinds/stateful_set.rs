@@ -8,7 +8,7 @@ use super::{persistent_volume_claim, pod_template, quantities};
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
-use crate::labels::{self, Selector};
+use crate::labels::{self, LabelSelector};
 use crate::meta;
 use crate::names;
 use crate::preparation;
@@ -171,7 +171,7 @@ fn validate_selector(selector: &Value, path: &FieldPath) -> Vec<FieldError> {
         return vec![FieldError::required(path.clone(), "")];
     }
     let mut errors = labels::validate(selector, path);
-    if Selector::from_object(selector).is_ok_and(|it| it.is_everything()) {
+    if LabelSelector::from_object(selector).is_ok_and(|it| it.is_everything()) {
         let detail = "empty selector is invalid for statefulset";
         errors.push(FieldError::invalid(path.clone(), selector.clone(), detail));
     }

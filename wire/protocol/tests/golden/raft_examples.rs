@@ -41,7 +41,7 @@ fn rejected(out: &mut Examples) {
 
 fn comparisons(out: &mut Examples) {
     out.request("now", &CompareStates {});
-    let range = RangeChecksum { range: "//pods/".into(), n_objects: 300, checksum: u64::MAX };
+    let range = RangeChecksumEntry { range: "//pods/".into(), n_objects: 300, checksum: u64::MAX };
     let equal = ReplicaChecksums {
         replica: ReplicaId(2),
         host: "c2".into(),
@@ -170,7 +170,7 @@ fn checksums(out: &mut Examples) {
     let request = CompareState { header: header(), index: 70_000, range: None };
     out.request("ranges", &request);
     out.request("objects", &CompareState { range: Some("//pods/".into()), ..request });
-    let range = RangeChecksum { range: "//pods/".into(), n_objects: 300, checksum: u64::MAX };
+    let range = RangeChecksumEntry { range: "//pods/".into(), n_objects: 300, checksum: u64::MAX };
     let object =
         ObjectChecksumEntry { key: super::key("web"), modified: Revision(70_000), hash: 1 << 60 };
     for (variant, reply) in [

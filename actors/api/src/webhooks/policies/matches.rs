@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::registry::Kind;
 use kactor_objects::{json, meta};
 use serde_json::Value;
@@ -16,8 +16,8 @@ pub(super) struct MatchResources {
     rules: Vec<NamedRule>,
     excluded: Vec<NamedRule>,
     match_policy: MatchPolicy,
-    namespace_selector: Selector,
-    object_selector: Selector,
+    namespace_selector: LabelSelector,
+    object_selector: LabelSelector,
 }
 
 struct NamedRule {
@@ -49,8 +49,8 @@ impl MatchResources {
     pub fn parse(matches: &Value) -> Self {
         let rules = |field| json::list(matches, field).iter().map(NamedRule::parse).collect();
         let selector = |field| match json::get(matches, field) {
-            Value::Null => Selector::EVERYTHING,
-            selector => Selector::from_object(selector).unwrap_or_default(),
+            Value::Null => LabelSelector::EVERYTHING,
+            selector => LabelSelector::from_object(selector).unwrap_or_default(),
         };
         Self {
             rules: rules("resourceRules"),

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use kactor_objects::labels::Selector;
+use kactor_objects::labels::LabelSelector;
 use kactor_objects::registry::{Kind, split_api_version};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
@@ -24,7 +24,7 @@ pub(super) struct ParamRef {
     namespace: String,
     name: String,
     /// An alternative to `name`.
-    selector: Option<Selector>,
+    selector: Option<LabelSelector>,
     not_found_action: NotFoundAction,
 }
 
@@ -64,7 +64,7 @@ impl ParamRef {
         let text = |field| json::text(reference, field).to_owned();
         let selector = match json::get(reference, "selector") {
             Value::Null => None,
-            selector => Some(Selector::from_object(selector).unwrap_or_default()),
+            selector => Some(LabelSelector::from_object(selector).unwrap_or_default()),
         };
         let not_found_action = match json::text(reference, "parameterNotFoundAction") {
             "Allow" => NotFoundAction::Allow,
@@ -124,7 +124,7 @@ fn select(
     deps: &AdmissionDeps,
     kind: &Kind,
     namespace: &str,
-    selector: &Selector,
+    selector: &LabelSelector,
 ) -> Result<Vec<Arc<Value>>, String> {
     let Some(storage) = kind.storage_info() else { return Ok(Vec::new()) };
     let prefix = match namespace {

@@ -1,6 +1,6 @@
 //! Tests of admission, queuing and rejection while levels share, lend and borrow seats.
 
-use kactor_api::{FlowSchema, QueuingConfig};
+use kactor_api::{FlowSchemaMatcher, QueuingConfig};
 
 use super::*;
 
@@ -33,7 +33,7 @@ impl Fixture {
     fn enter(&mut self, level: &str, name: &'static str, seats: u32) -> &'static str {
         let level = self.limits.iter().find(|it| it.name == level).unwrap().clone();
         let limit = level.limit.unwrap();
-        let flow = FlowClassification { schema: Arc::new(FlowSchema::default()), level };
+        let flow = FlowClassification { schema: Arc::new(FlowSchemaMatcher::default()), level };
         let (seat_ticket, outcome) = match self.levels.enter(&flow, &limit, (0, seats), name) {
             SeatDecision::Seated(seat_ticket) => (seat_ticket, "seated"),
             SeatDecision::Queued(seat_ticket) => (seat_ticket, "queued"),
