@@ -1,4 +1,6 @@
 //! Cluster DNS and Ingresses outlive kactor and its quorum: three control hosts and a worker with real containers.
+//!
+//! A separate dataplane process serves both on each host. An idle standby process takes over if it dies.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -410,6 +412,7 @@ fn standby_takes_over_while_kactor_is_stopped(fixture: &Fixture) {
     }
 }
 
+/// Simulates a reboot by removing kactor's processes, nftables rules, routes (protocol 107) and interfaces.
 fn serves_after_a_reboot_without_a_quorum(fixture: &mut Fixture) {
     let host = fixture.hosts.host(0);
     host.kill();

@@ -180,6 +180,7 @@ fn large_indexed_job_finishes_on_hollow_nodes() {
     cluster.wait_ready();
     let Some(kubectl) = baseline_kubectl(&cluster) else { return };
     let completions: u32 = if is_full_run() { 2000 } else { 200 };
+    // With this annotation, a simulated pod succeeds immediately.
     let template = json!({"metadata": {"annotations": {"kactor.io/completes": "true"}}});
     let patch = json!({"spec": {"completions": completions, "template": template}}).to_string();
     let file = example("batch.yaml");

@@ -1,4 +1,6 @@
 //! Copies of a cluster: `kactor fork`, run as an ordinary user, and `kactor sim run --from-snapshot`.
+//!
+//! A fork is an isolated local copy of a cluster's objects, with simulated pods.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

@@ -14,6 +14,7 @@ use serde_json::json;
 
 /// Debian's interpreter, which sees the package python3-grpcio.
 const PYTHON: &str = "/usr/bin/python3";
+/// A script with the backend servers (`serve`) and the gRPC client (`call`).
 const PEERS: &str = include_str!("gateway_api/peers.py");
 /// Loopback addresses are not allowed as endpoints.
 const BACKEND_ADDRESS: &str = "198.51.100.78";

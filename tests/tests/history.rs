@@ -13,6 +13,7 @@ use kactor_tests::harness::{NodeRuntime, TestCluster, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+/// Secret values that must never appear in command output or in the history files.
 const CANARIES: [&str; 2] = ["canary-first", "canary-other"];
 
 fn words(line: &str) -> Vec<&str> {

@@ -1,4 +1,6 @@
 //! `kactor sim` from a user's view: built-in scenarios, custom scenarios, and the output for invalid or failing ones.
+//!
+//! In `--hosts 3+2`, the numbers are control hosts (named c1, c2, …) and workers.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

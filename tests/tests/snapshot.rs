@@ -1,5 +1,7 @@
 //! `kactor snapshot`: a snapshot contains every write acknowledged before it, a restore yields the same cluster in a
 //! new restore epoch, and an unsuitable file or directory is rejected before anything is modified.
+//!
+//! A restore epoch identifies one continuous history of the store.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

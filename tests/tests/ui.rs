@@ -1,4 +1,4 @@
-//! The web UI: its links and sessions over HTTP, and its views in Chromium.
+//! The web UI: its one-time sign-in links and sessions over HTTP, and its views in Chromium.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

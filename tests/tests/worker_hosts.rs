@@ -26,6 +26,8 @@ fn join(runtime: NodeRuntime, name: &str, join_args: &[String]) -> TestCluster {
     host
 }
 
+/// Returns `kactor status` as JSON. `wrong` is the problem summary, `serves` is whether the host is serving, and
+/// `session` names the control host that a worker is connected to.
 fn status(host: &TestCluster) -> Value {
     let result = host.kactor(&["status", "-o", "json"]);
     serde_json::from_str(&result.stdout).unwrap_or_else(|_| panic!("{}", result.combined()))

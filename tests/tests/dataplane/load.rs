@@ -90,16 +90,16 @@ impl Load {
         let shared = state.clone();
         let run = move || {
             while !shared.is_stopped.load(Ordering::SeqCst) {
-                for (host, dns, kept) in &mut clients {
+                for (host, dns, keep_alive) in &mut clients {
                     let mut reuse = || -> io::Result<()> {
-                        let stream = kept.take().map_or_else(|| connect(*host), Ok)?;
-                        *kept = exchange(&stream, REQUEST)?.then_some(stream);
+                        let stream = keep_alive.take().map_or_else(|| connect(*host), Ok)?;
+                        *keep_alive = exchange(&stream, REQUEST)?.then_some(stream);
                         Ok(())
                     };
                     let errors = [
                         dns.resolve(service, TIMEOUT).err().map(|it| format!("DNS: {it}")),
                         fetch(*host).err().map(|it| format!("new connection: {it}")),
-                        reuse().err().map(|it| format!("kept connection: {it}")),
+                        reuse().err().map(|it| format!("keep-alive connection: {it}")),
                     ];
                     let errors = errors.into_iter().flatten().map(|it| format!("{host}: {it}"));
                     shared.failures.lock().unwrap().extend(errors);

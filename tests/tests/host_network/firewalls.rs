@@ -77,6 +77,7 @@ impl FirewallFixture {
         let path = format!("jsonpath={{{CONDITION}.message}}");
         let get_message = ["get", "node", "host-1", "-o", &path];
         let message = self.kubectl.wait_for(&get_message, |it| it.contains("; run `"));
+        // `found` is the message of the `doctor` check.
         assert_eq!(self.wait_for_verdict("fail")["found"], message);
         wait_until("the status reports the firewall", || {
             let status = self.hosts.all()[0].kactor(&["status"]).combined();

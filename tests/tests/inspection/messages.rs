@@ -1,4 +1,5 @@
-//! `kactor tap` and `kactor trace` show the messages of a rollout.
+//! `kactor tap` and `kactor trace` show the actor messages of a rollout. `tap` prints the messages that one actor
+//! receives, and `trace` follows one request across actors and hosts.
 
 use kactor_tests::harness::process;
 use kactor_tests::harness::rest::RestRequest;
@@ -53,6 +54,8 @@ fn tap_until(mut tap: std::process::Command, texts: &[&str]) -> String {
 fn tap_shows_changes_requests_and_outcomes_of_a_rollout() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     roll_out(&cluster, "first"); // The first rollout starts the `requests/*` actors, which are created on demand.
+    // The actor `view` is the informer cache. A `requests/*` actor sends API requests for a controller or the
+    // scheduler.
     let expected: [(&str, &[&str]); 3] = [
         (
             "controller/replicaset",

@@ -1,5 +1,8 @@
 //! Searches all inspection output for a secret value, plain and base64-encoded, while the Secret is written, mounted
 //! and rejected.
+//!
+//! `kactor tap` prints the messages that an actor receives. `session/NODE` is the actor that serves one node's
+//! requests.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -11,7 +11,7 @@ const CASES: &str = include_str!("why.yaml");
 const BUSYBOX: &str = r#"name: main, image: "busybox:latest", imagePullPolicy: Never"#;
 const WIDGET: &str = "{apiVersion: example.com/v1, kind: Widget, metadata: {name: broken}, \
     status: {conditions: [{type: Ready, status: 'False', reason: NoPaint, message: out of paint}]}}";
-const HOOKED: &str =
+const WEBHOOK_TARGET: &str =
     "{apiVersion: v1, kind: ConfigMap, metadata: {name: hooked, labels: {hooked: 'true'}}}";
 
 #[test]
@@ -56,7 +56,7 @@ fn create_failures(kubectl: &Kubectl) {
 
     let widget = kubectl.write_file("widget.yaml", WIDGET);
     kubectl.wait_for(&["apply", "-f", &widget], |it| it.contains("broken"));
-    let hooked = kubectl.write_file("hooked.yaml", HOOKED);
+    let hooked = kubectl.write_file("hooked.yaml", WEBHOOK_TARGET);
     kubectl.wait_for_failure(&["create", "--dry-run=server", "-f", &hooked], "hook.example.com");
     kubectl.fails(&["create", "-f", &hooked]);
 }
@@ -71,6 +71,7 @@ fn check_history_and_json(cluster: &TestCluster) {
     let why = &serde_json::from_str::<Value>(&printed).unwrap()["Why"];
     assert_eq!(why["explanation"]["verdict"], "Problem", "{printed}");
     assert_eq!(why["explanation"]["chain"][2]["object"], "storageclass/fast", "{printed}");
+    // `now` is the object's current state, and `notes` are its trace events.
     assert!(why["now"]["state"].is_string() && why["notes"].is_array(), "{printed}");
 }
 

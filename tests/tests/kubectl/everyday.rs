@@ -15,9 +15,10 @@ const ROLLOUT_STATUS: [&str; 4] = ["rollout", "status", "deployment/web", "--tim
 #[test]
 fn every_kind_can_be_explained_listed_and_described() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
-    // Each `explain` parses a whole OpenAPI document, so the kubectl versions take turns unless this is a full run.
-    let n_shares = if is_full_run() { 1 } else { kubectl_binaries().len() };
-    let next_share = Cell::new(0);
+    // Each `explain` parses a whole OpenAPI document, so the kinds are split among the kubectl versions unless this is
+    // a full run.
+    let n_shards = if is_full_run() { 1 } else { kubectl_binaries().len() };
+    let next_shard = Cell::new(0);
     with_each_kubectl(&cluster, |kubectl| {
         kubectl.apply(WEB);
         kubectl.ok(&ROLLOUT_STATUS);
@@ -29,10 +30,10 @@ fn every_kind_can_be_explained_listed_and_described() {
         assert!(kubectl.run(&get_components).stderr.contains(warning));
         let resources = kubectl.ok(&["api-resources", "--no-headers"]);
         let mut n_kinds = 0;
-        let share = next_share.replace(next_share.get() + 1) % n_shares;
+        let shard = next_shard.replace(next_shard.get() + 1) % n_shards;
         let mut lines: Vec<&str> = resources.lines().collect();
         lines.sort_unstable();
-        for line in lines.into_iter().skip(share).step_by(n_shares) {
+        for line in lines.into_iter().skip(shard).step_by(n_shards) {
             let words: Vec<&str> = line.split_whitespace().collect();
             let [.., version, _, kind] = words.as_slice() else { panic!("{resources}") };
             let explain = ["explain", words[0], "--api-version", version, "--recursive"];

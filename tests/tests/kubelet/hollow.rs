@@ -192,6 +192,7 @@ fn api_metrics_parse_strictly_and_include_actors() {
     let page = parse_metrics(&kubectl.ok(&["get", "--raw", "/metrics"]));
     let list_labels = [("verb", "LIST"), ("resource", "nodes"), ("code", "200")];
     assert!(page.single_sample("apiserver_request_total", &list_labels).value >= 1.0);
+    // The test's parser puts a histogram sample's suffix into the label `__part__`.
     let duration_count_labels = [("verb", "LIST"), ("resource", "nodes"), ("__part__", "_count")];
     assert!(
         page.single_sample("apiserver_request_duration_seconds", &duration_count_labels).value
@@ -200,6 +201,7 @@ fn api_metrics_parse_strictly_and_include_actors() {
     let agent = [("actor", "agent"), ("kind", "NodeAgent")];
     assert!(page.single_sample("kactor_actor_handled_total", &agent).value > 0.0);
     assert_eq!(page.single_sample("kactor_actor_restarts_total", &agent).value, 0.0);
+    // "letters" in this metric's name means messages.
     let mailbox_capacity = page.single_sample("kactor_actor_mailbox_letters_max", &agent);
     assert!(mailbox_capacity.value > 0.0);
     assert_eq!(page.single_sample("workqueue_depth", &[("name", "cronjob")]).value, 0.0);

@@ -46,6 +46,7 @@ fn receive(mut connection: TcpStream, traces: &Traces) -> io::Result<()> {
     reader.read_exact(&mut body)?;
     let expected = ["POST /v1/traces HTTP/1.1", "content-type: application/x-protobuf"];
     if expected.iter().all(|line| head.iter().any(|it| it == line)) {
+        // OTLP field numbers: resource_spans (1), scope_spans (2), spans (2); in a span, trace_id (1) and name (5).
         let scopes = fields(&body, 1).into_iter().flat_map(|resource| fields(resource, 2));
         for span in scopes.flat_map(|scope| fields(scope, 2)) {
             let name = String::from_utf8_lossy(fields(span, 5)[0]).into_owned();

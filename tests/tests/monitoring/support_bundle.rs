@@ -1,4 +1,4 @@
-//! `kactor support-bundle` covers every host, and has none of the canaries and keys that the cluster holds.
+//! `kactor support-bundle` covers every host, and leaks no key, token or canary (a password that the test plants).
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;

@@ -144,7 +144,7 @@ fn shutdown_does_not_wait_for_container_that_ignores_its_stop_signal() {
     // Send SIGTERM to the shim and the dataplane, as systemd does after it has stopped all units.
     kill(processes(&cluster, "--pod ")[0], Signal::SIGTERM).unwrap();
     for pid in processes(&cluster, "dataplane") {
-        let _ = kill(pid, Signal::SIGTERM); // The standby may already have followed the dataplane.
+        let _ = kill(pid, Signal::SIGTERM); // The dataplane's standby process may already have exited.
     }
     wait_for_exit(&cluster, "");
     cluster.restart();

@@ -35,6 +35,7 @@ fn host_with_changed_runtime_or_network_starts_by_following_the_advice() {
     wait_running(&host, "web");
     follow_advice(&mut host, "kactor down");
     let error = failed_up(&host, &["--network", "cni"]);
+    // `own` is kactor's built-in pod network.
     assert!(error.contains("use --network own"), "{error}");
     assert_eq!(suggested_command(&error, "kactor down"), purge);
     host.spawn_with(&["--network", "own"]);

@@ -1,5 +1,7 @@
 //! Control hosts that have lost track of their cluster: a damaged `hosts.json`, different keys, and two restores that
 //! start the same restore epoch.
+//!
+//! A restore epoch identifies one continuous history of the store. Every restore starts a new one.
 
 use std::fs;
 

@@ -34,6 +34,7 @@ fn slow_disk_is_reported_and_confirmed_by_doctor() {
     let problem = wait_until("the slow disk is reported", || {
         n_written += 1;
         write(&host, &format!("slow-{n_written}"));
+        // `wrong` is the problem summary in the status.
         let problem = status(&host)?["wrong"].as_str().unwrap_or_default().to_owned();
         if problem.contains("the disk is slow: the last") { Ok(problem) } else { Err(problem) }
     });

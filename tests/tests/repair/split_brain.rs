@@ -26,6 +26,7 @@ fn split_and_keep(keep_index: usize) -> [TestCluster; 3] {
     // A host also shows its leader's problems, with a prefix, so it may not have noticed the split brain itself yet.
     for host in &hosts[1..] {
         wait_until("the host itself reports the split brain", || {
+            // `wrong` is the problem summary in the status.
             let problem = status(host)?["wrong"].as_str().unwrap_or_default().to_owned();
             if problem.starts_with("split brain") { Ok(()) } else { Err(problem) }
         });

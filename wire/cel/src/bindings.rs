@@ -1,4 +1,4 @@
-//! The values of an expression's variables for one evaluation.
+//! The values of a CEL expression's variables for one evaluation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The run-time cost budget, in Kubernetes' cost units. All expressions for one object share it.
+//! CEL's run-time cost budget, in Kubernetes' cost units. All expressions for one object share it.
 
 /// The remaining cost, which decreases as expressions run. When it is exhausted, evaluation fails with
 /// `EvaluateError::BudgetExhausted`.

@@ -1,4 +1,4 @@
-//! The types used by the type checker: the declared types, plus those that occur only inside expressions.
+//! The types used by the CEL type checker: the declared types, plus those that occur only inside expressions.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The interpreter: evaluates a type-checked syntax tree with the given bindings, and charges each step to the cost
+//! The CEL interpreter: evaluates a type-checked syntax tree with the given bindings, and charges each step to the cost
 //! budget.
 
 mod comprehensions;

@@ -1,4 +1,4 @@
-//! The table of all functions and operators: their parameter and result types, cost and implementation.
+//! The table of all CEL functions and operators: their parameter and result types, cost and implementation.
 //!
 //! Each library is a file with a `FUNCTIONS` constant. To add one, list it in `LIBRARIES`.
 

@@ -1,4 +1,4 @@
-//! Invariants that hold for any expression and any string value, shared by the property tests and the cargo-fuzz
+//! Invariants that hold for any CEL expression and any string value, shared by the property tests and the cargo-fuzz
 //! targets (`fuzz/`).
 
 use serde_json::{Value as Json, json};

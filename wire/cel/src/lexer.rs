@@ -1,4 +1,4 @@
-//! The lexer: splits an expression into numbers, strings, identifiers and symbols, each with its offset.
+//! The CEL lexer: splits an expression into numbers, strings, identifiers and symbols, each with its offset.
 
 use crate::error::SourceError;
 

@@ -1,4 +1,4 @@
-//! Cost and size limits for expressions. The cost limits and units are those of Kubernetes.
+//! Cost and size limits for CEL expressions. The cost limits and units are those of Kubernetes.
 
 /// The cost limit of one evaluation. This is Kubernetes' per-call limit, which takes about 0.1 seconds there.
 pub const EVALUATION_COST_MAX: u64 = 1_000_000;

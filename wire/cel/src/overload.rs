@@ -1,4 +1,4 @@
-//! One signature of a function, and the argument accessors that the libraries in `functions/` share.
+//! One signature of a CEL function, and the argument accessors that the libraries in `functions/` share.
 
 use std::fmt;
 

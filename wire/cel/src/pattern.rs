@@ -1,4 +1,4 @@
-//! A compiled regex in an expression.
+//! A compiled regex in a CEL expression.
 
 use regex::Regex;
 

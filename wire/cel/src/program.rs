@@ -1,4 +1,4 @@
-//! A compiled expression: type-checked, with a cost estimate, and ready to evaluate.
+//! A compiled CEL expression: type-checked, with a cost estimate, and ready to evaluate.
 
 use crate::bindings::Bindings;
 use crate::budget::CostBudget;

@@ -1,4 +1,4 @@
-//! Type-checks calls by finding the overloads that match the arguments.
+//! Type-checks CEL calls by finding the overloads that match the arguments.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Type-checks the macros that bind variables to the contents of a list, a map or an optional.
+//! Type-checks the CEL macros that bind variables to the contents of a list, a map or an optional.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Checks `'…'.format([…])` when both operands are literals, because Kubernetes validates the clauses against the list
-//! at compile time.
+//! Checks CEL's `'…'.format([…])` when both operands are literals, because Kubernetes validates the clauses against the
+//! list at compile time. `record_nonstandard` records an error that only Kubernetes' compiler would report.
 
 use super::TypeChecker;
 use crate::checked_type::CheckedType;

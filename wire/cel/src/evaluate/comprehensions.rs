@@ -1,4 +1,4 @@
-//! Evaluates comprehensions over lists and maps.
+//! Evaluates CEL comprehensions over lists and maps.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

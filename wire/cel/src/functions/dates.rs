@@ -1,4 +1,4 @@
-//! Accessors for timestamps and durations, such as `getFullYear` and `getHours`.
+//! CEL accessors for timestamps and durations, such as `getFullYear` and `getHours`.
 
 use crate::cost::CostRule;
 use crate::error::EvaluateError;

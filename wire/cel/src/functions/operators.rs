@@ -1,4 +1,4 @@
-//! Arithmetic, comparison, membership and index operators.
+//! CEL's arithmetic, comparison, membership and index operators.
 
 use std::cmp::Ordering;
 

@@ -1,4 +1,4 @@
-//! Optional values: `optional.of`, `orValue`, and a list's `first` and `last`.
+//! CEL's optional values: `optional.of`, `orValue`, and a list's `first` and `last`.
 
 use crate::cost::CostRule;
 use crate::error::EvaluateError;

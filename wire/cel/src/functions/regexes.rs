@@ -1,4 +1,4 @@
-//! Regex functions: `matches`, `find` and `findAll`. A literal regex is compiled once, together with its expression.
+//! CEL's regex functions: `matches`, `find` and `findAll`. A literal regex is compiled once, with its expression.
 
 use crate::cost::CostRule;
 use crate::error::EvaluateError;

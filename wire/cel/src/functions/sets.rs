@@ -1,4 +1,4 @@
-//! Set operations on lists: `sets.contains`, `sets.equivalent` and `sets.intersects`.
+//! CEL's set operations on lists: `sets.contains`, `sets.equivalent` and `sets.intersects`.
 
 use crate::cost::CostRule;
 use crate::error::EvaluateError;
