@@ -1,6 +1,6 @@
 //! Problems of a worker: an overdue certificate, a quarantined pod, and a Node that remains after its host has left.
 //!
-//! kactor quarantines an object, and stops processing it, after it has crashed repeatedly on that object.
+//! A host quarantines an object, which means that it ignores it, if processing it repeatedly crashes the host.
 
 use std::fs;
 

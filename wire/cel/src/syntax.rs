@@ -1,4 +1,4 @@
-//! The syntax tree. Macros have their own nodes, so that each is checked, estimated and evaluated directly.
+//! The CEL syntax tree. Macros have their own nodes, so that each is checked, estimated and evaluated directly.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The values of the authorizer library: a check under construction, and its decision.
+//! The values of Kubernetes' CEL authorizer library: a check under construction, and its decision.
 
 use std::fmt;
 

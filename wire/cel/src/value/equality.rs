@@ -1,4 +1,4 @@
-//! Equality and ordering of values. Numbers compare by value across types, and sets ignore order.
+//! Equality and ordering of CEL values. Numbers compare by value across types, and sets ignore order.
 
 use std::cmp::Ordering;
 

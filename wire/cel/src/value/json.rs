@@ -1,4 +1,4 @@
-//! Converts values to JSON, for the patches of mutating policies.
+//! Converts CEL values to JSON, for the patches of mutating policies.
 //!
 //! Subvalues can be shared, so a short expression can describe an exponentially large value. Check the size here before
 //! storing or serializing a value.

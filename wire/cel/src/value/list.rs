@@ -1,4 +1,4 @@
-//! List values: a borrowed JSON array with its declared type, or an owned list.
+//! CEL list values: a borrowed JSON array with its declared type, or an owned list.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Map values: a borrowed JSON object with its declared type, or an owned map.
+//! CEL map values: a borrowed JSON object with its declared type, or an owned map.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Counts the nested values that a comparison may have to visit.
+//! Counts the nested values that a CEL comparison may have to visit, so that its cost can be charged.
 
 use serde_json::Value as Json;
 

@@ -1,4 +1,4 @@
-//! String values: borrowed from JSON, owned, or a regex literal that was compiled with its expression.
+//! CEL string values: borrowed from JSON, owned, or a regex literal that was compiled with its expression.
 
 use std::sync::Arc;
 

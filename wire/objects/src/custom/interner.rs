@@ -20,7 +20,7 @@ static SANDBOX_NAMES: Mutex<Interner> = Mutex::new(Interner::new(SANDBOX_BYTES_M
 #[derive(Debug, Clone, Copy)]
 pub enum NameTable {
     Cluster,
-    /// For CRDs that exist only in a what-if query, so that they cannot use up the space for real ones.
+    /// For CRDs that exist only in a `kactor whatif` dry run, so that they cannot use up the space for real ones.
     Sandbox,
 }
 

@@ -1,4 +1,4 @@
-//! Correlates the elements of a new list with those of the old list.
+//! Matches each element of an updated list to its old version, for `oldSelf` and validation ratcheting in CRDs.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::node::StructuralNode;
 
-/// The elements of the old list, indexed by key if it is a map list.
+/// The elements of the old list, indexed by key if it has `x-kubernetes-list-type: map`.
 pub(super) struct OldElements<'a> {
     node: &'a StructuralNode,
     by_key: BTreeMap<String, &'a Value>,

@@ -1,4 +1,4 @@
-//! Applies defaults to missing fields and to nulls in non-nullable fields.
+//! Applies a CRD schema's defaults to missing fields and to nulls in non-nullable fields.
 
 use serde_json::Value;
 

@@ -4,6 +4,7 @@ use kactor_schema::{ListType, OwnershipField, OwnershipSchema};
 
 use super::node::{AdditionalProperties, JsonType, StructuralNode};
 
+/// Converts a node of a CRD's schema to its field ownership schema.
 pub(super) fn schema_outline(node: &StructuralNode) -> OwnershipSchema {
     match node.json_type.filter(|_| !node.int_or_string) {
         None if node.int_or_string => OwnershipSchema::Scalar,
@@ -15,12 +16,12 @@ pub(super) fn schema_outline(node: &StructuralNode) -> OwnershipSchema {
             list_type: node.list_type.unwrap_or(ListType::Atomic),
             keys: node.list_map_keys.clone(),
         },
-        Some(JsonType::Object) => object_outline(node),
+        Some(JsonType::Object) => object_ownership_schema(node),
         Some(_) => OwnershipSchema::Scalar,
     }
 }
 
-fn object_outline(node: &StructuralNode) -> OwnershipSchema {
+fn object_ownership_schema(node: &StructuralNode) -> OwnershipSchema {
     if let AdditionalProperties::Schema(value_schema) = &node.additional_properties {
         return OwnershipSchema::Map {
             value: Box::new(schema_outline(value_schema)),

@@ -56,6 +56,7 @@ pub(super) type CompileResult = Result<Program, String>;
 /// Returns the worst-case cost of one evaluation, or the reason why the expression is not allowed in a CRD.
 pub(super) fn estimate_cost(program: &CompileResult) -> Result<u64, String> {
     let program = program.as_ref().map_err(String::clone)?;
+    // Reject expressions that kactor can run but Kubernetes would not compile.
     program.check_standard().map_err(|detail| format!("compilation failed: {detail}"))?;
     Ok(program.estimated_cost())
 }

@@ -108,8 +108,8 @@ pub(super) fn check_completeness(schema: &Value, path: &FieldPath, errors: &mut 
     check_combinators_complete(schema, schema, path, path, errors);
 }
 
-/// Checks that `outer_schema`, located at `path`, defines every field that is constrained by the `allOf`, `anyOf`,
-/// `oneOf` or `not` of `values`, located at `nested_path`.
+/// Checks that `outer_schema` defines every field that the `allOf`, `anyOf`, `oneOf` or `not` of `values` mentions.
+/// `path` is the location of `outer_schema`, and `nested_path` is the location of `values`.
 fn check_combinators_complete(
     values: &Value,
     outer_schema: &Value,
