@@ -286,7 +286,7 @@ pub struct Strategy {
     pub apply_defaults: fn(&mut Value),
     /// The path of the kind's pod spec, such as `spec.template.spec`.
     pub pod_spec: Option<&'static str>,
-    /// The fields of disabled feature gates, as `disabled_fields` patterns.
+    /// The fields of disabled feature gates, as dotted paths in which `*` matches every list item or map value.
     pub disabled_fields: &'static [&'static str],
     /// Lists that are defaulted only when absent, not when empty.
     pub preserve_empty: &'static [&'static str],

@@ -1,4 +1,4 @@
-//! Validates the CEL expressions of device selectors: variables, result type and cost.
+//! Validates the CEL expressions of DRA device selectors: variables, result type and cost.
 //!
 //! Follows Kubernetes' dynamic-resource-allocation/cel and pkg/apis/resource/validation, including their messages.
 
@@ -56,6 +56,7 @@ pub(crate) fn validate(text: &str, path: FieldPath) -> Option<FieldError> {
             return Some(FieldError::invalid(path, text, format!("compilation failed: {detail}")));
         }
     };
+    // Reject expressions that kactor can run but Kubernetes would not compile.
     if let Err(detail) = program.check_standard() {
         return Some(FieldError::invalid(path, text, format!("compilation failed: {detail}")));
     }

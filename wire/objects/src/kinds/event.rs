@@ -332,7 +332,7 @@ fn validate_events_v1_update(new: &Value, old: &Value) -> Vec<FieldError> {
             ));
         }
     }
-    // `immutable` treats an empty object reference as absent, so it misses a change between empty and absent.
+    // `validate_immutable` treats an empty object reference as absent, so it misses a change between the two.
     let (related, old_related) = (json::get(new, "related"), json::get(old, "related"));
     if related != old_related && json::is_empty(related) && json::is_empty(old_related) {
         errors.push(FieldError::invalid(

@@ -36,7 +36,7 @@ pub(super) fn validate_failure_policy(spec: &Value, path: &FieldPath) -> Vec<Fie
     if rules.len() > RULES_MAX {
         errors.push(FieldError::too_many(path.clone(), rules.len(), RULES_MAX));
     }
-    // Each rule scans the containers, so rules beyond the limit are not validated.
+    // Rules beyond the limit are skipped to bound the work, because validating a rule scans all containers.
     for (index, rule) in rules.iter().enumerate().take(RULES_MAX) {
         errors.extend(validate_failure_rule(spec, rule, &path.index(index)));
     }

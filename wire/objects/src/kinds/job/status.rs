@@ -50,7 +50,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     errors.extend(validate_conditions(new, old));
     errors.extend(validate_times(new, old));
     errors.extend(validate_pod_counts(new, &path));
-    // An Indexed Job that was scaled down still lists indexes beyond its completions.
+    // Only new errors count, because an Indexed Job that was scaled down still lists indexes beyond its completions.
     errors.extend(ratcheted_errors(|job| validate_index_lists(job, &path), new, old));
     let is_elastic_indexed_job = json::text(new, "spec.completionMode") == "Indexed"
         && json::get(new, "spec.completions") == json::get(new, "spec.parallelism");
