@@ -117,6 +117,7 @@ pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) 
         match text {
             "" => errors.push(FieldError::required(expression_path, "")),
             text => {
+                // `check_standard` rejects expressions that kactor can compile but Kubernetes cannot.
                 let compile_error = match compile(text, &declaration) {
                     Ok(it) => it
                         .check_standard()

@@ -1,4 +1,5 @@
-//! The steps that the strategies of many kinds share when they prepare an object: generation and status handling.
+//! Generation and status handling shared by the create and update strategies of many kinds (upstream's
+//! `PrepareForCreate` and `PrepareForUpdate`).
 
 use serde_json::{Value, json};
 

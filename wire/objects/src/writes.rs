@@ -2,10 +2,11 @@
 //!
 //! The object is first canonicalized to what Kubernetes' Go types would serialize (`kactor_schema::canonical`), so that
 //! a client that sends full structs gets the same result as one that sends a short manifest. A create then applies
-//! defaults, sets the metadata and name, runs the kind's preparation, and validates. An update applies defaults,
-//! preserves the system-managed metadata, runs the kind's preparation, and validates against the stored object. The API
-//! server runs admission between preparation and validation, so the two halves are separate functions. This module does
-//! not touch managedFields (kactor-schema maintains them), and stored objects have no resourceVersion.
+//! defaults, sets the metadata and name, runs the kind's preparation (upstream's `PrepareForCreate`), and validates. An
+//! update applies defaults, preserves the system-managed metadata, runs the kind's preparation, and validates against
+//! the stored object. The API server runs admission between preparation and validation, so the two halves are separate
+//! functions. This module does not touch managedFields (kactor-schema maintains them), and stored objects have no
+//! resourceVersion.
 
 use std::borrow::Cow;
 

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Maximum length of a host ID or actor name. A pod actor's name consists of a prefix, the namespace (63) and the pod
-/// name (253).
+/// Maximum length of a host ID or actor name. A pod actor's name consists of a prefix, the pod's namespace (up to 63
+/// bytes) and its name (up to 253 bytes).
 pub const NAME_BYTES_MAX: usize = 400;
 
 /// An invalid host ID or actor name.

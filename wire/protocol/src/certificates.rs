@@ -36,8 +36,8 @@ pub enum RenewError {
 
 /// Tells a host which version of the cluster's CAs it should have. A host that is behind fetches it in the background.
 ///
-/// A control host sends this to the `cluster-ca` actor on every host during `kactor rotate ca`, from feature level 3
-/// on. An overloaded receiver rejects it, and the sender retries.
+/// A control host sends this to the `cluster-ca` actor on every host during `kactor rotate ca`, which requires cluster
+/// feature level 3 (like etcd's cluster version). An overloaded receiver rejects it, and the sender retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncCa {
     pub version: u64,

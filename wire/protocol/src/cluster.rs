@@ -1,4 +1,8 @@
 //! Cluster membership messages: host announcements, rejoining and address discovery.
+//!
+//! A control host is a control-plane host with a Raft replica. A host record is a host's entry in the replicated store.
+//! The feature level is a version number that determines which commands may be written to the Raft log. The restore
+//! epoch increases with every restore from a snapshot or recovery from a lost quorum.
 
 use serde::{Deserialize, Serialize};
 
@@ -131,8 +135,8 @@ pub enum RejoinError {
     Unavailable { reason: String },
 }
 
-/// Requests a new replica ID in the same cluster for a control host whose disk was rolled back, so that its replica
-/// must no longer participate. The old replica is removed from the membership once the new one has caught up.
+/// Requests a new replica ID in the same cluster for a control host whose disk was rolled back. Such a replica must no
+/// longer take part in Raft. The old replica is removed from the membership once the new one has caught up.
 ///
 /// A control host sends this about itself to the `rejoin` actor on any connected control host. An overloaded receiver
 /// rejects it, and the sender retries every few seconds.

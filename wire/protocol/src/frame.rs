@@ -29,9 +29,9 @@ const HEADER_BYTES_MIN: usize = LENGTH_BYTES + 2 + 2 + 1 + 1 + 8 + 8 + 8 + 4 + 2
 /// The role of a frame in an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FrameKind {
-    /// No reply is expected.
+    /// A one-way message: no reply is expected.
     Tell,
-    /// The receiver returns one `Reply` or `Rejection` frame with the same `id`.
+    /// A request: the receiver returns one `Reply` or `Rejection` frame with the same `id`.
     Ask,
     Reply,
     /// The body is a `Rejection`.
@@ -43,7 +43,8 @@ impl FrameKind {
         [FrameKind::Tell, FrameKind::Ask, FrameKind::Reply, FrameKind::Rejection];
 }
 
-/// The sender or receiver of a message. Incarnation 0 matches any incarnation.
+/// The sender or receiver of a message. The incarnation identifies one instance of the named actor; 0 matches any
+/// instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActorEndpoint {
     pub name: ActorName,
@@ -255,7 +256,7 @@ pub enum Rejection {
     Overloaded,
     #[error("deadline exceeded while waiting for a reply")]
     DeadlineExceeded,
-    /// The actor dropped the reply token.
+    /// The actor dropped the request without replying.
     #[error("the actor did not reply")]
     Ignored,
     /// The actor panicked; its supervisor restarts it.

@@ -20,8 +20,8 @@ impl Revision {
     }
 }
 
-/// Increases with every new leader in the log. A proposal from a leader-only actor is rejected once a later epoch has
-/// started.
+/// A fencing token that increases with every new Raft leader. A proposal from an actor that runs only on the leader is
+/// rejected once a later epoch has started.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]

@@ -3,6 +3,9 @@
 //! These are plain data types: the REPL and CLI receive them as JSON over HTTP, other hosts as messages. They never
 //! contain object bodies, because actors redact their states and trace events. Every query with a potentially long
 //! reply carries a limit, which the responder caps at `ROWS_MAX`.
+//!
+//! Some JSON keys keep their released names (see the `serde(rename)` attributes): a `letter` is a message, `notes` are
+//! trace events, and a `lane` is an executor.
 
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +56,7 @@ pub enum InspectionQuery {
         key: String,
         limit: u32,
     },
-    /// The most recent dead letters.
+    /// The most recent dead letters (messages that could not be delivered).
     Dead {
         limit: u32,
     },

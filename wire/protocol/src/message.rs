@@ -15,14 +15,14 @@ use crate::frame::{PROTOCOL_VERSION, Rejection};
 use crate::ids::MessageTypeId;
 use crate::table;
 
-/// A message that can be sent between hosts. The table's macro implements it.
+/// A message that can be sent between hosts. The `messages!` macro in `table.rs` implements it.
 pub trait Message: Serialize + DeserializeOwned + Send + fmt::Debug + 'static {
     type Reply: Serialize + DeserializeOwned + Send + fmt::Debug + 'static;
     const DESCRIPTOR: MessageDescriptor;
     const ID: MessageTypeId = Self::DESCRIPTOR.id;
 }
 
-/// A peer's role according to the cluster's host records. Its certificate only identifies the host.
+/// A peer's role according to the list of hosts in the cluster's store. Its certificate only identifies the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerRole {
     /// A member of the Raft group.

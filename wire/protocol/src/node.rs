@@ -1,4 +1,4 @@
-//! Messages between a node and its `NodeSession`.
+//! Messages between a node and its session: the actor on a control-plane host that serves this node.
 //!
 //! The session is a node's only path to the API: each `CallApi` becomes an API request as `system:node:NAME`, subject
 //! to authorization, NodeRestriction and audit. Objects are sent as the JSON that the API would serve. A watch resumes
@@ -21,7 +21,7 @@ pub const LOCAL_PV_PROVISIONER: &str = "kactor.dev/folder";
 pub const LOCAL_PV_NODE_LABEL: &str = "kactor.dev/node";
 /// Annotation on a Node: the path under which the node stores the directories of local PVs.
 pub const LOCAL_PV_ROOT_ANNOTATION: &str = "kactor.dev/folders";
-/// Annotation on a LoadBalancer Service: the node that announces its address.
+/// Annotation on a LoadBalancer Service: the node that announces its IP on the local network.
 pub const ANNOUNCED_BY_ANNOTATION: &str = "kactor.dev/announced-by";
 /// Annotation on the `kube-dns` Service: the upstream nameservers for names outside the cluster.
 pub const NAMESERVERS_ANNOTATION: &str = "kactor.dev/nameservers";
@@ -43,7 +43,8 @@ pub const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 pub struct OpenSession {
     /// Must be the authenticated host's own name.
     pub node: String,
-    /// The incarnation of the node process. A new incarnation closes the session of the previous one.
+    /// The incarnation of the node process, which increases with every start. A new incarnation closes the session of
+    /// the previous one.
     pub incarnation: Incarnation,
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The node's control host produces the chunks and the node builds its firewall rules from them. Each chunk is sent
 //! separately when it changes, so adding or removing a pod only resends the few addresses in its chunk.
+//!
+//! A subject is a pod on this node, to which policies may apply. A peer group is the set of pods that a rule's `from`
+//! or `to` selector matches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

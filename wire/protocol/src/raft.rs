@@ -1,8 +1,8 @@
 //! Raft RPCs between replicas, and requests from control hosts to the leader (read index, checksums).
 //!
-//! Log entries and memberships are sent as encoded journal records, so this crate has no Raft types; `raft/replica`
-//! encodes and decodes them. Each message names the cluster and both replicas: after a restore or a disk wipe, a host
-//! with the same name is a different replica and must not accept messages meant for the old one.
+//! Log entries and memberships are sent as encoded journal (WAL) records, so this crate has no Raft types;
+//! `raft/replica` encodes and decodes them. Each message names the cluster and both replicas: after a restore or a disk
+//! wipe, a host with the same name is a different replica and must not accept messages meant for the old one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub enum RaftRejection {
     /// The receiver's journal is at its size limit until a checkpoint is written.
     #[error("the receiver's disk is slow")]
     Slow,
-    /// The receiver has just started, and the sender has not confirmed that start yet (see `ConfirmBoot`).
+    /// The receiver has just started and is waiting for the sender to confirm its `ConfirmBoot`.
     #[error("the receiver has not finished its startup check for a disk rollback")]
     Unconfirmed,
 }
@@ -87,7 +87,7 @@ pub struct ConfirmBoot {
 pub enum BootReply {
     /// The receiver has no evidence of a rollback.
     Confirmed,
-    /// The receiver knows of a start of the sender's replica that the sender's disk has not recorded.
+    /// The sender's disk was rolled back: it has no record of the boot `known`, which the receiver has seen.
     Outdated { known: Boot },
     /// The sender acknowledged this entry to the receiver but no longer has it.
     LostEntry { index: u64 },
@@ -308,7 +308,8 @@ pub enum CompareError {
     Unreachable { reason: String },
 }
 
-/// Proposes that all replicas skip these log entries, which an administrator has rejected.
+/// Proposes that all replicas skip these log entries, which an administrator has rejected with `kactor recover
+/// --reject-entry` because they cannot be applied.
 ///
 /// A replica that has just started sends this to the `raft` actor on every member, after `ConfirmBoot`. Before
 /// agreeing, the receiver persists the IDs that it did not know yet.
@@ -318,6 +319,7 @@ pub struct AgreeOnRejected {
     pub entries: Vec<LogId>,
 }
 
+/// The reply to `AgreeOnRejected`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RejectedReply {
     /// Lists all entries that the receiver rejects.

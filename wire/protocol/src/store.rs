@@ -231,7 +231,8 @@ impl Write {
 /// size limits. If the store is overloaded, the sender waits. A retry is recognized by UID and revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Propose {
-    /// Set only by leader-only actors. The transaction is rejected once a later epoch has started.
+    /// A fencing token, set by actors that run only on the Raft leader. The transaction is rejected once a later epoch
+    /// has started.
     pub leader_epoch: Option<LeaderEpoch>,
     pub guards: Vec<Guard>,
     /// 1..=WRITES_PER_TRANSACTION_MAX, each key at most once.

@@ -7,6 +7,9 @@
 //!
 //! A message's name appears in `kactor tap` and in the names of its golden files. It is the name of the type, unless
 //! `as "Name"` gives the name under which the message was released.
+//!
+//! An entry reads `ID request => reply, from [permitted senders], policy`. The policy applies when the receiver's
+//! mailbox is full. The sender `WorkerSelf` is a worker host that sends a message about itself.
 
 use crate::ids::MessageTypeId;
 use crate::message::{

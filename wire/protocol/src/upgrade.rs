@@ -65,6 +65,7 @@ pub enum UpgradeReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BinaryInfo {
     pub version: String,
+    /// The highest feature level (version of the Raft log commands) that the binary supports.
     pub feature_level_max: u32,
 }
 

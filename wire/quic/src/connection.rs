@@ -1,4 +1,8 @@
-//! I/O on one connection: a writer that coalesces frames onto the local stream, and readers for the peer's streams.
+//! I/O on one QUIC connection between two hosts: a writer that coalesces frames onto the local stream, and readers for
+//! the peer's streams.
+//!
+//! Each pair of hosts has one connection per message priority (latency or bulk). Every stream starts with a `Hello`
+//! header.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -78,7 +82,7 @@ pub(crate) struct SendChannel {
     pub dialer: HostId,
     /// The peer's authenticated identity.
     pub identity: CertifiedIdentity,
-    /// The sequence number of the local stream for this priority. An ask records which stream carried it.
+    /// The sequence number of the local stream for this priority. A pending request records which stream carried it.
     pub generation: u64,
     queue: mpsc::Sender<QueuedFrame>,
     byte_budget: Arc<Semaphore>,

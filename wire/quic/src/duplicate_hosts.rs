@@ -18,11 +18,11 @@ use crate::dial;
 const SUPERSEDED_REASON: &[u8] = b"superseded by a new incarnation of the host";
 /// How long a process may take to acknowledge a probe, in addition to a few round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Replaces `PROBE_TIMEOUT` if the new process has a different address. It is longer because only then can both
-/// processes be running, and replacing an old process that merely stalled would lock that process out.
+/// Replaces `PROBE_TIMEOUT` if the new process has a different address. In that case the old process may just be
+/// stalled, and replacing it would lock it out, so it gets more time.
 const OTHER_ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const ROUND_TRIPS: u32 = 4;
-/// Maximum number of connections tracked per process: one per priority, plus their replacements.
+/// Maximum number of connections tracked per process: one per message priority, plus their replacements.
 const CONNECTIONS_MAX: usize = 4;
 /// Maximum number of rejected boot IDs remembered per host.
 const DUPLICATES_MAX: usize = 64;
@@ -87,7 +87,7 @@ impl HostNameOwners {
         }
         if current.boot_id != boot_id {
             current.boot_id = boot_id;
-            // Fail the asks that still wait on the old connections.
+            // Fail the requests that still wait on the old connections.
             current
                 .connections
                 .drain(..)

@@ -1,4 +1,5 @@
-//! Adapts the tasks and clock of the host's `Env` (which this crate cannot depend on) to quinn's `Runtime`.
+//! Implements quinn's `Runtime` on top of kactor's own task and clock abstraction, `Env`. This crate cannot depend on
+//! `Env`, so it uses it through the `TransportRuntime` trait.
 //!
 //! Sockets remain tokio's: connections are created and run on one event loop. Simulations replace the layer above this
 //! crate.

@@ -1,12 +1,12 @@
-//! The hello: the first bytes of a stream. It holds the sender's boot ID (which identifies one run of its process), the
-//! stream's sequence number (generation), and how the previous stream ended.
+//! The `Hello` header: the first bytes of a QUIC stream between two hosts. It holds the sender's boot ID (which
+//! identifies one run of its process), the stream's sequence number (generation), and how the previous stream ended.
 
 /// The sizes of the magic number with the format version, the boot ID, the generation and the predecessor flag.
 pub(crate) const HELLO_BYTES: usize = 4 + 8 + 8 + 1;
 const MAGIC: [u8; 3] = *b"KLK";
 const FORMAT: u8 = 1;
 
-/// How the sender's previous stream of the same priority ended.
+/// How the sender's previous stream of the same message priority ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Predecessor {
     /// It was written completely, and must be read to its end first.

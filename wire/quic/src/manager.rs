@@ -1,4 +1,8 @@
 //! `ConnectionManager`: all peer connections of one host, outgoing and incoming, and their pending asks.
+//!
+//! An ask is a request that expects a reply, and a tell is a one-way message. Each peer has one QUIC connection per
+//! message priority. Every stream starts with a `Hello` header, which holds the sender's boot ID and the stream's
+//! sequence number (generation).
 
 mod incoming;
 

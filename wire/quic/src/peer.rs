@@ -1,4 +1,6 @@
-//! Per-peer state for each priority, and the connection status derived from it.
+//! The state of the QUIC connections to one peer (one per message priority), and the status derived from it.
+//!
+//! An ask is a request that expects a reply. A boot ID identifies one run of a host's process.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

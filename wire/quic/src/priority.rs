@@ -1,5 +1,5 @@
-//! Maps priorities to QUIC connections. Each priority has its own connection, congestion control and queue, and is
-//! identified by its ALPN protocol.
+//! Maps message priorities to QUIC connections. Each priority has its own connection, congestion control and queue, and
+//! is identified by its ALPN protocol.
 
 use kactor_protocol::message::Priority;
 

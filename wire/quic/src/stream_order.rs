@@ -3,6 +3,9 @@
 //! Connections are replaced over time, and two can be open at once if both hosts dialed. A stream that follows a
 //! finished one waits until that one has been read to its end, even if it arrived first over another connection. A
 //! stream that follows an abandoned one, or has a new boot ID, cancels its predecessor immediately.
+//!
+//! Each stream's `Hello` header holds the boot ID (which identifies one run of the sender's process), the stream's
+//! sequence number (generation), and whether the previous stream was finished or abandoned with its connection.
 
 use tokio::sync::watch;
 

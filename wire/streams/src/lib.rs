@@ -2,7 +2,7 @@
 //!
 //! After the upgrade, Kubernetes clients use SPDY/3.1 or WebSocket. Both are implemented as sans-IO state machines:
 //! bytes in, events and bytes out. `serve` is the thin loop that moves data between a socket and the node; it uses the
-//! `futures` IO traits so that the gateway and the kubelet API can share it. The node side is the [`NodeStreams`]
+//! `futures` IO traits so that the API server and the kubelet API can share it. The node side is the [`NodeStreams`]
 //! trait. References: SPDY draft 3.1, RFC 6455, KEP-4006 (WebSockets).
 //!
 //! Invariant: a peer cannot make a decoder panic or a buffer grow beyond the `*_MAX` constants.

@@ -2,7 +2,8 @@
 //!
 //! All channels are bounded, so a slow reader applies backpressure to the container instead of filling a buffer.
 //! Dropping one side closes the other: a disconnected client terminates the exec, and an exited container closes the
-//! connection. On a node the container runtime driver implements the trait; on a control host, the node sessions do.
+//! connection. On a node the container runtime driver implements the trait; on a control-plane host, the implementation
+//! forwards each stream to the node.
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -3,6 +3,8 @@
 //! Joins fragments, replies to pings and echoes a close. A long message is delivered in chunks as it arrives, so a
 //! connection buffers at most one chunk. No extensions are negotiated, so reserved bits are an error. Client frames
 //! must be masked, and no message may exceed [`MESSAGE_BYTES_MAX`].
+//!
+//! Opcodes: 0 continuation, 1 text, 2 binary, 8 close, 9 ping, 10 pong.
 
 use std::collections::VecDeque;
 

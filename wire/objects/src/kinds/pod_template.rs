@@ -14,7 +14,7 @@ pub(crate) fn apply_defaults(template: &mut Value) {
     pod::default::default_spec(json::entry_mut(template, "spec"));
 }
 
-/// The Containers and Images cells.
+/// The container names and images, for the Containers and Images columns of `kubectl get -o wide`.
 pub(crate) fn names_and_images(template: &Value) -> (String, String) {
     let containers = json::list(template, "spec.containers");
     let join = |field| {
@@ -101,7 +101,7 @@ pub(crate) fn validate(template: &Value, path: &FieldPath) -> Vec<FieldError> {
     errors
 }
 
-/// The pods of `owner` run indefinitely, so they need `restartPolicy: Always` and no deadline.
+/// The pods of the workload kind `owner` run indefinitely, so they need `restartPolicy: Always` and no deadline.
 pub(crate) fn validate_restart_policy_and_deadline(
     template: &Value,
     owner: &str,

@@ -84,7 +84,7 @@ const PRINTER: Printer = Printer {
     },
 };
 
-/// Checks that an immutable field of a class is unchanged.
+/// Checks that an immutable field of a VolumeAttributesClass is unchanged.
 pub(super) fn validate_unchanged(new: &Value, old: &Value, field: &str) -> Option<FieldError> {
     let (new, old) = (json::get(new, field), json::get(old, field));
     let is_same = new == old || (json::is_empty(new) && json::is_empty(old));

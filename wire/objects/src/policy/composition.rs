@@ -1,5 +1,5 @@
-//! The environment shared by all expressions of one policy: the declared CEL variables, and the policy's `variables`
-//! (upstream's "composited variables"), which are evaluated on first use.
+//! The environment shared by all expressions of one admission policy: the declared CEL variables, and the policy's
+//! `variables` (upstream's "composited variables"), which are evaluated on first use.
 //!
 //! Follows Kubernetes' apiserver pkg/admission/plugin/cel (compile, composition, activation), including its messages.
 

@@ -1,4 +1,4 @@
-//! The CEL types of objects and admission requests, for type-checking a policy's expressions.
+//! The CEL types of objects and admission requests, for type-checking an admission policy's expressions.
 
 use kactor_cel::Type;
 use kactor_schema::{NodeShape, Scalar, Schema, SchemaNode};

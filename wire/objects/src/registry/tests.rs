@@ -166,6 +166,7 @@ fn every_kind_is_found_by_resource_and_by_kind() {
 fn every_kind_has_one_cell_per_column() {
     for it in registry().iter() {
         let cells = it.cells(&serde_json::json!({}), kactor_protocol::Timestamp::EPOCH);
+        // As upstream, an IPAddress row has an age cell that has no column.
         let n_cells_without_column = usize::from(it.kind == "IPAddress");
         assert_eq!(cells.len(), it.columns().len() + n_cells_without_column, "{}", it.kind);
     }

@@ -84,8 +84,8 @@ impl ConnectionManager {
         }
     }
 
-    /// Adopts an incoming connection. If the host was connected before, nothing is sent until its hello shows which
-    /// process (boot ID) has dialed.
+    /// Starts using an incoming connection. If the host was connected before, nothing is sent until the `Hello` header
+    /// of its first stream shows which process (boot ID) has dialed.
     async fn adopt_incoming(
         self,
         connection: Connection,

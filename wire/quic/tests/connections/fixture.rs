@@ -1,4 +1,6 @@
 //! Test hosts in one process, on loopback, with certificates from a test CA.
+//!
+//! An ask is a request that expects a reply, and a tell is a one-way message.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};

@@ -1,4 +1,6 @@
 //! Peer connections over loopback UDP: ordering, connection loss, rejection and credential renewal.
+//!
+//! An ask is a request that expects a reply, and a tell is a one-way message.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod fixture;

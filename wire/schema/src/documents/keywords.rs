@@ -1,7 +1,7 @@
 //! Additional keywords of Kubernetes' OpenAPI documents: `enum`, `default`, unions and explicit list types
 //! (data/NOTICE).
 //!
-//! Only the documents need them, so they are separate from the schema data. tools/keywords.py generates them.
+//! Only the OpenAPI documents need them, so they are separate from the schema data. tools/keywords.py generates them.
 
 use super::rendering::Dialect;
 use serde::Deserialize;

@@ -36,12 +36,12 @@ impl PathElement {
         PathElement(["f:", name].concat().into())
     }
 
-    /// An element of a map list, by its key fields.
+    /// An element of a list with `x-kubernetes-list-type: map`, by its key fields.
     pub fn key(keys: &Map<String, Value>) -> PathElement {
         PathElement(format!("k:{}", Value::Object(keys.clone())).into())
     }
 
-    /// An element of a set list.
+    /// An element of a list with `x-kubernetes-list-type: set`.
     pub fn value(value: &Value) -> PathElement {
         PathElement(format!("v:{value}").into())
     }

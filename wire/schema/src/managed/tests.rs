@@ -67,7 +67,7 @@ fn containers(list: Value) -> Value {
     web_deployment(json!({"template": {"spec": {"containers": list}}}))
 }
 
-/// A custom resource that preserves unknown fields, with one declared struct `spec.own`.
+/// The schema of a custom resource that preserves unknown fields, with one declared struct `spec.own`.
 fn preserve_unknown_schema() -> Schema {
     use crate::schema::{OwnershipField, OwnershipSchema};
     let struct_with = |name: &str, schema, resource| {

@@ -1,8 +1,8 @@
 //! The typed operations of structured-merge-diff: field sets, merge, comparison and removal.
 //!
-//! A scalar or an atomic value is one field. Structs and maps are walked by name, and set and map lists by element
-//! identity. Null is a value. Elements with the same key count as one field in a live object, and are rejected in an
-//! applied configuration.
+//! A scalar or an atomic value is one field. Structs and maps are walked by name, and lists whose
+//! `x-kubernetes-list-type` is `set` or `map` by element identity (value or key fields). Null is a value. Elements with
+//! the same key count as one field in a live object, and are rejected in an applied configuration.
 
 use super::field_set::{FieldSet, FieldSetEntry, PathElement};
 use crate::canonical::zero_of;

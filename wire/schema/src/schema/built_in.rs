@@ -39,7 +39,8 @@ struct FileDefinition {
     #[serde(default)]
     #[serde(rename = "a")]
     atomic: u8,
-    /// One letter per field, in order, for its `ZeroValue`. If absent, all are `.`.
+    /// One letter per field, in order, for its `ZeroValue`. `.` is `Kept` (the default), `o` is `Omitted` and `w` is
+    /// `Written`.
     #[serde(default)]
     #[serde(rename = "z")]
     zero_values: String,

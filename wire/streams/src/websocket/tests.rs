@@ -1,4 +1,6 @@
 //! Tests of the server with masked client frames.
+//!
+//! Opcodes: 0 continuation, 1 text, 2 binary, 8 close, 9 ping, 10 pong.
 
 use proptest::prelude::*;
 

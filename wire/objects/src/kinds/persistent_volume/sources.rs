@@ -147,7 +147,8 @@ pub(crate) fn extra_source_error(source_type: &str, parent: &FieldPath) -> Field
     FieldError::forbidden(parent.child(name), "may not specify more than 1 volume type")
 }
 
-/// Validates one volume source of type `kind`. `parent` is the path of the volume or spec that contains the source.
+/// Validates one volume source of type `source_type`. `parent` is the path of the volume or spec that contains the
+/// source.
 pub(crate) fn validate_source(
     source_type: &str,
     source: &Value,

@@ -27,8 +27,8 @@ const NOT_NEGATIVE: &str = "must be a non-negative integer";
 
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     preparation::prepare_status(new, old);
-    // A node reports the QoS class that it computes. Keep the stored class, so that the node's updates do not fail if
-    // an older kactor release stored a different one.
+    // A node reports the QoS class that it computes. An older kactor release may have stored a different class, and the
+    // field is immutable, so keep the stored class instead of rejecting the node's update.
     let class = json::text(new, QOS_CLASS);
     if class != json::text(old, QOS_CLASS)
         && (class.is_empty() || class == QosClass::of_pod(old).as_str())

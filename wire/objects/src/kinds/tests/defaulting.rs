@@ -1,4 +1,4 @@
-//! Tests for defaulting, dropping of disabled fields, and table output.
+//! Tests for defaulting, dropping of the fields of disabled feature gates, and table output.
 
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ fn update_does_not_add_defaults_missing_from_older_release() {
 }
 
 #[test]
-fn drops_disabled_fields_and_keeps_released_ones() {
+fn drops_feature_gated_fields_unless_kactor_supports_them() {
     let with_scheduling_group = pod(json!({}), json!({"schedulingGroup": {"podGroupName": "g"}}));
     let bundle = with_volume(
         json!({"projected": {"sources": [{"clusterTrustBundle": {"name": "b", "path": "p"}}]}}),

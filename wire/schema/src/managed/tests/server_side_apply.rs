@@ -200,8 +200,8 @@ fn nulls_and_empty_structs_have_owners() {
         apply(&schema, live, &web_deployment(spec.clone()), &field_writer, OnConflict::Reject)
             .map(|it| it.object)
     };
-    // Each case has the first configuration, which `one` applies, then the second manager and its configuration, and
-    // the resulting spec or the conflicting field.
+    // The manager "one" applies `first`, then `manager` applies `second`. `expected` is the resulting spec or the
+    // conflicting field.
     for (first, manager, second, expected) in [
         (json!({"own": {"key": 1}}), "one", json!({"own": {}}), Ok(json!({"own": {}}))),
         (json!({"own": {"key": 1}, "a": 1}), "one", json!({"a": 1}), Ok(json!({"a": 1}))),

@@ -21,7 +21,8 @@ const FORBIDDEN_FIELDS: &[&str] = &[
     "startupProbe",
 ];
 
-/// Runs the checks that apply in addition to those for every container.
+/// Runs the checks that apply in addition to those for every container. `targets` holds the valid values of
+/// `targetContainerName`.
 pub(super) fn validate(
     container: &Value,
     targets: &BTreeSet<&str>,

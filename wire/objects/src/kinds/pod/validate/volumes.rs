@@ -15,7 +15,8 @@ use crate::meta;
 use crate::names;
 use crate::quantity;
 
-/// In upstream's order. If several sources are set, the first is validated and the others are rejected.
+/// The volume source fields, in upstream's order. If several sources are set, the first is validated and the others are
+/// rejected.
 const SOURCES: &[&str] = &[
     "emptyDir",
     "hostPath",

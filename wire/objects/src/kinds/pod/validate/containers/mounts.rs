@@ -33,7 +33,7 @@ fn validate_mounts(
     let device_paths: BTreeSet<&str> =
         devices.iter().map(|it| json::text(it, "devicePath")).collect();
     for (index, mount) in json::list(container, "volumeMounts").iter().enumerate() {
-        // Upstream reports errors in these fields at the path of the list, not of the mount.
+        // Upstream reports subpath and propagation errors at the path of the list, not of the mount.
         errors.extend(validate_sub_paths(mount, path, index));
         errors.extend(validate_propagation(mount, container, path));
         let path = path.index(index);

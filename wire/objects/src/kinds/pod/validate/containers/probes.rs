@@ -9,7 +9,8 @@ use crate::names;
 
 const HANDLER_TYPES: [&str; 5] = ["exec", "httpGet", "tcpSocket", "grpc", "sleep"];
 
-/// Init containers may have probes and hooks only if they are sidecars.
+/// Whether a container is a regular (`Main`) or an init container. Init containers may have probes and hooks only if
+/// they are sidecars.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ContainerRole {
     Main,
