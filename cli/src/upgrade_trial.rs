@@ -10,6 +10,8 @@
 //! only after the confirmation, so a kill or a power loss before that also returns to the old binary.
 //!
 //! The supervisor and its child are different versions: the exit codes and variables here must never change.
+//!
+//! The feature level is a version number that determines which commands the cluster may write to its Raft log.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -43,7 +45,7 @@ enum TrialOutcome {
     Stopped,
 }
 
-/// The exit code of `kactor up`, which has a meaning of its own during a trial.
+/// Returns the exit code for `kactor up`. During a trial, success becomes `EXIT_STOPPED`.
 pub fn exit_code(code: ExitCode) -> ExitCode {
     let is_stopped_trial = code == ExitCode::SUCCESS && release::trial_feature_level().is_some();
     if is_stopped_trial { ExitCode::from(EXIT_STOPPED) } else { code }
@@ -158,7 +160,7 @@ async fn run_trial(mut command: Command, timeout: Duration) -> anyhow::Result<Tr
 fn install(paths: &InstallPaths) -> anyhow::Result<()> {
     std::fs::rename(&paths.staged, &paths.installed)
         .with_context(|| format!("failed to replace {}", paths.installed.display()))?;
-    // The new binary may raise the feature level, after which the old one must not reappear after a power loss.
+    // Make the rename durable: once the new binary raises the feature level, the old one cannot read the Raft log.
     let synced = std::fs::File::open(paths.directory()).and_then(|it| it.sync_all());
     synced.with_context(|| format!("failed to sync {}", paths.directory().display()))
 }

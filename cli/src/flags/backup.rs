@@ -44,7 +44,7 @@ impl SnapshotScheduleArgs {
     /// Returns `None` if scheduled snapshots are disabled. Reads no files.
     pub fn to_config(&self) -> anyhow::Result<Option<SnapshotConfig>> {
         let text = &self.snapshot_schedule;
-        // A recipient is not quoted, because it may be a private key that was given by mistake.
+        // The error does not include the invalid recipient, because it may be a private key that was given by mistake.
         let recipients: anyhow::Result<_> =
             self.snapshot_age_recipient.iter().map(|it| it.parse()).collect();
         let dir = self.snapshot_dir.as_ref().map(std::path::absolute).transpose();

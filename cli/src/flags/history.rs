@@ -96,7 +96,8 @@ pub enum ObjectFormat {
     Json,
 }
 
-/// The server resolves an age, because its clock timed the changes.
+/// Checks only the syntax. The server converts an age such as `10m` to a time, because the timestamps of the changes
+/// come from its clock.
 fn check_time(text: &str) -> Result<String, TimeError> {
     parse_time(text, Timestamp::EPOCH).map(|_| text.to_owned())
 }

@@ -1,4 +1,4 @@
-//! The web UI: embeds the files of `web/`, and connects the page's `why` to `kactor_why`.
+//! The web UI: embeds the files of `web/`, and serves the root cause analysis of `kactor why` to the page.
 
 use kactor_gateway::{UiFile, UiSessionClient, WebUi};
 use kactor_streams::BoxFuture;

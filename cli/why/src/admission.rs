@@ -8,7 +8,7 @@ use crate::finding::Finding;
 use crate::object::{join_truncated, title};
 use crate::service;
 
-/// Parts of an error message, each with its fix.
+/// Substrings of error messages, each with the fix to suggest.
 const FIXES: [(&str, &str); 8] = [
     (
         "violates PodSecurity",

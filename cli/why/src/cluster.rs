@@ -191,8 +191,8 @@ impl<'a> Cluster<'a> {
         let mut events =
             self.query(ApiResourceType::EVENTS, namespace, &query).await.unwrap_or_default();
         // Drop the Events of an earlier object with this name. A node uses its name as the UID in its Events.
-        let own = ["", meta::uid(object), meta::name(object)];
-        events.retain(|it| own.contains(&json::text(it, "involvedObject.uid")));
+        let matching_uids = ["", meta::uid(object), meta::name(object)];
+        events.retain(|it| matching_uids.contains(&json::text(it, "involvedObject.uid")));
         events.sort_by_key(|it| {
             let times = ["series.lastObservedTime", "lastTimestamp", "eventTime"];
             let time = times.into_iter().find_map(|field| json::time(it, field));

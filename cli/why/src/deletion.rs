@@ -82,9 +82,11 @@ pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) 
     }
 }
 
-/// Reads an object of a resource that the message names. Pods come first, because other objects may wait for them.
+/// Fetches one of the objects that remain in the namespace, given the message of its NamespaceContentRemaining
+/// condition. Pods come first, because other objects may wait for them.
 async fn first_remaining(cluster: &Cluster<'_>, namespace: &Value, message: &str) -> Option<Value> {
-    // Some resources are remaining: configmaps. has 1 resource instances, widgets.example.com has 2 resource instances
+    // Example: "Some resources are remaining: configmaps. has 1 resource instances, widgets.example.com has 2 resource
+    // instances"
     let (_, counts) = message.split_once(": ")?;
     let names = counts.split(", ").filter_map(|it| it.split_once(" has "));
     let (plural, group) =

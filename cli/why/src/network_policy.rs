@@ -1,4 +1,4 @@
-//! Evaluates NetworkPolicies for one connection, as networking.k8s.io/v1 defines them. Pure.
+//! Evaluates NetworkPolicies for one connection, as networking.k8s.io/v1 defines them. Performs no I/O.
 
 use std::net::IpAddr;
 

@@ -41,7 +41,7 @@ pub(crate) fn title(object: &Value) -> String {
     format!("{} {}", meta::kind(object), meta::name(object))
 }
 
-/// Names an object in a chain: `pod/default/web`.
+/// Names an object in the chain of objects that leads to a root cause: `pod/default/web`.
 pub(crate) fn path(object: &Value) -> String {
     format!("{}/{}", meta::kind(object).to_lowercase(), meta::full_name(object))
 }

@@ -27,6 +27,7 @@ const PROBLEM_CONDITIONS: [(&str, &str); 12] = [
 ];
 
 /// Returns the summary as JSON. For an unscheduled pod, `scheduler` is an empty list that the caller may fill.
+/// `pods.more` is true if the pod list may be truncated.
 pub async fn current_state(reader: &dyn ApiReader, target: &ObjectRef) -> Value {
     let cluster = Cluster::new(reader);
     let state = match explain::find(&cluster, target).await {

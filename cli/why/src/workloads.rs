@@ -1,4 +1,4 @@
-//! Explains the objects that create or protect pods, by following them to the pod or the rejection that holds them up.
+//! Explains workloads and PodDisruptionBudgets by finding the unready pod or the admission error that blocks them.
 
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};

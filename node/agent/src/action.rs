@@ -1,4 +1,5 @@
-//! A running pod action: its inputs, its Events and its kill deadline.
+//! A running step of a pod sync, such as an image pull or a container stop: its inputs, its Events and its kill
+//! deadline.
 
 use std::sync::Arc;
 

@@ -4,6 +4,8 @@
 //! is complete, every local pod that is not in it is removed; before then, no pod is terminated for being absent. A
 //! watch never goes backward: a batch older than the current position is rejected, and only batches from the control
 //! host of the current session are accepted.
+//!
+//! A session is a node's connection to one control host. It carries the node's API requests, watches and heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -82,7 +84,7 @@ pub struct AgentActor {
     pending_admission: pending_admission::PendingAdmission,
     /// The latest JSON of every pod on this node, by UID. The kubelet API lists these.
     pod_objects: BTreeMap<String, Bytes>,
-    /// The restore epoch of the last batch of the pod watch.
+    /// The restore epoch of the last batch of the pod watch. It increases when the cluster is restored from a snapshot.
     restore_epoch: u64,
     watches: BTreeMap<NodeWatchKind, NodeWatchState>,
     registered: bool,

@@ -74,8 +74,8 @@ pub struct AgentDependencies {
     pub qos_cgroups: Option<Arc<crate::resources::qos_cgroups::QosCgroups>>,
     /// The source of static pods, if a manifest directory is configured.
     pub static_pod_source: Option<Arc<dyn StaticPodSource>>,
-    /// Set on the hollow nodes of a forked cluster, so that they do not modify the pods copied from the original
-    /// cluster.
+    /// Set on the hollow nodes of a cluster copy made by `kactor fork`, so that they do not modify the pods copied from
+    /// the original cluster.
     pub pod_filter: Option<PodFilter>,
 }
 

@@ -69,7 +69,7 @@ pub struct UpdatePod {
     pub pod: Arc<Pod>,
     /// The object's current `status`.
     pub status: StatusJson,
-    /// The object's revision, with the restore epoch that it belongs to.
+    /// The object's revision, with its restore epoch, which increases when the cluster is restored from a snapshot.
     pub position: WatchPosition,
 }
 
@@ -129,6 +129,7 @@ pub struct PodActor {
     n_volume_refreshes: u32,
     events: PodEventCorrelator,
     sandbox: Option<SandboxStatus>,
+    /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
     /// When the node first saw the pod. `None` once it has started, or if it was seen before a restart.
     starting_since: Option<Duration>,

@@ -5,6 +5,8 @@
 //! its deadline. A request with an unknown outcome is retried only if it is a read; for a write, the caller gets the
 //! error, re-reads the state and decides again. A host that returns only server errors is reported to the actor, which
 //! switches to another host if one is available.
+//!
+//! A session is a node's connection to one control host. It carries the node's API requests, watches and heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -2,6 +2,8 @@
 //! control plane.
 //!
 //! The node's backends are passed in, so real, hollow and simulated nodes start the same way.
+//!
+//! A session is a node's connection to one control host. It carries the node's API requests, watches and heartbeats.
 
 use std::sync::Arc;
 
@@ -37,7 +39,8 @@ use crate::volumes::csi_node_info;
 
 /// The actor name of the agent of a host's own node.
 pub const AGENT: &str = "agent";
-/// The agent's mailbox capacity. A session has one batch in flight, so this leaves room for the agent's own messages.
+/// The agent's mailbox capacity. A session has one batch of watch events in flight, so this leaves room for the agent's
+/// own messages.
 const AGENT_MAILBOX_CAPACITY: u32 = 1024;
 
 /// The implementations of the container runtime, network and volume traits that a node's agent uses.

@@ -1,4 +1,5 @@
-//! A pod's status as JSON text. A node holds it for as long as the pod exists, and a JSON tree is ten times as large.
+//! A pod's status as JSON text. A node holds it for as long as the pod exists, and a parsed `Value` is ten times as
+//! large.
 
 use bytes::Bytes;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Exec, attach, logs and port-forward: opening them (`open`), and carrying them over the session (`streams_actor`).
+//! Exec, attach, logs and port-forward: opening them (`open`), and relaying them to a control host (`streams_actor`).
 
 pub(crate) mod open;
 pub mod streams_actor;

@@ -1,7 +1,7 @@
 //! Kills the child processes of timed-out exec commands. A runtime kills only the process that it started.
 //!
-//! Each command is the leader of a new session. When the call is canceled, this module waits for the runtime to kill
-//! that leader and then kills the rest of the session.
+//! Each command is the leader of a new process session (`setsid`). When its `ExecSync` call is canceled, this module
+//! waits for the runtime to kill that leader and then kills the rest of the session.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

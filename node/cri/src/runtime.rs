@@ -108,12 +108,8 @@ impl CriRuntime {
         self.client.call(&method, request, timeout).await
     }
 
-    pub fn convert_error(
-        &self,
-        context: impl Into<String>,
-        convert_error: GrpcCallError,
-    ) -> DriverError {
-        to_driver_error(self.socket(), context, convert_error)
+    pub fn convert_error(&self, context: impl Into<String>, error: GrpcCallError) -> DriverError {
+        to_driver_error(self.socket(), context, error)
     }
 
     /// The runtime's status and its configuration.

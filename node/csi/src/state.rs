@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// The node's CSI volumes, by unique name.
+/// The node's CSI volumes, by unique name (`kubernetes.io/csi/DRIVER^HANDLE`). The renamed JSON keys are fixed by the
+/// released file format.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CsiState {
     /// The kernel's boot ID.

@@ -21,6 +21,7 @@ pub struct ContainerDeviceRequest {
 pub(crate) struct DeviceState {
     /// Every resource that a plugin has registered, now or earlier.
     pub resources: BTreeSet<String>,
+    /// The JSON key `given` is fixed by the released checkpoint format.
     #[serde(rename = "given")]
     allocations: Vec<DeviceAllocation>,
 }
@@ -33,7 +34,8 @@ pub(crate) struct DeviceAllocation {
     pub container: String,
     pub resource: String,
     pub ids: BTreeSet<String>,
-    /// `None` until the plugin has responded to `Allocate`.
+    /// `None` until the plugin has responded to `Allocate`. The JSON key `equipment` is fixed by the released
+    /// checkpoint format.
     #[serde(rename = "equipment")]
     pub run_options: Option<ContainerRunOptions>,
 }

@@ -81,8 +81,8 @@ impl DockerEngine {
         Features { recursive_read_only, user_namespaces: false, strict_groups: false }
     }
 
-    pub fn convert_error(&self, context: impl Into<String>, convert_error: Error) -> DriverError {
-        to_driver_error(&self.socket, context, convert_error)
+    pub fn convert_error(&self, context: impl Into<String>, error: Error) -> DriverError {
+        to_driver_error(&self.socket, context, error)
     }
 
     pub fn unreachable_error(&self, reason: impl Into<String>) -> DriverError {

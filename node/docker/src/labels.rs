@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use kactor_drivers::{ContainerId, ContainerSpec, DriverError, SandboxId, SandboxSpec};
 use serde::Serialize;
 
+/// Identifies the kactor node, because several nodes can share one container runtime.
 pub const NODE_ID: &str = "io.kactor.instance";
 pub const POD_UID: &str = "io.kactor.pod.uid";
 pub const KIND: &str = "io.kactor.kind";

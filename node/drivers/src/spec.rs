@@ -49,7 +49,7 @@ pub struct SandboxSpec {
     pub pid: PidMode,
     pub ipc: IpcMode,
     pub qos: QosCgroup,
-    /// Runs the pod in its own user namespace (`hostUsers: false`).
+    /// Runs the pod in its own user namespace (`hostUsers: false`). The JSON key is fixed by the released format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "own_users")]
     pub user_namespace: bool,

@@ -162,10 +162,10 @@ async fn explain_exit(
         let killing =
             format!("Container {} failed {} probe", container.name(), kind.to_lowercase());
         if events.iter().any(|it| message(it).starts_with(&killing)) {
-            let answer = last_probe_failure(&events, container, kind).unwrap_or("no answer");
+            let output = last_probe_failure(&events, container, kind).unwrap_or("no answer");
             return Finding::problem(
                 format!(
-                    "{this} was killed because its {field} ({}) fails: {answer}.",
+                    "{this} was killed because its {field} ({}) fails: {output}.",
                     describe_probe(&container.spec[field])
                 ),
                 "Correct the probe, or give a slow program more time with a startupProbe or a higher failureThreshold.",
@@ -211,8 +211,8 @@ pub(super) async fn explain_running(cluster: &Cluster<'_>, pod: &Value) -> Optio
     let probe = Some(&container.spec[field]).filter(|it| it.is_object()).map(describe_probe)?;
     let events = cluster.events(pod).await;
     Some(match last_probe_failure(&events, container, kind) {
-        Some(answer) => Finding::problem(
-            format!("{this} is not ready because its {field} ({probe}) fails: {answer}."),
+        Some(output) => Finding::problem(
+            format!("{this} is not ready because its {field} ({probe}) fails: {output}."),
             format!(
                 "Check that the program responds to the probe, or correct the probe; see {}.",
                 container.logs_command()
@@ -228,14 +228,14 @@ fn last_probe_failure<'a>(
     kind: &str,
 ) -> Option<&'a str> {
     let field_path = format!("{{{}}}", container.name());
-    let is_own = |it: &&Value| {
+    let is_for_container = |it: &&Value| {
         json::opt_text(it, "involvedObject.fieldPath").is_none_or(|it| it.ends_with(&field_path))
     };
-    let answer = events.iter().filter(is_own).find_map(|it| {
+    let output = events.iter().filter(is_for_container).find_map(|it| {
         let rest = message(it).strip_prefix(kind)?.strip_prefix(" probe ")?;
         rest.strip_prefix("failed:").or_else(|| rest.strip_prefix("errored:"))
     })?;
-    Some(Some(answer.trim()).filter(|it| !it.is_empty()).unwrap_or("it printed nothing"))
+    Some(Some(output.trim()).filter(|it| !it.is_empty()).unwrap_or("it printed nothing"))
 }
 
 fn describe_probe(probe: &Value) -> String {

@@ -1,4 +1,4 @@
-//! Checks the claims, ConfigMaps and Secrets that a pod refers to.
+//! Checks the PVCs, ConfigMaps and Secrets that a pod refers to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use crate::finding::Finding;
 use crate::object::{join_truncated, title};
 use crate::storage;
 
-/// The most objects of one sort that are read for a pod.
+/// Maximum number of PVCs, and of ConfigMaps plus Secrets, that are fetched for a pod.
 const REFERENCES_MAX: usize = 32;
 
 /// Returns the names of the pod's claims, including those of its generic ephemeral volumes.
@@ -52,7 +52,7 @@ enum Source {
     Secret,
 }
 
-/// Explains the first required ConfigMap, Secret or key that is missing. Only the names of keys are used.
+/// Explains the first required ConfigMap, Secret or key that is missing. Values are never examined.
 pub(super) async fn explain_missing_configuration(
     cluster: &Cluster<'_>,
     pod: &Value,

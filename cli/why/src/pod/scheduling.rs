@@ -10,8 +10,8 @@ use crate::object::{condition, join_truncated, message, title};
 
 const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
-/// Parts of the scheduler's message, each with its fix. The first match wins, so the filters that run last come first:
-/// a node that failed one of those has passed all the others.
+/// Substrings of the scheduler's message, each with its fix. The first match wins, so the filters that run last come
+/// first: a node that failed one of those has passed all the others.
 const FIXES: [(&str, &str); 13] = [
     ("cannot allocate all claims", "Free a device, or check the ResourceClaim and its driver."),
     (

@@ -21,6 +21,7 @@ impl Inspect for AgentActor {
             .collect();
         let mut state = json!({
             "node": self.deps.config.node_name,
+            // The control host that the node is connected to.
             "session": self.session.host().map(|it| it.to_string()),
             // The container runtime.
             "driver": self.deps.driver.name(),

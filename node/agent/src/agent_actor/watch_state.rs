@@ -3,6 +3,8 @@
 //! A watch can move from one control host to another but never goes backward: a batch older than the current position
 //! is rejected. During a relist the watch has no resume position until the list is complete, and a list that is older
 //! than the current position deletes nothing.
+//!
+//! A position is a (restore epoch, revision) pair. The epoch increases when the cluster is restored from a snapshot.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -19,8 +19,8 @@ use crate::action::ActionEventSender;
 use crate::api::get_namespaced;
 use crate::images::ImageContext;
 
-/// Runs `work` on the pull records, on the blocking executor if they are stored on disk. Returns `None` if kactor is
-/// stopping.
+/// Calls `work` with the records of which credentials pulled each image. Uses the blocking executor if they are stored
+/// on disk. Returns `None` if kactor is stopping.
 async fn with_pull_records<T: Send + 'static>(
     ctx: &ImageContext,
     work: impl FnOnce(&std::sync::Arc<PullRecords>) -> T + Send + 'static,

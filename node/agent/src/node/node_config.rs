@@ -18,6 +18,7 @@ pub struct NodeConfig {
     /// Root of the pod logs, `ROOT/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`; the equivalent of `/var/log/pods`.
     pub pod_logs_dir: PathBuf,
     pub host_resolver: ResolvConf,
+    /// The values that the downward API takes from the node, such as its addresses and allocatable resources.
     pub node_values: NodeValues,
     pub memory_bytes: u64,
 }

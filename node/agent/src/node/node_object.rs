@@ -1,7 +1,8 @@
 //! Builds the Node object that the agent registers and keeps up to date.
 //!
 //! Upstream: the kubelet's `initialNode` and nodestatus setters. A condition's transition time changes only with its
-//! status. Heartbeats are messages, so an idle node writes only its status, once every five minutes.
+//! status. Heartbeats are actor messages rather than API writes, so an idle node writes only its status, once every
+//! five minutes.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -17,7 +17,7 @@ pub struct Evict {
 }
 
 impl Evict {
-    /// An eviction with the minimum grace period, for a pod that must stop writing.
+    /// An eviction with the minimum grace period, for a pod that exceeds its local storage limit.
     pub fn immediate(reason: TerminationReason) -> Self {
         Self { signal: EvictionSignal::PodStorageLimit, reason, grace_seconds: GRACE_SECONDS }
     }

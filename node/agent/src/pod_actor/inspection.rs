@@ -23,7 +23,8 @@ impl Inspect for PodActor {
                     AttemptState::Terminated(_) => "ended",
                 };
                 let create_failure_reason = it.create_failure.as_ref().map(|it| it.reason);
-                // `run` is the state of the latest attempt, and `failures` counts consecutive exits.
+                // `run` is the state of the latest attempt, `refused` is why the container could not be created, and
+                // `failures` counts consecutive exits.
                 (name, json!({ "run": attempt_state, "refused": create_failure_reason, "restarts": it.restarts, "ready": it.ready, "failures": it.consecutive_exits }))
             })
             .collect();
@@ -41,7 +42,7 @@ impl Inspect for PodActor {
             "volumes": format!("{:?}", self.observed.volumes),
             "sandbox": sandbox,
             "containers": containers,
-            // The `RestartAllContainers` generation.
+            // Increases each time a `RestartAllContainers` rule restarts the containers.
             "round": self.observed.restart_generation,
             "busy": actions_in_flight,
         })

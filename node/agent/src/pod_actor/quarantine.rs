@@ -1,4 +1,6 @@
 //! Attributes crashes to the pod that was being synced, and skips quarantined pods.
+//!
+//! A pod is quarantined after kactor has crashed several times while handling it. This prevents a crash loop.
 
 use std::future::Future;
 

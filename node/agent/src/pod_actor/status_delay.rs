@@ -1,4 +1,4 @@
-//! Holds back the status of a starting pod, so that the steps of its start share one write.
+//! Delays the status updates of a starting pod, to batch several startup steps into one API write.
 
 use std::time::Duration;
 

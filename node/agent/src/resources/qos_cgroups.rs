@@ -50,7 +50,7 @@ pub struct QosCgroups {
 }
 
 impl QosCgroups {
-    /// `None` if no cgroups are mounted.
+    /// Returns `None` if no cgroups are mounted. `instance` distinguishes kactor nodes that share a kernel.
     pub fn detect(instance: &str, machine_info: &MachineInfo) -> Option<Self> {
         let hierarchy = Hierarchy::detect().ok()??;
         // Subtract at most the default eviction threshold from the limit, as the kubelet does, so that memory above a

@@ -5,6 +5,8 @@
 //! it has no leader), the actor fails over only when another host is serving: the watches remain valid, and a leader
 //! election is no reason to move. The same applies to a host that accepts sessions but responds to requests only with
 //! server errors.
+//!
+//! A session is a node's connection to one control host. It carries the node's API requests, watches and heartbeats.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

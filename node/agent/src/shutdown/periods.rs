@@ -48,6 +48,7 @@ impl ShutdownPeriods {
 
     /// The maximum time that `terminate_pods` takes.
     pub fn max_duration(self) -> Duration {
+        // Each of the three stages can overrun by two reply timeouts: one for the agent, one for the pod actors.
         self.regular + self.critical + FINALIZE_PERIOD + REPLY_TIMEOUT * 2 * 3
     }
 }

@@ -1,7 +1,8 @@
 //! Resolves the target of a stream (a container's process, its log, or a pod port) and opens it through the container
 //! runtime.
 //!
-//! Shared by the session's streams and the kubelet API, which each transport the bytes themselves.
+//! Used by `streams_actor` and by the kubelet API, which each transport the bytes themselves. As in CRI, an attempt is
+//! one run of a container.
 
 use std::io;
 use std::path::{Path, PathBuf};

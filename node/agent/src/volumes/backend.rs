@@ -47,7 +47,8 @@ pub trait VolumeBackend: Send + Sync {
     ) -> Result<Option<VolumeSource>, VolumeBackendError> {
         Ok(None)
     }
-    /// Reports an iSCSI PersistentVolume as in use until `unmount`. The control plane must know that before the login.
+    /// Reports an iSCSI PersistentVolume as in use until `unmount`. The control plane must know that before the iSCSI
+    /// login.
     async fn mark_lun_in_use(
         &self,
         _pod_uid: &str,

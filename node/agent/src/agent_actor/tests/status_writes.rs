@@ -1,4 +1,4 @@
-//! Tests of which status writes a pod causes, and of the actor that replaces a failed pod actor.
+//! Tests of which status writes a pod causes, and of the restart of a pod actor after a panic.
 
 use super::*;
 
@@ -15,7 +15,7 @@ impl TestNode {
 }
 
 #[test]
-fn steps_of_a_start_share_one_write_unless_the_start_stalls() {
+fn batches_startup_status_into_one_write_unless_startup_stalls() {
     with_simulated_time(async |env, runtime| {
         let missing_key =
             json!({ "name": "A", "valueFrom": { "secretKeyRef": { "name": "s", "key": "k" } } });

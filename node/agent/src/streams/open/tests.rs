@@ -1,4 +1,4 @@
-//! Tests which attempt's log is opened.
+//! Tests which log file `kubectl logs --previous` gets while a container restarts.
 
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::spec::{ContainerSpec, SandboxId, SandboxSpec};

@@ -51,7 +51,7 @@ struct IscsiSession {
 /// A session and a LUN number.
 type SessionLun = (IscsiSession, u8);
 
-/// The contents of `iscsi.json`.
+/// The contents of `iscsi.json`. The renamed keys are fixed by the released file format.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct IscsiState {
     /// By pod UID.
