@@ -154,6 +154,14 @@ impl<'a, 'b> Interpreter<'a, 'b> {
         let mut arguments = Vec::with_capacity(call.arguments.len());
         for argument in &call.arguments {
             arguments.push(self.eval(argument)?);
+            // As in cel-go, the fallback of an optional that has a value is not evaluated, so it cannot fail.
+            if let [optional @ Value::Optional(Some(value))] = arguments.as_slice() {
+                match call.name.as_str() {
+                    "or" => return Ok(optional.clone()),
+                    "orValue" => return Ok((**value).clone()),
+                    _ => {}
+                }
+            }
         }
         let overload = call.overloads.iter().find(|it| it.accepts(&arguments));
         let overload = overload.ok_or_else(EvaluateError::no_overload)?;

@@ -124,8 +124,21 @@ fn short_circuit_suppresses_errors_of_other_terms() {
 }
 
 #[test]
+fn validates_named_formats() {
+    assert_all_true(&[
+        "!format.dns1123SubdomainPrefix().validate('a.b--').hasValue()",
+        "format.dns1123SubdomainPrefix().validate('a.').hasValue()",
+        &format!("!format.qualifiedName().validate('a/{}').hasValue()", "b".repeat(63)),
+        &format!("format.qualifiedName().validate('a/{}').hasValue()", "b".repeat(64)),
+        &format!("format.qualifiedName().validate('{}/b').hasValue()", "a".repeat(254)),
+    ]);
+}
+
+#[test]
 fn evaluates_optionals() {
     assert_all_true(&[
+        "optional.of(1).orValue(1 / 0) == 1",
+        "optional.of(1).or(optional.of(1 / 0)).value() == 1",
         "self.?absent.orValue('x') == 'x'",
         "!self.labels[?'zone'].hasValue()",
         "self.?labels.zone.orValue('none') == 'none'",

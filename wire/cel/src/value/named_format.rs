@@ -45,7 +45,7 @@ pub(crate) static FORMATS: &[NamedFormat] = &[
     NamedFormat {
         name: "qualifiedName",
         pattern: "([a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]",
-        len_max: 317,
+        len_max: UNLIMITED, // Each part has its own limit.
         message: QUALIFIED_NAME_MESSAGE,
     },
     NamedFormat {
@@ -56,7 +56,7 @@ pub(crate) static FORMATS: &[NamedFormat] = &[
     },
     NamedFormat {
         name: "dns1123SubdomainPrefix",
-        pattern: "[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*[-.]?",
+        pattern: "[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*-*",
         len_max: 253,
         message: DNS1123_SUBDOMAIN_MESSAGE,
     },
@@ -114,6 +114,14 @@ impl NamedFormat {
             let prefix =
                 "with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')";
             return Ok(vec![format!("a valid label key {message} {prefix}")]);
+        }
+        if self.name == "qualifiedName" {
+            let (prefix, name) = text.split_once('/').unwrap_or(("", text));
+            for (part, len, len_max) in [("prefix", prefix.len(), 253), ("name", name.len(), 63)] {
+                if len > len_max {
+                    errors.push(format!("{part} part must be no more than {len_max} bytes"));
+                }
+            }
         }
         if !is_valid {
             errors.push(self.message.to_owned());
