@@ -65,7 +65,7 @@ pub(super) fn preserve_ip_families(new: &mut Value, old: &Value) {
 fn preserve_node_ports(new: &mut Value, old: &Value) {
     let node_port = |port: &Value| json::integer(port, "nodePort").filter(|it| *it != 0);
     let ports = json::list(new, "spec.ports").iter();
-    let mut used: BTreeSet<i64> = ports.filter_map(node_port).collect();
+    let used: BTreeSet<i64> = ports.filter_map(node_port).collect();
     let mut old_node_ports: BTreeMap<&str, i64> = BTreeMap::new();
     for port in json::list(old, "spec.ports") {
         if let Some(allocated) = node_port(port) {
@@ -75,7 +75,7 @@ fn preserve_node_ports(new: &mut Value, old: &Value) {
     for port in json::each_mut(new, "spec.ports") {
         let allocated = old_node_ports.get(json::text(port, "name")).copied();
         if let Some(allocated) =
-            allocated.filter(|it| node_port(port).is_none() && used.insert(*it))
+            allocated.filter(|it| node_port(port).is_none() && !used.contains(it))
         {
             json::set(port, "nodePort", allocated);
         }
@@ -187,4 +187,20 @@ fn validate_per_family_list(
             FieldError::invalid(path.index(index), reported.clone(), IMMUTABLE_MESSAGE)
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::preserve_node_ports;
+
+    #[test]
+    fn node_port_shared_by_two_protocols_is_preserved() {
+        let ports = json!([{"name": "tcp", "nodePort": 30053}, {"name": "udp", "nodePort": 30053}]);
+        let old = json!({"spec": {"ports": ports}});
+        let mut new = json!({"spec": {"ports": [{"name": "tcp"}, {"name": "udp"}]}});
+        preserve_node_ports(&mut new, &old);
+        assert_eq!(new, old);
+    }
 }
