@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use crate::decode::{DEPTH_MAX, decode, depth};
+use crate::decode::{DEPTH_MAX, decode, depth, repair_unicode};
 use crate::managed::{FieldSet, FieldWriter, OnConflict, apply, update_fields};
 use crate::patch::{json_patch, merge_patch, strategic_merge};
 use crate::schema::Schema;
 
-/// Checks that decoding agrees with serde_json.
+/// Checks that decoding agrees with serde_json, apart from repairing invalid Unicode.
 pub fn json(data: &[u8]) {
-    let expected: Option<Value> = serde_json::from_slice(data).ok();
+    let expected: Option<Value> = serde_json::from_slice(&repair_unicode(data)).ok();
     assert_eq!(decode(data).ok().map(|it| it.value), expected);
 }
 

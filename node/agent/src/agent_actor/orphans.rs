@@ -50,10 +50,10 @@ impl AgentActor {
                     && let Err(error) = remove_orphan(&deps, &uid).await
                 {
                     tracing::warn!(
-                                            uid,
-                    error = %ErrorChain(&error),
-                                            "failed to remove orphaned pod; will retry on the next start"
-                                        );
+                        uid,
+                        error = %ErrorChain(&error),
+                        "failed to remove orphaned pod; will retry on the next start"
+                    );
                 }
             }
             csi_node_info::unmount_orphans(&deps.volume_context(), orphaned_volumes).await;
