@@ -17,6 +17,6 @@ mod batch;
 mod messages;
 mod request_actor;
 
-pub use batch::{Batch, BatchItem, Traced};
+pub use batch::{Batch, BatchItem, Traced, send_items};
 pub use messages::{LeadershipChanged, Resync, subscribe_actor};
 pub use request_actor::{LeaderRequest, RequestActorHandle};

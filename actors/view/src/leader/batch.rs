@@ -82,7 +82,7 @@ fn split_by_trace<T>(items: Vec<Traced<T>>) -> Vec<Vec<Traced<T>>> {
 }
 
 /// Sends the items and waits until they are handled. Returns `None` if the recipient has stopped.
-pub(super) async fn send_items<T: BatchItem>(
+pub async fn send_items<T: BatchItem>(
     recipient: &Recipient<Batch<T>>,
     items: Vec<Traced<T>>,
 ) -> Option<()> {
