@@ -99,6 +99,11 @@ fn ingress_is_served_from_creation_to_deletion() {
     kubectl.ok(&["create", "ingress", "web", "--rule=web.example.com/*=web:80"]);
     assert_eq!(kubectl.field("ingress/web", ".spec.ingressClassName"), "kactor");
     runtime.block_on(wait_for_status(http.number, 503));
+    wait_until("the trace shows that the controller received the Ingress", || {
+        let output = cluster.kactor(&["trace", "ingress/web", "-n", &kubectl.namespace]).combined();
+        let is_hop = |it: &str| it.contains("ingress-controller") && it.contains("CacheChanged");
+        if output.lines().any(is_hop) { Ok(()) } else { Err(output) }
+    });
 
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
@@ -141,6 +146,8 @@ fn ingress_is_served_from_creation_to_deletion() {
     }
     let address = "jsonpath={.status.loadBalancer.ingress[*].ip}";
     kubectl.wait_for(&["get", "ingress", "web", "-o", address], |it| it == "127.0.0.1");
+    let writer = cluster.kactor(&["inspect", "requests/ingress-controller"]);
+    assert!(writer.is_ok(), "{}", writer.combined());
 
     kubectl.ok(&["delete", "ingress", "web"]);
     wait_until("the port is closed", || match runtime.block_on(fetch(http.number)) {

@@ -1,5 +1,5 @@
-//! The controller's IO layer: watches the cluster, sends the configuration to this host's proxy and to the workers that
-//! poll this host, and writes status.
+//! The controller's state: reads the cluster, sends the configuration to this host's proxy and to the workers that
+//! poll this host, and plans status writes. `actor` decides when.
 //!
 //! It runs on every control host, because each one serves traffic. Only the leader writes the conditions of Gateways
 //! and routes. If a read or a bind fails, the current configuration stays in place and the operation is retried.
@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use kactor_api::{Api, Operation};
 use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, EnvelopeId, Revision, TraceId};
+use kactor_protocol::{EnvelopeId, Revision, TraceId};
 use kactor_runtime::ActorSystem;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::Env;
 use kactor_view::events::writer::EventWriter;
 use kactor_view::events::{EventSeverity, ObjectEvent};
-use kactor_view::reflector::{ChangeBatch, SharedCache};
+use kactor_view::reflector::SharedCache;
 use kactor_view::{Condition, EndpointSlice, Node, Object, ObjectChange};
 use serde_json::{Value, json};
 
@@ -25,21 +25,15 @@ use crate::gateway_services;
 use crate::listeners::{IngressListen, IngressSpec, ListenerStatus, ProxyHandle};
 use crate::requests;
 use crate::route_table::Entrypoint;
-use crate::routes::{
-    self, CONTROLLER, ReferencedData, Routing, RoutingInputs, RoutingObjects, WATCHED,
-};
+use crate::routes::{self, ReferencedData, Routing, RoutingInputs, RoutingObjects, WATCHED};
 use crate::shared_address::{self, ObjectWrite, ServingNodes};
 use crate::sockets;
 use crate::status::{is_applied, round_robin};
 use crate::workers::{IngressWorkers, has_ingress_label};
+use crate::writes::{SendWrites, StatusPatch, WritesFinished};
 
-/// Delay between reconciles, so that bursts of changes are batched.
-const DEBOUNCE: Duration = Duration::from_millis(50);
 /// How often failed listeners are retried and status is rechecked.
 pub(crate) const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
-const CLASS_CREATE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Limits the time spent on status writes, so that routes keep updating even if a webhook or a lost quorum blocks them.
-const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits the warnings about rejected status writes, which are retried for every object at each resync.
 const STATUS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a starting controller leaves the proxies with the configuration of an earlier run while reads are failing.
@@ -66,58 +60,14 @@ pub struct IngressConfig {
     pub proxy: Arc<dyn ProxyHandle>,
 }
 
-/// Starts the controller. Call it once the default objects are durable. The result serves the workers' polls.
-pub fn start(config: IngressConfig) -> IngressWorkers {
-    let env = config.system.env().clone();
-    let workers = IngressWorkers::new(&env, &config.cache);
-    let controller = IngressController {
-        spec: None,
-        is_loaded: false,
-        load_deadline: Duration::MAX,
-        workers: workers.clone(),
-        events: EventWriter::start(&env, config.cache.clone(), requests::event_sink(&config.api)),
-        objects: RoutingObjects::with_adopted_classes(config.adopted_classes.clone()),
-        stale: WATCHED.iter().copied().collect(),
-        data: BTreeMap::new(),
-        data_revisions: BTreeMap::new(),
-        routing: Routing::default(),
-        listeners: ListenerStatus::default(),
-        reported: BTreeSet::new(),
-        last_status_key: None,
-        next_status_warning: Duration::ZERO,
-        env: env.clone(),
-        config,
-    };
-    env.spawn(Executor::Control, create_default_class(controller.config.api.clone()));
-    env.spawn(Executor::Control, controller.run());
-    workers
-}
-
-/// Creates the IngressClass `kactor` once per cluster, as soon as this host is the leader.
-async fn create_default_class(api: Api) {
-    let mut leadership = api.store().leadership();
-    loop {
-        if leadership.current().local_epoch.is_none() {
-            if leadership.changed().await.is_none() {
-                return; // The store has stopped.
-            }
-            continue;
-        }
-        let deadline = Deadline::after(api.env().monotonic(), CLASS_CREATE_TIMEOUT);
-        let Err(status) = api.create_ingress_class(CONTROLLER, deadline).await else { return };
-        tracing::info!(%status, "failed to create the default IngressClass; will retry");
-        api.env().sleep(RESYNC_INTERVAL).await;
-    }
-}
-
-struct IngressController {
-    config: IngressConfig,
+pub(crate) struct IngressController {
+    config: Arc<IngressConfig>,
     env: Env,
     /// What this host's proxy serves.
     spec: Option<Arc<IngressSpec>>,
     /// Whether everything has been read once. Until then, the proxies keep the configuration of an earlier run.
     is_loaded: bool,
-    load_deadline: Duration,
+    load_deadline: Option<Duration>,
     workers: IngressWorkers,
     events: EventWriter,
     objects: RoutingObjects,
@@ -136,63 +86,88 @@ struct IngressController {
 }
 
 impl IngressController {
-    async fn run(mut self) {
-        let changes = self.config.cache.subscribe();
-        self.config.cache.wait_for_revision(self.config.api.store().revision()).await;
-        self.load_deadline = self.env.monotonic() + LOAD_TIMEOUT;
-        let mut next_resync = Duration::ZERO;
-        loop {
-            // A GatewayClass gets a status even before any Gateway exists.
-            let has_status = !self.routing.served.is_empty() || !self.routing.statuses.is_empty();
-            let has_shared_address =
-                !shared_address::services(&self.config.cache.snapshot()).is_empty();
-            let is_active = has_status || has_shared_address || !self.stale.is_empty();
-            let (batch, has_worker_changed) = tokio::select! {
-                biased;
-                batch = changes.next() => (Some(batch), false),
-                () = self.workers.changed() => (None, true),
-                () = self.env.clock.sleep_until(next_resync), if is_active => (None, false),
-            };
-            let is_relevant = has_worker_changed || batch.is_some_and(|it| self.is_relevant(&it));
-            let is_due = is_active && self.env.monotonic() >= next_resync;
-            if !is_relevant && !is_due {
-                continue;
-            }
-            if is_relevant || !self.stale.is_empty() || self.have_listeners_changed().await {
-                self.relist_stale().await;
-                self.reconcile().await;
-                if self.is_loaded {
-                    self.report_problems();
-                }
-            }
-            let timeout = self.env.sleep(STATUS_WRITE_TIMEOUT);
-            tokio::select! {
-                biased;
-                () = self.write_status() => {}
-                () = timeout => tracing::debug!("timed out writing status; will retry"),
-            }
-            next_resync = self.env.monotonic() + RESYNC_INTERVAL;
-            self.env.sleep(DEBOUNCE).await;
+    pub(crate) fn new(
+        config: Arc<IngressConfig>,
+        workers: IngressWorkers,
+        events: EventWriter,
+    ) -> Self {
+        Self {
+            spec: None,
+            is_loaded: false,
+            load_deadline: None,
+            workers,
+            events,
+            objects: RoutingObjects::with_adopted_classes(config.adopted_classes.clone()),
+            stale: WATCHED.iter().copied().collect(),
+            data: BTreeMap::new(),
+            data_revisions: BTreeMap::new(),
+            routing: Routing::default(),
+            listeners: ListenerStatus::default(),
+            reported: BTreeSet::new(),
+            last_status_key: None,
+            next_status_warning: Duration::ZERO,
+            env: config.system.env().clone(),
+            config,
         }
     }
 
-    fn is_relevant(&mut self, batch: &ChangeBatch) -> bool {
-        let ChangeBatch::Changes(changes) = batch else {
-            self.stale = WATCHED.iter().copied().collect();
-            return true;
-        };
-        let mut is_relevant = false;
-        for changed in changes {
-            let (group, resource) = (changed.key.group(), changed.key.resource());
-            match WATCHED.iter().find(|it| it.0 == group && it.1 == resource) {
-                Some(resource_entry) => {
-                    self.stale.insert(*resource_entry);
-                    is_relevant = true;
-                }
-                None => is_relevant |= self.is_dependency(changed),
+    /// Whether there is anything to recheck periodically.
+    pub(crate) fn is_active(&self) -> bool {
+        // A GatewayClass gets a status even before any Gateway exists.
+        let has_status = !self.routing.served.is_empty() || !self.routing.statuses.is_empty();
+        let has_shared_address =
+            !shared_address::services(&self.config.cache.snapshot()).is_empty();
+        has_status || has_shared_address || !self.stale.is_empty()
+    }
+
+    /// A summary for `kactor inspect`, without the content of any object.
+    pub(crate) fn summary(&self) -> Value {
+        json!({
+            "loaded": self.is_loaded,
+            "servedObjects": self.routing.served.len(),
+            "backendServices": self.routing.services.len(),
+            "staleResources": self.stale.iter().map(|it| it.1).collect::<Vec<_>>(),
+            "openListeners": self.listeners.open.len(),
+            "listenerErrors": self.listeners.errors,
+            "problems": self.reported.len(),
+        })
+    }
+
+    /// Updates the proxies if their configuration may be out of date.
+    pub(crate) async fn sync(&mut self, has_changes: bool) {
+        self.load_deadline.get_or_insert(self.env.monotonic() + LOAD_TIMEOUT);
+        if has_changes || !self.stale.is_empty() || self.have_listeners_changed().await {
+            self.relist_stale().await;
+            self.reconcile().await;
+            if self.is_loaded {
+                self.report_problems();
             }
         }
-        is_relevant
+    }
+
+    pub(crate) fn mark_all_stale(&mut self) {
+        self.stale = WATCHED.iter().copied().collect();
+    }
+
+    /// Returns whether the change needs a reconcile.
+    pub(crate) fn record_change(&mut self, changed: &ObjectChange) -> bool {
+        let resource = (changed.key.group(), changed.key.resource());
+        let entry = WATCHED.iter().find(|it| **it == resource);
+        self.stale.extend(entry);
+        entry.is_some() || self.is_dependency(changed)
+    }
+
+    /// Whether the change can matter to any routes. It must cover everything that `is_dependency` accepts.
+    pub(crate) fn is_watched(changed: &ObjectChange) -> bool {
+        match changed.object() {
+            Some(Object::Service(_) | Object::EndpointSlice(_) | Object::Namespace(_)) => true,
+            Some(Object::Pod(pod)) => pod.spec.is_host_network,
+            _ => {
+                let (group, resource) = (changed.key.group(), changed.key.resource());
+                matches!(resource, "ipaddresses" | "secrets" | "configmaps")
+                    || WATCHED.contains(&(group, resource))
+            }
+        }
     }
 
     fn is_dependency(&self, changed: &ObjectChange) -> bool {
@@ -271,7 +246,8 @@ impl IngressController {
                 break;
             }
         }
-        self.is_loaded |= self.stale.is_empty() || self.env.monotonic() >= self.load_deadline;
+        self.is_loaded |= self.stale.is_empty()
+            || self.load_deadline.is_some_and(|it| self.env.monotonic() >= it);
         if !self.is_loaded {
             return;
         }
@@ -382,10 +358,10 @@ impl IngressController {
         (NodeAddresses::new(&cache, &nodes, own_node), shared_address::plan_slices(&cache, &nodes))
     }
 
-    /// Patches the status of every object whose status is out of date. Conflicts are retried at the next resync.
-    async fn write_status(&mut self) {
+    /// Returns the writes for all objects that are out of date, if there are any.
+    pub(crate) fn plan_writes(&self) -> Option<SendWrites> {
         if !self.is_loaded {
-            return;
+            return None;
         }
         let is_leader = self.config.api.store().leadership().current().local_epoch.is_some();
         let objects = self.objects.by_key();
@@ -397,9 +373,6 @@ impl IngressController {
                 &self.routing.dedicated_gateways,
                 &objects,
             ));
-        }
-        for write in writes {
-            shared_address::write(&self.config.api, write).await;
         }
         let addresses = StatusAddresses {
             local: (self.config.address)(),
@@ -424,25 +397,34 @@ impl IngressController {
                 status[field] = value.clone();
             }
         }
+        let mut patches = Vec::new();
         for (key, status) in round_robin(desired, self.last_status_key.as_ref()) {
             let Some(object) = objects.get(key) else { continue };
             if is_applied(&object["status"], &status) {
                 continue;
             }
-            self.last_status_key = Some(key.clone());
             let version = self.config.cache.snapshot().version_of(key);
-            let target = requests::resource(key, &version);
-            if let Err(status) =
-                requests::patch_status(&self.config.api, target, object, status).await
-            {
-                // Timeouts and write conflicts between hosts are transient. A failing webhook causes a 500.
-                let now = self.env.monotonic();
-                if matches!(status.code, 400 | 403 | 422 | 500) && now >= self.next_status_warning {
-                    self.next_status_warning = now + STATUS_WARNING_INTERVAL;
-                    tracing::warn!(%key, %status, "failed to write status; will retry");
-                } else {
-                    tracing::debug!(%key, %status, "failed to write status; will retry");
-                }
+            patches.push(StatusPatch {
+                key: key.clone(),
+                version,
+                body: requests::status_patch(object, status),
+            });
+        }
+        let has_writes = !writes.is_empty() || !patches.is_empty();
+        has_writes.then(|| SendWrites { api: self.config.api.clone(), objects: writes, patches })
+    }
+
+    /// Advances the round robin and logs failures. Failed writes are retried at the next resync.
+    pub(crate) fn record_outcome(&mut self, outcome: WritesFinished) {
+        self.last_status_key = outcome.last_attempted.or(self.last_status_key.take());
+        for (key, status) in outcome.status_errors {
+            // Timeouts and write conflicts between hosts are transient. A failing webhook causes a 500.
+            let now = self.env.monotonic();
+            if matches!(status.code, 400 | 403 | 422 | 500) && now >= self.next_status_warning {
+                self.next_status_warning = now + STATUS_WARNING_INTERVAL;
+                tracing::warn!(%key, %status, "failed to write status; will retry");
+            } else {
+                tracing::debug!(%key, %status, "failed to write status; will retry");
             }
         }
     }

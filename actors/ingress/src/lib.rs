@@ -2,8 +2,9 @@
 //!
 //! `routes` builds a routing table from the cluster's objects, and `route_table` finds the route for a request; both
 //! are pure. `proxy` forwards requests from `listener` (clients) to `upstreams` (backends). `controller` is the IO
-//! layer that watches the cluster. rustls is only used in `listener` and `tls`.
+//! layer that `actor` runs when the cluster changes. rustls is only used in `listener` and `tls`.
 
+mod actor;
 mod addresses;
 mod annotations;
 mod client;
@@ -36,9 +37,11 @@ mod url_template;
 mod withdrawal;
 mod workers;
 mod write_batcher;
+mod writes;
 
+pub use actor::start;
 pub use config::{ProxyConfig, ProxySettings};
-pub use controller::{IngressConfig, start};
+pub use controller::IngressConfig;
 pub use listener::ProxyListener;
 pub use listeners::{
     INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, ListenerStatus, ProxyHandle,

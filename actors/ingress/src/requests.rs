@@ -16,7 +16,7 @@ use kactor_view::json;
 use kactor_view::reflector::SharedCache;
 use serde_json::{Value, json};
 
-/// The name of the service account in kube-system, and the reporting component of Events.
+/// The name of the actor and of its service account in kube-system, and the reporting component of Events.
 pub(crate) const NAME: &str = "ingress-controller";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,7 +36,9 @@ pub(crate) async fn read(
     target: Resource,
 ) -> Result<Value, Status> {
     let options = Options { resource_version: Some("0".to_owned()), ..Options::default() };
-    call_api(api, operation, target, options, None).await.map(|it| it.object.to_json())
+    call_api(api, TraceId::NONE, operation, target, options, None)
+        .await
+        .map(|it| it.object.to_json())
 }
 
 /// Lists all objects of an entry of `WATCHED`.
@@ -57,18 +59,21 @@ pub(crate) async fn list(
     Ok(json::list(&list, "/items").to_vec())
 }
 
-/// Merge-patches the status, with the object's UID and `resourceVersion` as preconditions.
-pub(crate) async fn patch_status(
-    api: &Api,
-    target: Resource,
-    object: &Value,
-    status: Value,
-) -> Result<(), Status> {
+/// Returns a merge patch for the status, with the object's UID and `resourceVersion` as preconditions.
+pub(crate) fn status_patch(object: &Value, status: Value) -> Value {
     let current = &object["metadata"];
     let metadata = json!({"uid": current["uid"], "resourceVersion": current["resourceVersion"]});
-    let patch = json!({"metadata": metadata, "status": status});
+    json!({"metadata": metadata, "status": status})
+}
+
+pub(crate) async fn patch_status(
+    api: &Api,
+    trace: TraceId,
+    target: Resource,
+    patch: Value,
+) -> Result<(), Status> {
     let operation = Operation::Patch(PatchType::Merge);
-    call_api(api, operation, target.subresource("status"), Options::default(), Some(patch))
+    call_api(api, trace, operation, target.subresource("status"), Options::default(), Some(patch))
         .await
         .map(drop)
 }
@@ -88,7 +93,9 @@ pub(crate) fn event_sink(api: &Api) -> EventWriteFn {
                     (Operation::Patch(PatchType::Merge), resource(&key, "v1"), patch)
                 }
             };
-            match call_api(&api, operation, target, Options::default(), Some(body)).await {
+            match call_api(&api, TraceId::NONE, operation, target, Options::default(), Some(body))
+                .await
+            {
                 Ok(_) => EventWriteResult::Written,
                 Err(status) if status.code == 404 => EventWriteResult::NotFound,
                 Err(_) => EventWriteResult::Rejected,
@@ -99,13 +106,14 @@ pub(crate) fn event_sink(api: &Api) -> EventWriteFn {
 
 async fn call_api(
     api: &Api,
+    trace: TraceId,
     operation: Operation,
     resource: Resource,
     options: Options,
     body: Option<Value>,
 ) -> Result<Response, Status> {
     api.handle(Request {
-        caller: Caller::internal(User::controller(NAME), NAME, TraceId::NONE),
+        caller: Caller::internal(User::controller(NAME), NAME, trace),
         resource,
         operation,
         options,

@@ -149,10 +149,15 @@ fn build_slice(
 
 /// Writes as the API server, like the endpoints of the `kubernetes` Service. RBAC could not limit the controller's
 /// service account to these objects, because it cannot restrict the name of a new object.
-pub(crate) async fn write(api: &Api, ObjectWrite { resource, operation, name, body }: ObjectWrite) {
+/// Returns whether the write succeeded.
+pub(crate) async fn write(
+    api: &Api,
+    trace: TraceId,
+    ObjectWrite { resource, operation, name, body }: ObjectWrite,
+) -> bool {
     let objects = Resource::new(resource.0, "v1", resource.1).in_namespace(NAMESPACE);
     let request = Request {
-        caller: Caller::internal(User::api_server(), requests::NAME, TraceId::NONE),
+        caller: Caller::internal(User::api_server(), requests::NAME, trace),
         resource: if operation == Operation::Create { objects } else { objects.named(&name) },
         operation,
         options: Options::default(),
@@ -179,5 +184,7 @@ pub(crate) async fn write(api: &Api, ObjectWrite { resource, operation, name, bo
                 )
             }
         }
+        return false;
     }
+    true
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kactor_api::Api;
+use kactor_protocol::TraceId;
 use kactor_runtime::env::Executor;
 use kactor_view::reflector::SharedCache;
 
@@ -66,7 +67,8 @@ async fn try_withdraw(
         }
         let version = cache.snapshot().version_of(&key);
         let target = requests::resource(&key, &version);
-        if let Err(status) = requests::patch_status(api, target, object, status).await {
+        let patch = requests::status_patch(object, status);
+        if let Err(status) = requests::patch_status(api, TraceId::NONE, target, patch).await {
             tracing::debug!(%key, %status, "failed to remove this host's address from status; will retry");
             is_done = false;
         }

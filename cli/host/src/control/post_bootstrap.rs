@@ -62,7 +62,9 @@ impl PostBootstrap {
         };
         self.start_configuration_tasks();
         let sessions = control_plane.start().context("failed to start the controllers")?;
-        let ingress_polls = ingress_polls::handler(self.api.store().clone(), self.start_ingress());
+        let workers =
+            self.start_ingress().transpose().context("failed to start the ingress controller")?;
+        let ingress_polls = ingress_polls::handler(self.api.store().clone(), workers);
         let _ = sessions.internal_calls.set(ingress_polls); // The control plane starts only once.
         let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
         let node = NodeStartContext {
@@ -109,7 +111,7 @@ impl PostBootstrap {
     }
 
     /// Returns `None` if the ingress controller is disabled.
-    fn start_ingress(&self) -> Option<IngressWorkers> {
+    fn start_ingress(&self) -> Option<Result<IngressWorkers, kactor_runtime::ActorStartError>> {
         let cache = self.observer.cache()?;
         let (listen, endpoints, own_endpoints) =
             (self.config.listen, self.endpoints.clone(), self.endpoints.clone());

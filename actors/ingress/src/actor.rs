@@ -1,0 +1,270 @@
+//! The actor `ingress-controller`: receives changes, decides when the controller reconciles, and sends its writes.
+//!
+//! Reconciles never overlap: the next one is scheduled when the writes of the last one have finished. A restarted actor
+//! reads everything again, and the proxies keep their configuration in the meantime.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_api::Api;
+use kactor_protocol::{ActorName, Deadline, TraceId};
+use kactor_runtime::ActorStartError;
+use kactor_runtime::env::Executor;
+use kactor_runtime::prelude::*;
+use kactor_view::ObjectChange;
+use kactor_view::events::writer::EventWriter;
+use kactor_view::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
+use kactor_view::reflector::ChangeBatch;
+use serde_json::{Value, json};
+
+use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
+use crate::requests;
+use crate::routes::CONTROLLER;
+use crate::workers::IngressWorkers;
+use crate::writes::{SendWrites, WritesFinished};
+
+/// Delay between reconciles, so that bursts of changes are batched.
+const DEBOUNCE: Duration = Duration::from_millis(50);
+const CLASS_CREATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// An object that causes a panic does so on every control host, so the failure must not stop the host. The backoff
+/// keeps the restarts below this limit, so the actor recovers when the object is removed.
+const SUPERVISION: SupervisionPolicy =
+    SupervisionPolicy { restarts_max: 100, ..SupervisionPolicy::NON_ESSENTIAL };
+
+/// Starts the controller. Call it once the default objects are durable. The result serves the workers' polls.
+///
+/// # Errors
+/// Fails if the actor cannot be started, for example because it is already running.
+pub fn start(config: IngressConfig) -> Result<IngressWorkers, ActorStartError> {
+    let (system, api) = (config.system.clone(), config.api.clone());
+    let workers = IngressWorkers::new(system.env(), &config.cache);
+    let events = EventWriter::start(system.env(), config.cache.clone(), requests::event_sink(&api));
+    let (config, actor_workers) = (Arc::new(config), workers.clone());
+    let child = ChildSpec::new(requests::NAME, Executor::Control).restart(SUPERVISION);
+    system.start(child, move || IngressActor::new(&config, &actor_workers, &events))?;
+    system.env().spawn(Executor::Control, create_default_class(api));
+    Ok(workers)
+}
+
+/// Creates the IngressClass `kactor` once per cluster, as soon as this host is the leader.
+async fn create_default_class(api: Api) {
+    let mut leadership = api.store().leadership();
+    loop {
+        if leadership.current().local_epoch.is_none() {
+            if leadership.changed().await.is_none() {
+                return; // The store has stopped.
+            }
+            continue;
+        }
+        let deadline = Deadline::after(api.env().monotonic(), CLASS_CREATE_TIMEOUT);
+        let Err(status) = api.create_ingress_class(CONTROLLER, deadline).await else { return };
+        tracing::info!(%status, "failed to create the default IngressClass; will retry");
+        api.env().sleep(RESYNC_INTERVAL).await;
+    }
+}
+
+/// The actor has just started or fell too far behind the cache.
+struct Resync;
+
+impl BatchItem for Resync {
+    const MESSAGE_NAME: &'static str = "Resync";
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("all objects")
+    }
+}
+
+/// The reports themselves are in `IngressWorkers`, which outlives a restart of the actor.
+struct WorkersChanged;
+
+impl BatchItem for WorkersChanged {
+    const MESSAGE_NAME: &'static str = "WorkersChanged";
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a worker started to poll or changed its report")
+    }
+}
+
+async fn notify<T: BatchItem>(recipient: &Recipient<Batch<T>>, item: T) -> Option<()> {
+    send_items(recipient, vec![Traced { trace: TraceId::NONE, item }]).await
+}
+
+/// Sends the actor the changes of the cache and of the workers, on the leader and on followers, until it stops.
+async fn forward_changes(
+    actor: ActorRef<IngressActor>,
+    config: Arc<IngressConfig>,
+    workers: IngressWorkers,
+) -> Option<()> {
+    let view = ActorName::new("view").expect("the name is valid");
+    let (subscription, store) = (config.cache.subscribe(), config.api.store());
+    config.cache.wait_for_revision(store.revision()).await;
+    let forward_batch = async |batch| {
+        let ChangeBatch::Changes(changes) = batch else {
+            return notify(&actor.recipient::<Batch<Resync>>(), Resync).await;
+        };
+        let traced = |item: ObjectChange| Traced {
+            trace: store.shared_state().trace_of(item.revision),
+            item,
+        };
+        let changes = changes.into_iter().filter(IngressController::is_watched).map(traced);
+        send_items(&actor.recipient::<Batch<ObjectChange>>(), changes.collect()).await
+    };
+    let worker_changes = actor.recipient::<Batch<WorkersChanged>>();
+    loop {
+        tokio::select! {
+            biased;
+            batch = subscription.next() => TraceContext::on_behalf_of(view.clone(), forward_batch(batch)).await?,
+            () = workers.changed() => notify(&worker_changes, WorkersChanged).await?,
+        }
+    }
+}
+
+struct IngressActor {
+    config: Arc<IngressConfig>,
+    workers: IngressWorkers,
+    /// `None` while a reconcile owns it.
+    controller: Option<IngressController>,
+    requests: RequestActorHandle<SendWrites>,
+    /// The trace of the first change since the last reconcile, if there was a change.
+    pending_trace: Option<TraceId>,
+    is_writing: bool,
+    /// When the last reconcile and its writes finished.
+    finished_at: Duration,
+    timer: Option<SpawnHandle>,
+}
+
+impl IngressActor {
+    fn new(config: &Arc<IngressConfig>, workers: &IngressWorkers, events: &EventWriter) -> Self {
+        let controller = IngressController::new(config.clone(), workers.clone(), events.clone());
+        Self {
+            config: config.clone(),
+            workers: workers.clone(),
+            controller: Some(controller),
+            requests: RequestActorHandle::default(),
+            pending_trace: None,
+            is_writing: false,
+            finished_at: Duration::ZERO,
+            timer: None,
+        }
+    }
+
+    fn controller(&mut self) -> &mut IngressController {
+        self.controller.as_mut().expect("no message is handled during a reconcile")
+    }
+
+    fn request_reconcile(&mut self, trace: TraceId, ctx: &mut Context<Self>) {
+        if self.pending_trace.is_none() {
+            self.pending_trace = Some(trace);
+            if !self.is_writing {
+                self.schedule(DEBOUNCE, ctx);
+            }
+        }
+    }
+
+    /// Replaces the timer with one that starts a reconcile `delay` after the last one.
+    fn schedule(&mut self, delay: Duration, ctx: &mut Context<Self>) {
+        if let Some(timer) = self.timer.take() {
+            ctx.cancel_future(timer);
+        }
+        let sleep = self.config.system.env().clock.sleep_until(self.finished_at + delay);
+        self.timer =
+            Some(ctx.spawn(sleep.into_actor(self).map(|(), actor, ctx| actor.reconcile(ctx))));
+    }
+
+    /// Messages wait in the mailbox until the new routes are built, because the routes decide which changes matter.
+    fn reconcile(&mut self, ctx: &mut Context<Self>) {
+        self.timer = None;
+        let trace = self.pending_trace.take();
+        let mut controller = self.controller.take().expect("reconciles do not overlap");
+        let sync = async move {
+            controller.sync(trace.is_some()).await;
+            controller
+        };
+        ctx.wait(sync.into_actor(self).map(move |controller, actor, ctx| {
+            match actor.controller.insert(controller).plan_writes() {
+                Some(writes) => {
+                    actor.is_writing = true;
+                    actor.requests.send(trace.unwrap_or(TraceId::NONE), writes);
+                }
+                None => actor.finish_reconcile(ctx),
+            }
+        }));
+    }
+
+    fn finish_reconcile(&mut self, ctx: &mut Context<Self>) {
+        self.is_writing = false;
+        self.finished_at = self.config.system.env().monotonic();
+        if self.pending_trace.is_some() {
+            self.schedule(DEBOUNCE, ctx);
+        } else if self.controller().is_active() {
+            self.schedule(RESYNC_INTERVAL, ctx);
+        }
+    }
+}
+
+impl Actor for IngressActor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        let this: ActorRef<Self> =
+            self.config.system.find(requests::NAME).expect("a running actor is registered");
+        ctx.spawn(self.requests.run(&this, Executor::Control).into_actor(self));
+        let changes = forward_changes(this, self.config.clone(), self.workers.clone());
+        ctx.spawn(changes.into_actor(self).map(|_, _, _| ()));
+    }
+}
+
+impl Inspect for IngressActor {
+    const KIND: &'static str = "IngressController";
+
+    fn state(&self) -> Value {
+        json!({
+            "routing": self.controller.as_ref().map(IngressController::summary),
+            "pendingChanges": self.pending_trace.is_some(),
+            "writing": self.is_writing,
+        })
+    }
+}
+
+impl Handler<Tell<Batch<ObjectChange>>> for IngressActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<ObjectChange>>, ctx: &mut Context<Self>) {
+        for Traced { trace, item } in tell.body.into_items() {
+            if self.controller().record_change(&item) {
+                self.request_reconcile(trace, ctx);
+            }
+        }
+    }
+}
+
+impl Handler<Tell<Batch<Resync>>> for IngressActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<Resync>>, ctx: &mut Context<Self>) {
+        annotate(&tell.body);
+        self.controller().mark_all_stale();
+        self.request_reconcile(TraceId::NONE, ctx);
+    }
+}
+
+impl Handler<Tell<Batch<WorkersChanged>>> for IngressActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<WorkersChanged>>, ctx: &mut Context<Self>) {
+        annotate(&tell.body);
+        self.request_reconcile(TraceId::NONE, ctx);
+    }
+}
+
+impl Handler<Tell<Batch<WritesFinished>>> for IngressActor {
+    type Result = ();
+
+    fn handle(&mut self, tell: Tell<Batch<WritesFinished>>, ctx: &mut Context<Self>) {
+        for outcome in self.requests.receive(tell.body) {
+            self.controller().record_outcome(outcome.item);
+            self.finish_reconcile(ctx);
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The API writes of one reconcile and their outcome, as messages to and from the controller's request actor.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures::future::LocalBoxFuture;
+use kactor_api::{Api, Status};
+use kactor_protocol::TraceId;
+use kactor_protocol::store::Key;
+use kactor_view::leader::{BatchItem, LeaderRequest};
+use serde_json::Value;
+
+use crate::requests;
+use crate::shared_address::{self, ObjectWrite};
+
+/// Limits the time spent on status writes, so that routes keep updating even if a webhook or a lost quorum blocks them.
+const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct StatusPatch {
+    pub key: Key,
+    pub version: String,
+    pub body: Value,
+}
+
+/// Writes that are sent one at a time, until `STATUS_WRITE_TIMEOUT`.
+pub(crate) struct SendWrites {
+    pub api: Api,
+    pub objects: Vec<ObjectWrite>,
+    pub patches: Vec<StatusPatch>,
+}
+
+#[derive(Default)]
+pub(crate) struct WritesFinished {
+    n_planned: usize,
+    n_succeeded: usize,
+    /// The object whose status write was attempted last; that write may have hung.
+    pub last_attempted: Option<Key>,
+    pub status_errors: Vec<(Key, Status)>,
+}
+
+impl SendWrites {
+    /// Updates `outcome` at each step, because the timeout can cancel this future.
+    async fn write_all(self, trace: TraceId, outcome: &mut WritesFinished) {
+        for write in self.objects {
+            if shared_address::write(&self.api, trace, write).await {
+                outcome.n_succeeded += 1;
+            }
+        }
+        for StatusPatch { key, version, body } in self.patches {
+            outcome.last_attempted = Some(key.clone());
+            let target = requests::resource(&key, &version);
+            match requests::patch_status(&self.api, trace, target, body).await {
+                Ok(()) => outcome.n_succeeded += 1,
+                Err(status) => outcome.status_errors.push((key, status)),
+            }
+        }
+    }
+}
+
+impl LeaderRequest for SendWrites {
+    type Outcome = WritesFinished;
+
+    fn send(self, trace: TraceId) -> LocalBoxFuture<'static, WritesFinished> {
+        Box::pin(async move {
+            let n_planned = self.objects.len() + self.patches.len();
+            let mut outcome = WritesFinished { n_planned, ..WritesFinished::default() };
+            let timeout = self.api.env().sleep(STATUS_WRITE_TIMEOUT);
+            tokio::select! {
+                biased;
+                () = self.write_all(trace, &mut outcome) => {}
+                () = timeout => tracing::debug!("timed out writing status; will retry"),
+            }
+            outcome
+        })
+    }
+}
+
+impl BatchItem for SendWrites {
+    const MESSAGE_NAME: &'static str = "SendWrites";
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "status patches: {}, other writes: {}", self.patches.len(), self.objects.len())
+    }
+}
+
+impl BatchItem for WritesFinished {
+    const MESSAGE_NAME: &'static str = "WritesFinished";
+
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {} succeeded", self.n_succeeded, self.n_planned)
+    }
+}
