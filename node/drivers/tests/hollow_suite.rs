@@ -1,4 +1,4 @@
-//! Runs the driver conformance suite against the hollow driver.
+//! Runs the driver conformance suite against the hollow driver, which simulates pods without running processes.
 
 use std::sync::Arc;
 

@@ -84,9 +84,10 @@ pub struct EmbeddedConfig {
 /// The first Linux version with `mount_setattr`, which every container mount needs.
 pub const LINUX_MIN: (u32, u32) = (5, 12);
 
-/// The limit for forking a shim, and again for its setup.
+/// The timeout for forking a shim. It applies a second time to the shim's setup.
 const SHIM_START_TIMEOUT: Duration = Duration::from_secs(10);
-/// An exiting shim closes its socket before it releases its lock.
+/// Delay before checking whether a shim is alive, because an exiting shim closes its socket before it releases its
+/// lock.
 const SHIM_EXIT_DELAY: Duration = Duration::from_millis(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -109,7 +110,7 @@ struct EmbeddedDriverInner {
     hierarchy: Hierarchy,
     shim: ShimProgram,
     shim_executable: SealedExecutable,
-    /// The socket to the most recent shim launcher, which may have exited.
+    /// The socket to the most recent launcher (the process that forks the shims), which may have exited.
     launcher: Mutex<Option<UnixStream>>,
     /// The capabilities that this process can grant.
     bounding_set: BTreeSet<String>,
@@ -153,7 +154,8 @@ impl EmbeddedDriver {
         })?;
         let layout = NodeLayout { state_dir: config.state_dir, run_dir: config.run_dir };
         for dir in [layout.pods(), layout.run_dir.join("pods")] {
-            // Try twice: the purge of another node on this host removes the shared parent while it is still empty.
+            // Try twice: `kactor down --purge` for another node on this host may remove the shared parent directory
+            // while it is still empty.
             std::fs::create_dir_all(&dir)
                 .or_else(|_| std::fs::create_dir_all(&dir))
                 .map_err(|it| io_error(&format!("creating {}", dir.display()), it))?;

@@ -18,7 +18,7 @@ impl NodeLayout {
         self.state_dir.join("pods")
     }
 
-    /// The second layer of the overlay that shims run from.
+    /// An empty directory. Shims run from a read-only overlayfs mount of kactor's binary, which needs a second layer.
     pub fn empty_dir(&self) -> PathBuf {
         self.run_dir.join("empty")
     }

@@ -4,6 +4,8 @@
 //! with defaults; unknown fields are ignored; and an unknown request gets the reply `Rejected { kind: Unsupported }`. A
 //! frame is a 4-byte big-endian length followed by at most `FRAME_BYTES_MAX` bytes of JSON. File descriptors are sent
 //! as SCM_RIGHTS with a frame's first byte. `tests` has a golden example of each message.
+//!
+//! Where a JSON name differs from the Rust name (`serde(rename)`), the JSON name is fixed by protocol v1.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -2,6 +2,8 @@
 //!
 //! Each record has a format version, which defaults to 1. `records/NAME.FORMAT.json` has a sample of every format ever
 //! written. An unreadable record is an error and never treated as missing, because its processes may be running.
+//!
+//! The JSON keys `public_id` and `public_image_id` are fixed by the stored format.
 
 use std::io::ErrorKind;
 use std::path::Path;

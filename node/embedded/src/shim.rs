@@ -53,8 +53,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(8);
 /// How often the shim wakes up while a record is unsaved or the host is shutting down.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs the hidden command `kactor shim`: the guard, the launcher with its shims, or the mount hook. `trim_heap`
-/// returns the allocator's free memory to the kernel. No other thread may have been started, because this forks.
+/// Runs the hidden command `kactor shim`: the guard (which keeps the binary from being overwritten), the launcher
+/// (which forks the shims), or the OCI hook that mounts volumes. `trim_heap` returns the allocator's free memory to the
+/// kernel. No other thread may have been started, because this forks.
 pub fn shim_main(args: &[String], trim_heap: fn()) -> ExitCode {
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args[..] {

@@ -53,7 +53,7 @@ fn resolve(
     security: &Security,
 ) -> Result<UserIdentity, DriverError> {
     let (user, image_group) = match image_user.split_once(':') {
-        Some((user, group_file)) => (user, Some(group_file)),
+        Some((user, group)) => (user, Some(group)),
         None => (image_user, None),
     };
     validation::validate_run_as_non_root(security, image_user)?;

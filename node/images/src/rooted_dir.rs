@@ -108,8 +108,8 @@ impl RootedDir {
     /// Opens the parent directory of `path`, creating it if needed, and returns it with the last component.
     pub fn open_parent(&self, path: &Path) -> io::Result<(OwnedFd, CString)> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-        let open_parent = path.parent().unwrap_or(Path::new(""));
-        Ok((self.create_dir_all(open_parent)?, c_string(name)?))
+        let parent = path.parent().unwrap_or(Path::new(""));
+        Ok((self.create_dir_all(parent)?, c_string(name)?))
     }
 
     /// Creates missing directories. Existing ones, including symlinks to directories, are kept.

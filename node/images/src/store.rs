@@ -299,16 +299,16 @@ impl ImageStore {
     pub fn imported_content(
         &self,
         reference: &str,
-        part: Option<&Digest>,
+        digest: Option<&Digest>,
     ) -> Result<Option<PathBuf>, ImageError> {
         let Some(image) = self.find(reference)? else { return Ok(None) };
         if self.lock().digests.values().any(|it| *it == image.manifest_digest) {
             return Ok(None);
         }
-        let part = part.unwrap_or(&image.manifest_digest);
+        let digest = digest.unwrap_or(&image.manifest_digest);
         let mut blobs = image.manifest.layers.iter().chain([&image.manifest.config]);
-        let is_part = *part == image.manifest_digest || blobs.any(|it| it.digest == *part);
-        Ok(is_part.then(|| self.blob_path(part)))
+        let is_in_image = *digest == image.manifest_digest || blobs.any(|it| it.digest == *digest);
+        Ok(is_in_image.then(|| self.blob_path(digest)))
     }
 
     /// Returns the `imageID` to report for a stored image.
@@ -437,7 +437,7 @@ impl ImageStore {
         let index = self.lock();
         let mut blobs = self.downloads.retained();
         self.remove_unreferenced(downloads::DIR, &blobs)?;
-        // Keep the index of a multi-platform image, which saves a request on the next pull.
+        // Keep the OCI index of a multi-platform image, which saves a request on the next pull.
         let pinned = index.digests.keys().filter_map(|it| it.rsplit_once(':'));
         blobs.extend(pinned.map(|(_, hex)| hex.to_owned()));
         let mut layers = BTreeSet::new();

@@ -1,4 +1,4 @@
-//! Authentication and authorization, delegated to the control plane through the node's session.
+//! Authentication and authorization, delegated to the control plane over the node's connection to it (the session).
 //!
 //! A client certificate from the cluster CA identifies its user directly (the listener has verified it). A bearer token
 //! is checked with a TokenReview, and every permission with a SubjectAccessReview. Results are cached with the

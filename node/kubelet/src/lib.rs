@@ -1,9 +1,10 @@
 //! A node's kubelet API, as Prometheus, metrics-server and other kubelet clients expect it on port 10250.
 //!
 //! This is an HTTP service without a socket. The kactor binary serves it over TLS with the API server's listener code,
-//! and the control plane reaches it through the node's session (`KubeletConnector`). Authentication and authorization
-//! are delegated to the control plane (`auth`); the metrics come from the container runtime and from /proc (`sample`,
-//! `host_stats`). Reference: kubernetes pkg/kubelet/server and staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1.
+//! and the control plane reaches it over the node's control plane connection (`KubeletConnector`). Authentication and
+//! authorization are delegated to the control plane (`auth`); the metrics come from the container runtime and from
+//! /proc (`sample`, `host_stats`). Reference: kubernetes pkg/kubelet/server and
+//! staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1.
 
 pub mod auth;
 mod configz;

@@ -1,4 +1,5 @@
-//! `NodeStreams` on the node itself: the container runtime's streams are copied directly, without a session.
+//! Exec, attach, port-forward and log streams (`NodeStreams`) on the node itself. The container runtime's streams are
+//! copied directly, without passing through the control plane.
 //!
 //! The channels provide backpressure: a client that does not read blocks the copy, and the full pipe blocks the
 //! process. A client that disconnects ends the stream even if the container writes nothing.

@@ -42,8 +42,8 @@ struct DirectoryListing {
     is_truncated: bool,
 }
 
-/// Serves a request for `/logs`. `root` is `None` on a hollow node, which has no host of its own and shows an empty
-/// directory.
+/// Serves a request for `/logs`. `root` is `None` on a hollow (simulated) node, which has no host of its own and shows
+/// an empty directory.
 pub(crate) async fn serve(
     env: &Env,
     root: Option<PathBuf>,

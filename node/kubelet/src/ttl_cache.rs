@@ -1,6 +1,6 @@
 //! A bounded map whose entries expire.
 //!
-//! When it is full, the entry that expires first is evicted, so a flood of new keys costs control plane requests but no
+//! When it is full, the entry that expires first is evicted, so a flood of new keys costs cache misses but no
 //! additional memory.
 
 use std::collections::BTreeMap;

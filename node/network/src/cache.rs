@@ -1,5 +1,5 @@
-//! This host's cache of Services, EndpointSlices and Nodes, from which rules, DNS records and environment variables are
-//! built.
+//! This host's cache of Services, EndpointSlices and Nodes, from which nftables rules, DNS records and environment
+//! variables are built.
 //!
 //! No IO. Keeps only the few fields that matter from the API's JSON. A Service with an invalid field is dropped with an
 //! error instead of being partly served. IPv6 data is ignored unless the cluster is dual-stack.

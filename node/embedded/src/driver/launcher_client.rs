@@ -1,4 +1,7 @@
 //! Starts shims through the launcher (`shim/launcher.rs`), and starts a launcher when there is none.
+//!
+//! The launcher is a process that forks the shims. Its parent is the guard (`shim/guard.rs`), a process that keeps
+//! kactor's binary from being overwritten while shims run.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -35,8 +38,8 @@ impl EmbeddedDriverInner {
     }
 
     fn start_launcher(&self) -> io::Result<UnixStream> {
-        // Run the guard and the launcher in the node's cgroup, so that a purge finds them and no pod is charged for
-        // their shared memory pages.
+        // Run the guard and the launcher in the node's cgroup, so that `kactor down --purge` finds them and no pod is
+        // charged for their shared memory pages.
         let cgroup = format!("{}/launcher", instance_path(&self.node_id));
         self.hierarchy.managed_dirs(&cgroup).iter().try_for_each(fs::create_dir_all)?;
         let (socket, launcher_end) = socket_pair()?;

@@ -1,5 +1,5 @@
-//! Changes the limits of a running pod or container: first in its cgroup, then in its record, so that the listed limits
-//! are always in effect.
+//! Changes the limits of a running pod or container: first in its cgroup, then in its on-disk record, so that the
+//! driver never reports limits that have not been applied.
 
 use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
 

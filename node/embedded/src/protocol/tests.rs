@@ -1,4 +1,7 @@
-//! Golden tests of protocol v1. Running shims depend on these bytes, so they must never change.
+//! Golden tests of the shim protocol, v1. Running shims depend on these bytes, so they must never change.
+//!
+//! Some JSON names therefore differ from the Rust names: `dies_with_client` is `kill_on_disconnect`, `first_user` is
+//! `userns_host_id_base`, `refused` is `Rejected`, and `why` is `reason`.
 
 use super::*;
 use expect_test::expect;

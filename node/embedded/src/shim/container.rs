@@ -208,7 +208,8 @@ impl ShimContainer {
     }
 
     fn write_runtime_bundle(&self, spec: Value) -> io::Result<PathBuf> {
-        // The hook is this executable, with another flag and directory in place of `--pod DIR`.
+        // The OCI hook that mounts the volumes is this executable, with another flag and directory in place of `--pod
+        // DIR`.
         let mut args = process::command_prefix();
         args.extend([HOOK_FLAG.to_owned(), self.layout.dir.display().to_string()]);
         let bundle = self.layout.runtime_bundle();

@@ -1,8 +1,9 @@
 //! The guard: a process that keeps kactor's binary from being overwritten in place while shims run from it.
 //!
-//! The kernel refuses writes to a running program (ETXTBSY), but not to the file below an overlay. `cp` onto the binary
-//! would therefore crash every shim. The guard runs from the file itself and never enters a container. It starts the
-//! launcher, and exits when its last descendant has exited. Shims do not depend on it otherwise.
+//! The kernel refuses writes to a running program (ETXTBSY), but shims run from a read-only overlayfs mount (the sealed
+//! executable), which leaves the underlying file writable. `cp` onto the binary would therefore crash every shim. The
+//! guard runs from the file itself and never enters a container. It starts the launcher (the process that forks the
+//! shims), and exits when its last descendant has exited. Shims do not depend on it otherwise.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! Operations of the guard, the launcher and the shim on their own process, which is single-threaded.
+//! Operations on the current process, for the shim and its helper processes. All of them are single-threaded.
 
 use std::ffi::CStr;
 use std::fs::{self, File};

@@ -57,7 +57,7 @@ fn bidirectional_volume_leaks_no_cgroup_mounts() {
         assert_eq!(node.start_and_exec(&spec, &script).await, "77\n");
         assert_eq!(cgroup_mounts(), before);
 
-        // A container that an earlier release started has leaked this mount.
+        // Simulate the mount that containers leaked under an earlier release.
         run(Command::new("mount").args(["--bind", &cgroup, &cgroup]));
         node.driver.remove_sandbox(&pod).await.unwrap();
         assert_eq!(cgroup_mounts(), before);

@@ -1,4 +1,7 @@
 //! Tests the lifetimes of the guard, the launcher and the shims, and the protection of their binary.
+//!
+//! Each pod has one shim. The launcher is the process that forks the shims. The guard is its parent, and keeps the
+//! binary from being overwritten while shims run.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};

@@ -1,4 +1,6 @@
 //! Tests of image access based on pull records.
+//!
+//! In the stored JSON, `under_way` lists the pulls in progress, and `everybody` means that all pods may use the image.
 
 use super::*;
 

@@ -184,13 +184,13 @@ impl RegistryHosts {
                 .map(|it| it.pattern.replace_all(&image.repository, &it.replacement).into_owned())
                 .find(|it| *it != image.repository);
             let settings = find(&self.settings, &address.host);
-            let is_own = without_default_port(&address.host) == without_default_port(&registry);
+            let is_origin = without_default_port(&address.host) == without_default_port(&registry);
             endpoints.push(RegistryEndpoint {
                 url,
                 repository: repository.unwrap_or_else(|| image.repository.clone()),
                 // This parameter tells a mirror of several registries which registry the image belongs to.
-                query: (!is_own).then(|| ("ns", registry.clone())),
-                auth: match is_own {
+                query: (!is_origin).then(|| ("ns", registry.clone())),
+                auth: match is_origin {
                     true => auth.clone(),
                     false => {
                         settings.and_then(|it| it.auth.clone()).unwrap_or(RegistryAuth::Anonymous)

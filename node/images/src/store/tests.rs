@@ -175,7 +175,7 @@ fn gc_guard_protects_unreferenced_content() {
 }
 
 #[test]
-fn only_parts_of_imported_images_are_shared() {
+fn only_blobs_of_imported_images_are_shared() {
     use crate::build::{EntryContent, ImageEntry, image_from_files};
 
     let dir = tempfile::tempdir().unwrap();
@@ -188,7 +188,7 @@ fn only_parts_of_imported_images_are_shared() {
     });
     let name = "pulled".parse::<ImageReference>().unwrap().with_digest(&pulled.manifest_digest);
     store.register(&[(pulled.manifest_digest.clone(), vec![name])]).unwrap();
-    let is_shared = |name, part| store.imported_content(name, part).unwrap().is_some();
+    let is_shared = |name, digest| store.imported_content(name, digest).unwrap().is_some();
     assert!(is_shared("imported:1", None));
     assert!(is_shared("imported:1", Some(&imported.manifest.layers[0].digest)));
     assert!(!is_shared("imported:1", Some(&pulled.manifest.layers[0].digest)));

@@ -1,4 +1,4 @@
-//! Indexes over the cache, so that changes and lookups do not scan all Services.
+//! Indexes over the node's cache of Services and EndpointSlices, so that changes and lookups do not scan all Services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ pub(super) struct ServiceIndex {
     pub(super) slices: BTreeMap<ObjectName, BTreeSet<ObjectName>>,
     /// The Services that use each address as a cluster IP or an endpoint, once per use.
     pub(super) addresses: BTreeMap<IpAddr, Vec<Arc<ObjectName>>>,
-    /// Services that have an announcing node or a health check node port.
+    /// Services that have a health check node port, or whose load balancer addresses a node announces with ARP or NDP.
     pub(super) load_balancers: BTreeSet<ObjectName>,
     pub(super) dirty: DirtyServices,
 }
