@@ -6,7 +6,7 @@
 //! No IO: `entry` encodes and decodes entries, and `kernel` dumps and deletes them. As in kube-proxy
 //! (pkg/proxy/conntrack), an entry stays while its endpoint is serving, regardless of the current policies. Unlike
 //! kube-proxy, entries are also deleted when the last endpoint goes away, so that clients get "connection refused".
-//! Only frontends that lost an endpoint or gained their first one are checked.
+//! Only frontends (Service or host addresses with a port) that lost an endpoint or gained their first one are checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

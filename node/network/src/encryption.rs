@@ -15,7 +15,7 @@ use crate::cidr::Cidr;
 
 /// UDP port on which hosts receive encrypted pod traffic.
 pub const PORT: u16 = 8473;
-/// Node annotation with the public key of a node that encrypts. Node sessions distribute it to all other nodes.
+/// Node annotation with the public key of a node that encrypts. The other nodes get it from their Node watch.
 pub const KEY_ANNOTATION: &str = "kactor.dev/pod-key";
 const FILE: &str = "encryption.json";
 const FILE_BYTES_MAX: u64 = 4096;

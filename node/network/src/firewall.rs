@@ -93,8 +93,8 @@ pub async fn legacy_problems(env: &Env, pod_traffic: &PodTraffic) -> Vec<String>
     out
 }
 
-/// Returns a message with the commands to run if the legacy rules block pod traffic. `rules` is the output of
-/// `iptables-save -t filter`.
+/// Returns a message with the commands that unblock pod traffic, or `None` if the legacy rules allow it. `rules` is the
+/// output of `iptables-save -t filter`.
 fn legacy_problem(
     rules: &str,
     program: &str,

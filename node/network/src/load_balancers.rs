@@ -1,7 +1,7 @@
 //! LoadBalancer Services on this node: the addresses that it announces and its health check node ports.
 //!
-//! No IO. A cluster controller selects the node that announces an address. Health check responses match kube-proxy's
-//! (pkg/proxy/healthcheck), which external load balancers poll.
+//! No IO. A cluster controller selects the node that announces an address with ARP or NDP. Health check responses match
+//! kube-proxy's (pkg/proxy/healthcheck), which external load balancers poll.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! Names of a node's network resources on the host, so that several kactor nodes can share a host and `purge` finds the
-//! resources of one node.
+//! Names of a node's network resources on the host, so that several kactor nodes can share a host and `kactor down
+//! --purge` finds the resources of one node.
 //!
 //! The names are derived from `NetworkConfig::node_id`. Interface names are limited to 15 bytes, so a long ID is
 //! replaced by a hash. Invariant: every link of a node is its bridge, one of its tunnel devices, or has its pod link

@@ -140,7 +140,7 @@ pub struct NodeNetwork {
     dns_server: DnsServer,
     /// Set if another process serves DNS instead of `dns_server`.
     zone_feed: OnceLock<Arc<ZoneFeed>>,
-    /// Whether a control host has started to send the Nodes.
+    /// Whether the control plane has started to send the list of Nodes.
     has_listed_nodes: AtomicBool,
     follows_resolv_conf: AtomicBool,
     /// The pod CIDRs of the whole cluster. Empty until they are set.

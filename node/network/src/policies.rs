@@ -18,7 +18,8 @@ use crate::ipam::Protocol;
 pub mod dns;
 
 /// The policy data received from the control plane, by chunk name. A chunk is one policy, part of a group of peer
-/// addresses, or the list of local pods with the policies that select them.
+/// addresses, the socket addresses that a named port resolves to (`Sockets`), or the list of local pods with the
+/// policies that select them (`Subjects`).
 #[derive(Debug, Default)]
 pub struct PolicyCache {
     chunks: BTreeMap<String, PolicyChunk>,

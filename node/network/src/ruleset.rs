@@ -1,5 +1,5 @@
-//! Computes the desired nftables rules from the cache: Service addresses, node ports, host ports, masquerading and
-//! rejections.
+//! Computes the desired nftables rules from the cached Services and EndpointSlices: Service addresses, node ports, host
+//! ports, masquerading and rejections.
 //!
 //! No IO. Each Service has a `RuleFragment`, and the local pods share one. `planner` stores the fragments and
 //! determines what a change affects, and `nft` writes the result to the kernel. The semantics follow Kubernetes'
@@ -207,7 +207,7 @@ impl RuleFragment {
             _ if service.needs_original_destination => {
                 let chain = new_chain(TrafficPolicy::Local, SourceNat::Preserved, None);
                 if chain.endpoints.is_empty() {
-                    return; // Connections go to the announcing node unchanged.
+                    return; // No DNAT: the node that owns the address handles the connection.
                 }
                 chain
             }

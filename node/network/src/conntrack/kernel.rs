@@ -31,7 +31,7 @@ pub enum ConntrackError {
     Rejected { action: &'static str, source: io::Error },
 }
 
-/// Deletes the stale entries of these frontends and returns their number.
+/// Deletes the stale entries of these frontends (Service or host addresses with a port) and returns their number.
 pub fn delete_stale(
     family: IpFamily,
     frontends: &UdpFrontends,

@@ -1,5 +1,5 @@
-//! A cluster DNS server for a process without a `NodeNetwork`. It gets its zone as a `ZoneSnapshot` and `ZoneChange`s,
-//! and uses sockets that can be handed over to another process.
+//! A cluster DNS server that runs in a separate process from the node's network. It gets its zone as a `ZoneSnapshot`
+//! and `ZoneChange`s, and uses sockets that can be handed over to another process.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};

@@ -1,10 +1,10 @@
 //! Assigns load balancer addresses to the host's interfaces and announces them to neighbors.
 //!
 //! Each address is added as a /32 or /128 to the interface whose network contains it, so the kernel responds to ARP and
-//! NDP for it. The address gets this node's label, so that it can be found after a restart. IPv6 addresses have no
-//! labels, so they get this node's route metric instead. Neighbors cache the previous owner's MAC, and the kernel does
-//! not announce new addresses (`arp_notify` applies to links), so a gratuitous ARP or an unsolicited neighbor
-//! advertisement is sent through a packet socket.
+//! NDP for it. The address gets an address label (`IFA_LABEL`) unique to this node, so that it can be found after a
+//! restart. IPv6 addresses have no labels, so they get this node's route metric instead. Neighbors cache the previous
+//! owner's MAC, and the kernel does not announce new addresses (`arp_notify` applies to links), so a gratuitous ARP or
+//! an unsolicited neighbor advertisement is sent through a packet socket.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -105,12 +105,12 @@ pub fn announce((link, address): (u32, impl Into<IpAddr>)) -> Result<(), LinkErr
 
 /// Builds a broadcast Ethernet frame with an ARP request for the sender's own address (RFC 5227, section 3).
 fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
-    const ALL_NODES_MAC: [u8; 6] = [0xff; 6];
+    const BROADCAST_MAC: [u8; 6] = [0xff; 6];
     const ARP: [u8; 2] = [0x08, 0x06];
     /// Hardware type Ethernet, protocol IPv4, their address lengths, and operation "request".
     const REQUEST: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 1];
     let ip = address.octets();
-    [&ALL_NODES_MAC[..], &mac, &ARP, &REQUEST, &mac, &ip, &[0; 6], &ip].concat()
+    [&BROADCAST_MAC[..], &mac, &ARP, &REQUEST, &mac, &ip, &[0; 6], &ip].concat()
 }
 
 /// Builds an Ethernet frame to all nodes with a neighbor advertisement that overrides cached entries (RFC 4861, 4.4 and

@@ -2,9 +2,9 @@
 //! encryption, routes into one TUN device.
 //!
 //! Level-triggered: `sync` compares the kernel's state with the desired state, which repairs routes lost when a link
-//! went down and cleans up after an earlier run. Routes carry kactor's protocol number and this node's metric. All
-//! VXLAN state is attached to its device. VXLAN neighbor entries are static and never learned, so no incoming packet
-//! can change them.
+//! went down and cleans up after an earlier run. Routes carry kactor's protocol number and a route metric that is
+//! unique to this node. All VXLAN state is attached to its device. VXLAN neighbor entries are static and never learned,
+//! so no incoming packet can change them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

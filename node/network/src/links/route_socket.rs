@@ -43,7 +43,7 @@ impl KernelRoute {
     }
 }
 
-/// Marks a route as added by this node: kactor's protocol number and the node's metric.
+/// Marks a route as added by this node: kactor's protocol number and a route metric unique to the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RouteMark {
     pub protocol: u8,

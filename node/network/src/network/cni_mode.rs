@@ -20,7 +20,7 @@ use crate::ipam::PodIpam;
 use crate::links::{self, BridgeConfig};
 
 impl NodeNetwork {
-    /// Sets up the node for CNI mode, and restores the leases of attached pods after a restart.
+    /// Sets up the node for CNI mode, and restores the IP allocations of attached pods after a restart.
     pub(super) fn configure_cni_mode(
         &self,
         cni: &CniRunner,

@@ -9,7 +9,7 @@ use crate::conntrack::{UdpFrontends, kernel};
 use crate::links;
 use crate::ruleset::planner::RulesetChange;
 
-/// The frontends that may have stale conntrack entries.
+/// The UDP frontends (Service or host addresses with a port) that may have stale conntrack entries.
 #[derive(Default)]
 pub(super) struct ConntrackCleanup {
     pending: UdpFrontends,

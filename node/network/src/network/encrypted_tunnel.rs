@@ -39,8 +39,8 @@ use crate::routes::encrypted::{EncryptedPeer, EncryptedRoutes, packet_addresses}
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HANDSHAKES_MAX: usize = 64;
-/// The first delay is short, because the peer may learn this host's key slightly later than this host learns the peer's
-/// key.
+/// The first redial delay is short, because the peer may learn this host's key slightly later than this host learns the
+/// peer's key.
 const REDIAL_DELAY_MIN: Duration = Duration::from_millis(50);
 const REDIAL_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The dialer's handshake completes before the peer has verified the dialer's key. A connection that is still open

@@ -98,6 +98,7 @@ impl NodeNetwork {
                 .extend(self.encryption_reporter.problems().values().take(PROBLEMS_MAX).cloned());
             for message in schedule.take_due(&problems, self.env.monotonic()) {
                 tracing::warn!(error = %message, "some pods on other nodes are unreachable from this host");
+                // Records a Warning Event with this reason.
                 (api.warn)("PodsNotReached", &message);
             }
             if let Some(retry_at) = retry_at {

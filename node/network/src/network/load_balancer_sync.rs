@@ -1,4 +1,5 @@
-//! Background tasks for LoadBalancer Services: announcing their addresses and serving their health check node ports.
+//! Background tasks for LoadBalancer Services: announcing their addresses with ARP or NDP, and serving their health
+//! check node ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,8 +1,8 @@
-//! Saves the inputs of the routes to other nodes' pods, and restores those routes after a reboot.
+//! Saves each Node's pod CIDRs and addresses, and restores the routes to other nodes' pods from them after a reboot.
 //!
-//! A node normally sets up its network once a control host has sent it the Nodes. Without a quorum that never happens,
-//! and the host's ingress proxy could not reach the pods on other hosts. Services and load balancer addresses are not
-//! restored: another node may announce those addresses by now.
+//! A node normally sets up its network once a control plane host has sent it the list of Nodes. Without a quorum that
+//! never happens, and the host's ingress proxy could not reach the pods on other hosts. Services and load balancer
+//! addresses are not restored: another node may announce those addresses by now.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,7 +78,7 @@ enum RestoreError {
 }
 
 impl NodeNetwork {
-    /// Keeps the file up to date from now on.
+    /// Starts a task that saves the Nodes to `path` whenever they change.
     pub fn save_routes(self: &Arc<Self>, path: PathBuf) {
         self.env.spawn(Executor::Blocking, self.clone().run_route_saver(path));
     }
@@ -136,7 +136,7 @@ impl NodeNetwork {
 
     fn try_restore_routes(&self, path: &Path) -> Result<(), RestoreError> {
         let saved = self.read_saved_routes(path)?;
-        let Some(own) = saved.nodes.get(&self.config.node_name) else { return Ok(()) };
+        let Some(local_node) = saved.nodes.get(&self.config.node_name) else { return Ok(()) };
         {
             // Holding the lock ensures that the saved nodes are added before a Node relist starts. The relist then
             // removes the nodes that no longer exist.
@@ -147,7 +147,7 @@ impl NodeNetwork {
             saved.load_into(&mut cache);
         }
         tracing::warn!("no control host has responded; using the saved routes to other nodes");
-        Ok(self.set_up_node(&own.pod_cidrs.join(","))?)
+        Ok(self.set_up_node(&local_node.pod_cidrs.join(","))?)
     }
 }
 

@@ -66,7 +66,9 @@ const OUTPUT_FILTER_CHAIN: &str = "refuse-own";
 const SERVICE_ADDRESS_MAP: &str = "service-addresses";
 const NODE_PORT_MAP: &str = "service-node-ports";
 const HOST_PORT_MAP: &str = "host-ports";
+/// Each local pod's address paired with itself, to match hairpin traffic.
 const HAIRPIN_PODS_SET: &str = "pods";
+/// The addresses and ports outside the Service CIDR whose Service has no endpoints. Connections to them are rejected.
 const NO_ENDPOINTS_SET: &str = "refused";
 /// Maps a load balancer address and port to the chain that enforces its `loadBalancerSourceRanges`.
 const SOURCE_RANGES_MAP: &str = "guarded";

@@ -2,6 +2,9 @@
 //!
 //! No IO. Cluster DNS is treated as a pod in `kube-system`. A pod always queries the server on its own node, so the
 //! node evaluates both the pod's egress policies and the ingress policies of cluster DNS.
+//!
+//! In the policy data from the control plane, a subject is a local pod with the policies that select it, `Block` is an
+//! `ipBlock`, and `Sockets` are the addresses and port numbers that a named port resolves to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};

@@ -1,4 +1,7 @@
-//! Tests of the rules computed from policy chunks.
+//! Tests of the NetworkPolicy rules computed from the control plane's policy data, which arrives in chunks.
+//!
+//! `Subjects` lists the local pods with the policies that select them, `Peers` the addresses that a selector matches,
+//! and `Sockets` what a named port resolves to. In the output, `own TCP sql` is the named port `sql` of local pods.
 
 use expect_test::{Expect, expect};
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! Plans the routes of a host that encrypts: all pod networks are routed into one device, and each peer's key selects
-//! its networks.
+//! Plans the routes for `--pod-encryption`: all pod networks are routed into one TUN device, and each peer's public key
+//! is mapped to its pod CIDRs.
 //!
 //! No IO. A node without a key is unreachable; there is no unencrypted fallback. As with WireGuard's allowed IPs, a
 //! key's networks determine both where packets are sent and which source addresses are accepted.
@@ -29,8 +29,8 @@ pub struct EncryptedRoutes {
     pub problems: Vec<String>,
 }
 
-/// The owner of a key. This is usually one node, but a node may publish another node's key, which does not affect the
-/// real owner.
+/// The nodes that publish one public key, usually just one. A node that publishes another node's key does not affect
+/// the real owner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EncryptedPeer {
     /// Each node's name and host address.

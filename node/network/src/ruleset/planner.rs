@@ -1,5 +1,5 @@
-//! Updates the rules incrementally. A change replans only the modified Services and those that share a frontend with
-//! them.
+//! Updates the nftables Service rules incrementally. A change replans only the modified Services and those that share a
+//! frontend (address, protocol and port) with them.
 //!
 //! No IO. Invariant: the difference between the two partial rulesets of a `RulesetChange` equals the difference between
 //! the complete rules before and after it.
@@ -11,7 +11,8 @@ use crate::cache::{DirtyServices, NetworkCache, ObjectName};
 
 #[derive(Debug, Default)]
 pub struct RulePlanner {
-    /// The rules without any fragment. `None` before the first plan.
+    /// The rules that do not come from a `RuleFragment` (the rules of one Service, or the local pods' host ports).
+    /// `None` before the first plan.
     base: Option<Ruleset>,
     zone: String,
     services: BTreeMap<ObjectName, RuleFragment>,

@@ -42,8 +42,9 @@ fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// Returns the network's problem once its ports are free. A process that another test is spawning keeps the sockets of
-/// a stopped network open until it calls `exec`, so a restarted DNS server may need a second attempt to listen.
+/// Waits until the network no longer reports EADDRINUSE, and returns any other problem that it reports. A process that
+/// another test is spawning keeps the sockets of a stopped network open until it calls `exec`, so a restarted DNS
+/// server may need a second attempt to listen.
 pub(super) fn problem_once_ports_are_free(network: &NodeNetwork) -> Option<String> {
     let address_in_use = std::io::Error::from_raw_os_error(libc::EADDRINUSE).to_string();
     let mut problem = None;

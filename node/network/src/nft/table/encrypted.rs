@@ -1,4 +1,5 @@
-//! The table of a host that encrypts. It ensures that no pod packet crosses another interface unencrypted.
+//! The nftables table for `--pod-encryption`. It drops pod packets on all interfaces except the pod bridge, loopback
+//! and the encrypted tunnel's TUN device.
 //!
 //! Routes alone are not enough: they do not stop incoming packets, and an administrator's route takes precedence over
 //! kactor's. Incoming packets are checked before NAT and outgoing packets after DNAT, so the nodes' own addresses keep

@@ -1,5 +1,5 @@
-//! A table that marks tunnel packets from the cluster's other nodes, so that the rules of `nft::forwarding` accept them
-//! in the host's firewall.
+//! An nftables table that marks tunnel packets from the cluster's other nodes, so that the rules of `nft::forwarding`
+//! accept them in the host's firewall.
 //!
 //! A host may join with only the API port open. Without this table its pods would silently fail to reach pods on other
 //! hosts.

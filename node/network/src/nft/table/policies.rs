@@ -28,7 +28,8 @@ use crate::policies::{AllowRule, AllowedPeer, AllowedPort, DirectionRules, Polic
 const INVALID_OR_UNTRACKED: u32 = 1 | 1 << 6;
 /// The state bit of IP_CT_ESTABLISHED.
 const ESTABLISHED: u32 = 1 << 1;
-/// The set of hairpin keys, which have a pod's address as both client and server.
+/// The nftables set that matches pods connecting to themselves (hairpin traffic): each pod's address, as both client
+/// and server.
 const HAIRPIN_SET: &str = "themselves";
 
 /// Replaces the table, or deletes it if no pod is isolated.
@@ -54,6 +55,7 @@ pub(crate) fn write_with_filters(
     let mut table = TableWriter { table_name: name, batch, n_sets: 0 };
     let sets = PolicySetNames {
         peers: short_names("peers", policies.peers.keys()),
+        // A named port resolves to socket addresses.
         named_ports: short_names("sockets", policies.named_ports.keys()),
     };
     table.write_group_sets(policies, &sets);

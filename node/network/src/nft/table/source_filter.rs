@@ -16,7 +16,8 @@ use super::{
 };
 use crate::cidr::{IpFamily, octets};
 
-/// A chain that always has a rule. It has the same name as in the policy table, so that one `TableMonitor` covers both.
+/// A chain that always has a rule. It has the same name as in the policy table, so that one `TableMonitor` can watch
+/// both tables for external changes.
 const CHAIN: &str = "ingress";
 /// Accepts only frames with the sending pod's own source address.
 const SOURCE_CHECK_CHAIN: &str = "own";

@@ -18,6 +18,7 @@ fn policies() -> PolicyRules {
         pods: [(db, vec![policy_name()])].into(),
         policies: [(policy_name(), allows)].into(),
     };
+    // The prefix `own` marks a named port of pods on this node.
     let sql_port_group = || "own TCP sql".to_owned();
     let web = [2, 3].map(|it| IpAddr::from([10, 244, 1, it]));
     PolicyRules {
