@@ -1,4 +1,4 @@
-//! The activity log for `kactor why`: one record per write or rejection.
+//! The activity log for `kactor why`, the command that explains an object's state: one record per write or rejection.
 //!
 //! Records go to a sink, implemented by the runtime's recorder, that must not block and must bound its memory. A record
 //! never contains an object body, only names, revisions and reasons.

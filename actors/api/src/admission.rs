@@ -168,7 +168,7 @@ impl AdmissionContext<'_> {
     }
 }
 
-/// Every create checks this, so the namespace is not parsed.
+/// Reads the two fields without parsing the Namespace, because every create of a namespaced object calls this.
 fn is_terminating(namespace: &StoredObject) -> bool {
     let body = &namespace.value.body;
     BodyLayout::of(namespace, body).is_some_and(|layout| {
@@ -192,6 +192,8 @@ fn occupies_node(pod: &Value) -> bool {
         && !matches!(json::text(pod, "status.phase"), "Succeeded" | "Failed")
 }
 
+/// Bumps the revision of the internal store key of the pod's node. The scheduler makes its bindings conditional on that
+/// revision, so a binding that was based on the node's old set of pods conflicts.
 fn touch_allocation_key(pod: &Value) -> Vec<Write> {
     allocation_key(json::text(pod, "spec.nodeName"))
         .map(|key| Write::Touch { key })

@@ -1,6 +1,6 @@
 //! The warnings and audit annotations that admission produces.
 //!
-//! A write may be planned several times (`commit.rs`). Each attempt starts with an empty output, and only that of the
+//! A write is retried after a conflict (`commit.rs`). Each attempt starts with an empty output, and only that of the
 //! final attempt is returned.
 
 use std::collections::BTreeMap;

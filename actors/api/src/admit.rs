@@ -1,8 +1,9 @@
-//! Runs preparation, admission, validation and the RBAC escalation check on an object that is to be stored.
+//! Runs the strategy's `prepare_*` step, admission, validation and the RBAC escalation check on an object that is to be
+//! stored.
 //!
 //! The order is upstream's: mutating plugins, mutating webhooks, both again if a webhook changed the object, then
 //! validation, validating plugins and validating webhooks. An object that a webhook changed is prepared again, as if
-//! the client had sent it. Allocations happen later, in `write/`, after the last await.
+//! the client had sent it. Cluster IPs, node ports and quota are allocated later, in `write/`, after the last await.
 
 use kactor_objects::registry::{Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
@@ -64,10 +65,10 @@ impl WriteContext<'_> {
             output.extend(writes::warnings(self.kind, object, old).into());
             // In Kubernetes a controller sets this status after the write, so the response to a dry run must not
             // contain it.
-            if let Some(put_derived_status) = self.kind.strategy.set_derived_status
+            if let Some(set_derived_status) = self.kind.strategy.set_derived_status
                 && self.request.options.dry_run != DryRun::All
             {
-                put_derived_status(object, old, &self.api.kinds());
+                set_derived_status(object, old, &self.api.kinds());
             }
         }
         let (request, permissions) = (self.request, &self.retry_state.permissions);
@@ -102,8 +103,8 @@ impl WriteContext<'_> {
                 if !sent_version.is_empty() {
                     json::set(object, RESOURCE_VERSION, sent_version);
                 }
-                if let Some(put_requestor) = self.kind.strategy.set_requestor {
-                    put_requestor(object, &to_user_info(&self.request.caller.user));
+                if let Some(set_requestor) = self.kind.strategy.set_requestor {
+                    set_requestor(object, &to_user_info(&self.request.caller.user));
                 }
                 Ok(())
             }

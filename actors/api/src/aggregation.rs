@@ -86,6 +86,7 @@ impl Api {
         request: &Request,
         aggregated: &AggregatedApi,
     ) -> Result<Response, Status> {
+        // A what-if query runs on a copy of the store (a sandbox) and must not reach a real extension server.
         if !aggregated.is_available || self.admission_deps().is_sandbox {
             return Err(Status::service_unavailable("service unavailable"));
         }

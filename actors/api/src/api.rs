@@ -72,7 +72,7 @@ pub struct ApiOptions {
     pub client_cas: Option<ClientCas>,
     /// The source of scheduler and controller health for ComponentStatuses.
     pub component_health: Option<Arc<dyn ComponentHealth>>,
-    /// Whether each proposal names its author (`author.rs`).
+    /// Whether Raft proposals record the user who made the write, for `kactor history` (`author.rs`).
     pub record_authors: bool,
 }
 

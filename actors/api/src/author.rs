@@ -1,8 +1,9 @@
-//! Carries the author of a write to every replica, for the history of objects.
+//! Carries the author of a write to every replica, so that `kactor history` can show who changed an object.
 //!
-//! The log's format has no field for a user. So the author travels as one more guard, `Absent` on a key under
-//! `/kactor.internal/authors/` that is never written. The guard always holds, every released version applies it, and it
-//! leaves nothing in the state. The key's last part is `USER|CLIENT|IMPERSONATOR`, and is a stored format.
+//! A Raft log entry has no field for a user. So the author is encoded in an extra guard (a precondition of the
+//! transaction), called the author tag. It requires the absence of a key under `/kactor.internal/authors/` that is
+//! never written. The guard always holds, every released version applies it, and it leaves nothing in the state. The
+//! key's last part is `USER|CLIENT|IMPERSONATOR`. It is persisted in the Raft log, so its format must not change.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,5 @@
-//! Where the commonly read parts of a stored body are. Computed at most once per stored version and freed with it.
+//! The byte offsets of commonly read fields in a stored object's JSON. They are computed at most once per revision of
+//! the object, and freed with it.
 //!
 //! The layout holds offsets and a Pod's node name, but no other content, so it is safe to keep for Secrets.
 

@@ -42,7 +42,8 @@ pub(crate) fn conversion_webhook(kind: &Kind) -> Option<&Value> {
 pub(crate) struct Converter {
     client: EgressContext,
     cache: EncodingCache,
-    /// In a sandbox, the kinds of the real cluster. An unaudited write must not decide where objects are sent.
+    /// The kinds of the real cluster, set only for a what-if query (`Api::sandbox`). Only their webhooks are then
+    /// called: writes in a what-if query are not audited, so they must not be able to send objects to a new URL.
     cluster_kinds: Option<Arc<KindCache>>,
 }
 
@@ -107,7 +108,7 @@ impl Converter {
             if stored_version(body).is_some_and(|version| version == desired_version) {
                 continue;
             }
-            it.derived = DerivedData::default(); // It describes the stored body.
+            it.derived = DerivedData::default(); // Drop data cached for the unconverted body.
             let cache_key = EncodingKey::new(kind, &it.key, it.modified, ResponseFormat::Object);
             match self.cache.get(&cache_key) {
                 Some(cached) => *body = cached,

@@ -39,7 +39,7 @@ const SECRETS_PREFIX: &str = "//secrets/";
 const BATCH_LEN_MAX: usize = 64;
 /// How long one call rewrites Secrets before it reports its progress.
 const REWRITE_TIME_MAX: Duration = Duration::from_secs(2);
-/// Old encryption keys are kept for the history of Secrets, which watches and paginated lists read.
+/// Old encryption keys are kept to decrypt past revisions of Secrets, which watches and paginated lists read.
 const SECRETS_KEYS_MAX: usize = 8;
 const TOKEN_KEYS_MAX: usize = 16;
 /// Nodes renew every pod's token within 24 hours, and update its file within another minute.
@@ -150,7 +150,7 @@ impl Api {
         })
     }
 
-    /// Re-encrypts the rotated keys with the current CA's key, if they are encrypted with an earlier CA's key.
+    /// Re-encrypts the keyring record if its wrapping key was derived from an earlier CA's key.
     pub async fn rewrap_keyring(&self, deadline: Deadline) -> Result<(), Status> {
         self.catch_up(deadline).await?;
         let keys = self.current_keys()?;

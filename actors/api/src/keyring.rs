@@ -1,8 +1,9 @@
 //! The current keys for Secrets and service account tokens.
 //!
 //! Until the first rotation they are the keys in `ApiConfig`. From then on they are in one record in the store,
-//! encrypted with a key that is not in the store. A replica therefore has a key before it has any object that needs it,
-//! and joins, snapshots and restores carry the keys without further code. `key_rotation.rs` changes the record.
+//! encrypted with a wrapping key that is derived from the CA key and is not in the store. A replica therefore has a key
+//! before it has any object that needs it, and joins, snapshots and restores carry the keys automatically.
+//! `key_rotation.rs` changes the record.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -37,7 +38,7 @@ pub enum RotationPhase {
     Complete,
 }
 
-/// The content of the record. A stored format; it has no `Debug`, so that it cannot reach a log.
+/// The keyring record as it is persisted. It does not implement `Debug`, so that the keys cannot be logged.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct KeyringRecord {

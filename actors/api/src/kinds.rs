@@ -3,6 +3,8 @@
 //! CRDs are cached like the RBAC policy (`authorize.rs`), so a committed change applies to the next request. Only a
 //! changed CRD is parsed again. Parsing compiles its validation rules, which is slow, so only requests for custom
 //! resources wait for it.
+//!
+//! A sandbox (`Api::sandbox`) is an API over a private copy of the store, for what-if queries. It has its own cache.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -117,7 +119,8 @@ impl KindCache {
         Self { original: Some(self.snapshot()), ..Self::new(store) }
     }
 
-    /// A sandbox shares the cluster's unchanged CRDs, and interns the names of other CRDs separately.
+    /// A sandbox shares the cluster's unchanged CRDs, and interns the names of other CRDs in a separate table, so that
+    /// they cannot fill the real cluster's table.
     fn cached_crd(&self, stored: &StoredObject) -> Arc<CachedCrd> {
         let Some(original) = &self.original else {
             return Arc::new(CachedCrd::new(stored, NameTable::Cluster));

@@ -76,8 +76,8 @@ impl Api {
             options.format,
             ResponseFormat::Object | ResponseFormat::Table(IncludeObject::Object)
         );
-        // Only a list gets the lower estimate. A list whose response turns out larger can still be rejected, but a
-        // deletecollection has deleted the objects by then.
+        // Only a list is capped at `PARTIAL_LIST_BYTES_MAX`. A list whose response turns out larger can still be
+        // rejected, but a deletecollection has deleted the objects by then.
         let expected_bytes_max = match is_list && (selection.has_selector() || !has_objects) {
             true => PARTIAL_LIST_BYTES_MAX,
             false => usize::MAX,

@@ -100,7 +100,8 @@ pub struct Caller {
     /// Set for HTTP requests if auditing is enabled.
     pub origin: Option<Arc<HttpOrigin>>,
     pub trace: TraceId,
-    /// Set only by actors that run on the leader. The write is rejected if a new leader epoch has started.
+    /// Set only by actors that run on the leader. The write is rejected if a new Raft leader has taken over since this
+    /// epoch.
     pub leader_epoch: Option<LeaderEpoch>,
 }
 
@@ -293,8 +294,8 @@ pub struct Options {
     pub propagation: Option<DeletionPropagation>,
     pub preconditions: Preconditions,
     pub format: ResponseFormat,
-    /// For in-process callers only: preconditions on other keys that the caller's decision depends on, such as a node's
-    /// allocation key. The write fails with a conflict if one does not hold.
+    /// For in-process callers only: preconditions on other keys that the caller's decision depends on, such as the key
+    /// that tracks changes to a node's set of pods. The write fails with a conflict if one does not hold.
     pub guards: Vec<Guard>,
 }
 

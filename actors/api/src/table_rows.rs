@@ -1,4 +1,5 @@
-//! Writes Table rows from stored text. Only the fields that the cells need are parsed; the row's object is copied.
+//! Writes Table rows directly from the stored JSON bytes. Only the fields that the cells need are parsed; the row's
+//! object is copied.
 //!
 //! The result equals `kactor_objects::table::row`, which is used for objects that must be decoded anyway.
 

@@ -71,8 +71,9 @@ impl AdmissionConfigCache {
         Self { store, inner: Mutex::new(state) }
     }
 
-    /// Keeps the current webhooks, whatever is written later. The server of a webhook that exists only in a sandbox is
-    /// not running, and an unaudited write must not decide where objects are sent.
+    /// Ignores all later changes to webhook configurations. This is for what-if queries (`Api::sandbox`), which write
+    /// to a copy of the store. A webhook that exists only there has no running server, and those writes are not
+    /// audited, so they must not be able to send objects to a new URL.
     pub fn freeze_webhooks(&self) {
         self.current();
         self.inner.lock().unwrap_or_else(PoisonError::into_inner).are_webhooks_frozen = true;

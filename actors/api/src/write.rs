@@ -133,7 +133,7 @@ impl<'a> WriteContext<'a> {
                 == (storage.api_version, storage.kind)
     }
 
-    /// Returns what the response needs of `object`, given the write that `put` returned for it.
+    /// Returns the body for the response: the bytes of `write` if they can be reused, and otherwise `object`.
     fn planned_body(&self, object: Value, write: &Write) -> PlannedBody {
         let is_verbatim = self.request.options.format == ResponseFormat::Object
             && self.scale_subresource().is_none()

@@ -1,5 +1,5 @@
-//! Runs on a worker: periodically announces the worker (its address and version) to a control host, and passes the list
-//! of hosts in the response to a callback.
+//! Runs on a worker: periodically announces the worker (its address and version) to a control host (a control plane
+//! member), and passes the list of hosts in the response to a callback.
 //!
 //! The control host that responded last is tried first. A partitioned control host cannot supply stale addresses,
 //! because it only responds once its records are confirmed by a quorum.
@@ -53,6 +53,7 @@ pub struct AnnounceActor {
 /// The result of trying all control hosts once.
 enum AnnounceResult {
     Confirmed(HostId, KnownHosts),
+    /// This control host responded that the worker is leaving the cluster or is no longer a member.
     Left(HostId),
     Rejected(String),
     /// No control host confirmed, and one responded with this reason.
@@ -194,6 +195,7 @@ impl Inspect for AnnounceActor {
         json!({
             // The number of confirmed announcements.
             "told": self.n_announced,
+            // The control host that last confirmed an announcement.
             "answered_by": self.preferred,
             "last_failure": self.last_failure,
         })

@@ -2,8 +2,8 @@
 //! them must stay readable, and current output must match one of them.
 //!
 //! The format 1 records were extracted from a kactor 0.1.0 store. Two files are named after their store keys:
-//! `level-bar` is the minimum feature level for joining, and `began` is the cluster's origin. A change that breaks a
-//! test here needs a new format with its own file, next to the old ones.
+//! `level-bar` is the minimum feature level for joining, and `began` is the record of the last restore or recovery. A
+//! change that breaks a test here needs a new format with its own file, next to the old ones.
 
 use std::collections::BTreeMap;
 

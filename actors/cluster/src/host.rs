@@ -36,7 +36,8 @@ pub struct HostRecord {
     /// Advertised address: TCP for the API, UDP for actor messages.
     pub address: SocketAddr,
     pub version: String,
-    /// The highest feature level that the host's kactor version supports.
+    /// The highest feature level that the host's kactor version supports. A feature level is a version number for the
+    /// contents of the Raft log, like etcd's cluster version.
     #[serde(rename = "level")]
     pub feature_level: u32,
     pub joined_at: Timestamp,
@@ -44,7 +45,8 @@ pub struct HostRecord {
     /// The host is being removed: first its replica, then this record.
     #[serde(default)]
     pub leaving: bool,
-    /// The host's join was accepted but it has not announced itself yet, so the join may have failed on its side.
+    /// The host's join was accepted but it has not announced itself yet, so the join may have failed on its side. The
+    /// stored name `awaited` is kept for compatibility.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "awaited")]
     pub is_pending: bool,

@@ -34,10 +34,11 @@ pub struct JoinRequest {
     /// The host's advertised address.
     pub listen: SocketAddr,
     pub version: String,
-    /// The highest feature level that the host supports.
+    /// The highest feature level that the host supports. A feature level is a version number for the contents of the
+    /// Raft log, like etcd's cluster version.
     #[serde(rename = "level")]
     pub feature_level: u32,
-    /// Why the host cannot be a worker. Since format 2.
+    /// Why the host cannot be a worker (`noWorker` on the wire). Since format 2.
     #[serde(default, rename = "noWorker", skip_serializing_if = "Option::is_none")]
     pub worker_unsupported_reason: Option<String>,
     /// CSR for the kubelet serving certificate, for the same key. Since format 2.

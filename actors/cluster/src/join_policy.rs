@@ -39,7 +39,8 @@ pub struct JoinState<'a> {
     pub token: Option<&'a TokenRecord>,
     pub hosts: &'a Hosts,
     pub voters: &'a BTreeSet<ReplicaId>,
-    /// The feature level that the log has or is about to have. An older kactor cannot apply the log.
+    /// The cluster's current or upcoming feature level (like etcd's cluster version). A kactor that does not support it
+    /// cannot apply the Raft log.
     pub feature_level: u32,
     pub next_replica: ReplicaId,
     pub cluster: &'a str,
@@ -52,7 +53,7 @@ pub struct JoinGrant {
     pub token: TokenRecord,
 }
 
-/// Why a host may not join.
+/// Why a host may not join. The serde renames keep the variant names that released versions use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum JoinRejection {
     #[error(

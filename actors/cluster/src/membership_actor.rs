@@ -193,6 +193,7 @@ impl Inspect for MembershipActor {
 
     fn state(&self) -> serde_json::Value {
         json!({
+            // Whether this host is the Raft leader.
             "leads": self.leadership.is_some(),
             "steps": self.n_steps,
             "last_step": self.last_step,

@@ -44,7 +44,8 @@ pub struct MembershipInput<'a> {
     pub leader: ReplicaId,
     /// How long this host has been the leader. A member that never replied counts as down for this long.
     pub leader_duration: Duration,
-    /// The feature level of the log.
+    /// The cluster's feature level. A feature level is a version number for the contents of the Raft log, like etcd's
+    /// cluster version.
     pub feature_level: u32,
     /// The minimum feature level currently required of joining hosts.
     pub min_host_level: u32,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::GROUP;
 
-/// Why a new restore epoch was started.
+/// Whether the cluster was restored or recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OriginKind {
@@ -19,7 +19,8 @@ pub enum OriginKind {
     Recovered,
 }
 
-/// The record of the last restore or recovery. Its store key is named `began`.
+/// The record of the last restore or recovery. Its store key (`began`) and its JSON field names (`how`, `former`) are
+/// kept for compatibility with released versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterOrigin {

@@ -74,7 +74,8 @@ pub(crate) struct NextReplica {
     pub next: u64,
 }
 
-/// The minimum feature level that a host needs to join. Absent until first set. Its store key is named `level-bar`.
+/// The minimum feature level that a host needs to join. Absent until first set. Its store key is named `level-bar`. A
+/// feature level is a version number for the contents of the Raft log, like etcd's cluster version.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MinHostLevel {
     pub level: u32,
@@ -332,13 +333,13 @@ impl ClusterRecords {
         Err(RecordError::Contended)
     }
 
-    /// Returns the cluster's origin, or `None` if it started empty.
+    /// Returns the record of the last restore or recovery, or `None` if there was none.
     pub fn origin(&self) -> Result<Option<ClusterOrigin>, RecordError> {
         Ok(self.find::<ClusterOrigin>(&ClusterOrigin::key()?)?.map(|it| it.record))
     }
 
-    /// Readmits a control host of the previous cluster. It gets a new replica ID, because the data on its disk belongs
-    /// to a different log.
+    /// Readmits a control host from before a restore or recovery. It gets a new replica ID, because the data on its
+    /// disk belongs to a different log.
     pub async fn readmit(
         &self,
         host: &HostId,

@@ -1,9 +1,11 @@
 //! Decides whether a control host gets a new replica: either it belongs to the cluster from before a restore or
 //! recovery, or its disk was rolled back. This module does no IO.
 //!
-//! Only an administrator's command on a stopped host starts a new restore epoch, so a host that is merely partitioned
-//! never sees one. Between two clusters, a host only moves to the one with the strictly later restore epoch. The
-//! requester validates the response again, so it never discards its store just because the other side requests it.
+//! The restore epoch is a number that increases when the cluster is restored from a backup or recovered from a lost
+//! quorum. Only an administrator's command on a stopped host starts a new restore epoch, so a host that is merely
+//! partitioned never sees one. Between two clusters, a host only moves to the one with the strictly later restore
+//! epoch. The requester validates the response again, so it never discards its store just because the other side
+//! requests it.
 
 use kactor_protocol::HostId;
 use kactor_protocol::cluster::{Rejoin, RejoinAssignment, RejoinError, ReplaceReplica};
@@ -16,7 +18,7 @@ use crate::origin::OriginKind;
 pub struct ResponderState<'a> {
     pub cluster: &'a str,
     pub restore_epoch: u64,
-    /// The cluster's origin; `None` if it started empty.
+    /// Whether the cluster was restored or recovered; `None` if neither.
     pub origin: Option<OriginKind>,
     pub feature_level: u32,
     /// The requester's record, looked up by name. The connection has authenticated the requester's key.
@@ -49,7 +51,7 @@ pub fn check_rejoin(
     Ok(())
 }
 
-/// Validates a request to replace a retired replica within the same cluster.
+/// Validates a request to replace a replica whose disk was rolled back, within the same cluster.
 pub fn check_replacement(
     request: &ReplaceReplica,
     from: &HostId,

@@ -2,6 +2,9 @@
 //! requests a new replica if this host's disk was rolled back, and serves the same requests from others.
 //!
 //! It polls continuously, not only after a failure, because hosts that were not restored keep a quorum of their own.
+//!
+//! The restore epoch is a number that increases when the cluster is restored from a backup or recovered from a lost
+//! quorum. A recovered host is one on which `kactor recover` has started a new cluster from the local data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +51,7 @@ type RejoinFailureCallback = dyn Fn(Option<&str>) + Send + Sync;
 pub struct RejoinCallbacks {
     pub info: Arc<dyn Fn() -> HostInfo + Send + Sync>,
     /// Returns the control hosts that are currently connected. This comes from the transport, not the store: without a
-    /// quorum the store may list no hosts, because journal entries are only applied once a leader reports them
+    /// quorum the store may list no hosts, because Raft log entries are only applied once a leader reports them
     /// committed.
     pub connected_hosts: Arc<dyn Fn() -> Vec<HostId> + Send + Sync>,
     /// Returns this host's replica ID if the replica can no longer participate because its disk was rolled back.
@@ -128,9 +131,9 @@ impl RejoinActor {
 
 /// Waits until the next poll is due, and meanwhile queries each host as soon as it connects.
 ///
-/// This host may be about to win an election. The query therefore reports a quorum without checking. A recovered host
-/// responds with `StillHasQuorum`, and this host then fences writes before it acknowledges any. The next poll reports
-/// the real quorum state. Returns `Some` only if this host was assigned a new replica.
+/// The query claims that this host has a quorum, without checking, because this host may be about to win an election. A
+/// recovered host rejects such a query with `StillHasQuorum`, which makes this host fence writes before it acknowledges
+/// any. The next poll reports the real quorum state. Returns `Some` only if this host was assigned a new replica.
 async fn poll_new_connections(
     system: &ActorSystem,
     records: &ClusterRecords,

@@ -1,9 +1,10 @@
 //! Tracks a split brain: two clusters with the same keys, each with a quorum, whose control hosts can reach each other.
 //!
-//! It arises when a host is recovered and the hosts that were presumed dead come back together, or when two hosts are
-//! restored in the same second. Both sides may hold acknowledged writes, so neither store is replaced automatically.
-//! One side rejects writes until an administrator chooses which to keep: the side with the older restore epoch or, for
-//! equal epochs, the greater cluster ID.
+//! It arises when `kactor recover` starts a new cluster on one host and the hosts that were presumed dead come back
+//! together, or when two hosts are restored in the same second. Both sides may hold acknowledged writes, so neither
+//! store is replaced automatically. One side rejects writes until an administrator chooses which to keep: the side with
+//! the older restore epoch (a number that increases with each restore or recovery) or, for equal epochs, the greater
+//! cluster ID.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -34,6 +34,7 @@ impl UnreadableError {
 /// Describes the version that wrote `body`, if the body records it.
 fn required_version(body: &[u8]) -> String {
     let value: Value = serde_json::from_slice(body).unwrap_or_default();
+    // Depending on the kind of data, the writer's version is in one of these two fields.
     match ["kactor", "version"].iter().find_map(|it| value[*it].as_str()) {
         Some(version) => format!("kactor {version} or later"),
         None => "a newer kactor".to_owned(),

@@ -1,4 +1,6 @@
 //! Starts the components that act on the cluster: the cache, controllers, scheduler and node sessions.
+//!
+//! A node session is the control plane's end of its connection to a node agent.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
 //! `pods/NAME/binding`: assigns the pod to a node.
 //!
-//! The same transaction bumps the revision of the node's allocation key, so that a concurrent binding that was based on
-//! the node's old set of pods conflicts. The binding's annotations and labels, and the node's zone and region labels,
-//! are copied to the pod. Reference: Kubernetes pkg/registry/core/pod/storage (`BindingREST`).
+//! The same transaction bumps the revision of the node's allocation key (an internal store key, one per node), so that
+//! a concurrent binding that was based on the node's old set of pods conflicts. The binding's annotations and labels,
+//! and the node's zone and region labels, are copied to the pod. Reference: Kubernetes pkg/registry/core/pod/storage
+//! (`BindingREST`).
 
 use kactor_objects::registry::Kind;
 use kactor_objects::status::{GroupResource, Status};

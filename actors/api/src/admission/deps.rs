@@ -24,6 +24,7 @@ pub(crate) struct AdmissionDeps {
     pub tokens: Arc<ServiceAccountTokens>,
     pub client: EgressContext,
     pub allocator: ServiceAllocator,
-    /// The store is a copy (`Api::sandbox`), so nothing outside this process may be changed.
+    /// Whether the store is a private copy for a what-if query (`Api::sandbox`). If so, nothing outside this process
+    /// may be changed.
     pub is_sandbox: bool,
 }

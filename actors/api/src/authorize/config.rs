@@ -103,7 +103,7 @@ fn parse_authorizer(
 fn parse_webhook(
     name: String,
     node: &ConfigNode<'_>,
-    endpoint: KubeconfigLoader<'_>,
+    load_kubeconfig: KubeconfigLoader<'_>,
     errors: &mut ConfigErrors,
 ) -> Option<WebhookAuthorizer> {
     node.check_fields(&WEBHOOK_FIELDS, errors);
@@ -126,7 +126,7 @@ fn parse_webhook(
     let policy = one_of(node, "failurePolicy", &["NoOpinion", "Deny"], errors);
     let conditions = parse_conditions(node, errors);
     let endpoint =
-        Arc::new(parse_connection_info(&node.child("connectionInfo"), endpoint, errors)?);
+        Arc::new(parse_connection_info(&node.child("connectionInfo"), load_kubeconfig, errors)?);
     Some(WebhookAuthorizer {
         name,
         version: ReviewVersion::parse(version?)?,

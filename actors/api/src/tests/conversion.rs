@@ -126,6 +126,7 @@ async fn reads_and_writes_each_version_with_its_fields() {
     fixture.send(delete).await.unwrap();
 }
 
+/// A sandbox is an API over a private copy of the store, for what-if queries.
 #[tokio::test]
 async fn sandbox_calls_only_the_webhook_of_the_cluster() {
     let (fixture, calls) = fixture_with_conversion_webhook(|_| {}).await;

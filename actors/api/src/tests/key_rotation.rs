@@ -83,7 +83,7 @@ async fn wrong_wrapping_key_does_not_fall_back_to_initial_keys() {
 }
 
 #[tokio::test]
-async fn reads_first_format() {
+async fn reads_keyring_record_in_format_1() {
     let fixture = ApiFixture::new().await.with_options(options(1));
     let key = Key::new("kactor.internal", "cluster", "", "keyring").unwrap();
     let body = include_bytes!("keyring.1.bin").as_slice().into();

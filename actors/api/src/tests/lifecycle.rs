@@ -137,6 +137,7 @@ async fn unscheduled_pod_is_deleted_immediately() {
     assert_eq!(fixture.get("pods/a").await.unwrap_err().code, 404);
 }
 
+/// A node's allocation key is an internal store key whose revision is bumped when the node's set of pods changes.
 #[tokio::test]
 async fn binds_pod_once_and_touches_allocation_key() {
     let fixture = ApiFixture::new().await;

@@ -1,4 +1,4 @@
-//! Tests that a sandbox leaves no trace in the API that it copies.
+//! Tests that a sandbox (an API over a private copy of the store, for what-if queries) does not affect the real API.
 
 use kactor_protocol::store::Key;
 use serde_json::json;

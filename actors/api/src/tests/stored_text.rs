@@ -1,4 +1,4 @@
-//! Compares the reads that work on stored text with the same reads on parsed objects.
+//! Tests that reads served directly from the stored JSON bytes give the same results as reads of parsed objects.
 
 use bytes::{Bytes, BytesMut};
 use kactor_objects::registry::{Kind, registry};

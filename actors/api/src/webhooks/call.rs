@@ -89,7 +89,7 @@ impl<'a> AdmissionAttributes<'a> {
         )
     }
 
-    /// Whether webhooks must have no side effects.
+    /// Whether webhooks must have no side effects: in a dry run, or in a what-if query (`Api::sandbox`).
     pub(super) fn is_dry_run(&self) -> bool {
         self.options.dry_run == DryRun::All || self.deps.is_sandbox
     }

@@ -8,7 +8,7 @@ use crate::admission_output::AdmissionOutput;
 /// Maximum number of UIDs listed in a warning.
 const UIDS_MAX: usize = 32;
 
-/// The point at which duplicates are removed.
+/// When duplicates are removed: after the request is decoded, or after mutating admission.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum DedupStage {
     Decoded,

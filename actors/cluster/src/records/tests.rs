@@ -1,4 +1,4 @@
-//! Tests for the records on a model store, including concurrent writers.
+//! Tests for the records on an in-memory store, including concurrent writers.
 
 use kactor_runtime::env::Env;
 

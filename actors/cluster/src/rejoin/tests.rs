@@ -1,4 +1,7 @@
 //! Tests for the validation of rejoin requests and responses.
+//!
+//! The restore epoch is a number that increases when the cluster is restored from a backup or recovered from a lost
+//! quorum.
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::cluster::{HostKind, KnownPeer};

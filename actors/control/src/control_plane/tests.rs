@@ -76,7 +76,7 @@ fn extender(url: &str, is_ignorable: bool) -> Arc<Extender> {
         bind: String::new(),
         weight: 0,
         timeout: TIMEOUT,
-        knows_nodes: false,
+        knows_nodes: false, // `nodeCacheCapable`
         is_ignorable,
         resources: Vec::new(),
         ca_bundle: Vec::new(),

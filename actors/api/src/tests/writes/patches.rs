@@ -104,7 +104,7 @@ async fn patch_results_and_messages_match_kubernetes() {
     let fixture = ApiFixture::new().await;
     fixture.create("deployments", deployment("web")).await.unwrap();
     let other_kind = with_type_meta(json!({"spec": {"replicas": 3}}), "apps/v2", "Other");
-    let first_finalizer = json!([{"op": "test", "path": "/metadata/finalizers", "more": 1}]);
+    let with_unknown_key = json!([{"op": "test", "path": "/metadata/finalizers", "more": 1}]);
     for (patch_type, path, patch, code, expected) in [
         (Strategic, "deployments/web", other_kind.clone(), 200, ""),
         (Strategic, "deployments/web/scale", other_kind.clone(), 200, ""),
@@ -118,7 +118,7 @@ async fn patch_results_and_messages_match_kubernetes() {
             422,
             "cannot restore map from string",
         ),
-        (Json, "deployments/web", first_finalizer, 200, r#"json patch unknown field "[0].more""#),
+        (Json, "deployments/web", with_unknown_key, 200, r#"json patch unknown field "[0].more""#),
     ] {
         let (actual_code, message) =
             match send(&fixture, Operation::Patch(patch_type), path, patch.clone()).await {
