@@ -87,7 +87,7 @@ impl SimClusterSpec {
     }
 }
 
-/// The oracles, hooks and mock services attached to a cluster.
+/// The oracles (invariant checkers), hooks and mock services attached to a cluster.
 #[derive(Clone)]
 pub struct SimInstruments {
     pub oracles: OracleRunner,

@@ -1,9 +1,10 @@
 //! A simulated container runtime. Its pods pull images, start, fail, stop slowly and exit according to a list of rules
 //! and the RNG.
 //!
-//! It builds on the hollow runtime driver, which tracks container states, and adds timing. A `SimContainerRuntime`
-//! belongs to the host: it keeps running while kactor is down, as real containers do under their shims, and
-//! `lose_power` simulates a host crash. All time is virtual, and all randomness comes from the simulation's seed.
+//! It builds on `HollowDriver`, the fake runtime of hollow (kubemark-style) nodes, which tracks container states. This
+//! module adds timing. A `SimContainerRuntime` belongs to the host: it keeps running while kactor is down, as real
+//! containers do under their shims, and `lose_power` simulates a host crash. All time is virtual, and all randomness
+//! comes from the simulation's seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! The events that oracles observe, each with its virtual time and host.
+//! The events that oracles (invariant checkers) observe, each with its virtual time and host.
 //!
 //! Events describe what happened at component boundaries (entries applied, responses returned, watch items delivered,
 //! containers started), never an actor's internal state. They are emitted by the simulated cluster and its wrappers;
@@ -104,7 +104,8 @@ pub enum SimEvent {
     /// the former cluster are observed again once they join the new one.
     Restored(Arc<ClusterState>),
     HostStarted,
-    /// The host lost power, which stopped everything on it, including containers.
+    /// The host lost power, which stopped everything on it, including containers. A control host also emits this when
+    /// only its process dies.
     HostCrashed,
     FaultStarted(Arc<str>),
     FaultEnded(Arc<str>),

@@ -9,7 +9,7 @@ use kactor_protocol::store::Key;
 use kactor_state::StoredObject;
 use serde_json::Value;
 
-/// The objects of a final state, parsed once for all checks.
+/// The objects in the store at the end of a simulation, parsed once for all checks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ObjectIndex {
     pub(crate) objects: Vec<(Key, Value)>,

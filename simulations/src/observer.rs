@@ -1,4 +1,5 @@
-//! Emits the events of a control host: an observer of its state machine, and a store wrapper that records client calls.
+//! Reports the events of a control host to the oracles (invariant checkers). It has two parts: an observer of its state
+//! machine, and a store wrapper that records client calls.
 
 use std::fmt;
 use std::sync::Arc;

@@ -29,6 +29,7 @@ const RETRY_MAX: Duration = Duration::from_secs(120);
 /// `pluginregistration.PluginInfo`
 #[derive(Clone, PartialEq, Message)]
 pub struct PluginInfo {
+    /// The `type` field, such as `CSIPlugin`.
     #[prost(string, tag = "1")]
     pub kind: String,
     #[prost(string, tag = "2")]

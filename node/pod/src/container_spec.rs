@@ -190,6 +190,7 @@ pub fn container_spec(
     spec.terminal = if container.tty { Terminal::Tty } else { Terminal::None };
     spec.annotations
         .insert(FAILURES_ANNOTATION.to_owned(), inputs.consecutive_failures.to_string());
+    // `COMPLETES_ANNOTATION` tells the fake runtime of a hollow node that the container exits immediately.
     let is_init = pod.spec.init_containers.iter().any(|it| it.name == container.name);
     let is_annotated =
         pod.metadata.annotations.get(COMPLETES_ANNOTATION).is_some_and(|it| it == "true");

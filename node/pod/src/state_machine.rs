@@ -84,6 +84,7 @@ pub fn lifecycle_stage(pod: &Pod, observed: &ObservedPod) -> LifecycleStage {
     }
 }
 
+/// Whether a `RestartAllContainers` rule was triggered after the container's latest attempt started.
 fn is_outdated(observed: &ObservedPod, name: &str) -> bool {
     observed.containers.get(name).is_some_and(|it| it.is_outdated)
 }

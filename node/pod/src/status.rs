@@ -120,8 +120,8 @@ pub fn is_for_generation(status: &Value, pod: &Pod) -> bool {
     status["observedGeneration"].as_u64().unwrap_or(0) == pod.metadata.generation
 }
 
-/// Copies the `reason` and `message` that the API server holds into `published`. Values that other clients wrote then
-/// differ from the next computed status, so they are overwritten.
+/// Copies the `reason` and `message` that the API server holds into `published`, the status that the node last wrote.
+/// Values that other clients wrote then differ from the next computed status, so they are overwritten.
 pub fn adopt_reason_and_message(published: &mut Value, from_api: &Value) {
     for key in ["reason", "message"] {
         if let Some(value) = from_api.get(key) {
@@ -240,28 +240,27 @@ struct ContainerStatusBuilder<'a> {
 }
 
 impl ContainerStatusBuilder<'_> {
-    fn container_status(&self, container_status: &Container) -> Value {
+    fn container_status(&self, container: &Container) -> Value {
         let default_state = ObservedContainer::default();
-        let it = self.observed.containers.get(&container_status.name).unwrap_or(&default_state);
-        let (state, last_state) = self.states(container_status, it);
+        let it = self.observed.containers.get(&container.name).unwrap_or(&default_state);
+        let (state, last_state) = self.states(container, it);
         let is_ephemeral =
-            self.pod.spec.ephemeral_containers.iter().any(|it| it.name == container_status.name);
+            self.pod.spec.ephemeral_containers.iter().any(|it| it.name == container.name);
         let mut status = json!({
-            "name": container_status.name,
-            "image": container_status.image,
+            "name": container.name,
+            "image": container.image,
             "imageID": it.image_id,
             "restartCount": it.restarts,
-            "ready": !is_ephemeral && is_ready(self.pod, container_status, it),
+            "ready": !is_ephemeral && is_ready(self.pod, container, it),
             "state": state,
             "lastState": last_state,
-            "resources": resources::applied_resources(container_status, it, self.previous),
+            "resources": resources::applied_resources(container, it, self.previous),
         });
-        if !container_status.resources.requests.is_empty() {
-            status["allocatedResources"] = json!(container_status.resources.requests);
+        if !container.resources.requests.is_empty() {
+            status["allocatedResources"] = json!(container.resources.requests);
         }
-        if !container_status.volume_mounts.is_empty() {
-            status["volumeMounts"] =
-                mounts::mount_statuses(&container_status.volume_mounts, it).into();
+        if !container.volume_mounts.is_empty() {
+            status["volumeMounts"] = mounts::mount_statuses(&container.volume_mounts, it).into();
         }
         if let Some(user) = &it.user {
             status["user"]["linux"] = json!({ "uid": user.uid, "gid": user.gid });
@@ -359,19 +358,19 @@ impl ContainerStatusBuilder<'_> {
         }
     }
 
-    fn terminated_state(&self, terminated_state: &ContainerTermination) -> Value {
+    fn terminated_state(&self, termination: &ContainerTermination) -> Value {
         let mut state = json!({
-            "exitCode": terminated_state.exit_code,
-            "reason": terminated_state.reason,
-            "startedAt": terminated_state.started.to_string(),
-            "finishedAt": terminated_state.finished.to_string(),
-            "containerID": format!("{}://{}", self.host.runtime_name, terminated_state.id),
+            "exitCode": termination.exit_code,
+            "reason": termination.reason,
+            "startedAt": termination.started.to_string(),
+            "finishedAt": termination.finished.to_string(),
+            "containerID": format!("{}://{}", self.host.runtime_name, termination.id),
         });
-        if let Some(signal) = terminated_state.signal {
+        if let Some(signal) = termination.signal {
             state["signal"] = json!(signal);
         }
         let message_bytes_max = MESSAGES_BYTES_MAX / self.pod.spec.all_containers().count().max(1);
-        let message = truncate(&terminated_state.message, message_bytes_max);
+        let message = truncate(&termination.message, message_bytes_max);
         if !message.is_empty() {
             state["message"] = json!(message);
         }

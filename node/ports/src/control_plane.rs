@@ -1,4 +1,6 @@
 //! The node's clients for the control plane.
+//!
+//! A node's session is its long-lived connection to one control host. It carries API requests, watches and heartbeats.
 
 use async_trait::async_trait;
 use kactor_protocol::HostId;

@@ -1,4 +1,5 @@
-//! The interfaces between the node agent and the rest of a node: the control plane, the pod network, the kubelet API.
+//! The interfaces ("ports", as in ports and adapters) between the node agent and the rest of a node: the control plane,
+//! the pod network, the kubelet API.
 //!
 //! They are traits, so that hollow nodes, the simulator and tests can substitute them, and they are in their own crate,
 //! so that `kactor-network` and `kactor-kubelet` do not depend on the agent.

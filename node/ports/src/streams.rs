@@ -27,7 +27,8 @@ pub trait PodDialer: Send + Sync {
     }
 }
 
-/// Connects the control plane to this node's kubelet API through the session instead of the network.
+/// Connects the control plane to this node's kubelet API over the node's existing connection to it, instead of dialing
+/// the kubelet port.
 pub trait KubeletConnector: Send + Sync {
     /// Opens one HTTP/1.1 connection, which is authenticated as the control plane.
     fn connect(&self) -> Box<dyn Duplex>;
@@ -50,6 +51,6 @@ pub trait LogStream: Send {
 /// Opens streams into the pods of this node.
 #[async_trait]
 pub trait PodStreams: Send + Sync {
-    /// Opens the stream that `request` describes. `Kubelet` is not a pod stream and is rejected.
+    /// Opens the stream that `request` describes. A request for the kubelet API is rejected.
     async fn open(&self, request: &OpenStream) -> Result<StreamSource, OpenStreamError>;
 }

@@ -189,6 +189,7 @@ impl PodVolumes {
     /// containers tighten later are kept.
     fn apply_fs_group_once(&self, volume: &Volume, path: &Path) -> io::Result<()> {
         let Some(fs_group) = self.fs_group else { return Ok(()) };
+        // This empty directory records that the fsGroup has been applied.
         let marker = self.dir.join("volumes").join("kactor.io~folder").join(&volume.name);
         if marker.exists() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! iSCSI volume sources, from a PersistentVolume or inline in a pod, and the source that they become after login.
+//! iSCSI volume sources, from a PersistentVolume or inline in a pod, and their conversion to a block device or a file
+//! system mount after the iSCSI login.
 //!
 //! Field reference: Kubernetes API reference, core/v1 ISCSIVolumeSource and ISCSIPersistentVolumeSource.
 
@@ -11,7 +12,8 @@ use crate::csi::SecretReference;
 use crate::file_system::{self, FileSystemMount, MountOrigin};
 use crate::volume_spec::{HostPathKind, VolumeSource};
 
-/// The attacher name of the VolumeAttachments that assign iSCSI volumes to nodes (`kactor-view`, `persistent_volumes`).
+/// The attacher name of the VolumeAttachments that assign iSCSI volumes to nodes. It must equal `ISCSI_ATTACHER` in
+/// `kactor-view`.
 pub const ATTACHER: &str = "iscsi.kactor.dev";
 const DEFAULT_PORT: u16 = 3260;
 

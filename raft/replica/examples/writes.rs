@@ -56,6 +56,7 @@ fn main() {
         let replica = Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await;
         let replica = replica.expect("the replica starts");
         let mut leadership = replica.store().leadership();
+        // Wait until the replica is the leader.
         while leadership.current().local_epoch.is_none() {
             leadership.changed().await;
         }

@@ -1,9 +1,9 @@
-//! Bounds the history during a burst of updates.
+//! Bounds the MVCC history (old object versions) during a burst of updates.
 //!
 //! The maintenance loop compacts every five seconds, but in that time a burst can write many times the history's size
-//! limit. A checkpoint is taken after every `CHECKPOINT_BYTES` of writes, so the leader also checks the history's size
-//! after each checkpoint. It compacts only at twice the limit. The newer half of the history is kept, which gives slow
-//! watchers and paginated lists time to finish.
+//! limit. A checkpoint (openraft's snapshot) is taken after every `CHECKPOINT_BYTES` of writes, so the leader also
+//! checks the history's size after each checkpoint. It compacts only at twice the limit. The newer half of the history
+//! is kept, which gives slow watchers and paginated lists time to finish.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,7 @@ pub(crate) async fn compact_during_bursts(
 ) {
     let mut checkpoints = log.raft.watch_snapshot_progress();
     while checkpoints.changed().await.is_ok() {
+        // Only the leader compacts.
         if store.leadership().current().local_epoch.is_none() {
             continue;
         }

@@ -1,4 +1,6 @@
 //! Computes state checksums at an exact log index: after that entry is applied and before the next one.
+//!
+//! A range is the key prefix of one resource, such as `/apps/deployments/`.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -1,8 +1,9 @@
 //! The replica consistency check: the leader collects every replica's state checksums at one log index.
 //!
 //! The leader picks a future index, so that each replica can compute its checksums right after applying it, and writes
-//! blank entries so that an idle cluster reaches it. If a range's checksum differs, its objects are compared to
-//! identify the first mismatch. This detects bugs and memory corruption. Mismatches are never repaired automatically.
+//! blank entries so that an idle cluster reaches it. There is one checksum per key range, which holds one resource. If
+//! a range's checksum differs, its objects are compared to identify the first mismatch. This detects bugs and memory
+//! corruption. Mismatches are never repaired automatically.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Detects an unexpected exit of openraft's core, from a panic or a fatal error. The process would keep running without
-//! a log, so this is treated like a failed sync: the status reports the cause and the process exits, to be restarted by
+//! Raft, so this is treated like a failed sync: the status reports the cause and the process exits, to be restarted by
 //! its supervisor.
 //!
 //! An entry that cannot be applied also stops Raft, but is handled differently: a restart would stop at the same entry,

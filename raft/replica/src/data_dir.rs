@@ -22,8 +22,8 @@ const RECORD_BYTES_MAX: usize = 4096;
 /// The cluster and replica that own the directory. A stored format (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaIdentity {
-    /// The cluster ID. It changes with every restore, so directories from another restore epoch belong to another
-    /// cluster.
+    /// The cluster ID. It changes with every snapshot restore, so a directory from before the restore belongs to
+    /// another cluster.
     pub cluster: String,
     pub replica: u64,
 }

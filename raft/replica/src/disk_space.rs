@@ -1,7 +1,8 @@
 //! A cached check of the free space in the data directory.
 //!
-//! Writes are rejected while less than the reserve is free, so that work in progress can finish: a checkpoint, or the
-//! journal's next segment. The condition is not latched, so writes resume automatically once there is space.
+//! Writes are rejected while less than a reserve of `reserve_bytes` is free, so that work in progress can finish: a
+//! state machine checkpoint, or the next WAL segment. The condition is not latched, so writes resume automatically once
+//! there is space.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Records the last installed snapshot, so that startup can accept a journal that ends before the state machine's last
-//! applied entry.
+//! Records the last installed snapshot, so that startup can accept a journal (WAL) that ends before the state machine's
+//! last applied entry.
 //!
 //! A lagging replica first installs the leader's snapshot and then records the purge in its journal, and it may crash
 //! in between. So the snapshot's last log ID is persisted before the snapshot replaces the old state. At the next start

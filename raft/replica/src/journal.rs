@@ -203,9 +203,9 @@ impl Journal {
 
     /// Builds a segment's head batch, which repeats state from earlier segments that may be purged.
     fn head_batch(&self) -> PendingBatch {
-        let head_batch = JournalRecord::Head { vote: self.vote, purged: self.purged };
+        let record = JournalRecord::Head { vote: self.vote, purged: self.purged };
         let mut batch = PendingBatch::default();
-        batch.push(&codec::encode(&head_batch).expect("a head record is small enough to encode"));
+        batch.push(&codec::encode(&record).expect("a head record is small enough to encode"));
         batch
     }
 

@@ -1,4 +1,5 @@
-//! The journal's single writer, with group commit: requests that arrive during a sync share the next one.
+//! The single writer of the journal (the Raft WAL), with group commit: requests that arrive during a sync share the
+//! next one.
 //!
 //! It runs on `Executor::Journal`, because syncs block. Votes and entries wait in one bounded FIFO queue. After a
 //! failure every request fails, and the process must exit (`disk_failure.rs`).

@@ -1,9 +1,10 @@
 //! The leader lease: a leader may act only while a quorum has responded recently.
 //!
 //! A partitioned leader does not learn that another was elected. Its proposals cannot commit, but its leader-only
-//! actors would keep planning from stale state and waiting on writes. So its leader epoch is deactivated once no quorum
-//! has acknowledged anything for the lease duration, and reactivated when a quorum responds again in the same term.
-//! This module is pure; `raft_log.rs` polls it. A single voter is its own quorum and needs no clock.
+//! actors would keep planning from stale state and waiting on writes. So its leader epoch (the fencing token that those
+//! actors attach to their writes) is deactivated once no quorum has acknowledged anything for the lease duration, and
+//! reactivated when a quorum responds again in the same term. This module is pure; `raft_log.rs` polls it. A single
+//! voter is its own quorum and needs no clock.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! openraft's log storage, backed by the journal. Entries are cached in memory for readers and are on disk before they
-//! are acknowledged.
+//! openraft's log storage, backed by the journal (WAL). Entries are cached in memory for readers and are on disk before
+//! they are acknowledged.
 //!
 //! The cache holds the same entries as the journal and shares object bodies with the state. Both are bounded because
 //! entries are purged once a checkpoint covers them.

@@ -152,7 +152,7 @@ impl RaftTransport for MessageTransport {
     ) -> io::Result<RejectedReply> {
         let message = AgreeOnRejected { header: convert::raft_header(peer), entries };
         match self.raft_actor(peer)?.ask(message, self.system.deadline(timeout)).await {
-            // Older kactor versions do not support rejecting log entries.
+            // Older kactor versions cannot skip log entries that an administrator has rejected.
             Err(Rejection::Unsupported { .. }) => Ok(RejectedReply::Agreed { entries: Vec::new() }),
             result => into_io_result(peer, result),
         }

@@ -136,7 +136,8 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    /// Returns once the peer has confirmed this replica's current process start (see `rollback_detector.rs`).
+    /// Returns once the peer has checked that this replica did not start from a rolled-back disk (see
+    /// `rollback_detector.rs`).
     async fn ensure_confirmed(&self) -> Result<(), RPCError<TypeConfig>> {
         self.confirm().await.map_err(rpc_error)
     }

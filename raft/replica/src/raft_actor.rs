@@ -2,6 +2,10 @@
 //!
 //! It makes no decisions: it validates the addressing, converts messages to openraft's types, and handles requests
 //! concurrently, so that heartbeats never wait behind entries or a snapshot. It runs on the Raft executor.
+//!
+//! Three messages are not part of standard Raft. `ConfirmBoot` detects a disk rollback at process start,
+//! `AgreeOnRejected` exchanges the log entries that an administrator has marked to be skipped, and `CompareState`
+//! requests state checksums.
 
 use std::sync::Arc;
 
@@ -92,8 +96,9 @@ impl RaftActor {
         }));
     }
 
-    /// Like `spawn_request`, but first waits until the sender has confirmed this replica's current process start (see
-    /// `rollback_detector.rs`). Until then the sender must not count any response from this replica.
+    /// Like `spawn_request`, but first waits until the sender has checked that this replica did not start from a
+    /// rolled-back disk (see `rollback_detector.rs`). Until then the sender must not count any response from this
+    /// replica.
     fn spawn_request_when_confirmed<M, T, F>(
         &mut self,
         ctx: &mut Context<Self>,

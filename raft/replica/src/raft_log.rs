@@ -1,7 +1,8 @@
 //! The `Log` implementation of one replica: handles the store's submissions and reports the replica's status.
 //!
-//! The leader appends; followers forward to it (`forward.rs`). A leader's first command is `BeginLeaderEpoch`.
-//! Leadership is published once that is applied locally, and for as long as a quorum responds.
+//! The leader appends; followers forward to it (`forward.rs`). A leader's first command is `BeginLeaderEpoch`, which
+//! increments the fencing token that leader-only actors attach to their writes. Leadership is published once that is
+//! applied locally, and for as long as a quorum responds.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -78,6 +79,7 @@ pub(crate) struct RaftLog {
     pub shared_state: Arc<SharedState>,
     pub state_machine: StateMachine,
     pub transport: Arc<dyn RaftTransport>,
+    /// The highest supported feature level (the cluster-wide version that gates new behavior).
     pub feature_level_max: u32,
     pub last_index_samples: LastIndexSamples,
     /// Set while proposals are rejected because another Raft cluster with the same cluster identity (private keys) is
@@ -96,8 +98,8 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
     let mut is_retired = false;
     loop {
         let (mut lease, mut leader) = lease_status(&metrics.borrow_watched());
-        // A replica whose disk was rolled back to when it was the only voter would elect itself, so a retired replica
-        // never acts as the leader.
+        // A replica is retired once a rollback of its disk is detected, and must not act as the leader. It could still
+        // elect itself, if the old data lists it as the only voter.
         lease.is_leader &= !is_retired;
         let mut was_rejected = false;
         if lease.is_leader && started_epoch.is_none_or(|(term, _)| term != lease.term) {

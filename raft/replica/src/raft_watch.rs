@@ -5,7 +5,7 @@ use kactor_runtime::watch;
 use openraft::rt::watch as raft;
 use openraft::{OptionalSend, OptionalSync};
 
-/// The watch channel type of `SeededTokio`.
+/// The watch channel type of `SeededTokio`, the async runtime that kactor gives to openraft.
 pub struct OrderedWatch;
 
 pub struct Sender<T>(watch::Sender<T>);

@@ -1,4 +1,4 @@
-//! Journal records: stable mirrors of openraft's types, with golden files in `tests/golden`.
+//! Journal (WAL) records: stable mirrors of openraft's types, with golden files in `tests/golden`.
 //!
 //! openraft's own types are never serialized, because their layout may change between versions. There is one leader per
 //! term, so a log ID is a term and an index.

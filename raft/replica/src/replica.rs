@@ -69,7 +69,8 @@ pub struct ReplicaConfig {
     pub bootstrap: BootstrapMode,
     /// Observes everything applied on this replica. `None` in production.
     pub observer: Option<Arc<dyn ApplyObserver>>,
-    /// The highest supported feature level. Tests lower it to simulate an older binary.
+    /// The highest supported feature level (the cluster-wide version that gates new behavior). Tests lower it to
+    /// simulate an older binary.
     pub feature_level_max: u32,
 }
 
@@ -265,13 +266,14 @@ impl Replica {
         self.log.id
     }
 
-    /// Returns the reason if this replica was retired after a disk rollback. Its host then needs a new replica.
+    /// Returns the reason if this replica was retired (permanently excluded from Raft) after a disk rollback. Its host
+    /// then needs a new replica.
     pub fn retirement_reason(&self) -> Option<String> {
         self.log.rollback_detector.retirement_reason()
     }
 
-    /// Resolves when this replica has failed to apply an entry and a peer reports that the entry was rejected. The
-    /// replica can then be restarted and will skip the entry.
+    /// Resolves when this replica has failed to apply an entry and a peer reports that an administrator has rejected
+    /// the entry. The replica can then be restarted and will skip the entry.
     pub async fn wait_failed_entry_rejected(&self) {
         self.log.state_machine.failed_entry_rejected.notified().await;
     }
@@ -392,6 +394,7 @@ impl Drop for Replica {
     }
 }
 
+/// Asks the other voters to check that this replica did not start from a rolled-back disk.
 async fn confirm_with_voters(log: Arc<RaftLog>) {
     let members = log.state();
     let voters: Vec<_> = log.peers().filter(|it| members.is_voter(ReplicaId(it.id))).collect();

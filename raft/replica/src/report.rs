@@ -2,6 +2,9 @@
 //!
 //! It contains only numbers and resource names, never keys or bodies. All values are maintained incrementally, so its
 //! cost does not depend on the store's size.
+//!
+//! Several JSON keys, such as `reign` and `trouble`, differ from their field names because the released `-o json`
+//! output must not change.
 
 use kactor_state::ClusterState;
 use kactor_store::{LogStatus, SnapshotTransfer, Store, TransferDirection, WriteState};
@@ -16,7 +19,7 @@ pub struct StoreReport {
     #[serde(rename = "leads")]
     pub is_leader: bool,
     pub term: u64,
-    /// The JSON key `reign` is fixed by the released `-o json` output.
+    /// The fencing token that each new leader increments.
     #[serde(rename = "reign")]
     pub leader_epoch: u64,
     /// The restore epoch, which increases with every restore or recovery.
@@ -31,7 +34,7 @@ pub struct StoreReport {
     pub state: StateReport,
     pub watchers: usize,
     pub proposals_waiting: usize,
-    /// A description of whether writes are accepted.
+    /// Whether writes are accepted (`open`), only forwarded to the leader, refused or stopped.
     #[serde(rename = "writes")]
     pub write_status: String,
     pub transfers: Vec<TransferReport>,

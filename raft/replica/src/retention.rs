@@ -1,5 +1,5 @@
-//! Log retention: keeps enough entries before a checkpoint for slightly lagging followers, plus all entries after a
-//! snapshot that is being sent.
+//! Log retention: keeps enough entries before a checkpoint (the state machine's copy on disk) for slightly lagging
+//! followers, plus all entries after a snapshot that is being sent.
 //!
 //! openraft's purge policy ignores snapshot transfers, so it is disabled (`raft_config`). The journal is purged here,
 //! and by `purge_when_large` when entries are large.
@@ -31,6 +31,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
             log.state_machine.checkpoint_due.notify_one();
         }
         had_hold = has_hold;
+        // The state machine database has grown too large, and the next checkpoint rewrites it.
         if log.state_machine.needs_rewrite() {
             // Writes may be blocked, so nothing else would trigger the checkpoint.
             log.state_machine.checkpoint_due.notify_one();

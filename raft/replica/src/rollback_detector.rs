@@ -253,7 +253,8 @@ impl RollbackDetector {
     }
 }
 
-/// Synchronizes the set of rejected entries with a peer. Returns the reason if they conflict.
+/// Synchronizes with a peer the log entries that an administrator has rejected (`rejected_entries.rs`). Returns the
+/// reason if one side has already applied such an entry.
 async fn sync_rejected_entries(
     transport: &dyn RaftTransport,
     peer: &RaftPeer,

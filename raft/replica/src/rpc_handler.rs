@@ -111,8 +111,8 @@ impl RpcHandler {
         }
     }
 
-    /// Returns once the sender has confirmed this replica's current process start (see `rollback_detector.rs`), after
-    /// which the sender may count this replica's responses.
+    /// Returns once the sender has checked that this replica did not start from a rolled-back disk (see
+    /// `rollback_detector.rs`), after which the sender may count this replica's responses.
     pub async fn ensure_confirmed(&self, sender: ReplicaId, from: &MessageOrigin) -> RpcResult<()> {
         let MessageOrigin::Peer { host, .. } = from else { return Ok(()) };
         let log = &self.log;
@@ -154,7 +154,8 @@ impl RpcHandler {
         Ok(reply)
     }
 
-    /// Merges a peer's set of rejected entries into ours.
+    /// Merges a peer's set of rejected entries into ours. These are log entries that an administrator has marked to be
+    /// skipped, because applying them panics.
     pub async fn agree_on_rejected(&self, message: AgreeOnRejected) -> RpcResult<RejectedReply> {
         let to_record = |it: &LogId| LogIdRecord { term: it.term, index: it.index };
         let to_wire = |it: &LogIdRecord| LogId { term: it.term, index: it.index };

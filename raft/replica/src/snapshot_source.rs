@@ -2,7 +2,7 @@
 //! state in memory.
 //!
 //! A task on a blocking executor owns the file and removes it. If the disk has no space for the file, the bytes are
-//! generated on demand and only the last chunk can be resent.
+//! generated on demand and only the most recent chunk can be resent.
 
 use std::io;
 use std::iter::Peekable;

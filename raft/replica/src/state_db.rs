@@ -62,6 +62,7 @@ pub enum StateDbError {
         path.display()
     )]
     ChecksumMismatch { path: PathBuf, found: u64, expected: u64 },
+    /// A generation is one sled directory. Each full rewrite creates the next one.
     #[error("{} refers to generation {generation}, which does not exist", path.display())]
     MissingGeneration { path: PathBuf, generation: u64 },
     #[error(

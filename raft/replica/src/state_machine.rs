@@ -94,7 +94,7 @@ pub struct StateMachine {
 pub(crate) struct StateMachineStorage {
     pub state_db: Box<dyn StateDb>,
     pub loaded_meta: Option<CheckpointMeta>,
-    /// The highest supported feature level.
+    /// The highest supported feature level (the cluster-wide version that gates new behavior).
     pub feature_level_max: u32,
     pub rejected_entries: Arc<RejectedEntries>,
     pub writer: JournalWriter,
@@ -228,7 +228,7 @@ impl StateMachine {
         state_bytes < self.progress.last_rewrite_bytes.load(Ordering::Relaxed) && self.is_bloated()
     }
 
-    /// Durably adopts a peer's rejected entries.
+    /// Durably adopts a peer's rejected entries: log entries that an administrator has marked to be skipped.
     pub(crate) async fn adopt_rejected(
         &self,
         theirs: &BTreeSet<LogIdRecord>,

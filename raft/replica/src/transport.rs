@@ -39,7 +39,7 @@ pub trait RaftTransport: Send + Sync {
         timeout: Duration,
     ) -> io::Result<BootReply>;
 
-    /// Exchanges the set of rejected entries, which no replica may apply.
+    /// Exchanges the set of log entries that an administrator has rejected, which all replicas must skip.
     async fn agree_on_rejected(
         &self,
         peer: &RaftPeer,

@@ -72,6 +72,7 @@ fn metadata_record_encoding_is_stable() {
         epoch_leader: Some(ReplicaId(2)),
         restore_epoch: 1,
         feature_level: 1,
+        // (timestamp, revision) samples for compaction by age.
         time_marks: vec![(Timestamp(1_000), Revision(10))],
     };
     let meta = CheckpointMeta {

@@ -1,5 +1,5 @@
-//! Tests the journal on a disk that loses, tears and fails writes: acknowledged records always survive, and
-//! unacknowledged ones may.
+//! Tests the journal (the Raft WAL) on a disk that loses, tears and fails writes: acknowledged records always survive,
+//! and unacknowledged ones may.
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 

@@ -45,6 +45,7 @@ async fn start_and_wait_for_leader(
     config.reserve_bytes = 1 << 20;
     let replica = Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await.unwrap();
     let mut leadership = replica.store().leadership();
+    // Wait until the replica is the leader.
     while leadership.current().local_epoch.is_none() {
         leadership.changed().await.unwrap();
     }

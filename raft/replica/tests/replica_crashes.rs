@@ -44,6 +44,7 @@ async fn start(host: &SimHost, state_db: &InMemoryStateDb) -> Result<Replica, Re
     let replica =
         Replica::start(host.env().clone(), config("c1"), state_db, Arc::new(NoPeers)).await?;
     let mut leadership = replica.store().leadership();
+    // Wait until the replica is the leader.
     while leadership.current().local_epoch.is_none() {
         leadership.changed().await.expect("the replica is running");
     }

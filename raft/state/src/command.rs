@@ -14,8 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::derived::DerivedData;
 use crate::object::StoredObject;
 
-/// The highest feature level that this binary supports. Behavior depends only on the level, never on the binary, so
-/// hosts running different versions apply the same log identically:
+/// The highest feature level that this binary supports. The level is cluster-wide, like etcd's cluster version.
+/// Behavior depends only on the level, never on the binary, so hosts running different versions apply the same log
+/// identically:
 ///
 /// 1. The initial feature set.
 /// 2. A deletion is never treated as a retry: the second of two deletions of the same object is rejected

@@ -3,6 +3,8 @@
 //! Compaction is a log command so that all replicas discard the same versions and return 410 Gone for the same
 //! requests. For each key it retains the newest version at the compaction revision (unless that is a tombstone) and all
 //! later versions.
+//!
+//! Compaction by age uses `time_marks`, which are periodic (timestamp, revision) samples.
 
 use std::time::Duration;
 
@@ -119,7 +121,7 @@ impl ClusterState {
         by_age.max(by_size).filter(|compact_revision| *compact_revision > self.compacted)
     }
 
-    /// Returns the newest revision known to have been reached by `until`.
+    /// Returns the newest revision known to have been reached by `time`.
     fn revision_as_of(&self, time: Timestamp) -> Option<Revision> {
         let (last, _) = self.time_marks.back()?;
         if last.0.saturating_add(TIME_MARK_INTERVAL_MS) <= time.0 {

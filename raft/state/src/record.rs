@@ -16,13 +16,19 @@ use crate::state::{ClusterState, object_bytes};
 /// The state's metadata: applied index, revisions, epochs and feature level.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaRecord {
+    /// The index of the last applied log entry.
     pub applied: u64,
     pub revision: Revision,
     pub compacted: Revision,
+    /// The fencing token that each new leader increments.
     pub leader_epoch: LeaderEpoch,
+    /// The replica that started the current leader epoch.
     pub epoch_leader: Option<ReplicaId>,
+    /// Increases with every restore from a backup.
     pub restore_epoch: u64,
+    /// The cluster-wide version that gates new behavior, like etcd's cluster version.
     pub feature_level: u32,
+    /// Periodic (timestamp, revision) samples, for compaction by age.
     pub time_marks: Vec<(Timestamp, Revision)>,
 }
 

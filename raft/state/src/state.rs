@@ -19,7 +19,7 @@ use crate::derived::DerivedData;
 use crate::object::{KeyHistory, KeyVersion, StoredObject};
 use crate::transaction::{TransactionPlan, WriteStep, plan_transaction};
 
-/// Minimum revision jump at the start of a new restore epoch.
+/// Minimum revision jump when a backup is restored.
 pub const RESTORE_REVISION_JUMP: u64 = 1_000_000_000;
 /// Minimum interval between time marks, which map a timestamp to a revision.
 pub(crate) const TIME_MARK_INTERVAL_MS: u64 = 10_000;
@@ -49,9 +49,13 @@ pub struct ClusterState {
     pub(crate) applied_index: u64,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
+    /// The fencing token that each new leader increments.
     pub(crate) leader_epoch: LeaderEpoch,
+    /// The replica that started the current leader epoch.
     pub(crate) epoch_leader: Option<ReplicaId>,
+    /// Increases with every restore from a backup.
     pub(crate) restore_epoch: u64,
+    /// The cluster-wide version that gates new behavior, like etcd's cluster version.
     pub(crate) feature_level: u32,
     pub(crate) keys: BTreeMap<Key, KeyHistory>,
     pub(crate) changes: VecDeque<(Revision, Key)>,

@@ -2,9 +2,9 @@
 //!
 //! A retry of a committed transaction is detected as a whole: if the result of every conditional write is already in
 //! the state (for a create, an object with the same UID), the transaction was already applied and its other writes are
-//! not applied again. From feature level 2, a deletion is not evidence of a retry, because another client may have
-//! deleted the same object. Otherwise the checks run in this order: the leader epoch, the transaction's conditions on
-//! other keys (`Guard`), then each write's precondition. The first failure is returned.
+//! not applied again. From cluster feature level 2, a deletion is not evidence of a retry, because another client may
+//! have deleted the same object. Otherwise the checks run in this order: the leader epoch (a fencing token), the
+//! transaction's conditions on other keys (`Guard`), then each write's precondition. The first failure is returned.
 
 use kactor_protocol::ids::{LeaderEpoch, Revision, Uid};
 use kactor_protocol::store::WriteEffect;

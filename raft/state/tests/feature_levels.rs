@@ -2,6 +2,8 @@
 //!
 //! `tests/golden` holds one log per level with its resulting state. These files never change; a new level gets new ones
 //! (`UPDATE_GOLDEN=1` writes only missing files).
+//!
+//! The feature level is a cluster-wide version that gates new behavior, like etcd's cluster version.
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 

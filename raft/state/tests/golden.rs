@@ -62,6 +62,7 @@ fn transact() -> Command {
 fn command_encoding_is_stable() {
     let now = Timestamp(5);
     check("command.transact.bin", &transact());
+    // The files keep their original names: "reign" is the leader epoch, and "epoch" is the restore epoch.
     check("command.begin-reign.bin", &Command::BeginLeaderEpoch { now, leader: ReplicaId(2) });
     check("command.compact.bin", &Command::Compact { now, revision: Revision(70_000) });
     check("command.set-feature-level.bin", &Command::SetFeatureLevel { now, level: 1 });

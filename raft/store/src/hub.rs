@@ -194,13 +194,12 @@ impl WatchHub {
 
 /// Returns the prefixes of a key by which watchers are indexed: all keys, resource, namespace, and the key.
 fn indexed_prefixes(key: &str) -> impl Iterator<Item = &str> {
-    let segment_end = |nth: usize| {
-        key.match_indices('/').nth(nth).map_or(key.len(), |(segment_end, _)| segment_end + 1)
-    };
+    let segment_end =
+        |nth: usize| key.match_indices('/').nth(nth).map_or(key.len(), |(slash, _)| slash + 1);
     [0, segment_end(2), segment_end(3), key.len()].into_iter().map(|end| &key[..end])
 }
 
-/// Returns whether a prefix is not among the `indexed_prefixes` of any key other than itself.
+/// Returns false for the prefix of all keys, of a resource or of a namespace, and true for any other prefix.
 fn is_unaligned(prefix: &str) -> bool {
     let n_slashes = prefix.matches('/').count();
     let at_boundary = prefix.is_empty() || (prefix.ends_with('/') && matches!(n_slashes, 3 | 4));

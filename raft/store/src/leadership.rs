@@ -8,7 +8,7 @@ use kactor_runtime::watch;
 pub struct LeadershipState {
     pub leader: Option<ReplicaId>,
     /// Set while this replica is the leader: its `BeginLeaderEpoch` has been applied locally and a quorum responded
-    /// recently. Leader-only actors run while this is set, and attach the epoch to their proposals.
+    /// recently. Leader-only actors run while this is set, and attach the epoch to their proposals as a fencing token.
     pub local_epoch: Option<LeaderEpoch>,
 }
 

@@ -23,6 +23,7 @@ pub async fn run_maintenance_loop(store: Store, policy: CompactionPolicy) {
             .unwrap_or(MAINTENANCE_INTERVAL)
             .clamp(EXPIRY_DELAY_MIN, MAINTENANCE_INTERVAL);
         store.env().sleep(delay).await;
+        // `local_epoch` is set only while this replica is the leader.
         if store.leadership().current().local_epoch.is_some() {
             run_maintenance(&store, &policy).await;
         }

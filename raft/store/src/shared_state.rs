@@ -128,8 +128,8 @@ impl SharedState {
     }
 
     /// Replaces the state with a snapshot. Watches continue if the snapshot retains the changes that they have not
-    /// seen. Otherwise they are closed: with `Restored` if the restore epoch differs, or `Compacted` if those changes
-    /// are gone.
+    /// seen. Otherwise they are closed: with `Restored` if the cluster was restored from a backup, or `Compacted` if
+    /// those changes are gone.
     pub fn install(&self, new_state: ClusterState) {
         let mut wakers = Vec::new();
         let (index, revision) = {

@@ -1,4 +1,5 @@
-//! A watch: first replays the changes since its start revision page by page, then receives live changes from the hub.
+//! A watch: first replays the changes since its start revision page by page, then receives live changes from the hub,
+//! which dispatches them to all watchers.
 //!
 //! Invariant: every matching change after the start revision is delivered exactly once, in revision order, or the watch
 //! is closed with a reason. `Progress(r)` is a bookmark: all changes up to `r` have been delivered. An idle watcher is
@@ -51,6 +52,7 @@ pub struct Watch {
     backlog: VecDeque<Arc<Change>>,
     /// The last revision scanned while catching up.
     scanned_revision: Revision,
+    /// The value when the watch started. It changes if the store is restored from a backup.
     restore_epoch: u64,
     /// The last revision delivered to the watcher.
     delivered_revision: Revision,

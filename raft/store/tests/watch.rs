@@ -1,4 +1,6 @@
 //! Tests of watches and reads, with the in-memory log.
+//!
+//! Keys have the form `/GROUP/RESOURCE/NAMESPACE/NAME`. The core group is empty, hence `//pods/`.
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 

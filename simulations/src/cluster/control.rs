@@ -103,7 +103,7 @@ pub struct SimControlHost {
     location: RefCell<Rc<ReplicaLocation>>,
     /// The ID of the current cluster.
     current_cluster_id: Rc<RefCell<String>>,
-    /// The model log, if it is used instead of openraft.
+    /// The simplified model of the replicated log, if it is used instead of openraft.
     model_log: Option<ModelLog>,
     n_starts: Cell<u64>,
     process: RefCell<Option<RunningProcess>>,
@@ -269,7 +269,7 @@ impl SimControlHost {
             Some(model) => self.start_model_log(model, &system),
             None => self.start_replica(&location, &system, &failed).await?,
         };
-        // The host's own actors are store clients too, so the oracles check their results.
+        // The host's own actors are store clients too, so the oracles (invariant checkers) check their results.
         let hooked_store = self.instruments.hooks.store(self.id.as_str(), store.clone());
         let observed = self.observer.observe_store(&hooked_store, location.replica.0);
         let api = self.create_api(&self.instruments.hooks.api_store(self.id.as_str(), observed))?;

@@ -1,4 +1,5 @@
-//! Hooks between the production code and its environment, used to inject the deliberate bugs that oracles must catch.
+//! Hooks between the production code and its environment, used to inject the deliberate bugs that oracles (invariant
+//! checkers) must catch.
 //!
 //! The code under test is unaware of the hooks, because each one wraps a trait that production implements too.
 

@@ -1,5 +1,5 @@
-//! A simulated host's state machine database. It counts its updates as disk changes, so that a crash point can come
-//! before any update.
+//! A simulated host's state machine database. Each update counts as a write to the simulated disk, so that a crash can
+//! be injected just before it.
 //!
 //! The data is in an `InMemoryStateDb`, which updates atomically. Production requires the same of sled, and the
 //! crash-point tests of the real binary verify that.

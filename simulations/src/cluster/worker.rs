@@ -1,5 +1,5 @@
-//! A simulated worker: the production node agent with its session over the network, and simulated pods
-//! (`SimContainerRuntime`).
+//! A simulated worker: the production node agent connected to a control host over the simulated network, and simulated
+//! pods (`SimContainerRuntime`).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

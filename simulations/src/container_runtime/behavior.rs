@@ -1,4 +1,6 @@
 //! The behavior of simulated containers: a list of rules matched by image, pod and container.
+//!
+//! The serde names, such as `ends` for `exit` and `ill` for `unhealthy`, are the keys that scenario files use.
 
 use std::time::Duration;
 

@@ -2,6 +2,8 @@
 //!
 //! Starts and stops complete even if the caller goes away, as they do under real container shims. A pull is canceled
 //! with its caller.
+//!
+//! Container states are tracked by `hollow`, the fake runtime of hollow (kubemark-style) nodes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -138,6 +140,7 @@ impl RuntimeInner {
             return Err(DriverError::Start { what: id.to_string(), reason: message });
         }
         let now = self.env.monotonic();
+        // The annotation marks containers that exit immediately by default, such as init containers.
         let completes = spec.annotations.contains_key(COMPLETES_ANNOTATION);
         let exit_rule =
             behavior.exit.as_ref().filter(|it| it.times.is_none_or(|n| start_number <= n));

@@ -1,7 +1,8 @@
 //! The text syntax of faults: `at 2m kill c1 for 30s`, `partition c1|c2,c3 for 90s`, `image pull fails 3 times`.
 //!
 //! `cut A -> B` is a one-way partition, `break link A - B` resets a connection, `bad network` adds packet loss and
-//! reordering, and `flip N writes` corrupts one bit in each of the next N disk writes.
+//! reordering, and `flip N writes` corrupts one bit in each of the next N disk writes. `kill` is SIGKILL, `crash` is a
+//! power loss, and `fill disk of HOST but N bytes` leaves N bytes free.
 
 use std::fmt;
 use std::str::FromStr;

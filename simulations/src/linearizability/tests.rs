@@ -126,7 +126,7 @@ fn agrees_with_brute_force() {
 
 #[test]
 fn checks_long_concurrent_histories_quickly() {
-    // 8 clients. Each write overlaps its neighbors, and every tenth has an unknown outcome and is seen late.
+    // Each write overlaps its neighbors, and every tenth has an unknown outcome and is seen late.
     let mut history = Vec::new();
     for step in 0..1_000_u64 {
         let from = step * 10;

@@ -1,4 +1,5 @@
-//! The model log's membership. A change is an ordinary entry, with no joint-consensus phase.
+//! Membership changes in `ModelLog`, the simulator's simplified replacement for Raft. A change is an ordinary entry,
+//! with no joint-consensus phase.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! One replica of the model log, implementing `Log`.
+//! One replica of `ModelLog`, the simulator's simplified replacement for Raft. It implements `Log`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -62,6 +62,7 @@ fn selects_ipv4_from_dual_stack_objects() {
     let policy =
         json!({"namespace": "default", "name": "db", "uid": "u", "ingress": [], "egress": null});
     cache.apply_change("policy default/db", Some(&json!({ "Policy": policy }))).unwrap();
+    // "Subjects" are the node's pods by UID, each with the policies that select it.
     let subjects = json!({"Subjects": {"db": {"policies": ["default/db"], "ports": []}}});
     cache.apply_change("subjects", Some(&subjects)).unwrap();
     let isolated = plan_for_family(

@@ -230,6 +230,7 @@ fn block_forwarding() {
 fn block_forwarding_in(family: IpFamily) {
     use kactor_network::nft::message::{CREATE, NftBatch};
     let mut batch = NftBatch::new(family);
+    // The numbers are from linux/netfilter/nf_tables.h: messages 0 and 3 are NFT_MSG_NEWTABLE and NFT_MSG_NEWCHAIN.
     batch.message(0, CREATE, "table filter".to_owned(), |it| it.text(1, "filter"));
     batch.message(3, CREATE, "chain FORWARD".to_owned(), |it| {
         it.text(1, "filter");

@@ -31,6 +31,7 @@ pub(super) fn send_policy(
         for (field, value) in [("namespace", "default"), ("name", "b"), ("uid", "u")] {
             policy[field] = value.into();
         }
+        // "Subjects" are the node's pods by UID, each with the policies that select it.
         let subjects = json!({"uid-b": {"policies": ["default/b"], "ports": []}});
         for (name, chunk) in
             [("policy", json!({ "Policy": policy })), ("subjects", json!({ "Subjects": subjects }))]

@@ -34,6 +34,7 @@ fn first_container_spec(pod: &Pod) -> Result<ContainerSpec, ContainerSpecError> 
     container_spec(pod, &pod.spec.containers[0], inputs)
 }
 
+/// The annotation makes a container on a hollow node exit immediately.
 #[test]
 fn propagates_completes_annotation() {
     let mut pod = pod(r#""containers":[{"name":"a","image":"i"}]"#);

@@ -13,7 +13,9 @@ pub enum ActionTarget {
     Container(String),
     /// The limits of a running container.
     Limits(String),
+    /// The limits of the pod cgroup.
     SandboxLimits,
+    /// The Pod object in the API server.
     Object,
 }
 

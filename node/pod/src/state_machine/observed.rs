@@ -48,6 +48,7 @@ pub struct ActionBackoff {
     pub until: Timestamp,
 }
 
+/// Whether a pod's volumes are mounted, or a container's image is pulled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum SetupState {
     #[default]
@@ -131,6 +132,7 @@ pub struct KillRequest {
     pub grace: Option<Duration>,
 }
 
+/// The state of a container's latest attempt. As in the CRI, each restart is a new attempt.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum AttemptState {
     #[default]

@@ -16,7 +16,8 @@ use super::{
 };
 use crate::spec::{Container, Pod, RestartAction};
 
-/// Container annotation with the attempt's restart generation. Omitted in the first generation.
+/// Container annotation with the attempt's restart generation, which the key calls a round. Omitted in the first
+/// generation.
 pub const RESTART_GENERATION_ANNOTATION: &str = "kactor.io/round";
 /// The type of the pod condition that is true while all containers are restarting.
 pub const RESTARTING_CONDITION: &str = "AllContainersRestarting";

@@ -1,4 +1,6 @@
 //! Which pod conditions the kubelet owns, and how they are merged with those of other writers.
+//!
+//! `published` is what this node last wrote, and `from_api` is what the API server holds now.
 
 use serde_json::{Value, json};
 

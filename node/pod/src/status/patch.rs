@@ -1,7 +1,7 @@
 //! Builds the strategic merge patch for a pod's status.
 //!
-//! Such a patch also merges within conditions and address lists, so published values that no longer apply must be
-//! deleted explicitly, as the kubelet does.
+//! Such a patch also merges within conditions and address lists, so values that the node has written before
+//! (`published`) and that no longer apply must be deleted explicitly, as the kubelet does.
 
 use serde_json::{Value, json};
 

@@ -33,8 +33,8 @@ pub fn recover_containers(pod: &Pod, status: &Value) -> ContainerMap<ObservedCon
     pod.spec.all_containers().filter_map(recover).collect()
 }
 
-/// Whether the container's latest attempt belongs to an earlier restart generation. That is the case if all containers
-/// were restarting, or if this container was waiting for a restart that only `RestartAllContainers` can have caused.
+/// Whether the container's latest attempt predates a restart of all containers. That is the case if all containers were
+/// restarting, or if this container was waiting for a restart that only `RestartAllContainers` can have caused.
 fn is_outdated(
     pod: &Pod,
     container: &Container,

@@ -1,4 +1,5 @@
-//! The on-disk format of a batch: a header, then length-prefixed records, padded to a multiple of eight bytes.
+//! The on-disk format of a batch in the journal (the Raft WAL): a header, then length-prefixed records, padded to a
+//! multiple of eight bytes.
 //!
 //! Header, little endian: magic u32, checksum u32 (crc32c of all that follows), segment u64, offset u64, durable
 //! position u64, previous batch's checksum u32, payload length u32, format u32, zero u32.

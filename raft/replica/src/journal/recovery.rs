@@ -1,4 +1,4 @@
-//! Journal recovery after a crash.
+//! Recovery of the journal (the Raft WAL) after a crash.
 //!
 //! Invalid bytes with no durable data after them are a torn write that was never acknowledged, and are discarded.
 //! Invalid bytes before a position that a later batch recorded as durable mean that acknowledged data was lost; that is

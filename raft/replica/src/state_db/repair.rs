@@ -21,7 +21,7 @@ use super::StateDbError;
 use super::sled_store::{io_error, sync_dir};
 use super::sync_marker::{self, DatabaseLock};
 
-/// The `conf` file that sled 0.34 writes for our settings, including its checksum. All generations use it.
+/// The `conf` file that sled 0.34 writes for our settings, including its checksum. It is the same for every database.
 pub(super) const SETTINGS: &[u8] =
     b"segment_size: 262144\nuse_compression: false\nversion: 0.34\n\xffq\xf5\x11";
 

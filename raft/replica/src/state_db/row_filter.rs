@@ -1,4 +1,4 @@
-//! Determines which rows on disk belong to a checkpoint.
+//! Determines which rows (MVCC object versions) in sled belong to the last complete state machine checkpoint.
 //!
 //! sled's atomic batches are not used because they take a process-wide lock, so a crash leaves two kinds of garbage:
 //! versions from the interrupted checkpoint, which are all above the checkpoint's revision, and compacted versions that

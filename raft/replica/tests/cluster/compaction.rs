@@ -1,4 +1,4 @@
-//! Tests that the history stays bounded when updates arrive faster than the periodic maintenance runs.
+//! Tests that the MVCC history stays bounded when updates arrive faster than the periodic maintenance runs.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Tests of mixed-version clusters. A replica limited to feature level 1 acts as the older version.
+//!
+//! The feature level is a cluster-wide version that gates new behavior, like etcd's cluster version.
 
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Precondition, Propose, ProposeError, Write};

@@ -8,7 +8,7 @@ use kactor_store::WriteState;
 
 use crate::cluster::harness::{key, run};
 
-/// Builds deletions with long names, so that a few of them fill half a segment.
+/// Builds deletions with long names, so that a few of them fill half a journal (WAL) segment.
 fn deletions(nth: usize) -> Propose {
     let delete = |it| {
         let key = key(&format!("{}-{nth}-{it}", "x".repeat(200)));

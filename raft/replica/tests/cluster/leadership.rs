@@ -1,4 +1,6 @@
 //! Tests that there is one leader at a time and that it steps down when it should.
+//!
+//! A leader epoch is a fencing token that each new leader increments.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Tests that an entry which no replica can apply is skipped everywhere after being rejected on one host.
+//! Tests that an entry which no replica can apply is skipped everywhere after an administrator rejects it (`kactor
+//! recover --reject-entry`) on one host.
 
 use std::path::Path;
 

@@ -23,6 +23,7 @@ async fn copy_and_reboot(cluster: &Rc<TestCluster>, id: u64) -> DiskCopy {
     copy
 }
 
+/// Whether the replica has learned of its rollback and stopped participating in Raft.
 fn is_retired(cluster: &Rc<TestCluster>, id: u64) -> bool {
     cluster.replica(id).retirement_reason().is_some()
 }

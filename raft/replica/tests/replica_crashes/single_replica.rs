@@ -31,6 +31,7 @@ async fn start(env: &Env, state_db: &InMemoryStateDb) -> Result<Replica, Replica
     let state_db = Box::new(state_db.clone());
     let replica = Replica::start(env.clone(), config, state_db, Arc::new(NoPeers)).await?;
     let mut leadership = replica.store().leadership();
+    // Wait until the replica is the leader.
     while leadership.current().local_epoch.is_none() {
         if leadership.changed().await.is_none() {
             std::future::pending::<()>().await; // The disk failed; the test aborts this task.

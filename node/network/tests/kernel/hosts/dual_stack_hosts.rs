@@ -100,8 +100,8 @@ fn announces_load_balancer_addresses_on_failover() {
     let source = ip(&hosts[0].namespace, "route get 2001:db8::64");
     assert!(source.contains("src 2001:db8::1 "), "the host uses its own source address: {source}");
     for address in LOAD_BALANCER_IPS {
-        // The address must expire on a host whose kactor has stopped before another node takes it over, so its lifetime
-        // is short. A running kactor must keep renewing it.
+        // If kactor stops, the address must expire before another node takes it over, so its lifetime is short. A
+        // running kactor must keep renewing it.
         let seconds_left = || {
             let output = ip(&hosts[0].namespace, &format!("-json addr show dev eth0 to {address}"));
             let output: Value = serde_json::from_str(&output).unwrap();

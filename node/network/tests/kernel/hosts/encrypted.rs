@@ -1,4 +1,5 @@
-//! Tests of pod encryption: everything works as without it, and the router between the hosts never sees plaintext.
+//! Tests of pod traffic encryption: everything works as without it, and the router between the hosts never sees
+//! plaintext.
 //!
 //! The tests fake the API: they collect the keys that nodes publish and send them to all nodes.
 

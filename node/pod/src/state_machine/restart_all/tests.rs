@@ -66,10 +66,10 @@ fn sandbox(attempts: &str) -> SandboxStatus {
                 message: String::new(),
             },
         };
-        let (external_id, image_id) = (format!("x://{}", &word[..2]), String::new());
+        let (runtime_id, image_id) = (format!("x://{}", &word[..2]), String::new());
         ContainerStatus {
             spec,
-            runtime_id: external_id,
+            runtime_id,
             image_id,
             created: NOW,
             state,

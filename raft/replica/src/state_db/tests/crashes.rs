@@ -2,6 +2,8 @@
 //!
 //! Each case asserts that the loaded state is exactly the previous or the new checkpoint, that replaying the log's tail
 //! reaches the current state, and that a checkpoint taken during that replay is exact too.
+//!
+//! A generation is one sled directory. Each full rewrite of the store creates the next one.
 
 use std::fs;
 use std::path::Path;

@@ -1,5 +1,7 @@
 //! Tests of a disk that fills up during a write. Large pages are stored in blob files, and sled hangs on close after
 //! failing to write one.
+//!
+//! A generation is one sled directory. Each full rewrite of the store creates the next one.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! Tests that the store reopens with each kind of file that a kill, power loss or full disk may leave while sled opens.
+//!
+//! A generation is one sled directory. Each full rewrite of the store creates the next one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
