@@ -48,6 +48,7 @@ impl Controller for ApiServiceController {
             // loop.
             Some(Object::ApiService(_)) if is_status_only_change(change) => Vec::new(),
             Some(Object::ApiService(it)) => vec![it.meta.key.clone()],
+            // `Definition` is a CRD.
             Some(Object::Definition(_)) => keys_for_crd(change),
             Some(Object::Service(it)) => {
                 keys_for_service(it.meta.namespace(), it.meta.name(), cache)

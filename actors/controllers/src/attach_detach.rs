@@ -206,6 +206,7 @@ fn volume_of<'a>(
 /// A driver without a CSIDriver object requires attaching.
 fn requires_attach(cache: &ClusterCache, driver: &str) -> bool {
     let key = Key::new("storage.k8s.io", "csidrivers", "", driver).ok();
+    // `storage_drivers` are the CSIDriver objects.
     key.and_then(|it| cache.storage_drivers().get(&it)).is_none_or(|it| it.requires_attach())
 }
 

@@ -2,9 +2,9 @@
 //!
 //! No pod backs the Service. Each node agent serves DNS on the Service's cluster IP, which every host has on its bridge
 //! (`node/network`), and packets to it are never NATed. So the only endpoint is that address, which is local on every
-//! node. If no node is labeled as serving DNS (hollow nodes are not), there is no endpoint. Deleted objects are
-//! recreated. If a user adds a selector to run their own DNS server, the controller deletes its EndpointSlice and
-//! leaves the Service alone. Labels and port names follow Kubernetes' cluster/addons/dns.
+//! node. If no node is labeled as serving DNS (hollow nodes, which only simulate pods, lack the label), there is no
+//! endpoint. Deleted objects are recreated. If a user adds a selector to run their own DNS server, the controller
+//! deletes its EndpointSlice and leaves the Service alone. Labels and port names follow Kubernetes' cluster/addons/dns.
 
 use std::net::Ipv4Addr;
 

@@ -1,10 +1,10 @@
 //! The actor that runs a controller: it turns `CacheChanged` messages into keys in a work queue, calls `reconcile`, and
 //! sends the resulting plans (lists of API requests) to its request actor, which replies with `PlansFinished`.
 //!
-//! It exists on every control host, but only works while the host is the leader. Each request is fenced by the leader
-//! epoch. A key has at most one plan in flight, and its next reconcile sees a cache that includes that plan's writes. A
-//! panic in `reconcile` drops the key's state and backs the key off; other keys are unaffected. The actor makes no
-//! decisions itself.
+//! The controller actor exists on every control host, but only works while the host is the leader. Each request is
+//! fenced by the leader epoch. A key has at most one plan in flight, and its next reconcile sees a cache that includes
+//! that plan's writes. A panic in `reconcile` drops the key's state and backs the key off; other keys are unaffected.
+//! The actor makes no decisions itself.
 
 use std::any::Any;
 use std::collections::BTreeMap;

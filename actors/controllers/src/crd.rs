@@ -5,6 +5,8 @@
 //! are unique within a group, and a CRD keeps the names that were accepted for it. A CRD is established one reconcile
 //! after its names are accepted, so that every control host has seen them by then. The API rejects new objects of a
 //! terminating CRD.
+//!
+//! `Definition` is the cached form of a CustomResourceDefinition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

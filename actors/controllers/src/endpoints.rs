@@ -73,7 +73,7 @@ struct PodAddress {
     node: Option<Arc<str>>,
     hostname: Option<String>,
     is_ready: bool,
-    /// The pod's number for each of the Service's ports.
+    /// The pod's resolved target port for each of the Service's ports.
     ports: Vec<Option<i64>>,
 }
 

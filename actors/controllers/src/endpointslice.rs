@@ -94,7 +94,7 @@ impl Controller for EndpointSliceController {
         let mut existing = managed_slices(service, ctx.cache);
         let n_endpoints: usize = existing.iter().map(|it| it.endpoints.len()).sum();
         // A topology-aware hint depends on all other endpoints, and with one slice there is no work to save.
-        let remembers_slices = existing.len() > 1 && !zones::is_enabled(service);
+        let should_cache_slices = existing.len() > 1 && !zones::is_enabled(service);
         let mut synced = std::mem::take(&mut state.synced);
         let pods = synced.take_pending_pods(service, selector, ctx.cache, &existing);
         let mut groups = desired::groups(service, &pods, &synced, ctx.cache);
@@ -124,7 +124,7 @@ impl Controller for EndpointSliceController {
         for slice in existing {
             plan.delete(&slice.meta);
         }
-        if remembers_slices {
+        if should_cache_slices {
             state.synced = synced;
         }
         let interval = Duration::from_millis(n_endpoints as u64).min(WRITE_INTERVAL_MAX);

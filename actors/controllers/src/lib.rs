@@ -3,6 +3,8 @@
 //! A controller is a function `reconcile(ctx, state) -> Plan` (`controller.rs`) that uses no clock, IO or channels.
 //! Each controller has its own module. All of them run in the same kind of actor (`controller_actor.rs`), which makes
 //! no decisions itself.
+//!
+//! The `shell` feature enables the modules that need the actor runtime or the API server.
 
 #[cfg(feature = "shell")]
 mod api_client;

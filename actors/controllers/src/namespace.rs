@@ -136,7 +136,8 @@ fn finalize(plan: &mut Plan, namespace: &Namespace) {
     plan.add(meta.key.clone(), PlanOperation::Update { subresource: "finalize", body });
 }
 
-/// Updates the phase and the conditions that show what remains of the current batch.
+/// Updates the phase and the conditions that show the remaining `contents`: the pods while there are any, then all
+/// other objects.
 fn sync_status(
     plan: &mut Plan,
     namespace: &Namespace,

@@ -73,14 +73,14 @@ impl Controller for NodeEvictionController {
         let mut waiting: Vec<(Timestamp, &Node)> =
             nodes.map(|it| (detected_at(it, now), it)).collect();
         waiting.sort_by_key(|it| it.0);
-        for (detected_at_time, node) in waiting {
+        for (earliest_taint_at, node) in waiting {
             let Some(limiter) = limiters.by_zone.get_mut(&zone_of(node)) else { continue };
             let Some(interval) = limiter.interval else {
                 let reason = "pods are not evicted while most nodes in the zone are not ready";
                 plan.explain(&node.meta.key, "EvictionStopped", reason);
                 continue;
             };
-            let taint_at = limiter.next_at.max(detected_at_time);
+            let taint_at = limiter.next_at.max(earliest_taint_at);
             plan.requeue_at(taint_at.max(now));
             if taint_at <= now {
                 limiter.next_at = now.plus(interval);
@@ -128,7 +128,8 @@ impl ZoneRateLimiters {
     }
 }
 
-/// When all nodes that failed together with this one have been detected. A transition time in the future is ignored.
+/// The earliest time to taint the node: one monitor period after it became unhealthy, so that nodes that failed at the
+/// same time have been detected too. A transition time in the future is ignored.
 fn detected_at(node: &Node, now: Timestamp) -> Timestamp {
     let since = node.ready().and_then(|it| it.last_transition).filter(|it| *it <= now);
     since.map_or(now, |it| it.plus(MONITOR_PERIOD))

@@ -1,10 +1,10 @@
 //! Node lifecycle controller: marks nodes without heartbeats as Unknown, turns node conditions into taints, and marks
 //! the pods of not-ready nodes as not ready.
 //!
-//! Follows Kubernetes' pkg/controller/nodelifecycle. A node counts as alive when it sends a message in its session, or
-//! when its Lease or Ready heartbeat advances. Time is measured from when *this* host observed that, never by the
-//! node's clock. A new leader has no observations and so waits a full grace period. The NoSchedule taint is added here;
-//! `node_eviction.rs` decides when pods are evicted.
+//! Follows Kubernetes' pkg/controller/nodelifecycle. A node counts as alive when it sends a message in its session (its
+//! connection to the control plane), or when its Lease or Ready heartbeat advances. Time is measured from when *this*
+//! host observed that, never by the node's clock. A new leader has no observations and so waits a full grace period.
+//! The NoSchedule taint is added here; `node_eviction.rs` decides when pods are evicted.
 
 use std::time::Duration;
 

@@ -240,6 +240,7 @@ impl Plan {
         self.add(meta.key.clone(), operation)
     }
 
+    /// Records a note in the trace, for `kactor why`. No Kubernetes Event is written.
     pub fn explain(&mut self, object: &Key, reason: &'static str, message: impl Into<String>) {
         self.record_event(object, EventSeverity::Trace, reason, message);
     }

@@ -7,8 +7,8 @@ use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
 use kactor_view::{ClusterCache, Pod, PodChange};
 
-/// With more logged changes per tracked pod than this, visiting all pods again is cheaper. Reading a change costs much
-/// less than visiting a pod, but the log has the changes of the whole cluster.
+/// If the cache's log of pod changes has more new entries per tracked pod than this, a full rescan is cheaper. Reading
+/// a change costs much less than visiting a pod, but the log has the changes of the whole cluster.
 const CHANGES_PER_POD_MAX: usize = 4;
 
 /// Returns the pod changes in `namespace` after `revision`, or `None` if the caller must start over: the changes are no

@@ -1,6 +1,8 @@
 //! ResourceClaim controller: generates claims from templates for pods, and deallocates claims that are no longer used.
 //!
 //! Follows Kubernetes' pkg/controller/resourceclaim. The scheduler allocates and reserves claims.
+//!
+//! A `DeviceClaim` is an entry of a pod's `spec.resourceClaims`, and its `alias` is the entry's `name`.
 
 use kactor_protocol::store::Key;
 use kactor_view::devices::{CLAIM_FINALIZER, DeviceClaim, POD_CLAIM_NAME};

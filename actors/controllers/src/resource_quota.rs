@@ -39,6 +39,7 @@ impl Controller for ResourceQuotaController {
         let Some(quota) = ctx.cache.resource_quotas().get(ctx.key) else {
             return plan;
         };
+        // `bounds` is `spec.hard`.
         if quota.meta.is_terminating() || quota.bounds.is_empty() {
             return plan;
         }

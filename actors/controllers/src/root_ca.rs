@@ -49,6 +49,7 @@ impl Controller for RootCaPublisher {
     type KeyState = NoState;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+        // `content` is a hash of the ConfigMap's `data`.
         if let (Some(Object::ConfigMap(before)), Some(Object::ConfigMap(after))) =
             (&change.before, &change.after)
             && (after.meta.namespace(), after.meta.name()) == ("kube-system", NAME)

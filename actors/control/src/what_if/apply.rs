@@ -1,4 +1,4 @@
-//! Applies one object to a sandbox with the requests that `kubectl apply` would send.
+//! Applies one object to a sandbox (a private copy of the cluster) with the requests that `kubectl apply` would send.
 
 use std::time::Duration;
 

@@ -51,12 +51,12 @@ pub struct WhatIfResult {
     pub steps: Vec<String>,
     /// The Pods that would be created, and their nodes.
     pub pods: Vec<PodPrediction>,
-    /// The Pods that block a drain because they cannot be evicted.
+    /// The Pods that block a drain because they cannot be evicted. The JSON key is kept for compatibility.
     #[serde(rename = "held")]
     pub blocked: Vec<PodPrediction>,
     #[serde(default)]
     pub failures: Vec<ControllerFailure>,
-    /// Why the simulation stopped early, if it did.
+    /// Why the simulation stopped early, if it did. The JSON key is kept for compatibility.
     #[serde(rename = "cut")]
     pub truncated: Option<String>,
 }

@@ -22,6 +22,7 @@ pub(super) fn fails_job(job: &Job, pod: &Pod) -> Option<String> {
 fn match_rule(rule: &FailureRule, pod: &Pod) -> Option<String> {
     let name = || format!("{}/{}", pod.meta.namespace(), pod.name());
     match &rule.cause {
+        // `is_listed` is true for the operator `In`, and false for `NotIn`.
         FailureCause::Exit { container, is_listed, codes } => {
             let exit = pod.termination().exits.iter().find(|it| {
                 it.code != 0

@@ -11,7 +11,8 @@ use crate::owner;
 
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
 
-/// Returns `sum-` or `sum-3-`. A long Job name is truncated, never the index.
+/// Returns the pod's `generateName`: `JOB-`, or `JOB-INDEX-` for an Indexed Job. A long Job name is truncated, never
+/// the index.
 pub(super) fn generate_name(job: &str, index: Option<i64>) -> String {
     let Some(index) = index else {
         return format!("{job}-");

@@ -94,7 +94,7 @@ fn plan<C: Controller>(
 }
 
 /// Runs the steps, and compares each plan with that of a reconcile without state.
-fn assert_state_changes_no_plan<C: Controller>(
+fn assert_same_plans_without_state<C: Controller>(
     controller: &C,
     owner: &str,
     n_pods: usize,
@@ -145,12 +145,12 @@ proptest! {
 
     #[test]
     fn slices_of_small_services_follow_changes(steps in any_steps()) {
-        assert_state_changes_no_plan(&EndpointSliceController, DUAL_STACK_SERVICE, 8, steps);
+        assert_same_plans_without_state(&EndpointSliceController, DUAL_STACK_SERVICE, 8, steps);
     }
 
     #[test]
     fn replica_counts_follow_changes(steps in any_steps()) {
-        assert_state_changes_no_plan(&ReplicaSetController, "rs/web replicas=111 <- subject", 105, steps);
+        assert_same_plans_without_state(&ReplicaSetController, "rs/web replicas=111 <- subject", 105, steps);
     }
 }
 
@@ -159,12 +159,12 @@ proptest! {
 
     #[test]
     fn slices_of_large_services_follow_changes(steps in any_steps()) {
-        assert_state_changes_no_plan(&EndpointSliceController, SERVICE, 295, steps);
+        assert_same_plans_without_state(&EndpointSliceController, SERVICE, 295, steps);
     }
 
     #[test]
     fn endpoints_follow_changes(steps in any_steps()) {
-        assert_state_changes_no_plan(&EndpointsController, SERVICE, 110, steps);
+        assert_same_plans_without_state(&EndpointsController, SERVICE, 110, steps);
     }
 }
 
@@ -226,7 +226,7 @@ fn writes_for_more_than_100_pods_are_rate_limited() {
 }
 
 #[test]
-fn replica_set_replaces_a_pod_during_the_pause() {
+fn replica_set_replaces_a_pod_while_throttled() {
     let (mut fake, mut state) =
         (cluster("rs/web replicas=101 <- subject", 101), Default::default());
     let (now, observations) = (Timestamp(5000), Observations::default());

@@ -51,6 +51,7 @@ impl Simulation {
 
     /// A preemption is reported but not carried out.
     fn record_unschedulable(&mut self, step: SchedulerStep) {
+        // `told` has the scheduling outcomes, and `twins` maps a pod to the equivalent pods that share its outcome.
         let SchedulerStep { told: outcomes, twins: equivalent_pods, .. } = step;
         for outcome in outcomes {
             if let SchedulingOutcome::Unschedulable { pod, refusals: fit_error, .. } = outcome {
