@@ -322,6 +322,7 @@ fn attach(plan: &mut Plan, cache: &ClusterCache, volume: &PersistentVolume) {
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture::key_of;

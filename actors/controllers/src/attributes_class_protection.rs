@@ -63,6 +63,7 @@ fn is_used(class: &str, cache: &ClusterCache) -> bool {
             .any(|it| referenced_classes(it).any(|it| it == class))
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture::{self, key_of};

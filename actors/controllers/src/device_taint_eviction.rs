@@ -144,6 +144,7 @@ fn tolerated_until(
     Some(added.plus(Duration::from_secs(seconds)))
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture::{self, key_of};

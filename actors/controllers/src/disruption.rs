@@ -234,6 +234,7 @@ fn status_to_json(status: &DisruptionBudgetStatus) -> serde_json::Value {
     })
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture::key_of;

@@ -87,6 +87,7 @@ fn new_claim(pod: &Meta, template: &ClaimTemplate) -> Value {
     claim
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

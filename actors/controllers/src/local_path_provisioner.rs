@@ -288,6 +288,7 @@ fn reclaim(
     finalizers::remove(plan, meta, LOCAL_PV_PROVISIONER);
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -234,6 +234,7 @@ pub(crate) fn metadata(namespace: &Namespace, name: &str) -> Value {
     json!({"name": name, "namespace": namespace.meta.name()})
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

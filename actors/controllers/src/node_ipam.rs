@@ -186,6 +186,7 @@ fn free_subnets(
     })
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -207,6 +207,7 @@ fn mark_not_ready(plan: &mut Plan, pod: &Pod, now: Timestamp) {
     plan.record_event(&pod.meta.key, EventSeverity::Warning, "NodeNotReady", "Node is not ready");
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

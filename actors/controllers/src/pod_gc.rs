@@ -153,6 +153,7 @@ fn fail_and_delete(plan: &mut Plan, pod: &Pod, now: Timestamp, message: Option<&
     debug_assert!(plan.requests.iter().all(|it| it.operation.verb() != RequestVerb::Create));
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -43,6 +43,7 @@ impl Controller for PvProtectionController {
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

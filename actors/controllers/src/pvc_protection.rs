@@ -77,6 +77,7 @@ fn uses_pvc(pod: &Pod, claim: &Meta) -> bool {
     pod.node.is_some() && claims.any(|it| !it.is_ephemeral || is_owner)
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

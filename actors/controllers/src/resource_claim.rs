@@ -189,6 +189,7 @@ fn release_claim(ctx: &ReconcileContext<'_>, claim: &ResourceClaim, plan: &mut P
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture::key_of;

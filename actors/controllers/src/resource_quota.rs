@@ -58,6 +58,7 @@ impl Controller for ResourceQuotaController {
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture;

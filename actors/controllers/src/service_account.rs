@@ -47,6 +47,7 @@ impl Controller for ServiceAccountController {
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

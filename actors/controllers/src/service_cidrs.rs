@@ -87,6 +87,7 @@ fn is_needed(range: &ServiceCidr, cache: &ClusterCache) -> bool {
         .any(|address| range.contains(address) && !remaining().any(|it| it.contains(address)))
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

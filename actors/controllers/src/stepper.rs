@@ -1,5 +1,5 @@
 //! Runs controllers without actors or timers, one request at a time, so that a caller can run a change until it
-//! converges. `kactor whatif` uses it on a sandbox API.
+//! converges. `kactor whatif` uses it on a sandbox API, which writes to a private copy of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -141,6 +141,7 @@ pub(crate) fn evict<'a>(
     plan.delete(&pod.meta)
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

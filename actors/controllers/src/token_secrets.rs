@@ -86,6 +86,7 @@ fn delete_if_gone(plan: &mut Plan, secret: &Meta, account: Key, observations: &O
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};

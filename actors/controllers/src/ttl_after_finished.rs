@@ -48,6 +48,7 @@ fn expires_at(job: &Job) -> Option<Timestamp> {
     Some(finished.last_transition?.plus(Duration::from_secs(ttl)))
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use expect_test::expect;

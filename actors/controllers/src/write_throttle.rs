@@ -1,7 +1,7 @@
 //! Limits how often a controller rewrites an object that summarizes many pods.
 //!
-//! During a rollout such an object changes with every pod, and each write is large or wakes many readers. The first
-//! change is written at once; later ones are collected until the interval has passed.
+//! During a rollout such an object changes with every pod, and each write is large or notifies many watchers. The first
+//! change is written at once; later ones are batched until the interval has passed.
 
 use std::ops::Range;
 use std::time::Duration;

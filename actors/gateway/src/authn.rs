@@ -2,9 +2,9 @@
 //!
 //! The first valid credential wins, certificates before tokens. An invalid credential gives 401 even where an anonymous
 //! request would be allowed (k8s.io/apiserver pkg/authentication/request/union). A host's certificate is accepted only
-//! while the cluster has that host with that key, because it can outlive the host by months. A request without
-//! credentials is `system:anonymous`, which has the RBAC permissions of `system:unauthenticated`: reading health and
-//! version.
+//! while the host is a cluster member with that key, because the certificate stays valid for months after the host is
+//! removed. A request without credentials is `system:anonymous`, which has the RBAC permissions of
+//! `system:unauthenticated`: reading health and version.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -72,8 +72,8 @@ pub async fn authenticate(
     }
 }
 
-/// Whether a certificate is still accepted. A host's certificate is accepted only while the cluster has that host with
-/// that key.
+/// Whether a certificate is still accepted. A host's certificate is accepted only while the host is a cluster member
+/// with that key.
 fn is_still_valid(
     cluster: &dyn ClusterHandler,
     user: &str,
@@ -141,7 +141,8 @@ pub fn impersonated_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
     Ok(Some(target))
 }
 
-/// Returns the request's authorization attributes. Constrained impersonation is granted for such attributes.
+/// Returns the request's authorization attributes. Constrained impersonation needs them, because it allows
+/// impersonating a user only for specific actions.
 pub(crate) fn attributes(
     user: &User,
     http: &http::Request<()>,

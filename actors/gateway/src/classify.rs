@@ -48,7 +48,7 @@ pub(crate) fn classify(
     RequestClass { labels: request_labels(find_kind(resource), verb, resource), kind }
 }
 
-/// Only the names of served kinds become labels.
+/// Builds the metric labels. Only the names of served kinds are used, which bounds the labels' cardinality.
 fn request_labels(
     kind: Option<Arc<Kind>>,
     verb: &'static str,

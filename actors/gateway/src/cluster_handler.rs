@@ -1,8 +1,8 @@
 //! The interface to cluster membership: join requests, and admin requests about tokens and hosts.
 //!
 //! This crate only transports and limits these requests; `cli/host` implements them with `kactor-cluster`. Joining is
-//! available to clients that have no identity yet, so attempts without a valid token are rate-limited per address. A
-//! client with a valid token never waits for those without.
+//! available to clients that have no identity yet, so attempts without a valid token are rate-limited per address.
+//! Requests with a valid token bypass that limit.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -76,7 +76,8 @@ pub trait ClusterHandler: Send + Sync {
         self.ca_pem()
     }
 
-    /// Checks the host `name` with the key that has this SHA-256. Called on every request from a host.
+    /// Checks whether the host `name` is a member, and `key_hash` is the SHA-256 of its public key. Called on every
+    /// request from a host.
     fn membership(&self, name: &str, key_hash: &[u8; 32]) -> HostMembership;
 
     /// Whether a join request contains a currently valid token. This is only a cheap lookup.

@@ -1,7 +1,7 @@
 //! `/kactor/v1/registry`: a read-only registry from which nodes pull the images that were imported on other nodes.
 //!
-//! The `image` query parameter names the image. The request is forwarded over the session of a node whose status lists
-//! that name without a repository digest, and that node checks again that the image was imported and not pulled.
+//! The `image` query parameter names the image. The request is forwarded to a node whose status lists that name without
+//! a repository digest, and that node checks again that the image was imported and not pulled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -129,16 +129,16 @@ impl PriorityAndFairness {
             (wakers, levels.enter(request.flow, &limit, (hash, request.seats), waker))
         };
         wake(wakers);
-        let seat = |position| {
+        let seat = |ticket| {
             let (shared, started_at) = (self.0.clone(), self.0.env.monotonic());
-            Seat { shared, ticket: position, started_at }
+            Seat { shared, ticket, started_at }
         };
-        let position = match decision {
-            SeatDecision::Seated(position) => return Ok(Some(seat(position))),
-            SeatDecision::Queued(position) => position,
+        let ticket = match decision {
+            SeatDecision::Seated(ticket) => return Ok(Some(seat(ticket))),
+            SeatDecision::Queued(ticket) => ticket,
             SeatDecision::Rejected => return Err(too_many_requests()),
         };
-        let mut seat = seat(position);
+        let mut seat = seat(ticket);
         let timeout = self.0.env.clock.sleep_until(request.deadline.at());
         if let Either::Left((Ok(()), _)) = select(seat_granted, timeout).await {
             seat.started_at = self.0.env.monotonic();

@@ -1,4 +1,5 @@
-//! `/kactor/v1/upgrade`: authorizes the steps of `kactor upgrade` and forwards them to the host that they name.
+//! `/kactor/v1/upgrade`: authorizes the steps of `kactor upgrade` and forwards them to the host in the `host` query
+//! parameter.
 
 use kactor_api::{Resource, Status};
 use kactor_protocol::HostId;

@@ -292,8 +292,8 @@ fn content_type(headers: &HeaderMap) -> Option<String> {
     Some(sent.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
 }
 
-/// The response may be of a different kind than the resource (Scale, TokenRequest). Custom resources support only
-/// metadata.
+/// Returns whether the response for this resource can be protobuf. The response may be of a different kind than the
+/// resource (Scale, TokenRequest). Custom resources support only metadata.
 pub(crate) fn protobuf_support_of(resource: &Resource) -> ProtobufSupport {
     let kind = registry().by_resource(&resource.group, &resource.version, &resource.resource);
     let is_known = kind.is_some_and(|kind| {

@@ -172,7 +172,7 @@ fn version_match(query: &Query, verb: OptionsVerb) -> Result<Option<VersionMatch
     Err(invalid_options("ListOptions", "", "meta.k8s.io", &problems))
 }
 
-/// The name is shown in `managedFields`, so it must be printable. The API checks its length.
+/// The field manager's name is shown in `managedFields`, so it must be printable. The API checks its length.
 fn check_field_manager(query: &Query, verb: OptionsVerb) -> Result<(), Status> {
     let name = query.get("fieldManager").unwrap_or_default();
     let is_unprintable = |it: char| it.is_control() || (it.is_whitespace() && it != ' ');

@@ -326,7 +326,7 @@ impl ApiServer {
         match (class.kind, class.labels.verb) {
             (RequestKind::LongRunning, "WATCH") => reservation.counted_as(LimitedResource::Watch),
             (RequestKind::LongRunning, _) => reservation.counted_as(LimitedResource::Stream),
-            _ if is_why(route) => reservation.counted_as(LimitedResource::Stream),
+            _ if is_why_endpoint(route) => reservation.counted_as(LimitedResource::Stream),
             _ => Ok(reservation),
         }
     }
@@ -345,7 +345,7 @@ impl ApiServer {
         };
         // Join requests are unauthenticated, and would hold the seat while sending their body.
         let claim = claim.filter(|_| route != ApiRoute::SystemEndpoint(SystemEndpoint::Join));
-        let claim = claim.filter(|_| !is_why(&route));
+        let claim = claim.filter(|_| !is_why_endpoint(&route));
         if let Some(acquired_seat) =
             self.fairness.acquire_seat(claim.as_ref(), request.deadline).await?
         {
@@ -439,8 +439,9 @@ impl ApiServer {
     }
 }
 
-/// The web UI's `why` waits for requests that need seats, so it is limited as a stream and holds no seat itself.
-fn is_why(route: &ApiRoute) -> bool {
+/// Whether this is the web UI's root cause analysis endpoint (`why`). It sends subrequests that need APF seats, so it
+/// holds no seat itself and counts against the user's stream limit instead.
+fn is_why_endpoint(route: &ApiRoute) -> bool {
     matches!(route, ApiRoute::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Why)))
 }
 

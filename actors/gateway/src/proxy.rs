@@ -2,9 +2,9 @@
 //! path.
 //!
 //! kube-apiserver dials the target's address. Here the request travels as HTTP/1.1 over a stream of the node's session
-//! instead. This reaches nodes on other networks, needs no second trusted connection, and supports upgrades. As
-//! upstream, the client is authorized for the name as it appears in the URL (`https:web:443`). `rewrite` adjusts the
-//! links in responses.
+//! (its existing connection to the control plane) instead. This reaches nodes on other networks, needs no second
+//! trusted connection, and supports upgrades. As upstream, the client is authorized for the name as it appears in the
+//! URL (`https:web:443`). `rewrite` adjusts the links in responses.
 
 use std::io;
 use std::sync::Arc;
@@ -63,6 +63,7 @@ pub(crate) async fn open_service(
         _ => status,
     })?;
     if let Some((pod, address)) = endpoints.pick_pod(api_server, context).await? {
+        // `may_fall_back` allows port forwarding if the node does not support dialing a pod.
         let request = DialRequest { target: pod.target()?, address, may_fall_back: true };
         let opened = api_server.node_streams.open_dial(request).await;
         let opened = opened.map_err(|it| workload::dial_failed(it, address))?;

@@ -76,7 +76,7 @@ pub enum SystemEndpoint {
     Registry {
         digest: Option<String>,
     },
-    /// `/kactor/v1/insight`
+    /// `/kactor/v1/insight`: inspection queries about actors.
     Inspect,
     /// `/kactor/v1/whatif`
     WhatIf,
@@ -104,11 +104,11 @@ pub enum SystemEndpoint {
 pub enum UiEndpoint {
     /// `/ui/PATH`
     File(String),
-    /// `/kactor/v1/ui/link`
+    /// `/kactor/v1/ui/link`: creates a sign-in link.
     Link,
     /// `/kactor/v1/ui/session`
     Session,
-    /// `/kactor/v1/ui/why`
+    /// `/kactor/v1/ui/why`: root cause analysis for an object.
     Why,
 }
 

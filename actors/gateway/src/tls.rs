@@ -51,7 +51,8 @@ pub enum ClientIdentity {
     },
     /// The certificate is from another CA, expired, or not for client authentication. Requests get a 401.
     Rejected(String),
-    /// The client connected to [`HOST_SERVER_NAME`] and holds the key with this SHA-256. The API grants it nothing.
+    /// The client connected to [`HOST_SERVER_NAME`], as hosts do to fetch rotated CAs, and holds the key with this
+    /// SHA-256. The API grants it nothing.
     HostKey {
         key_hash: [u8; 32],
         /// Whether its certificate is also valid.
@@ -69,7 +70,8 @@ pub struct ClientCertChecker {
 #[derive(Debug)]
 struct ClientTrust {
     webpki: Arc<dyn ClientCertVerifier>,
-    /// Replaces the listener's first configuration, which tells clients the names of the earlier CAs.
+    /// The configuration for new connections after the CAs have changed. The listener's initial configuration would
+    /// still send clients the old CAs' names.
     updated_config: Option<Arc<ServerConfig>>,
 }
 

@@ -30,7 +30,7 @@ use sample::ResourceSample;
 
 /// How long a result is cached.
 const CACHE_TTL: Duration = Duration::from_secs(15);
-/// An older scrape is not used as the start of a window.
+/// Maximum age of the previous scrape from which CPU usage is computed.
 const WINDOW_MAX: Duration = Duration::from_secs(60);
 /// The delay between two scrapes of a node that has no recent one. The kubelet's own data is up to half this old.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ const CONCURRENT_SCRAPES_MAX: usize = 256;
 
 type ScrapeError = Box<dyn Error + Send + Sync>;
 
-/// Scrapes kubelets through their nodes' sessions.
+/// Scrapes kubelets over their nodes' existing connections to the control plane.
 pub(crate) struct KubeletScraper {
     /// Weak, because the API owns this scraper and must not keep alive something that depends on the API.
     nodes: Weak<dyn NodeStreams>,

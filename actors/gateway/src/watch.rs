@@ -112,7 +112,7 @@ fn frames(env: Env, watch: ObjectWatch, encoding: Encoding) -> impl Stream<Item 
 struct BatchedWatch {
     env: Env,
     watch: ObjectWatch,
-    /// The most watchers that an event had since the last pause.
+    /// The highest number of watchers that shared one event, since the last pause.
     n_watchers: u32,
 }
 

@@ -1,4 +1,6 @@
 //! Tests of APIService registration and availability.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Table tests of DaemonSet placement, pod management and rollout.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use kactor_view::fixture::{self, key_of};
 use kactor_view::{Labels, PodSpec};

@@ -1,4 +1,6 @@
 //! Table tests of single steps, and complete rollouts together with the ReplicaSet controller.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
 use kactor_view::fixture::key_of;

@@ -40,6 +40,7 @@ pub(super) fn reset_if_stale(plan: &mut Plan, pod: &Pod, now: Timestamp) {
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture::key_of;

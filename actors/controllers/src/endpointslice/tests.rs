@@ -1,4 +1,6 @@
 //! Table tests of a Service's endpoints and slice updates.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use kactor_view::fixture::key_of;
 use serde_json::{Value, json};

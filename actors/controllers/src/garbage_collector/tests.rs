@@ -1,4 +1,6 @@
 //! Table tests of owner classification and cascading deletion.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::{Timestamp, Uid};

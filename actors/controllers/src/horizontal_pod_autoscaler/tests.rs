@@ -1,4 +1,6 @@
 //! HPA tests with simulated metrics.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use std::sync::Arc;
 use std::time::Duration;

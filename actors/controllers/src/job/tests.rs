@@ -1,4 +1,6 @@
 //! Tests of the Job controller, from the first pod to completion.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::Timestamp;

@@ -1,4 +1,6 @@
 //! Tests of the plans and Events for PVCs and PVs, and of complete bindings.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use kactor_view::fixture::{self, key_of};
 use serde_json::{Value, json};

@@ -1,5 +1,7 @@
 //! Tests of the controllers that follow pod changes: they must produce the same plans with and without their in-memory
 //! state, and they must limit their writes for large sets.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use kactor_protocol::Timestamp;
 use kactor_view::fixture::key_of;

@@ -1,4 +1,6 @@
 //! Table tests of the StatefulSet controller, and complete rollouts.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
 use kactor_view::fixture::key_of;
 use serde_json::{Value, json};

@@ -1,4 +1,7 @@
 //! The controller actor itself: leadership changes, per-key state and panics.
+//!
+//! In the actor's JSON state, `reign` is the leader epoch, `passes` is the number of reconciles, and `remembered` is
+//! the number of keys with in-memory state.
 
 use kactor_api::{Operation, PatchType, Status};
 use kactor_controllers::controller::{Controller, ReconcileContext};

@@ -1,8 +1,9 @@
-//! Seat accounting for all priority levels: each has its share, lends what it can spare, and borrows what others lend.
+//! Seat accounting for the priority levels of API Priority and Fairness: each has its share, lends what it can spare,
+//! and borrows what others lend.
 //!
-//! This module is pure; a request that is woken already has its seats. Kubernetes reallocates seats between levels
-//! every ten seconds, based on demand. Here a seat is lent on demand, and the level that owns the seat has priority
-//! when the seat becomes free.
+//! This module does no IO or waiting: it assigns seats to queued requests and returns their wakers (`W`). Kubernetes
+//! reallocates seats between levels every ten seconds, based on demand. Here a seat is lent on demand, and the level
+//! that owns the seat has priority when the seat becomes free.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,8 +68,8 @@ struct SeatShare {
 impl SeatShare {
     /// Computes a level's part of `seats`, given the total `shares` of all levels.
     fn compute(limit: &LevelLimit, shares: u64, seats: u32) -> Self {
-        let percent_of = |compute: u32, percent: u32| {
-            let exact = (u64::from(compute) * u64::from(percent) + 50) / 100;
+        let percent_of = |total: u32, percent: u32| {
+            let exact = (u64::from(total) * u64::from(percent) + 50) / 100;
             u32::try_from(exact).unwrap_or(u32::MAX)
         };
         let nominal = (u64::from(seats) * u64::from(limit.shares)).div_ceil(shares.max(1));

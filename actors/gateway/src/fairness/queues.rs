@@ -1,4 +1,4 @@
-//! The queues of one priority level, and the order in which they are served.
+//! The queues of one priority level of API Priority and Fairness, and the order in which they are served.
 //!
 //! This is start-time fair queuing: a queue's virtual clock advances by the seats that its requests held multiplied by
 //! their duration, and the queue with the earliest clock is next. A queue exists only while it has waiting or executing
@@ -39,7 +39,7 @@ impl<W> QueueSet<W> {
         self.n_waiting
     }
 
-    /// Returns the least loaded queue in a hand, and the number of requests waiting in it.
+    /// Returns the least loaded queue in a flow's shuffle sharding hand, and the number of requests waiting in it.
     pub fn shortest(&self, hand: &[u32]) -> (u32, usize) {
         let load = |index: &u32| {
             let queued_seats =

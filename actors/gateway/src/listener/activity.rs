@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 
 use super::ConnectionTimeouts;
 
-/// Error responses need no credentials, and one HTTP/2 connection can leave thousands of them unread. While a listener
-/// has more unsent responses than this, any connection with more than its share of them is closed.
+/// An unauthenticated client can leave thousands of error responses unread on one HTTP/2 connection. While a listener
+/// has more unsent responses than this, any connection with more than `UNSENT_RESPONSES_SHARE` of them is closed.
 const UNSENT_RESPONSES_MAX: usize = 20_000;
 const UNSENT_RESPONSES_SHARE: usize = 16;
 /// A response that has made no progress for this long is considered unread.

@@ -23,8 +23,8 @@ use super::{
     mark_as_ca, to_datetime,
 };
 
-/// The server name (SNI) with which a host asks a control host to present its host key instead of the API's. No host
-/// can have this name.
+/// A reserved TLS server name (SNI). For this name, a control host presents a certificate for its own host key instead
+/// of the API's serving certificate. No host can have this name.
 pub const HOST_SERVER_NAME: &str = "kubernetes.host-key.invalid";
 
 /// Each cross-signed certificate makes every handshake larger, and webpki accepts at most six intermediates.
@@ -115,7 +115,8 @@ impl CaSet {
 impl Pki {
     /// Returns this PKI with other CAs. `keys` must include the private key of each trusted one.
     pub fn with_ca_set(&self, ca_set: &CaSet, keys: &[String]) -> Result<Self, PkiError> {
-        // The derived CAs switch only at the revocation, which gives their verifiers the most time to get the new ones.
+        // The kubelet and front proxy CAs, which are derived from the cluster CA, switch only at the revocation, which
+        // gives their verifiers the most time to get the new ones.
         let mut oldest_first = ca_set.trusted();
         if matches!(ca_set.phase, CaPhase::Switched { .. }) {
             oldest_first.reverse();
@@ -157,15 +158,16 @@ impl Pki {
         self.ca.key().serialize_pem()
     }
 
-    /// The keys that may have encrypted the rotated keys in the store. The first one encrypts.
+    /// The key encryption keys for the rotated Secret and token keys in the store. All can decrypt; the first one also
+    /// encrypts.
     pub fn keyring_keys(&self) -> Vec<[u8; 32]> {
         self.rotation
             .as_ref()
             .map_or_else(|| vec![self.keyring_key()], |it| it.keyring_keys.clone())
     }
 
-    /// Issues the certificate with which a control host proves its host key to hosts that fetch the CAs. It is valid as
-    /// long as a CA, because those hosts also compare the key with the host's record.
+    /// Issues the serving certificate for `HOST_SERVER_NAME`, which authenticates a control host to the hosts that
+    /// fetch the CAs from it. It has a CA's lifetime, because those hosts also compare the key with the host's record.
     pub fn issue_host_key_serving(&self, env: &Env, key: &str) -> Result<TlsIdentity, PkiError> {
         let issue_error = |source| PkiError::Issue { subject: HOST_SERVER_NAME.to_owned(), source };
         let mut params = base_params(env, HOST_SERVER_NAME, CA_LIFETIME);

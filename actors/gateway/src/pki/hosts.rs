@@ -223,8 +223,8 @@ pub fn is_admin_certificate(certificate: &str, ca_pem: &str) -> bool {
     name == Some(admin.user.as_str()) && certificate.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// The SHA-256 of a PEM certificate's public key, which tokens pin and host names are bound to. `None` if it cannot be
-/// parsed.
+/// The SHA-256 of a PEM certificate's public key, which join tokens pin and host names are bound to. `None` if it
+/// cannot be parsed.
 pub fn key_hash(certificate: &str) -> Option<[u8; 32]> {
     let (pem, _) = Pem::read(std::io::Cursor::new(certificate.as_bytes())).ok()?;
     let certificate = pem.parse_x509().ok()?;

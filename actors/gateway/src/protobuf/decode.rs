@@ -187,7 +187,8 @@ impl Decoder {
                 Ok(Value::Array(texts?))
             }
             (FieldType::Union(type_index), WireValue::Bytes(it)) => {
-                // Take the last field: a schema comes after the boolean that it sets to true.
+                // Take the last field. A `JSONSchemaPropsOrBool` with a schema also has `allows: true`, which comes
+                // first.
                 let mut parts = self.decode_message(type_index.get(), it, depth)?.into_iter();
                 Ok(parts.next_back().map_or(Value::Null, |(_, part)| part))
             }

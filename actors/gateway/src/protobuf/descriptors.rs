@@ -69,8 +69,8 @@ pub(super) enum FieldType {
     Raw,
     /// A message that wraps a list of strings.
     StringList,
-    /// A union message. JSON has only the field that is set, without its name: a schema, or a boolean or list in its
-    /// place.
+    /// A union message, such as `JSONSchemaPropsOrBool`. JSON has only the field that is set, without its name: a
+    /// schema, or a boolean or list in its place.
     Union(TypeIndex),
     Message(TypeIndex),
 }

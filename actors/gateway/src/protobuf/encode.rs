@@ -188,7 +188,7 @@ impl<'a> Encoder<'a, '_> {
     ) -> Result<(), EncodeError> {
         for field in &message_type.fields {
             match (field.cardinality, field.field_type, value.json_type()) {
-                // A schema implies that the boolean is true.
+                // A `JSONSchemaPropsOrBool` with a schema also has `allows: true`.
                 (Cardinality::One, FieldType::Bool, JsonType::Object) => {
                     wire::put_int(self.out, field.number, 1);
                 }

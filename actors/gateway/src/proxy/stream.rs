@@ -9,7 +9,7 @@ use kactor_streams::node_streams::CHUNK_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
-/// Adapts a session stream to `AsyncRead` and `AsyncWrite`.
+/// Adapts a stream that is tunneled through a node's connection to `AsyncRead` and `AsyncWrite`.
 pub(crate) fn duplex(
     connection: PortConnection,
 ) -> impl AsyncRead + AsyncWrite + Unpin + Send + 'static {

@@ -66,7 +66,8 @@ pub(super) async fn serve(
     rewrite::disable_html_compression(&mut http_request.headers);
     let rewriter = LinkRewriter::new(&uri, path, &host);
     let destination = (target_uri(path, &uri)?, host);
-    // For a host network pod, falling back to port forwarding would reach the host's own loopback.
+    // If the node does not support dialing a pod, port forwarding is the fallback. For a host network pod, that would
+    // reach the host's own loopback.
     let may_fall_back = !pod.is_on_host_network();
     let request = DialRequest { target: pod.target()?, address, may_fall_back };
     let connection =
@@ -107,7 +108,7 @@ pub(super) fn dial_failed(error: StreamError, address: SocketAddr) -> Status {
     match error {
         StreamError::BadRequest(message) => Status::bad_request(message),
         // `StreamError` is sent between hosts and its format cannot change, so the cause arrives only as text. The
-        // first letter is omitted to match both cases.
+        // first letter is omitted to match both "Connection" and "connection".
         StreamError::Failed(message) if message.contains("onnection refused") => {
             unreachable(format!("dial tcp {address}: connect: connection refused"))
         }

@@ -6,7 +6,7 @@ use kactor_api::{Status, StatusReason};
 
 use crate::route::{ApiRoute, SystemEndpoint, UiEndpoint};
 
-/// Marks a request whose response stays in the server.
+/// Marks an internal request that the server sends for a session. Its response does not go to the browser.
 #[derive(Clone, Copy)]
 pub(super) struct Subrequest;
 

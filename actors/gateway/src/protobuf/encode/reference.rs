@@ -112,7 +112,7 @@ fn put_union(
 ) -> Result<(), EncodeError> {
     for field in &message_type.fields {
         match (field.cardinality, field.field_type, value) {
-            // A schema implies that the boolean is true.
+            // A `JSONSchemaPropsOrBool` with a schema also has `allows: true`.
             (Cardinality::One, FieldType::Bool, Value::Object(_)) => {
                 wire::put_int(out, field.number, 1)
             }
