@@ -5,6 +5,8 @@
 //! are unique within a group, and a CRD keeps the names that were accepted for it. A CRD is established one reconcile
 //! after its names are accepted, so that every control host has seen them by then. The API rejects new objects of a
 //! terminating CRD.
+//!
+//! `Definition` is the cached form of a CustomResourceDefinition.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -260,6 +262,7 @@ fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Condition
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use expect_test::expect;

@@ -136,7 +136,8 @@ fn finalize(plan: &mut Plan, namespace: &Namespace) {
     plan.add(meta.key.clone(), PlanOperation::Update { subresource: "finalize", body });
 }
 
-/// Updates the phase and the conditions that show what remains of the current batch.
+/// Updates the phase and the conditions that show the remaining `contents`: the pods while there are any, then all
+/// other objects.
 fn sync_status(
     plan: &mut Plan,
     namespace: &Namespace,
@@ -233,6 +234,7 @@ pub(crate) fn metadata(namespace: &Namespace, name: &str) -> Value {
     json!({"name": name, "namespace": namespace.meta.name()})
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

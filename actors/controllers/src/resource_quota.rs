@@ -39,6 +39,7 @@ impl Controller for ResourceQuotaController {
         let Some(quota) = ctx.cache.resource_quotas().get(ctx.key) else {
             return plan;
         };
+        // `bounds` is `spec.hard`.
         if quota.meta.is_terminating() || quota.bounds.is_empty() {
             return plan;
         }
@@ -57,6 +58,7 @@ impl Controller for ResourceQuotaController {
     }
 }
 
+// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use kactor_view::fixture;
