@@ -22,7 +22,7 @@ pub(crate) struct ClientConnection {
     /// The address of this host that the client connected to.
     pub local_address: IpAddr,
     pub local_port: u16,
-    /// The address that the client used, before this host translated it to `local_address`.
+    /// The address that the client used, before DNAT on this host translated it to `local_address`.
     pub destination: IpAddr,
     pub entrypoint: Entrypoint,
     /// The index of the HTTP executor that serves the connection.

@@ -289,7 +289,7 @@ impl AcceptLoop {
         }
     }
 
-    /// Returns the reasons for which the proxy ends a connection.
+    /// Returns futures that complete when the connection should be closed: on idle timeout or when draining.
     fn close_triggers<'a>(&'a self, client: &'a ClientConnection) -> [BoxFuture<'a, CloseMode>; 4] {
         [
             Box::pin(async {

@@ -38,9 +38,9 @@ impl ReferencedData {
     }
 
     pub fn new(entries: impl IntoIterator<Item = (String, String)>) -> Self {
-        let strip_mark =
+        let strip_bom =
             |(name, text): (String, String)| (name, text.trim_start_matches('\u{feff}').to_owned());
-        let entries: BTreeMap<String, String> = entries.into_iter().map(strip_mark).collect();
+        let entries: BTreeMap<String, String> = entries.into_iter().map(strip_bom).collect();
         let key_pair =
             entries.get("tls.crt").zip(entries.get("tls.key")).and_then(|(chain, key)| {
                 ServerCertificate::from_pem(chain.as_bytes(), key.as_bytes()).ok()?;

@@ -87,7 +87,7 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     serde_json::to_vec(value).map_or(0, |it| it.len())
 }
 
-/// Endpoints do not count, so that scaling a Service never stops a route.
+/// Returns the route's size without its endpoints, so that scaling a Service cannot push a route over a limit.
 pub(crate) fn route_bytes(route: &Route) -> usize {
     let auth = route.policies.external_auth.iter().filter_map(|it| it.service.as_ref());
     let backends = route.backends.iter().chain(route.mirrors.iter().map(|it| &it.backend));

@@ -193,7 +193,7 @@ impl Route {
     }
 }
 
-/// Replaces `$1` to `$9`. In the query, a group cannot start another parameter.
+/// Replaces `$1` to `$9`. In the query string, captured text is escaped so that it cannot inject a parameter.
 fn expand_captures<'a>(template: &str, group: impl Fn(usize) -> Option<&'a str>) -> String {
     let mut parts = template.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();

@@ -14,9 +14,9 @@ use crate::requests;
 use crate::routes::{RoutingObjects, WATCHED};
 use crate::status::is_applied;
 
-/// Call this on a host that starts with its ingress disabled, once the default objects are durable. `address` and
-/// `peer_addresses` are as in [`IngressConfig`](crate::IngressConfig). The task exits once no managed object lists the
-/// host.
+/// Call this on a host that starts with its ingress disabled, once the cluster's bootstrap objects are committed.
+/// `address` and `peer_addresses` are as in [`IngressConfig`](crate::IngressConfig). The task exits once no managed
+/// object lists the host.
 pub fn withdraw_address(
     api: Api,
     cache: SharedCache,

@@ -42,7 +42,7 @@ pub enum Executor {
     Control,
     /// Raft and its timers. Nothing that may block runs here.
     Raft,
-    /// The journal writer. May block in fdatasync.
+    /// The Raft write-ahead log writer. May block in fdatasync.
     Journal,
     /// Peer connections to other hosts: QUIC packets, encryption and timers.
     Links,

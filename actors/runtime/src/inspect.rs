@@ -78,16 +78,17 @@ impl ActorSystem {
             state = state => state.ok(),
             () = self.env().sleep(STATE_TIMEOUT) => None,
         };
-        let inspect_actor = ActorReport {
+        let report = ActorReport {
             row: entry.summary(),
             state,
             handling: entry.info.current_message_row(self.env().monotonic()),
             recent_messages: entry.info.recent_messages(RECENT_MESSAGES_SHOWN),
             children: self.children(actor).iter().map(|it| it.info.address.name.clone()).collect(),
         };
-        InspectionReply::Inspect { report: Box::new(inspect_actor) }
+        InspectionReply::Inspect { report: Box::new(report) }
     }
 
+    /// Returns the messages that the actor received after sequence number `after`, for `kactor tap`.
     fn tap(&self, actor: &ActorName, after: u64, limit: usize) -> InspectionReply {
         let Some(entry) = self.entry(actor) else { return actor_not_found(actor) };
         let stats = entry.info.stats();

@@ -106,7 +106,7 @@ fn htpasswd_entries(file: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Option<ExternalAuth> {
     if !reader.has("auth-url") {
-        return None; // The other annotations stay unread, which blocks the Ingress.
+        return None; // Related annotations such as `auth-signin` stay unread, which blocks the Ingress.
     }
     let method = reader.strict("auth-method", |it| {
         let method = it.to_ascii_uppercase().parse().ok().filter(|it| it != Method::CONNECT);

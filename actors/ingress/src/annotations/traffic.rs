@@ -15,7 +15,7 @@ const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
 
-/// The proxy has one limit for both directions. The read timeout is the one that people rely on.
+/// The proxy has one idle timeout for both directions, so `proxy-read-timeout` overrides `proxy-send-timeout`.
 pub(super) fn timeouts(reader: &mut Reader<'_>) -> Timeouts {
     let send = reader.lenient("proxy-send-timeout", values::seconds);
     Timeouts {
@@ -43,7 +43,7 @@ pub(super) fn backend_protocol(
         _ => Err(ExpectedFormat("on or off")),
     };
     let verifies = reader.strict("proxy-ssl-verify", switch) == Some(true);
-    reader.lenient("proxy-ssl-server-name", switch); // A name is always sent.
+    reader.lenient("proxy-ssl-server-name", switch); // Only validated: it does not turn SNI off.
     let mut tls = BackendTls::new(
         reader.strict("proxy-ssl-name", values::host).unwrap_or_default(),
         BackendTrust::Unverified,

@@ -154,7 +154,7 @@ impl<'a> Gateway<'a> {
         gateway
     }
 
-    /// Rejects the Gateway if there is no room for its certificates, and for the route that isolates each listener.
+    /// Rejects the Gateway if its certificates, plus one fallback 404 route per listener, exceed the route limits.
     fn add_certificates(&mut self, translation: &mut Translation<'_>) {
         let (key, mut cost) = (&self.object.key, RouteCost::default());
         for listener in &self.listeners {

@@ -1,4 +1,4 @@
-//! The inputs and the output of a translation, and how its steps report status and Events.
+//! The inputs and output of translating Gateway API objects into proxy routes, and helpers to report status and Events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -211,7 +211,7 @@ impl Compiler {
         })
     }
 
-    /// The certificates take effect at once.
+    /// Certificates take effect immediately, before the result is installed, because their resolvers are shared.
     pub fn compile(&mut self, config: ProxyConfig, seed: u64) -> ActiveConfig {
         self.seed = seed;
         let ProxyConfig { settings, routes, certificates, passthrough, dedicated_gateways } =

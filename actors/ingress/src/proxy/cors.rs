@@ -1,4 +1,5 @@
-//! Cross-origin resource sharing: answers preflight requests and marks responses (Fetch standard, "CORS protocol").
+//! Cross-origin resource sharing: answers preflight requests and adds CORS headers to responses (Fetch standard, "CORS
+//! protocol").
 
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,

@@ -29,7 +29,7 @@ use crate::upstreams::Upstreams;
 use crate::url_template::{HostSource, host_source};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the body of the server's response is read in order to keep its connection.
+/// Time limit for draining the auth server's response body, so that its connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_millis(20);
 const DNS_TTL: Duration = Duration::from_secs(10);
 
@@ -69,7 +69,7 @@ impl AuthCheck<'_> {
             tracing::debug!(route = self.source, error = %ErrorChain(&error), "request to the auth-url server failed");
             Some(status_response(StatusCode::INTERNAL_SERVER_ERROR))
         };
-        let (answer, body) = match self.ask(request).await {
+        let (answer, body) = match self.send_subrequest(request).await {
             Ok(answer) => answer.response.into_parts(),
             Err(error) => return failure(error),
         };
@@ -100,7 +100,7 @@ impl AuthCheck<'_> {
         }
     }
 
-    async fn ask(&self, request: &ProxyRequest) -> Result<BackendResponse, AuthError> {
+    async fn send_subrequest(&self, request: &ProxyRequest) -> Result<BackendResponse, AuthError> {
         let url = request.expand(&self.auth.url).ok().and_then(|it| it.parse::<Uri>().ok());
         let url = url.filter(|it| is_safe_path(it.path())).ok_or(AuthError::InvalidUrl)?;
         let mut head = self.head(request, &url).ok_or(AuthError::InvalidUrl)?;
@@ -191,7 +191,7 @@ impl AuthCheck<'_> {
             headers: &head.headers,
         };
         let active =
-            self.config.shared.table.find(&routed).filter(|it| is_open(&it.route, request))?;
+            self.config.shared.table.find(&routed).filter(|it| is_accessible(&it.route, request))?;
         head.apply_filters(&active.route).ok()?;
         active.balancer.choose(&active.route, &head.headers)
     }
@@ -223,7 +223,7 @@ fn look_up(host: &str, port: u16) -> AuthAddresses {
 }
 
 /// Whether the client could send a request to this route itself. Otherwise `auth-url` would bypass its protection.
-fn is_open(route: &Route, request: &ProxyRequest) -> bool {
+fn is_accessible(route: &Route, request: &ProxyRequest) -> bool {
     let (policies, address) = (&route.policies, request.origin.address);
     route.fixed_status.is_none()
         && route.client_validation.is_none()

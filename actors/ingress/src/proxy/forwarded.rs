@@ -1,4 +1,5 @@
-//! Determines who sent a request and how, and tells the backend in `X-Real-IP` and `X-Forwarded-*`.
+//! Determines the original client's address and scheme, and passes them to the backend in `X-Real-IP` and
+//! `X-Forwarded-*`.
 
 use std::net::{IpAddr, SocketAddr};
 

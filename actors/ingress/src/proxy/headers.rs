@@ -27,14 +27,14 @@ pub(super) fn cgi_name(name: &str) -> Cow<'_, str> {
 
 /// Whether a backend could trust the header as client information that the proxy has set.
 fn is_reserved(name: &str, is_from_trusted_proxy: bool) -> bool {
-    let seen = cgi_name(name);
-    let is_forwarding = seen.starts_with("x-forwarded-")
-        || seen.starts_with("x-original-forwarded-")
-        || matches!(&*seen, "forwarded" | "x-real-ip" | "x-scheme");
+    let normalized = cgi_name(name);
+    let is_forwarding = normalized.starts_with("x-forwarded-")
+        || normalized.starts_with("x-original-forwarded-")
+        || matches!(&*normalized, "forwarded" | "x-real-ip" | "x-scheme");
     // CGI turns `Proxy` into HTTP_PROXY, which redirects the backend's own requests.
     name == "proxy"
-        || seen.starts_with("ssl-client-")
-        || (is_forwarding && !(is_from_trusted_proxy && seen == name))
+        || normalized.starts_with("ssl-client-")
+        || (is_forwarding && !(is_from_trusted_proxy && normalized == name))
 }
 
 pub(super) fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {

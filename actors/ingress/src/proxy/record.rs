@@ -1,4 +1,4 @@
-//! Follows one request until its response ends, and then updates the route's metrics and writes the access log.
+//! Tracks one request until its response ends, and then updates the route's metrics and writes the access log.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -68,7 +68,7 @@ pub fn choose_by_weight(backends: &[Backend], counter: u64) -> Option<usize> {
     })
 }
 
-/// Maps consecutive counters evenly to `0..total`, as multiples of the golden ratio do.
+/// Maps consecutive counters evenly to `0..total` (Fibonacci hashing).
 pub fn spread(counter: u64, total: u64) -> u64 {
     let fraction = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     ((u128::from(fraction) * u128::from(total)) >> 64) as u64

@@ -1,7 +1,7 @@
 //! The canonical form of a path, in which routes are matched.
 //!
 //! Backends decode `/%61dmin` and `//admin` to `/admin`. If routes were matched against the path as it was sent, such a
-//! request would pass a protected route for `/admin` and reach the same backend through an open route for `/`.
+//! request would bypass a protected route for `/admin` and reach the same backend through an open route for `/`.
 
 use std::borrow::Cow;
 

@@ -123,7 +123,7 @@ pub fn is_in_networks(address: IpAddr, networks: &[IpNet]) -> bool {
     networks.iter().any(|it| it.contains(&address))
 }
 
-/// Returns the address by which limits count a client. One subscriber can use every address of an IPv6 /64.
+/// Returns the key for per-client limits: the IPv4 address, or the IPv6 /64, since one client can use a whole /64.
 pub fn client_key(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(it) => IpAddr::V6(((it.to_bits() >> 64) << 64).into()),

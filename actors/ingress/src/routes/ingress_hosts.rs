@@ -94,8 +94,8 @@ impl HostClaims {
         self.listeners.push(listener);
     }
 
-    /// Returns the listeners of other namespaces that named the host before the Ingress's namespace had a rule for it.
-    /// A listener without a hostname names only the empty host.
+    /// Returns the listeners of other namespaces that claimed the host before the Ingress's namespace had a rule for
+    /// it. A listener without a hostname claims only the catch-all (empty) host.
     fn older_listeners(
         &self,
         ingress: &Key,
@@ -290,7 +290,7 @@ impl HostClaims {
         }
     }
 
-    /// Records an Ingress that restricts access and has no routes, because they did not fit.
+    /// Records an Ingress that restricts access and has no routes, because they exceeded the route limits.
     pub fn add_omitted_restriction(&mut self, ingress: &Key, hosts: impl Iterator<Item = String>) {
         self.omitted_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
     }

@@ -545,7 +545,8 @@ impl IngressBuilder<'_> {
         }
     }
 
-    /// Without this note, `kactor why` would end with a problem that has since been solved.
+    /// Records a `Ready` trace event. Without it, the output of `kactor why` would end with a problem that has since
+    /// been solved.
     fn report_if_complete(&mut self) {
         if self.is_complete {
             let message = "every route of the Ingress has ready endpoints".to_owned();
@@ -572,7 +573,7 @@ fn route_cost(ingress: &Value, options: &IngressOptions) -> RouteCost {
     if options.redirects_www {
         cost.add_routes(n_hosts * n_ports, 0);
     }
-    // Each host keeps a copy of the client rules, even without a path.
+    // Each host keeps a copy of the client certificate settings, even without a path.
     let template = &options.template;
     let client_rules = (&template.client_validation, &template.policies.client_subject);
     cost.add_bytes(n_hosts.saturating_mul(encoded_bytes(&client_rules)));

@@ -23,7 +23,8 @@ use crate::routes::{self, CONTROLLER, IngressPorts, Routing, RoutingInputs, Rout
 use crate::{Entrypoint, IngressProxy, ProxyConfig, ProxyListener, ReferencedData};
 
 pub const EXECUTOR: Executor = Executor::Gateway(0);
-/// The address of every endpoint. Routes never lead to loopback, so `Site` replaces it in the finished configuration.
+/// The address of every endpoint. Routes never lead to loopback, so `Cluster::config` replaces it with 127.0.0.1 after
+/// the routes are built.
 const POD_ADDRESS: &str = "198.51.100.9";
 pub const HOST_ADDRESS: &str = "192.0.2.10";
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -146,6 +147,7 @@ fn object_data(entries: &[(&str, &str)]) -> ReferencedData {
     )
 }
 
+/// A running proxy with its HTTP and HTTPS listeners.
 pub struct Site {
     pub proxy: Arc<IngressProxy>,
     pub http: ProxyListener,

@@ -46,7 +46,7 @@ fn slow_clients_are_disconnected() {
         cluster.ingress("web", "a.test/", "web", &[]);
         cluster.settings(&[("client-timeout", "1")]);
         let site = cluster.serve(&env);
-        let is_closed_after = async |sent: &str| {
+        let send_and_read_to_close = async |sent: &str| {
             let (mut client, mut received) = (site.connect().await, Vec::new());
             client.write_all(sent.as_bytes()).await.unwrap();
             let _ = client.read_to_end(&mut received).await;
@@ -68,10 +68,10 @@ fn slow_clients_are_disconnected() {
             request("GET", "a.test/", &[], ""),
         );
         let (stalled, ..) = futures::join!(
-            is_closed_after(&stalled),
-            is_closed_after(""),
-            is_closed_after(&complete),
-            is_closed_after("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"),
+            send_and_read_to_close(&stalled),
+            send_and_read_to_close(""),
+            send_and_read_to_close(&complete),
+            send_and_read_to_close("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"),
             trickle,
             silent_tls,
         );

@@ -1,8 +1,8 @@
 //! Sends the same requests through Debian's nginx and through kactor to the same backends, and compares what the
 //! backends and the client see.
 //!
-//! nginx listens on Unix sockets, so that no other test can take its port; its configuration names the client's
-//! address itself. The order and case of headers and the framing of bodies are not compared.
+//! nginx listens on Unix sockets, so that no other test can take its port; its configuration hard-codes the client's
+//! address. The order and case of headers and the framing of bodies are not compared.
 
 use std::path::Path;
 use std::time::Duration;

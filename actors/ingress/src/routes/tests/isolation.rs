@@ -1,4 +1,4 @@
-//! Tests that no object weakens the protection of another one, or takes more than its share.
+//! Tests that no Ingress or Gateway API object can weaken another's access control or exceed the route limits.
 
 use super::*;
 use crate::annotations::NGINX_PREFIX;
@@ -6,7 +6,7 @@ use crate::route_table::Entrypoint::{Http, Https};
 use crate::tests::harness::{Cluster, service_backend};
 
 const CLIENT_CA: (&str, &str) = ("auth-tls-secret", "ca");
-const OFFICE: (&str, &str) = ("allowlist-source-range", "192.0.2.0/24");
+const SOURCE_ALLOWLIST: (&str, &str) = ("allowlist-source-range", "192.0.2.0/24");
 
 fn cluster_with_ca() -> Cluster {
     let (mut cluster, data) = (Cluster::default(), ReferencedData::with_certificate(&["ca.test"]));
@@ -204,7 +204,7 @@ fn certificates_of_other_namespaces_are_not_replaced() {
 #[test]
 fn restricted_https_only_path_does_not_fall_back_to_an_open_route() {
     for (annotation, expected) in [
-        (OFFICE, "admin 404"),
+        (SOURCE_ALLOWLIST, "admin 404"),
         (("configuration-snippet", "deny all;"), "admin 404"),
         (("proxy-body-size", "1m"), "open"),
     ] {
@@ -283,7 +283,7 @@ fn ingress_beyond_its_namespaces_limit_has_no_routes_and_fails_closed() {
         cluster.ingress(&format!("n{index}"), &format!("n{index}.test/"), "web", &annotations);
     }
     cluster.ingress("open", "n0.test/open", "web", &[]);
-    cluster.ingress("guarded", "n1.test/admin", "web", &[OFFICE]);
+    cluster.ingress("guarded", "n1.test/admin", "web", &[SOURCE_ALLOWLIST]);
     cluster.ingress("other/neighbor", "other.test/", "web", &[]);
     let routing = cluster.build();
     assert_eq!(routing.config.routes.len(), 20_002);
