@@ -42,7 +42,7 @@ pub enum Executor {
     Control,
     /// Raft and its timers. Nothing that may block runs here.
     Raft,
-    /// The Raft write-ahead log writer. May block in fdatasync.
+    /// Durable writes, mainly of the Raft write-ahead log. May block in fdatasync.
     Journal,
     /// Peer connections to other hosts: QUIC packets, encryption and timers.
     Links,

@@ -62,7 +62,7 @@ pub enum ExhaustionPolicy {
     /// The actor stays down and its watchers are notified.
     GiveUp,
     /// The parent fails too, and is restarted with its children within its own limits. For a root actor the host fails
-    /// (`ActorSystem::failed`).
+    /// (`ActorSystem::wait_for_failure`).
     Escalate,
 }
 

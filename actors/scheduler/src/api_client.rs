@@ -29,8 +29,8 @@ pub(crate) struct SchedulerClient {
 }
 
 impl SchedulerClient {
-    /// Sends `pods/binding`, with the revision of the node's allocation key as a precondition. Also returns the error
-    /// message, which is empty on success.
+    /// Sends `pods/binding`, with a precondition on the revision of the node's allocation key (an internal object that
+    /// every binding to the node writes). Also returns the error message, which is empty on success.
     pub(crate) async fn bind(&self, request: &BindRequest) -> (BindOutcome, String) {
         if let Some(extender) = &request.binder {
             match self.bind_via_extender(extender, request).await {

@@ -230,6 +230,7 @@ impl RawProfile {
             let set = set
                 .build(&registry, point, &mut ignored_plugins)
                 .map_err(|it| it.within(&field))?;
+            // In the plugin API, `everywhere` is `multiPoint`, and `at` has the sets per extension point.
             match point {
                 None => config.everywhere = set,
                 Some(point) => merge_plugin_sets(config.at.entry(point).or_default(), set),

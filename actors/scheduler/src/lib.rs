@@ -1,8 +1,8 @@
 //! The scheduler: framework, plugins, node cache and actor.
 //!
-//! Only the actor does IO. `Scheduler::step` takes the cache's changes and the current time, and returns the bindings
-//! to request and the reasons why other pods are unschedulable. Each change updates the node cache incrementally, and
-//! equivalent nodes are evaluated only once.
+//! Only the actor and its API client do IO; the Cargo feature `shell` enables them. `Scheduler::step` takes the cache's
+//! changes and the current time, and returns the bindings to request and the reasons why other pods are unschedulable.
+//! Each change updates the node cache incrementally, and equivalent nodes are evaluated only once.
 
 #[cfg(feature = "shell")]
 mod api_client;

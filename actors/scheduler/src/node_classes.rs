@@ -30,6 +30,7 @@ pub(crate) struct NodeProperties {
 pub(crate) struct NodeLoad {
     pub n_pods: usize,
     pub requested: Resources,
+    /// The requests used for scoring, with defaults for containers that request nothing.
     pub scored: Resources,
 }
 

@@ -1,5 +1,6 @@
-//! The scheduler actor. It passes `CacheChanged` messages to `Scheduler`, and sends the resulting bindings, conditions
-//! and preemptions to its request actor, which replies with `RequestsFinished`. It makes no decisions itself.
+//! The scheduler actor. It passes changes of the cluster cache to `Scheduler`, and sends the resulting bindings,
+//! conditions and preemptions to its request actor, which calls the API and replies with the outcomes. It makes no
+//! decisions itself.
 //!
 //! It only runs while this host is the leader. Each leader epoch starts from the full cache, and results from an
 //! earlier epoch are ignored.
@@ -205,6 +206,7 @@ impl SchedulerActor {
             ));
         }
         self.context.metrics.set_pending_pods(self.scheduler.queue_counts());
+        // These fields keep their old names in the plugin API.
         let SchedulerStep {
             changes: pre_binds,
             inquiries: extender_queries,
@@ -544,7 +546,7 @@ impl Inspect for SchedulerActor {
     const KIND: &'static str = "Scheduler";
 
     fn state(&self) -> Value {
-        // The keys are part of `-o json` output and must not change. `reign` is the leader epoch.
+        // The keys are part of `-o json` output and must not change.
         json!({
             // `reign` is the released JSON key of the leader epoch.
             "reign": self.leader_epoch.map(|it| it.0),

@@ -132,11 +132,9 @@ impl Handler<Ask<ForwardedHeartbeats>> for HeartbeatsActor {
     fn handle(&mut self, ask: Ask<ForwardedHeartbeats>, _: &mut Context<Self>) {
         let now = self.system.env().monotonic();
         annotate(format!("{} nodes", ask.body.nodes.len()));
-        for NodeHeartbeat { node, age_ms: ago_ms } in
-            ask.body.nodes.iter().take(NODES_PER_HEARTBEATS_MAX)
-        {
+        for NodeHeartbeat { node, age_ms } in ask.body.nodes.iter().take(NODES_PER_HEARTBEATS_MAX) {
             self.heartbeats
-                .record_forwarded(node, now.saturating_sub(Duration::from_millis(*ago_ms)));
+                .record_forwarded(node, now.saturating_sub(Duration::from_millis(*age_ms)));
             self.n_received += 1;
         }
         ask.reply.reply(());

@@ -10,8 +10,7 @@ use serde_json::Value;
 use crate::node_cache::NodeCache;
 use crate::node_watch::NodeWatchTask;
 
-/// Starts this host's node cache. Its actor is named `neighbours`, an earlier term for the node cache that is visible
-/// to users and must stay.
+/// Starts this host's node cache.
 pub fn start(system: &ActorSystem, api: &Api) -> Result<NodeCache, ActorStartError> {
     let cache = NodeCache::default();
     let (api, actor_cache) = (api.clone(), cache.clone());

@@ -1,8 +1,8 @@
 //! Opens sessions for nodes on other hosts, and closes unused ones.
 //!
 //! A worker repeats `OpenSession` periodically, and each reply confirms that its session is alive. A session is closed
-//! when its host goes down, when the node's process restarts, or when it has not been requested for a while because the
-//! node has moved to another control host. Closing loses nothing: a node resumes its watches from its position.
+//! when its host goes down, when the node's process restarts, or when `OpenSession` stops arriving because the node has
+//! moved to another control host. Closing loses nothing: a node resumes its watches from its position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -26,7 +26,7 @@ pub const NAME: &str = "sessions";
 pub const SESSION_MAILBOX_CAPACITY: u32 = 1024;
 /// Maximum number of sessions on one control host. A rejected node tries the next host.
 pub const SESSIONS_LEN_MAX: usize = 8192;
-/// A session that has not been requested for this long is closed.
+/// A session is closed if its node sends no `OpenSession` for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 

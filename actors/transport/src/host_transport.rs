@@ -125,7 +125,7 @@ impl HostTransport {
             socket,
             runtime: kactor_quic::quinn_runtime(Arc::new(QuicEnv(env.clone()))),
         };
-        // The socket must be registered on the transport's executor.
+        // The socket must be registered on the transport's executor, `Executor::Links`.
         let (sender, connections) = oneshot::channel();
         let handler = dispatcher.clone();
         env.spawn(env::Executor::Links, async move {
@@ -183,7 +183,8 @@ impl HostTransport {
         });
     }
 
-    /// Returns the status of both connections to each host in the directory that is dialed or was ever connected.
+    /// Returns the status of both connections (one per `Priority`) to each host in the directory that is dialed or was
+    /// ever connected.
     pub fn status(&self) -> Vec<PeerConnectionStatus> {
         let hosts = self.dispatcher.directory.hosts();
         self.connections.status().into_iter().filter(|it| hosts.contains_key(&it.host)).collect()

@@ -190,8 +190,12 @@ impl AuthCheck<'_> {
             uri: url,
             headers: &head.headers,
         };
-        let active =
-            self.config.shared.table.find(&routed).filter(|it| is_accessible(&it.route, request))?;
+        let active = self
+            .config
+            .shared
+            .table
+            .find(&routed)
+            .filter(|it| is_accessible(&it.route, request))?;
         head.apply_filters(&active.route).ok()?;
         active.balancer.choose(&active.route, &head.headers)
     }

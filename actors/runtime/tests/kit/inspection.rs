@@ -9,6 +9,7 @@ use kactor_runtime::traced;
 
 use crate::test_actor::*;
 
+/// A tap query returns the messages that an actor has received since a cursor.
 #[test]
 fn tap_shows_annotated_messages_and_resumes_from_cursor() {
     block_on(async |system| {
@@ -80,8 +81,8 @@ fn why_returns_trace_events_and_trace_returns_their_messages() {
         .await;
         actor.ask(GetLineCount {}, system.deadline(TIMEOUT)).await.unwrap();
         let why = system.query(InspectionQuery::Why { key: key.into(), limit: 9 }).await;
-        let InspectionReply::Why { trace_events: notes } = why else { panic!("{why:?}") };
-        let shown: Vec<_> = notes.iter().map(|it| format!("{} {}", it.trace, it.text)).collect();
+        let InspectionReply::Why { trace_events: events } = why else { panic!("{why:?}") };
+        let shown: Vec<_> = events.iter().map(|it| format!("{} {}", it.trace, it.text)).collect();
         expect![[r#"
             [
                 "0000000000000007 0/1 nodes fit: too little memory",
@@ -89,10 +90,10 @@ fn why_returns_trace_events_and_trace_returns_their_messages() {
         "#]]
         .assert_debug_eq(&shown);
         let trace = system.query(InspectionQuery::TraceOf { key: key.into(), limit: 9 }).await;
-        let InspectionReply::TraceOf { records, trace_events: notes } = trace else {
+        let InspectionReply::TraceOf { records, trace_events: events } = trace else {
             panic!("{trace:?}")
         };
-        assert_eq!((records.len(), notes.len()), (1, 1));
+        assert_eq!((records.len(), events.len()), (1, 1));
         assert_eq!(records[0].summary, "logged bind");
     });
 }

@@ -277,6 +277,7 @@ fn parses_extender_resources_and_ca_bundle() {
         bind: String::new(),
         weight: 0,
         timeout: Duration::from_millis(200),
+        // The plugin API's name for `nodeCacheCapable`.
         knows_nodes: true,
         is_ignorable: true,
         resources: vec!["a.com/gpu".to_owned()],

@@ -73,6 +73,7 @@ impl Extender {
                 return Err(format!("expected at least one victim pod on node {name:?}"));
             }
             let n_violations = field(entry, "NumPDBViolations").as_u64().unwrap_or(0);
+            // `n_budgets_broken` is the plugin API's name for `NumPDBViolations`.
             let n_budgets_broken = usize::try_from(n_violations).unwrap_or(usize::MAX);
             candidates.push(PreemptionCandidate { node: node.clone(), victims, n_budgets_broken });
         }
@@ -105,6 +106,7 @@ mod tests {
             args,
             json!({"Pod": 1, "NodeNameToVictims": null, "NodeNameToMetaVictims": by_uid})
         );
+        // `knows_nodes` is the plugin API's name for `nodeCacheCapable`.
         let by_object = Extender { knows_nodes: false, ..extender() };
         let args = by_object.build_preemption_args(&json!(1), &candidates, &victim_pods);
         assert_eq!(args["NodeNameToVictims"]["a"]["Pods"], json!([{"kind": "Pod"}]));

@@ -55,6 +55,7 @@ fn find_claim<'a>(
         let claim = key.and_then(|it| devices.claim(&it));
         return claim.map(|it| &**it).ok_or_else(|| format!("resourceclaim {name:?} not found"));
     }
+    // `alias` is the entry's name in the pod's `spec.resourceClaims`.
     let generated = devices.generated_claim(&Uid::from(pod.uid.as_str()), namespace, &entry.alias);
     let name = pod.key.name();
     generated

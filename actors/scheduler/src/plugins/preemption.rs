@@ -127,7 +127,7 @@ impl PostFilter for DefaultPreemption {
         CandidateFound { node: best.node, victims: best.keys() }
     }
 
-    /// Finds the preemption candidates.
+    /// Finds the preemption candidates, which the plugin API calls "rooms".
     fn rooms(
         &self,
         context: &mut PreemptionContext<'_>,
@@ -226,6 +226,7 @@ fn waits_for_victims(context: &PreemptionContext<'_>) -> bool {
     }
     let mut lower_priority_pods =
         context.nodes.pods[node].values().filter(|it| it.spec.priority < context.pod.spec.priority);
+    // `context.view` is the cluster cache.
     lower_priority_pods.any(|it| {
         it.is_terminating && context.view.pods().get(&it.key).is_some_and(|it| is_preempted(it))
     })

@@ -251,6 +251,7 @@ mod tests {
         assert_eq!(outcomes.len(), 1, "the volume is assumed for the first PVC: {outcomes:?}");
     }
 
+    /// `kactor.dev/folder` is the built-in local PV provisioner. Nodes that support it have the annotation below.
     #[test]
     fn local_volume_requires_supporting_node() {
         let mut harness = Harness::new("sc/s provisioner=kactor.dev/folder wait-for-consumer");

@@ -41,7 +41,8 @@ impl Harness {
         self.scheduler.step(self.fixture.cache(), self.now)
     }
 
-    /// Imitates the API: rejects a stale precondition, or else binds the pod and writes the allocation key.
+    /// Imitates the API: rejects a stale precondition, or else binds the pod and writes the node's allocation key (an
+    /// internal object whose revision detects concurrent bindings).
     fn bind(&mut self, request: &BindRequest) -> BindOutcome {
         let allocation = key_of(&format!("alloc/x/{}", request.node));
         let allocation =
@@ -68,6 +69,7 @@ impl Harness {
         let mut outcomes = Vec::new();
         for _ in 0..500 {
             let step = self.step();
+            // `told` is the plugin API's name for the step's outcomes.
             outcomes.extend(step.told);
             if step.binds.is_empty() {
                 return outcomes;

@@ -107,6 +107,7 @@ impl Scoring {
         let (mut sum, mut weights) = (0_i64, 0_i64);
         for (name, weight) in &self.resources {
             let capacity = nodes.allocatable[node].get(name);
+            // `scored` is the requests with defaults for containers that set none (Kubernetes' NonZeroRequested).
             let pod_request = pod.spec.scored.get(name);
             if capacity <= 0 || (pod_request == 0 && is_scalar(name)) {
                 continue;

@@ -45,6 +45,7 @@ impl Harness {
                 PreemptionCandidate {
                     node: node.into(),
                     victims: names.split(' ').map(pod).collect(),
+                    // The number of PodDisruptionBudget violations.
                     n_budgets_broken: 0,
                 }
             });
