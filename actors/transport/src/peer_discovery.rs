@@ -1,9 +1,9 @@
-//! Chooses addresses to try for hosts that are not at their recorded address, since all hosts may have moved while this
-//! one was down. This module does no I/O.
+//! Chooses addresses to try for hosts that are not at their recorded address. Any host's address may have changed while
+//! this host was down. This module does no I/O.
 //!
-//! A missing host is dialed in rotation at its recorded address, at the addresses where other hosts are connected to
-//! it, and at the addresses given with `kactor up --peer`. The certificate identifies whichever host responds, so a
-//! wrong address only costs one attempt.
+//! A missing host is dialed at these addresses in turn: its recorded address, the addresses at which other hosts reach
+//! it, and the addresses given with `kactor up --peer`. The certificate identifies whichever host responds, so a wrong
+//! address only costs one attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -148,6 +148,7 @@ impl ResponseMerger {
         for (list, other) in list_fields(merged).into_iter().zip(list_fields(&mut reply_json)) {
             list.append(other);
         }
+        // Sum the hosts' dead letter counts.
         if let (Some(total), Some(other)) =
             (merged.pointer_mut("/Dead/total"), reply_json.pointer("/Dead/total"))
         {
@@ -216,6 +217,7 @@ mod tests {
         HostId::new(name).unwrap()
     }
 
+    /// Builds a reply to `kactor why`. In JSON, its trace events are under the key `notes`.
     fn why_reply(timestamps: &[u64]) -> InspectionReply {
         let trace_event = |at: &u64| TraceEventRow {
             at: Timestamp(*at),

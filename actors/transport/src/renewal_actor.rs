@@ -3,8 +3,8 @@
 //!
 //! The actor tries the control hosts in turn, starting with the local host. Connections switch to the new certificate
 //! one at a time, so other actors are not affected. If renewal fails, the actor logs a warning and retries, more often
-//! as expiry approaches. A certificate that is not yet valid is renewed too, since the clock was ahead when it was
-//! issued. A worker's kubelet serving certificate is renewed at the same time.
+//! as expiry approaches. A certificate that is not yet valid is renewed too, since it must have been issued while the
+//! clock was ahead. A worker's kubelet serving certificate is renewed at the same time.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -33,6 +33,7 @@ pub struct CertificateReport {
 #[serde(default)]
 pub struct PeerConnectionReport {
     pub host: String,
+    /// The traffic class of the connection. There is one connection to each peer for each class.
     #[serde(rename = "lane")]
     pub priority: String,
     #[serde(rename = "live")]
@@ -46,6 +47,7 @@ pub struct PeerConnectionReport {
     pub sent_bytes: u64,
     pub received_frames: u64,
     pub received_bytes: u64,
+    /// The number of requests that are waiting for a reply.
     #[serde(rename = "waiting")]
     pub pending: usize,
 }

@@ -12,6 +12,7 @@ use crate::table::Projected;
 #[allow(deprecated)]
 pub use crate::deprecated::Names;
 
+/// The cached fields of a CRD.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Definition {
     pub meta: Arc<Meta>,

@@ -198,6 +198,7 @@ impl Projected for ResourceSlice {
         &self.meta
     }
 
+    /// Indexes the slice by its pool name.
     fn uses(&self) -> Vec<&str> {
         vec![&self.pool]
     }

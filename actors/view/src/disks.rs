@@ -25,7 +25,7 @@ pub(crate) fn parse_pod_disks(body: &Value) -> Vec<InlineDisk> {
     let mut disks = Vec::new();
     for volume in json::list(body, "/spec/volumes").iter().filter_map(Value::as_object) {
         for (kind, source) in volume {
-            let field = |disk_name| json::text(source, disk_name);
+            let field = |pointer| json::text(source, pointer);
             let names = match kind.as_str() {
                 "iscsi" => vec![field("/iqn").to_owned()],
                 "gcePersistentDisk" => vec![field("/pdName").to_owned()],

@@ -92,6 +92,7 @@ impl StorageClass {
     }
 }
 
+/// `StorageDriver` holds the cached fields of a CSIDriver.
 impl StorageDriver {
     pub fn reports_capacity(&self) -> bool {
         self.tells_capacity

@@ -63,7 +63,8 @@ pub struct PersistentVolume {
     pub holder: Option<ClaimRef>,
     pub reclaim: ReclaimPolicy,
     pub phase: String,
-    /// The CSI driver and volume handle, for CSI and iSCSI volumes.
+    /// The CSI driver and volume handle, for CSI and iSCSI volumes. The field's name is part of the scheduler plugin
+    /// API.
     pub driven: Option<CsiVolumeSource>,
     /// The required node affinity, of which one term must match; `None` means all nodes.
     node_terms: Option<Vec<NodeTerm>>,

@@ -1,4 +1,4 @@
-//! A log of the most recent pod changes, from which controllers update what they have computed from many pods.
+//! A log of the most recent pod changes, which lets controllers update their aggregates over pods incrementally.
 //!
 //! The log is part of the cache's snapshot. Unlike change notifications, it cannot lag behind the cache or have gaps: a
 //! reader gets all changes since its last revision or, if some are no longer logged, gets none and starts over.
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 
-/// Enough for the one second by which a reconcile may be delayed, at several thousand changes per second.
+/// A reconcile may be delayed by one second. This covers that delay at several thousand changes per second.
 const CHANGES_MAX: usize = 8192;
 
 /// The creation, update or deletion of a pod.

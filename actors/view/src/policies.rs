@@ -13,7 +13,8 @@ use crate::workloads::IntOrPercent;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterRole {
     pub meta: Arc<Meta>,
-    /// The selectors of `aggregationRule`; `None` if the role is not aggregated.
+    /// The selectors of `aggregationRule`; `None` if the role is not aggregated. The field's name is part of the
+    /// scheduler plugin API.
     pub gathers: Option<Vec<Selector>>,
     /// The raw rules, for comparison with the desired ones.
     pub rules: Vec<Value>,

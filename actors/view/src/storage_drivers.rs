@@ -11,6 +11,7 @@ use crate::quantity;
 use crate::selector::Selector;
 use crate::table::Projected;
 
+/// CSIDriver. The names of this type and its fields are part of the scheduler plugin API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageDriver {
     pub meta: Arc<Meta>,

@@ -16,7 +16,7 @@ mod indexes;
 
 /// A projection (the cached fields of an object) that can be stored in a `Table`.
 pub trait Projected {
-    /// Whether to keep a label index for `selected`. It costs memory for each label.
+    /// Whether to keep a label index for `Table::selected`. It costs memory for each label.
     const INDEXES_LABELS: bool = false;
 
     fn meta(&self) -> &Arc<Meta>;

@@ -3,8 +3,8 @@
 //! The allocator's entry points are compiled in the crate that declares it. Unlike the binary's crate, this one is
 //! optimized for speed in every profile.
 //!
-//! mimalloc disables transparent huge pages for the process, because each huge page would add 2 MiB to every shim; they
-//! are enabled again for containers (`shim/execute.rs`).
+//! mimalloc disables transparent huge pages for the process, because each huge page would add 2 MiB to every container
+//! shim; they are enabled again for containers (`shim/execute.rs`).
 
 pub use mimalloc::collect;
 

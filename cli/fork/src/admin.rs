@@ -1,4 +1,5 @@
-//! A fork's admin endpoints: status, inspection and what-if queries work, and everything about hosts is rejected.
+//! The admin endpoints of a fork (an in-memory copy of a cluster). Status, inspection and what-if queries work, and
+//! everything about hosts is rejected.
 
 use std::future::ready;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Decides which pods a copy's hollow node simulates.
+//! Decides which pods a hollow node (as in Kubemark) simulates in an in-memory copy of a cluster.
 //!
 //! A copied pod is hidden from the node until it is changed or deleted. It therefore keeps its IP address, restart
 //! counts and conditions, and starting a copy causes no wave of status updates.
@@ -75,13 +75,13 @@ impl CopiedPods {
 
 /// Changes what the node sees of a pod; the stored object stays as it is.
 fn adapt_to_hollow_node(pod: &mut Value) {
-    // Helm waits for the Jobs of its hooks.
+    // Let run-to-completion pods finish, because Helm waits for the Jobs of its hooks.
     if matches!(json::text(pod, "spec.restartPolicy"), "Never" | "OnFailure")
         && meta::annotation(pod, COMPLETES_ANNOTATION).is_none()
     {
         meta::set_annotation(pod, COMPLETES_ANNOTATION, "true");
     }
-    // The real node may support these. A hollow one would reject the pod.
+    // The real node may support sysctls and AppArmor. A hollow one would reject the pod.
     json::remove(pod, "spec.securityContext.sysctls");
     json::remove(pod, "spec.securityContext.appArmorProfile");
     for list in ["spec.initContainers", "spec.containers"] {

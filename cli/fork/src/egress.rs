@@ -1,4 +1,5 @@
-//! Stands in for the servers that the API would call: admission webhooks are skipped, and everything else fails.
+//! Stubs out the API server's outgoing calls in a fork (an in-memory copy of a cluster). Admission webhooks are
+//! skipped, and everything else fails.
 
 use std::future::ready;
 

@@ -1,7 +1,8 @@
 //! Predicts what the permanent loss of each host would make unavailable.
 //!
 //! For each host, a copy of the cluster runs on virtual time without that host's node, so the real controllers and the
-//! scheduler notice the loss and replace its pods. A cluster that loses its quorum replaces nothing, and is not run.
+//! scheduler notice the loss and replace its pods. A cluster that loses its quorum replaces nothing, so that case is
+//! not simulated.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Makes the kernel deny this process any new socket or connection (seccomp), which needs no privileges.
 //!
-//! The copy holds the real cluster's addresses. The filter keeps any code, present or future, from using them. It is a
-//! guard against mistakes, not against hostile code, so it does not cover the system calls of other ABIs.
+//! A fork (an in-memory copy of a cluster) holds the real cluster's addresses. The filter keeps any code, present or
+//! future, from using them. It is a guard against mistakes, not against hostile code, so it does not cover the system
+//! calls of other ABIs.
 
 use std::io;
 

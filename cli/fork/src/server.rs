@@ -1,4 +1,4 @@
-//! Serves a copy of a cluster over HTTPS, and issues its kubeconfig.
+//! Serves a fork (an in-memory copy of a cluster) over HTTPS, and issues its kubeconfig.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;

@@ -42,8 +42,8 @@ const ALLOCATION_RESOURCES: [&str; 4] = ["allocations", "clusterips", "nodeports
 /// The fallback for a snapshot of a stopped host, which does not record the host's flags.
 const DEFAULT_POD_CIDR: &str = "10.244.0.0/16";
 const DEFAULT_SERVICE_CIDR: &str = "10.96.0.0/16";
-/// The directory for keys on the in-memory disk. This path cannot exist on the real disk, where `Pki` would change its
-/// mode.
+/// The directory for keys on the in-memory disk. `Pki` also changes the directory's mode on the real disk, so this is a
+/// path that cannot exist there.
 pub(crate) const PKI_DIR: &str = "/proc/self/kactor-fork";
 
 pub struct SourceCluster {

@@ -1,5 +1,5 @@
-//! The queue between the store's `apply` and the recorder. It is the only part of history on the write path, and it
-//! never blocks: when it is full, it records only which revisions it missed.
+//! The queue between the store's `apply` and the recorder of the object change history. It is the only part of this
+//! crate on the write path, and it never blocks: when it is full, it records only which revisions it missed.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use crate::frame::Position;
 
 const QUEUE_LEN_MAX: usize = 32_768;
-/// The queue shares these bodies with the store, until the store compacts them.
+/// Maximum total size of the queued object bodies. The queue shares them with the store, until the store compacts them.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 const UNRECORDED_PREFIXES: [&str; 3] =

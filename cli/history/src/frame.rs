@@ -1,4 +1,5 @@
-//! The stored format of history. A segment file is a sequence of frames, and a frame holds a batch of changes:
+//! The on-disk format of the object change history. A segment file is a sequence of frames, and a frame holds a batch
+//! of changes:
 //!
 //! ```text
 //! magic (4) | index length (4) | bodies length (4) | CRC32C of the lengths and the index (4) | index | bodies

@@ -1,4 +1,4 @@
-//! The history of a running control host: the task that records, and access to what it recorded.
+//! The object change history of a running control host: the task that records changes, and read access to them.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -97,7 +97,7 @@ impl History {
         recorder.reader()
     }
 
-    /// Loads one of an entry's versions, decrypted. Blocks.
+    /// Loads the object as it was before or after the entry's change, decrypted. Blocks.
     pub(crate) fn load(
         &self,
         entry: &SegmentEntry,

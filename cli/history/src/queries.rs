@@ -1,4 +1,5 @@
-//! The read queries: the changes of one object, an object at a time, and everything that changed since a time.
+//! Queries of the object change history: the changes of one object, an object as it was at a given time, and everything
+//! that changed since a given time.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ const OBJECTS_MAX: usize = 5000;
 const USERS_PER_OBJECT_MAX: usize = 8;
 const GAPS_MAX: usize = 16;
 
-/// Returns the coverage with the newest gaps that overlap the period.
+/// Returns when the history begins, and its newest gaps between `from` and `to`.
 pub(crate) fn coverage(found: &SearchResult, from: Timestamp, to: Option<Timestamp>) -> Coverage {
     let overlaps = |it: &&(Timestamp, Timestamp)| it.1 >= from && to.is_none_or(|to| it.0 < to);
     let gaps = found.gaps.iter().rev().filter(overlaps).take(GAPS_MAX);

@@ -1,4 +1,5 @@
-//! Turns the feed into frames: drops changes of status, and reads from the store what the feed missed.
+//! Records the object change history: takes changes from the `ChangeFeed` queue and writes them to disk in batches
+//! (frames). It skips status-only changes, and reads from the store any changes that the queue dropped.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 const UNWRITTEN_REVISIONS_MAX: u64 = 1000;
 const CATCH_UP_PAGE_LEN: usize = 256;
 /// The store records the time of a revision only at this interval.
-const TIME_MARK_INTERVAL: Duration = Duration::from_secs(10);
+const TIME_SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The controllers of Endpoints and EndpointSlices, whose updates only mirror the status of pods.
 const ENDPOINT_CONTROLLERS: &str = "system:serviceaccount:kube-system:endpoint";
 
@@ -113,8 +114,8 @@ impl Recorder {
                 (page, state.meta_record().time_marks)
             };
             let time_of = |revision: Revision| {
-                let mark = time_marks.iter().rev().find(|it| it.1 < revision);
-                mark.or(time_marks.first()).map_or(now, |it| it.0)
+                let sample = time_marks.iter().rev().find(|it| it.1 < revision);
+                sample.or(time_marks.first()).map_or(now, |it| it.0)
             };
             match page {
                 Ok(page) if page.first().is_some_and(|it| it.revision <= until) => {
@@ -127,7 +128,7 @@ impl Recorder {
                 Err(compacted) => {
                     self.write_frame();
                     let revision = compacted.oldest.min(until);
-                    let time = time_of(revision).plus(TIME_MARK_INTERVAL).min(now);
+                    let time = time_of(revision).plus(TIME_SAMPLE_INTERVAL).min(now);
                     self.processed = Position { revision, time: time.max(self.processed.time) };
                     self.written = self.processed;
                 }

@@ -19,7 +19,7 @@ pub enum HistoryOperation {
 #[serde(default)]
 pub struct Coverage {
     pub start: String,
-    /// The periods, among those that matter to the request, in which changes may be missing.
+    /// The periods in which changes may be missing. Only those relevant to the request are listed.
     pub gaps: Vec<Gap>,
 }
 

@@ -1,5 +1,5 @@
-//! Runs one search at a time, which bounds the memory and the disk reads that users can cause. Users are served
-//! round-robin.
+//! Runs one search of the object change history at a time, which bounds the memory and the disk reads that users can
+//! cause. Users are served round-robin.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

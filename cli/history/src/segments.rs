@@ -1,4 +1,5 @@
-//! The directory of segment files: appends frames, enforces the limits, and searches.
+//! The segment files of the object change history: appends frames (batches of changes), enforces the size and age
+//! limits, and searches.
 //!
 //! A segment is named `v1-CLUSTER-START`, with a checksum of the cluster's ID and its start time in milliseconds. Files
 //! are never synced: after a power loss the recorder reads the missing changes from the store, or leaves a gap.

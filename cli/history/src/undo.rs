@@ -55,7 +55,8 @@ pub(crate) async fn run(
             return Err(Status::new(StatusReason::Conflict, message));
         }
         let Some(first) = plan.writes.first() else { return Ok(plan.response) };
-        // Nothing else can succeed without the namespace or the CRD, nor be checked in a dry run before it exists.
+        // When a namespace or CRD is restored, the first write creates it. Its contents can be neither written nor
+        // checked in a dry run before it exists.
         let step = &mut plan.response.steps[first.step];
         let result = writer.write(first, &mut step.warnings).await;
         match &result {
@@ -81,7 +82,8 @@ struct UndoWriter<'a> {
 }
 
 impl UndoWriter<'_> {
-    /// Makes all writes but the first, whose object has `first_uid`. A failed write does not stop the others.
+    /// Performs the writes after the first. `first_uid` is the UID that the first write returned. A failed write does
+    /// not stop the others.
     async fn complete(&self, plan: &mut UndoPlan, first_uid: Option<String>) {
         if let [first, second, ..] = &plan.writes[..]
             && is_crd(&first.key)

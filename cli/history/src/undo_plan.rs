@@ -42,7 +42,7 @@ pub(crate) enum WriteBody {
     Patch(Value),
 }
 
-/// A write, with the plaintext that never leaves the host.
+/// A planned write. Its body may hold a decrypted Secret, so it is never sent to the client.
 pub(crate) struct PlannedWrite {
     /// The index of its step in the response.
     pub step: usize,

@@ -49,7 +49,7 @@ pub(crate) struct CaUpdate {
 
 /// The part of a control host or a worker that saves and uses the CAs.
 pub(crate) trait LocalCas: Send + Sync {
-    /// The version that is saved, and the CAs that this host trusts, in PEM.
+    /// The version number of the saved CA set, and the CAs that this host trusts, in PEM.
     fn saved(&self) -> (u64, String);
 
     /// The version that all components use, or an error that explains why they do not use the saved version.

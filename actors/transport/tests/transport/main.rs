@@ -306,6 +306,7 @@ fn control_host_can_inspect_other_hosts_but_worker_cannot() {
                 .iter()
                 .map(|it| format!("{}@{}", it["address"]["name"], it["host"]).replace('"', ""))
                 .collect();
+            // `links` is the registered name of the connections actor.
             assert_eq!(seen, ["echo@a", "echo@b", "links@a", "links@b"]);
             let actor = kactor_protocol::ActorName::new("links").unwrap();
             let inspect = InspectionQuery::Inspect { actor };
@@ -319,7 +320,7 @@ fn control_host_can_inspect_other_hosts_but_worker_cannot() {
                 "{state}"
             );
             assert_eq!(connections.len(), 2);
-            // A control host rejects a worker's inspection request.
+            // A control host rejects a worker's inspection request, whose wire name is `LookInside`.
             let error = a.inspect_hosts(InspectTarget::One(host("b")), actors()).await;
             let reason = error["unanswered"][0]["why"].as_str().unwrap();
             assert!(reason.contains("is not permitted to send LookInside"), "{error}");

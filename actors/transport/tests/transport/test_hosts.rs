@@ -250,7 +250,7 @@ impl TestHost {
         (**self.transport.connected_hosts().borrow()).clone()
     }
 
-    /// Waits until both connections to the host are up.
+    /// Waits until both connections to the host (one for each priority) are up.
     pub async fn wait_connected(&self, name: &str) {
         let are_both_up = || {
             let status = self.transport.status();

@@ -91,12 +91,12 @@ pub(super) async fn send_items<T: BatchItem>(
     for items in runs {
         tell(recipient, items[0].trace, Batch { items, ack: None }).await?;
     }
-    send(recipient, last[0].trace, |receipt| Batch { items: last, ack: Some(receipt) }).await
+    send(recipient, last[0].trace, |ack| Batch { items: last, ack: Some(ack) }).await
 }
 
 /// Sends one message and waits until it is handled. Returns `None` if the recipient has stopped.
 ///
-/// This is not an ask, because an ask that is still queued at its deadline is dropped.
+/// This does not use `ask` (request and reply), because a request that is still queued at its deadline is dropped.
 pub(super) async fn send<M: ActorMessage>(
     recipient: &Recipient<M>,
     trace: TraceId,

@@ -2,8 +2,8 @@
 //! outcomes.
 //!
 //! It is a child of that actor (its owner) and is never restarted alone. If it fails, its owner restarts and resyncs,
-//! so no key waits for a lost outcome. If the owner fails, its requests are canceled. A write that was already proposed
-//! may still commit; the restarted owner deletes any surplus objects when it sees that write.
+//! so it never waits for an outcome that was lost. If the owner fails, its requests are canceled. A write that was
+//! already proposed may still commit; the restarted owner deletes any surplus objects when it sees that write.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -15,7 +15,7 @@ use crate::source::{SourceCluster, condition, is_ready, parse};
 
 const SERVICE_PREFIX: &str = "service/";
 
-/// The pods of one workload or Service.
+/// The availability of one group of pods: those of a workload or a Service.
 #[derive(Default)]
 struct PodSetAvailability {
     /// The UIDs of the ready pods.

@@ -1,4 +1,5 @@
-//! The response of `/kactor/v1/status`. Missing fields take their defaults, so that older versions can be read.
+//! The response of `/kactor/v1/status`. Missing fields take their defaults, so that older versions can be read. The
+//! `serde(rename)` attributes keep the JSON keys of earlier releases.
 
 use std::fmt;
 
@@ -21,6 +22,7 @@ pub struct HostStatus {
     pub summary: Option<String>,
     /// Missing in older versions, so read it with [`Self::listed_problems`].
     pub problems: Option<Vec<Problem>>,
+    /// This host's connections to other hosts.
     pub links: ConnectionsReport,
     pub uptime_seconds: u64,
     /// The process that serves cluster DNS and Ingresses, if the host has one and it is running.

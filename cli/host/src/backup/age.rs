@@ -20,7 +20,7 @@ use crate::text_file;
 pub const MAGIC: &str = "age-encryption.org/v1\n";
 /// The `age` crate parses a header in quadratic time.
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// Each takes about 100 bytes of the header, which must stay readable.
+/// Each recipient takes about 100 bytes of the header, which must stay below `HEADER_BYTES_MAX`.
 const RECIPIENTS_MAX: usize = 500;
 
 /// A public key, `age1…`.

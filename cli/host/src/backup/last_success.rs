@@ -1,6 +1,6 @@
 //! The record of the last successful scheduled snapshot (`last-snapshot.json`).
 //!
-//! The files in the snapshot directory cannot replace it, because they do not show whether the upload succeeded.
+//! It is needed because the files in the snapshot directory do not show whether the upload to S3 succeeded.
 
 use std::path::PathBuf;
 

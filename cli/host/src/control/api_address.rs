@@ -3,7 +3,7 @@
 //! An administrator creates that Service without a selector. Every control host adds the Service's addresses to the
 //! API's certificate, and the leader gives the Service the endpoints of the `kubernetes` Service. This reads the local
 //! store, so the certificate is also right while there is no quorum. For an IPv6 address, the endpoints are the IPv6
-//! addresses of the same hosts' Nodes, where each host then listens too.
+//! addresses of the control hosts' Nodes, and each host's API also listens on its Node's IPv6 address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -79,7 +79,7 @@ impl CaRotation {
         self.pki.adopt(file).inspect_err(|_| self.sync.request(record.ca_set.version))
     }
 
-    /// Makes all changes that need no waiting. `force` skips the first wait for connected hosts.
+    /// Advances the rotation until it is done or must wait for hosts. `force` skips the first wait for connected hosts.
     pub async fn advance(
         &self,
         revoke_old: bool,

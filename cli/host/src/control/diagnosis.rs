@@ -147,15 +147,13 @@ fn describe_unreachable_host(
     )
 }
 
-fn describe_slow_disk(
-    SyncLatency { n_recent, p50_us: us_p50, p99_us: us_p99 }: SyncLatency,
-) -> Option<String> {
-    (n_recent >= SYNC_SAMPLES_MIN && us_p99 >= SLOW_SYNC_US).then(|| {
+fn describe_slow_disk(SyncLatency { n_recent, p50_us, p99_us }: SyncLatency) -> Option<String> {
+    (n_recent >= SYNC_SAMPLES_MIN && p99_us >= SLOW_SYNC_US).then(|| {
         format!(
             "the disk is slow: the last {n_recent} syncs took {} ms (median) and {} ms (99th percentile), \
                  and every write waits for one; run `kactor doctor` to measure the disk",
-            us_p50 / 1000,
-            us_p99 / 1000
+            p50_us / 1000,
+            p99_us / 1000
         )
     })
 }

@@ -197,6 +197,7 @@ mod tests {
     use super::*;
 
     impl HostsSnapshot<'_> {
+        /// In JSON, `is_leader` has the released key `leads`.
         fn to_json(&self) -> Vec<Value> {
             self.member_statuses().iter().map(|it| json!(it)).collect()
         }
@@ -295,6 +296,7 @@ mod tests {
         assert_eq!(follower.to_json()[1]["lag"], Value::Null, "a follower does not know");
     }
 
+    /// In JSON, `blocked_by` has the released key `waits`.
     #[test]
     fn feature_level_lists_hosts_that_need_upgrade() {
         let mut cluster = cluster(3, &[Some(0), Some(0), Some(0)]);

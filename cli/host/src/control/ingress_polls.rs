@@ -43,7 +43,7 @@ async fn answer(
     }
     let poll: WorkerPoll = serde_json::from_slice(&call.body)
         .map_err(|it| Status::bad_request(format!("invalid ingress poll: {it}")))?;
-    // This host's state may be older than what the worker has.
+    // Without a leader, this host's state may be older than what the worker has.
     if store.leadership().current().leader.is_none() {
         return Err(Status::internal("no leader is known"));
     }

@@ -4,8 +4,9 @@
 //! list the directory → wait until it is stable → record new objects → apply changed files → record removals → prune
 //! ```
 //!
-//! Each step is recorded in the inventory before it is taken, so a crash leaks no object. Each control host syncs its
-//! own directory, and an object is pruned only once no control host's inventory has it.
+//! The inventory is a ConfigMap that lists the objects of each file. Each step is recorded there before it is taken, so
+//! a crash leaks no object. Each control host syncs its own directory, and an object is pruned only once no control
+//! host's inventory has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

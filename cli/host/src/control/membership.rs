@@ -313,7 +313,7 @@ impl HostRecordSync {
         let has_changed = identity.hosts != hosts;
         (identity.revision, identity.hosts) = (revision, hosts);
         if has_changed && let Err(error) = identity.write(&self.dir) {
-            // Not fatal: the store has the list. The file matters only for a start at which no other host can be found.
+            // Not fatal: the store has the list. The file is needed only to find the other hosts at startup.
             tracing::warn!(error = %ErrorChain(&*error), "failed to save the list of hosts");
         }
     }

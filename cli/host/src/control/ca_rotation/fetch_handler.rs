@@ -94,7 +94,8 @@ impl CaFetchHandler {
             );
             return Err((401, message));
         }
-        // The directory dials exactly the control hosts, including those that have yet to rejoin after a restore.
+        // Only control hosts get the private keys. `dial` is set only for control hosts, including those that have yet
+        // to rejoin after a restore.
         if !entry.dial {
             file.keys.clear();
         }
