@@ -102,7 +102,8 @@ impl ImageOptions {
     }
 }
 
-/// The registry at this host's own API address, which a worker relays. The host authenticates with its certificate.
+/// The registry at this host's own API address, which a worker proxies to a control host. The host authenticates with
+/// its certificate.
 fn embedded_registry(dir: &DataDir, mut listen: SocketAddr) -> EmbeddedRegistry {
     if listen.ip().is_unspecified() {
         listen.set_ip(Ipv4Addr::LOCALHOST.into());

@@ -33,7 +33,7 @@ use crate::network::node_ip::{self, NodeIp};
 use crate::runtime_kind::RuntimeKind;
 use crate::{host_facts, release};
 
-/// How often the join request is sent if the control host cannot decide on it.
+/// Maximum number of join attempts while the control host responds with 503.
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -180,7 +180,8 @@ impl RunningStore {
         restrict_to_owner(&store_dir)?;
         let lock = DirLock::acquire(&store_dir)?;
         let cluster = config.identity.cluster.clone();
-        // The placeholder stays empty, and the damaged database's threads may still be writing to its old path.
+        // The empty placeholder replica that replaces a damaged store uses an in-memory database, because the damaged
+        // database's threads may still be writing to the usual path.
         let database: Box<dyn StateDb> = match config.identity.replica == PLACEHOLDER_REPLICA.0 {
             true => Box::new(InMemoryStateDb::default()),
             false => Box::new(SledStateDb::open(&store_dir.join("applied"))?),

@@ -1,7 +1,7 @@
 //! Describes every flag of `up` with its value and source.
 //!
-//! Two properties are derived from a flag's definition. It is a credential if its name ends like one. It must be equal
-//! on all control hosts if its help or its heading says so.
+//! Two properties are derived from a flag's definition. It is a credential if its name ends with a word such as `token`
+//! or `key`. It must be equal on all control hosts if its help or its heading says so.
 
 use std::path::Path;
 

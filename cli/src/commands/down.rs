@@ -100,7 +100,7 @@ const OWNED_FILES: &[&str] = &[
     "last-snapshot.json",
     "last-snapshot.new",
     dataplane::DIR_NAME,
-    DIR_NAME,
+    DIR_NAME, // The records of objects that crashed kactor.
     "kubeconfigs.json",
     "admin.kubeconfig",
     "kubelet.port",
@@ -119,7 +119,7 @@ const OWNED_FILES: &[&str] = &[
     "rejoining.new",
     "restore.new",
     "recover.new",
-    FILE_NAME,
+    FILE_NAME, // The file that reserves disk space.
     kactor_host::upgrade::installer::PREVIOUS_BINARY,
     "kactor.lock",
 ];

@@ -243,7 +243,8 @@ impl InspectResponse {
 /// For each list in a reply, the host of every row. Empty if all rows come from one host.
 type RowHosts = BTreeMap<String, Vec<String>>;
 
-/// Renders a table, with a leading HOST column if the rows come from several hosts.
+/// Renders a table, with a leading HOST column if the rows come from several hosts. `list` is the JSON key of the rows,
+/// such as `notes` (trace events) or `letters` (dead letters).
 fn table_with_hosts(
     hosts: &RowHosts,
     list: &str,
@@ -263,6 +264,8 @@ fn as_text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+/// Posts the query to the inspection API (`insight`). The reply's key `unanswered` lists the hosts that did not
+/// respond, each with its error in `why`.
 async fn send(client: &ApiClient, request: &InspectRequest) -> anyhow::Result<InspectResponse> {
     let path = match &request.host {
         Some(host) => format!("/kactor/v1/insight?host={host}"),
@@ -411,17 +414,17 @@ fn render(reply: &InspectionReply, hosts: &RowHosts) -> String {
             )
         }
         InspectionReply::Tap { records: rows, .. } => records_table(rows, hosts),
-        InspectionReply::Trace { records: rows, trace_events: notes }
-        | InspectionReply::TraceOf { records: rows, trace_events: notes } => {
-            if rows.is_empty() && notes.is_empty() {
+        InspectionReply::Trace { records: rows, trace_events }
+        | InspectionReply::TraceOf { records: rows, trace_events } => {
+            if rows.is_empty() && trace_events.is_empty() {
                 return "no records found; they may have been evicted\n".to_owned();
             }
-            format!("{}{}", records_table(rows, hosts), trace_events_table(notes, hosts))
+            format!("{}{}", records_table(rows, hosts), trace_events_table(trace_events, hosts))
         }
-        InspectionReply::Why { trace_events: notes } if notes.is_empty() => {
+        InspectionReply::Why { trace_events } if trace_events.is_empty() => {
             "nothing has been recorded for this object since kactor started\n".to_owned()
         }
-        InspectionReply::Why { trace_events: notes } => trace_events_table(notes, hosts),
+        InspectionReply::Why { trace_events } => trace_events_table(trace_events, hosts),
         InspectionReply::Dead { dead_letters, total } => {
             let row = |it: &kactor_protocol::inspection::DeadLetterRow| {
                 vec![
@@ -473,6 +476,7 @@ fn actors_table(actors: &[ActorRow], hosts: &RowHosts) -> String {
             it.last_error.clone().unwrap_or_default(),
         ]
     };
+    // `LANE` is the executor that the actor runs on.
     let header = [
         "ACTOR",
         "KIND",

@@ -84,9 +84,9 @@ mod tests {
     use super::*;
 
     fn links_report() -> ConnectionsReport {
-        let connection = |connection: &str, live: bool| {
+        let connection = |priority: &str, live: bool| {
             json!({
-                "host": "n2", "lane": connection, "live": live, "address": "192.0.2.2:6443",
+                "host": "n2", "lane": priority, "live": live, "address": "192.0.2.2:6443",
                 "round_trip_us": live.then_some(450), "last_error": (!live).then_some("timed out"),
                 "certificate_until": live.then_some("2027-01-01T00:00:00Z"),
                 "sent_frames": 3, "sent_bytes": 2048, "received_frames": 1, "received_bytes": 10,

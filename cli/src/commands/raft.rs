@@ -131,6 +131,8 @@ mod tests {
 
     #[test]
     fn renders_full_report() {
+        // Released JSON keys: `leads` (is leader), `reign` (leader epoch), `epoch` (restore epoch), `of_last` (number
+        // of samples), `past_bytes` (size of the history) and `trouble` (problem).
         let report = json!({
             "replica": 1, "leader": 1, "leads": true, "term": 2, "reign": 3, "epoch": 0,
             "revision": 98, "compacted": 12, "feature_level": 1,

@@ -261,6 +261,8 @@ fn snapshot_progress(transfer: &TransferReport) -> String {
     }
 }
 
+// The tests use the released JSON keys: `serves` (is ready), `wrong` (summary of problems), `leads` (is leader),
+// `waits` (what blocks the next feature level) and `of_last` (number of samples).
 #[cfg(test)]
 mod tests {
     use super::*;

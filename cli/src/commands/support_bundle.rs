@@ -187,6 +187,7 @@ async fn inspect_host(client: &ApiClient, host: &str) -> Vec<BundleFile> {
     files
 }
 
+/// Posts a query to the inspection API (`insight`). If the host does not respond, the error is in `unanswered`.
 async fn inspect(client: &ApiClient, host: &str, query: &InspectionQuery) -> anyhow::Result<Value> {
     // The name also becomes a directory of the archive.
     let host = HostId::new(host).context("invalid host name")?;

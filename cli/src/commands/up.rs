@@ -127,8 +127,9 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Waits while the data directory is locked in the name of a kactor process that has ended. A child that it had just
-/// forked shares its lock and its sockets until it calls exec. Errors are reported later, when the lock is taken.
+/// Waits while the data directory is still locked although the kactor process in the lock file has exited. A child that
+/// it had just forked shares the lock and the sockets until the child calls exec. Errors are reported later, when the
+/// lock is taken.
 fn wait_for_inherited_lock(dir: &DataDir) {
     let has_ended = |holder: LockHolder| {
         // A kactor that restarts itself keeps its PID.

@@ -1,4 +1,5 @@
-//! Opens this host's crash quarantine, and describes quarantined objects for `kactor status`.
+//! Opens this host's crash quarantine (the objects that it skips because handling them crashed kactor), and describes
+//! quarantined objects for `kactor status`.
 
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;

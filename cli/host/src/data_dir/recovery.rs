@@ -17,6 +17,7 @@ pub struct RecoveryPlan {
     #[serde(rename = "aside")]
     pub backup_dir: String,
     pub revision: u64,
+    /// A counter that each restore or recovery of the cluster increases.
     #[serde(rename = "epoch")]
     pub restore_epoch: u64,
 }

@@ -1,4 +1,5 @@
-//! The files of the dataplane. Both of its directories are accessible to their owner only.
+//! The files of the dataplane process, which serves cluster DNS and Ingresses. Both of its directories are accessible
+//! to their owner only.
 
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
@@ -55,7 +56,8 @@ impl DataplanePaths {
         self.run_dir.join("start.lock")
     }
 
-    /// Each standby process has a shared lock on it. Without the file, none of them takes over.
+    /// Each standby process, which takes over if the dataplane process dies, holds a shared lock on this file. Removing
+    /// the file prevents a takeover.
     pub fn standby_lock(&self) -> PathBuf {
         self.run_dir.join("standby.lock")
     }

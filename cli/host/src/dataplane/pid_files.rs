@@ -18,7 +18,8 @@ use super::paths::DataplanePaths;
 pub const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// This process's file. It is removed on drop, unless the process panics: the standby takes over only if it remains.
+/// This process's PID file. It is removed on drop, except after a panic, because the standby process replaces this one
+/// only if the file still exists.
 pub struct PidFile {
     path: PathBuf,
     _lock: Flock<File>,

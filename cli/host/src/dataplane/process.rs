@@ -1,4 +1,4 @@
-//! The dataplane process: serves the last zone and ingress configuration that it received, and saves them to disk.
+//! The dataplane process: serves the last DNS zone and ingress configuration that it received, and saves them to disk.
 //!
 //! It takes over from a running process if there is one, and otherwise starts from the saved state. It exits after a
 //! handover or a rollback, on SIGTERM, and when its data directory is deleted.

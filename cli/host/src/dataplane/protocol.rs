@@ -1,4 +1,5 @@
-//! The protocol of the control socket: one JSON value per line, and one reply to each request.
+//! The protocol of the Unix socket that controls the dataplane process (cluster DNS and the ingress proxy): one JSON
+//! value per line, and one reply to each request.
 //!
 //! Different kactor versions exchange only `Status`, `Handover` and `Drain`, so those must stay compatible. `kactor up`
 //! replaces a process that runs another executable before it sends anything else.

@@ -68,7 +68,7 @@ fn wait_for_parent_crash(
     is_needed() && !dir.is_running_kactor_without_dataplane()
 }
 
-/// Calls `kill_processes` so that no standby takes over, and waits until all standbys have exited.
+/// Prevents takeovers by removing the lock file, then calls `kill_processes` until all standbys have exited.
 pub fn stop_all(
     paths: &DataplanePaths,
     kill_processes: impl Fn() -> anyhow::Result<()>,

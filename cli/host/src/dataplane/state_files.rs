@@ -1,4 +1,5 @@
-//! The format in which the zone and the ingress configuration are saved on disk and handed over to another process.
+//! The format in which the dataplane process saves the DNS zone and the ingress configuration on disk, and hands them
+//! over to its replacement.
 //!
 //! Both are copies of what the cluster stores. A copy that cannot be read is skipped, and `kactor up` sends a new one.
 

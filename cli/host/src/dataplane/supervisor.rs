@@ -1,4 +1,4 @@
-//! The part of `kactor up` that keeps the dataplane process running and sends it the zone and the ingress
+//! The part of `kactor up` that keeps the dataplane process running and sends it the DNS zone and the ingress
 //! configuration.
 //!
 //! Neither is sent until this host knows the cluster's current state, so a host that starts without a quorum lets the

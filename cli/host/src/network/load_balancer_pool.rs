@@ -71,6 +71,7 @@ mod tests {
         assert!(rejected.to_string().contains("are IPv4-only"), "{rejected}");
         for (pool, expected) in [
             ("none", ""),
+            // `EXTERNAL_CONTROLLER`: another controller assigns the addresses.
             ("elsewhere", ""),
             ("192.0.2.64/28,192.0.2.100-192.0.2.120", ""),
             ("192.0.2.64/24", "is neither an IPv4 network"),

@@ -20,7 +20,8 @@ const KEY_FILES: [&str; 4] = ["ca.crt", "ca.key", "sa.key", "secrets.key"];
 /// The names under which a snapshot records the saved settings. Older snapshots lack them.
 pub const CLUSTER_DOMAIN_SETTING: &str = "cluster_domain";
 pub const TLS_SAN_SETTING: &str = "tls_san";
-/// Precedes the name of each other flag that was given and must be equal on all control hosts.
+/// A snapshot also records the explicitly set flags that must be equal on all control hosts. Their names have this
+/// prefix.
 pub const SHARED_FLAG_PREFIX: &str = "--";
 
 /// Streams a snapshot of the store's current state. `settings` holds the flags that the host was started with.

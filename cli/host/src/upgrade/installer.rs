@@ -1,5 +1,5 @@
-//! Executes the steps of an upgrade on this host. None of them changes the installed binary; only the supervisor of a
-//! confirmed trial does that.
+//! Executes the steps of an upgrade on this host. None of them changes the installed binary. The new binary first runs
+//! as a trial, and the process that supervises the trial installs it once the trial is confirmed.
 
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
@@ -255,9 +255,12 @@ impl Installer {
         let (file, running) = (open(staged)?, open(Path::new(RUNNING))?);
         let actual = executable::sha256(&file)?;
         ensure!(actual == expected, "the staged binary has the SHA-256 {actual}, not {expected}");
-        let theirs = executable::architecture(open(staged)?).context("invalid binary")?;
-        let ours = executable::architecture(&running)?;
-        ensure!(theirs == ours, "the binary is built for {theirs}, but this host is {ours}");
+        let binary_arch = executable::architecture(open(staged)?).context("invalid binary")?;
+        let host_arch = executable::architecture(&running)?;
+        ensure!(
+            binary_arch == host_arch,
+            "the binary is built for {binary_arch}, but this host is {host_arch}"
+        );
         file.set_permissions(running.metadata()?.permissions())
             .and_then(|()| file.sync_all())
             .with_context(|| format!("failed to write {}", staged.display()))?;

@@ -87,6 +87,7 @@ impl WorkerAdminHandler {
                 Err((_, reason)) => Err((503, reason)),
             },
             (STATUS_PATH, &Method::GET) => Ok(json!(self.status().await)),
+            // `insight` is the released path of the actor inspection API.
             ("/kactor/v1/insight", &Method::POST) => self.inspect(host, request).await,
             ("/kactor/v1/images", &Method::POST) => {
                 let command: ImageRequest = read_json_body(request).await?;

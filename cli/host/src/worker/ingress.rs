@@ -76,7 +76,8 @@ impl IngressPoller {
     }
 
     async fn sync_proxy_and_build_poll(&self) -> CallApi {
-        // After a restart, the proxy is still serving. Reporting otherwise would remove this worker from the status.
+        // After a restart, the proxy is still serving. Reporting otherwise would remove this worker from the Ingresses'
+        // status.
         let mut listeners = match self.sync_proxy().await {
             Some(status) => status,
             None => self.proxy.last_status(),

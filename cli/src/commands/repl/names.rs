@@ -37,6 +37,7 @@ impl ClusterNames {
             NameQuery::Actors => {
                 let query =
                     json!(InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX });
+                // `insight` is the released path of the actor inspection API.
                 let reply = client.post("/kactor/v1/insight", &query).await?.json()?;
                 let InspectionReply::Actors { actors } = serde_json::from_value(reply)? else {
                     return Ok(Vec::new());

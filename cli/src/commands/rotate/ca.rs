@@ -48,8 +48,8 @@ async fn advance(
     let env = Env::host();
     let (mut display, mut behind, mut since) =
         (Progress::new(&env), String::new(), env.monotonic());
-    // A command waits for the hosts up to three times. Even `force` needs a quorum of control hosts to load the new
-    // CAs.
+    // A rotation waits for the hosts at up to three points, and `force` can skip each wait after a timeout. Even
+    // `force` needs a quorum of control hosts to load the new CAs.
     let mut n_forced_left: u32 = if force { 3 } else { 0 };
     loop {
         let is_overdue = env.monotonic() >= since + HOSTS_TIMEOUT;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kactor_simulations::scenario::RunReport;
 use serde::{Deserialize, Serialize};
 
-/// One run, as printed on one line by `-o json`.
+/// One run, as printed on one line by `-o json`. The renamed fields keep the JSON keys of earlier releases.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RunOutcome {

@@ -19,22 +19,23 @@ use crate::print;
 pub fn run(args: &SnapshotListArgs) -> anyhow::Result<ExitCode> {
     let env = Env::host();
     let dir = snapshot_dir(args)?;
-    let mut places = vec![(dir.join("").display().to_string(), list_dir(&dir)?)];
+    let mut locations = vec![(dir.join("").display().to_string(), list_dir(&dir)?)];
     if let Some(config) = args.s3.to_config()? {
         let objects = block_on(async { S3Client::new(&env, &config)?.list("").await })?;
-        places.push((config.location(""), objects));
+        locations.push((config.location(""), objects));
     }
     let mut snapshots: Vec<(&str, &FileEntry)> = Vec::new();
-    for (place, files) in &places {
-        snapshots.extend(files.iter().filter(|it| it.is_snapshot()).map(|it| (place.as_str(), it)));
+    for (location, files) in &locations {
+        snapshots
+            .extend(files.iter().filter(|it| it.is_snapshot()).map(|it| (location.as_str(), it)));
     }
-    snapshots.sort_by_key(|&(place, file)| (file.modified, &file.name, place));
+    snapshots.sort_by_key(|&(location, file)| (file.modified, &file.name, location));
     match args.output {
         OutputFormat::Json => {
-            let to_json = |(place, file): &(&str, &FileEntry)| {
+            let to_json = |(location, file): &(&str, &FileEntry)| {
                 json!({
                     "name": file.name,
-                    "location": format!("{place}{}", file.name),
+                    "location": format!("{location}{}", file.name),
                     "bytes": file.bytes,
                     "modifiedAt": file.modified.rfc3339(),
                 })
@@ -42,13 +43,13 @@ pub fn run(args: &SnapshotListArgs) -> anyhow::Result<ExitCode> {
             print::json(&json!({ "snapshots": snapshots.iter().map(to_json).collect::<Vec<_>>() }));
         }
         OutputFormat::Text if snapshots.is_empty() => {
-            let places: Vec<&str> = places.iter().map(|it| it.0.as_str()).collect();
-            println!("no snapshots in {}", places.join(" or "));
+            let locations: Vec<&str> = locations.iter().map(|it| it.0.as_str()).collect();
+            println!("no snapshots in {}", locations.join(" or "));
         }
         OutputFormat::Text => {
-            let to_row = |(place, file): &(&str, &FileEntry)| {
+            let to_row = |(location, file): &(&str, &FileEntry)| {
                 let age = format_duration(env.wall().since(file.modified).as_secs());
-                vec![file.name.clone(), age, format_bytes(file.bytes), (*place).to_owned()]
+                vec![file.name.clone(), age, format_bytes(file.bytes), (*location).to_owned()]
             };
             let rows: Vec<_> = snapshots.iter().map(to_row).collect();
             print!("{}", print::table(&["NAME", "AGE", "SIZE", "LOCATION"], &rows));

@@ -1,4 +1,5 @@
-//! Upgrades one host: staging, verification, the trial and its confirmation.
+//! Upgrades one host: uploads (stages) and verifies the new binary, restarts the host with it for a trial run, and
+//! confirms the trial, which installs the binary.
 
 use std::time::Duration;
 
@@ -84,7 +85,7 @@ impl Rollout {
 
     /// Restarts the host with its staged binary, and waits until that is installed and healthy.
     ///
-    /// Each step follows from the host's status, because a host that restarts may not get to reply.
+    /// Each step is chosen from the host's reported status, because a host may restart before it replies to a request.
     pub async fn switch(&self, host: &TargetHost, sha256: &str) -> anyhow::Result<()> {
         let (client, name) = (&self.client, host.name.as_str());
         client
