@@ -642,7 +642,10 @@ impl Handler<Tell<PodFinished>> for AgentActor {
         if let Some(change) = self.waiting_for_name.remove(&finished.key) {
             // The actor name becomes free once the old actor has stopped.
             ctx.run_later(Duration::from_millis(20), move |actor, ctx| {
-                actor.pod_changed(change, ctx);
+                // The pod may have been deleted during the delay.
+                if actor.pod_objects.contains_key(change.uid.as_str()) {
+                    actor.pod_changed(change, ctx);
+                }
                 actor.reconcile_cpusets(ctx);
             });
         }

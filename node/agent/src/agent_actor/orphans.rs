@@ -18,6 +18,7 @@ impl AgentActor {
     /// Removes sandboxes that have no pod actor: their pods were deleted or terminated while the agent was down.
     pub(super) fn remove_orphans(&mut self, listed: BTreeSet<String>, ctx: &mut Context<Self>) {
         self.pod_objects.retain(|uid, _| listed.contains(uid));
+        self.waiting_for_name.retain(|_, it| listed.contains(it.uid.as_str()));
         for (uid, entry) in &self.pods {
             if !listed.contains(uid) {
                 let change = NodeWatchChange {

@@ -195,7 +195,7 @@ impl TestNode {
             NodeWatchChange {
                 namespace: "d".to_owned(),
                 name: name.to_owned(),
-                uid: name.into(),
+                uid: it["metadata"]["uid"].as_str().unwrap_or(name).into(),
                 revision,
                 object,
             }
@@ -275,5 +275,22 @@ fn unsupported_recursive_read_only_mount_keeps_container_waiting() {
             .wait_until("a rejection", async || node.find_status("requires-recursive", is_rejected))
             .await;
         assert!(waiting(&status)["message"].as_str().unwrap().contains("recursive read-only"));
+    });
+}
+
+#[test]
+fn pod_waiting_for_its_name_does_not_start_after_relist_omits_it() {
+    with_simulated_time(async |env, runtime| {
+        let pods = [pod("p", json!({}), json!({}))];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        node.wait_for_phase("p", "Running").await;
+        let mut successor = pods[0].clone();
+        successor["metadata"]["uid"] = json!("successor");
+        node.send_pod(&successor).await;
+        node.send_watch_batch(NodeWatchKind::Pods, BatchKind::Relist, &[]).await;
+        node.send_watch_batch(NodeWatchKind::Pods, BatchKind::Complete, &[]).await;
+        env.sleep(Duration::from_secs(60)).await;
+        assert!(node.running_container("p").await.is_none());
+        assert!(node.running_container("successor").await.is_none());
     });
 }
