@@ -71,6 +71,8 @@ pub fn write(
     let link = dir.join(DATA_LINK);
     let confined = with_context("open", dir, ConfinedDir::open(dir))?;
     if is_up_to_date(&confined, dir, files) {
+        // The previous write may have been interrupted right after it swapped `..data`.
+        link_names(dir, files)?;
         return Ok(WriteOutcome::Unchanged);
     }
     let set_name = format!("..{version}");
@@ -305,5 +307,15 @@ mod tests {
         assert_eq!(write("1", "two"), WriteOutcome::Unchanged);
         assert_eq!(write("2", "two"), WriteOutcome::Changed);
         assert!(dir.path().join("x/cache").is_dir() && dir.path().join("file").is_file());
+    }
+
+    #[test]
+    fn unchanged_write_restores_missing_symlinks() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = payload(&[("a", "1")]);
+        write(dir.path(), &files, "one", None).unwrap();
+        fs::remove_file(dir.path().join("a")).unwrap();
+        assert_eq!(write(dir.path(), &files, "two", None).unwrap(), WriteOutcome::Unchanged);
+        assert_eq!(fs::read_to_string(dir.path().join("a")).unwrap(), "1");
     }
 }
