@@ -246,19 +246,16 @@ fn conditions(
     previous: &Value,
     now: Timestamp,
 ) -> Vec<Value> {
-    let pressure = |description: &str, is_true: bool, true_reason: &str, false_reason: &str| {
-        let reason = if is_true {
-            format!("KubeletHas{true_reason}")
-        } else {
-            format!("KubeletHas{false_reason}")
+    let pressure =
+        |[problem, healthy]: [&str; 2], is_true: bool, true_reason: &str, false_reason: &str| {
+            let reason = if is_true {
+                format!("KubeletHas{true_reason}")
+            } else {
+                format!("KubeletHas{false_reason}")
+            };
+            let message = format!("kubelet has {}", if is_true { problem } else { healthy });
+            (is_true, reason, message)
         };
-        let message = if is_true {
-            format!("kubelet has {description}")
-        } else {
-            format!("kubelet has no {description}")
-        };
-        (is_true, reason, message)
-    };
     let ready = match &node_state.not_ready_reason {
         None => (true, "KubeletReady".to_owned(), "kactor is posting ready status".to_owned()),
         Some(cause) => (false, "KubeletNotReady".to_owned(), cause.clone()),
@@ -267,7 +264,7 @@ fn conditions(
         (
             "MemoryPressure",
             pressure(
-                "insufficient memory available",
+                ["insufficient memory available", "sufficient memory available"],
                 node_state.memory_pressure,
                 "InsufficientMemory",
                 "SufficientMemory",
@@ -275,12 +272,17 @@ fn conditions(
         ),
         (
             "DiskPressure",
-            pressure("disk pressure", node_state.disk_pressure, "DiskPressure", "NoDiskPressure"),
+            pressure(
+                ["disk pressure", "no disk pressure"],
+                node_state.disk_pressure,
+                "DiskPressure",
+                "NoDiskPressure",
+            ),
         ),
         (
             "PIDPressure",
             pressure(
-                "insufficient PID available",
+                ["insufficient PID available", "sufficient PID available"],
                 node_state.pid_pressure,
                 "InsufficientPID",
                 "SufficientPID",
@@ -497,5 +499,17 @@ mod tests {
             condition(&changed, "PIDPressure")["lastTransitionTime"],
             "1970-01-01T00:00:01Z"
         );
+    }
+
+    #[test]
+    fn healthy_node_reports_sufficient_resources() {
+        let it = status(&machine_info(), &NodeState::default(), &Value::Null, Timestamp(1000));
+        for (kind, message) in [
+            ("MemoryPressure", "kubelet has sufficient memory available"),
+            ("DiskPressure", "kubelet has no disk pressure"),
+            ("PIDPressure", "kubelet has sufficient PID available"),
+        ] {
+            assert_eq!(condition(&it, kind)["message"], message);
+        }
     }
 }
