@@ -361,6 +361,24 @@ fn signal_number(name: Option<&str>) -> Result<i32, DriverError> {
         ("WINCH", libc::SIGWINCH),
         ("IO", libc::SIGIO),
         ("PWR", libc::SIGPWR),
+        ("ILL", libc::SIGILL),
+        ("TRAP", libc::SIGTRAP),
+        ("IOT", libc::SIGABRT),
+        ("BUS", libc::SIGBUS),
+        ("FPE", libc::SIGFPE),
+        ("SEGV", libc::SIGSEGV),
+        ("STKFLT", libc::SIGSTKFLT),
+        ("CHLD", libc::SIGCHLD),
+        ("CLD", libc::SIGCHLD),
+        ("TTIN", libc::SIGTTIN),
+        ("TTOU", libc::SIGTTOU),
+        ("URG", libc::SIGURG),
+        ("XCPU", libc::SIGXCPU),
+        ("XFSZ", libc::SIGXFSZ),
+        ("VTALRM", libc::SIGVTALRM),
+        ("PROF", libc::SIGPROF),
+        ("POLL", libc::SIGIO),
+        ("SYS", libc::SIGSYS),
     ];
     let Some(name) = name.filter(|it| !it.is_empty()) else {
         return Ok(libc::SIGTERM);
@@ -368,10 +386,13 @@ fn signal_number(name: Option<&str>) -> Result<i32, DriverError> {
     let upper = name.to_ascii_uppercase();
     let short = upper.strip_prefix("SIG").unwrap_or(&upper);
     let realtime = || {
-        let offset = short.strip_prefix("RTMIN")?;
+        let (offset, sign, base, step) = match short.strip_prefix("RTMIN") {
+            Some(offset) => (offset, '+', libc::SIGRTMIN(), 1),
+            None => (short.strip_prefix("RTMAX")?, '-', libc::SIGRTMAX(), -1),
+        };
         let offset: i32 =
-            if offset.is_empty() { 0 } else { offset.strip_prefix('+')?.parse().ok()? };
-        (0..=30).contains(&offset).then(|| libc::SIGRTMIN() + offset)
+            if offset.is_empty() { 0 } else { offset.strip_prefix(sign)?.parse().ok()? };
+        (0..=30).contains(&offset).then(|| base + step * offset)
     };
     let by_name = NAMES.iter().find(|(it, _)| *it == short).map(|(_, number)| *number);
     let by_number = || short.parse::<i32>().ok().filter(|it| (1..=64).contains(it));
@@ -479,7 +500,15 @@ mod tests {
             assert_eq!(signal_number(name).unwrap(), number, "{name:?}");
         }
         assert_eq!(signal_number(Some("SIGRTMIN+3")).unwrap(), libc::SIGRTMIN() + 3);
-        for bad in ["SIGINVALID", "0", "65", "RTMIN+99"] {
+        for (name, number) in [
+            ("SIGTRAP", libc::SIGTRAP),
+            ("SIGURG", libc::SIGURG),
+            ("SIGRTMAX", libc::SIGRTMAX()),
+            ("SIGRTMAX-1", libc::SIGRTMAX() - 1),
+        ] {
+            assert_eq!(signal_number(Some(name)).unwrap(), number, "{name}");
+        }
+        for bad in ["SIGINVALID", "RTMAX+1", "0", "65", "RTMIN+99"] {
             assert!(signal_number(Some(bad)).is_err(), "{bad}");
         }
     }
