@@ -49,7 +49,7 @@ impl ContinueToken {
             .map_err(|_| invalid("the token is not valid base64"))?;
         let token: Self = serde_json::from_slice(&bytes)
             .map_err(|_| invalid("the token has no valid start key"))?;
-        if token.after.is_empty() || token.after.contains("..") {
+        if token.after.is_empty() || token.after.split('/').any(|it| it == "..") {
             return Err(invalid("the token has no valid start key"));
         }
         Ok(token)
@@ -79,6 +79,15 @@ mod tests {
     fn rejects_malformed_tokens() {
         for text in ["", "!!!", "bm90IGpzb24", &"A".repeat(5000)] {
             assert!(ContinueToken::decode(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn rejects_two_dots_only_as_a_whole_segment() {
+        for (after, is_valid) in [("a..b", true), ("d/a..", true), ("..", false), ("d/../a", false)]
+        {
+            let text = ContinueToken::new(Revision(1), after).encode();
+            assert_eq!(ContinueToken::decode(&text).is_ok(), is_valid, "{after}");
         }
     }
 }
