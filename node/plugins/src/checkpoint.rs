@@ -85,7 +85,10 @@ fn write(file: &Path, text: &[u8]) -> io::Result<()> {
     let mut temporary_file = File::create(&temporary)?;
     temporary_file.write_all(text)?;
     temporary_file.sync_data()?;
-    fs::rename(&temporary, file)
+    fs::rename(&temporary, file)?;
+    // The rename survives a power failure only once the directory is synced.
+    let dir = file.parent().filter(|it| !it.as_os_str().is_empty());
+    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]
