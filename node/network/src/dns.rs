@@ -376,9 +376,10 @@ async fn with_timeout<T>(
     }
 }
 
-/// Rotates the A records to spread load, since many clients use the first one. CNAMEs stay ahead of their targets.
+/// Rotates the addresses to spread load, since many clients use the first one. CNAMEs stay ahead of their targets.
 fn rotate(answers: &mut [Record], random: u64) {
-    let first = answers.iter().position(|it| it.record_type() == RecordType::A);
+    let first =
+        answers.iter().position(|it| matches!(it.record_type(), RecordType::A | RecordType::AAAA));
     let Some(addresses) = first.map(|it| &mut answers[it..]) else { return };
     let offset = usize::try_from(random >> 32).unwrap_or_default() % addresses.len();
     addresses.rotate_left(offset);

@@ -1,7 +1,7 @@
 //! Tests of query handling, and of forwarding to a fake resolver.
 
 use hickory_proto::rr::RData;
-use hickory_proto::rr::rdata::A;
+use hickory_proto::rr::rdata::{A, AAAA};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
 use serde_json::json;
@@ -212,4 +212,15 @@ fn returns_servfail_without_resolvers() {
     let reply = runtime.block_on(async { server.forward(&request, DnsTransport::Udp).await });
     let reply = Message::from_vec(&reply.unwrap()).unwrap();
     assert_eq!(reply.metadata.response_code, ResponseCode::ServFail);
+}
+
+#[test]
+fn rotates_ipv6_answers() {
+    let record = |last: u16| {
+        let address = std::net::Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last);
+        Record::from_rdata(Name::root(), 5, RData::AAAA(AAAA(address)))
+    };
+    let mut answers = [record(1), record(2)];
+    rotate(&mut answers, 1 << 32);
+    assert_eq!(answers, [record(2), record(1)]);
 }
