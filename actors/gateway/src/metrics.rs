@@ -200,7 +200,12 @@ impl RequestMetrics {
 
 /// Kernel ticks per second in `/proc/self/stat`: 100 on every architecture that Linux currently supports.
 const TICKS_PER_SECOND: f64 = 100.0;
-const PAGE_BYTES: u64 = 4096;
+
+/// Parses `/proc/self/status`, whose unit does not depend on the page size.
+fn resident_bytes(status: &str) -> Option<u64> {
+    let line = status.lines().find_map(|it| it.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+}
 
 fn render_process(page: &mut MetricsPage) {
     let mut gauge = |name: &str, kind: MetricType, help: &str, value: Option<f64>| {
@@ -227,7 +232,8 @@ fn render_process(page: &mut MetricsPage) {
         "Virtual memory size in bytes.",
         field(20).map(|it| it as f64),
     );
-    let resident = field(21).map(|it| (it * PAGE_BYTES) as f64);
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let resident = resident_bytes(&status).map(|it| it as f64);
     gauge("process_resident_memory_bytes", MetricType::Gauge, "Resident memory.", resident);
     let open = std::fs::read_dir("/proc/self/fd").map(|it| it.count() as f64).ok();
     gauge("process_open_fds", MetricType::Gauge, "Open file descriptors.", open);
@@ -294,5 +300,11 @@ mod tests {
         assert_eq!(requests[&labels_for(0)].by_code[&200], 2);
         assert_eq!(requests[&RequestLabels::other("LIST")].by_code[&200], 10);
         assert_eq!(metrics.long_running.lock().unwrap()[&RequestLabels::other("LIST")], 9);
+    }
+
+    #[test]
+    fn parses_resident_memory() {
+        assert_eq!(resident_bytes("VmHWM:\t 128 kB\nVmRSS:\t  64 kB\n"), Some(65_536));
+        assert_eq!(resident_bytes(""), None);
     }
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use kactor_ports::{HostStats, HostStatsProvider, ResourceStats};
 use kactor_protocol::Timestamp;
+use nix::unistd::{SysconfVar, sysconf};
 
 /// The unit of CPU times in /proc (USER_HZ), which is the same on all of Rust's tier 1 Linux targets.
 const TICKS_PER_SECOND: u64 = 100;
-const PAGE_BYTES: u64 = 4096;
 
 /// The host's CPU and memory usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl HostStatsSource for ProcfsStats {
             std::fs::read_dir(self.proc_dir.join("self/fd")).map_or(0, Iterator::count);
         ProcessStats {
             open_files: open_files as u64,
-            ..parse_process_stats(&self.read("self/stat")).unwrap_or_default()
+            ..parse_process_stats(&self.read("self/stat"), page_bytes()).unwrap_or_default()
         }
     }
 }
@@ -211,7 +211,12 @@ fn parse_interface(line: &str) -> Option<InterfaceStats> {
     })
 }
 
-fn parse_process_stats(stat: &str) -> Option<ProcessStats> {
+fn page_bytes() -> u64 {
+    let bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten();
+    bytes.and_then(|it| u64::try_from(it).ok()).unwrap_or_default()
+}
+
+fn parse_process_stats(stat: &str, page_bytes: u64) -> Option<ProcessStats> {
     // The command name may contain spaces. It ends at the last parenthesis, followed by the state.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |index: usize| fields.get(index).and_then(|it| it.parse::<u64>().ok());
@@ -219,7 +224,7 @@ fn parse_process_stats(stat: &str) -> Option<ProcessStats> {
         cpu_ns: (number(11)? + number(12)?) * (1_000_000_000 / TICKS_PER_SECOND),
         threads: number(17)?,
         virtual_bytes: number(20)?,
-        resident_bytes: number(21)? * PAGE_BYTES,
+        resident_bytes: number(21)? * page_bytes,
         open_files: 0,
     })
 }
@@ -291,10 +296,10 @@ mod tests {
     #[test]
     fn parses_process_stats_with_any_command_name() {
         let stat = "7 (a (b) c) S 1 7 7 0 -1 4194304 1 2 3 4 150 50 0 0 20 0 12 0 99 1048576 25 18446744073709551615";
-        let it = parse_process_stats(stat).unwrap();
+        let it = parse_process_stats(stat, 65_536).unwrap();
         assert_eq!((it.cpu_ns, it.threads), (2_000_000_000, 12));
-        assert_eq!((it.virtual_bytes, it.resident_bytes), (1_048_576, 25 * 4096));
-        assert_eq!(parse_process_stats("7 (x"), None);
+        assert_eq!((it.virtual_bytes, it.resident_bytes), (1_048_576, 25 * 65_536));
+        assert_eq!(parse_process_stats("7 (x", 4096), None);
     }
 
     #[test]
