@@ -276,7 +276,7 @@ fn check_kernel_features() -> CheckResult {
     let list = missing.join(", ");
     // Only a warning: a kernel that hides its symbols may still have the features.
     let message = format!(
-        "not found: {list}; pods cannot start without them: run `modprobe {}` or boot a kernel that \
+        "not found: {list}; pods cannot start without them: run `modprobe -a {}` or boot a kernel that \
              includes them",
         missing.join(" ")
     );
