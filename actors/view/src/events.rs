@@ -222,7 +222,7 @@ fn truncate_message(message: &str) -> String {
 fn event_key(object: &Key, now: Timestamp, sequence: u64) -> Key {
     let namespace = if object.namespace().is_empty() { "default" } else { object.namespace() };
     let mut base = object.name();
-    base = &base[..base.len().min(200)]; // names are ASCII
+    base = &base[..base.floor_char_boundary(200)];
     let name = format!("{base}.{:x}{sequence:04x}", now.0);
     Key::new("", "events", namespace, &name).expect("built from valid stored names")
 }
