@@ -77,7 +77,7 @@ mod tests {
             80-90 r-xp 0 00:00 0\n";
         assert_eq!(clean_ranges(smaps, 0x65), [0x20..0x30, 0x60..0x70]);
         // A compressed executable runs from anonymous memory.
-        assert_eq!(clean_ranges(smaps, 0x85), []);
+        assert!(clean_ranges(smaps, 0x85).is_empty());
     }
 
     #[test]
