@@ -329,6 +329,7 @@ impl Scenario {
     pub fn with_generated_faults(&self, seed: u64) -> Self {
         let until = if self.duration.is_zero() { DEFAULT_CHAOS_DURATION } else { self.duration };
         let generated = FaultPlan::generate(seed, self.chaos, &self.hosts(), (CHAOS_START, until));
+        // The stream's name is part of its seed, so renaming it would change every run's crash points.
         let crash_point_rng = SimRng::new(seed, "writes at which hosts end");
         let scripted = self.faults.faults.iter().cloned().map(|it| it.resolve(&crash_point_rng));
         let faults = scripted.chain(generated.faults);

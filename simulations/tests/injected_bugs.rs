@@ -3,6 +3,10 @@
 //!
 //! Bugs are injected through `SimHooks`, so the code under test is the production code. The same scenario passes
 //! without the bug.
+//!
+//! In scenario YAML, `lasts` is the minimum duration of the run, `programs` sets the behavior of containers, and `ends`
+//! makes a container exit. Oracle names are part of the simulator's output and cannot change; "reign" in them means
+//! leader epoch.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 

@@ -1,4 +1,5 @@
-//! Tests that the model log gives the same guarantees under faults as the real one.
+//! Tests that the model log, the simulator's in-memory substitute for Raft, gives the same guarantees under faults as
+//! the real log.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 

@@ -1,4 +1,8 @@
 //! Tests of the simulated container runtime: behavior rules, timing, and the state after a crash.
+//!
+//! In the rules, `absent` means that no registry has the image, `ends` makes a container exit, `startup` and `unready`
+//! are how long its startup and readiness probes fail after the start, and `ill` is a period in which all its probes
+//! fail.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
@@ -205,7 +209,7 @@ fn container_ignoring_sigterm_is_killed_after_grace_period() {
 }
 
 #[test]
-fn containers_survive_host_crash_but_not_power_loss() {
+fn containers_survive_kactor_crash_but_not_power_loss() {
     let rules = json!([{"image": "job", "ends": {"after": "1m"}}]);
     run(4, rules, |it| async move {
         for (pod, image) in [("job", "job"), ("web", "web")] {

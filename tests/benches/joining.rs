@@ -53,6 +53,7 @@ fn status(host: &TestCluster) -> Value {
 fn time_join(first: &TestCluster, name: &str) -> (Duration, TestCluster) {
     let token: Value =
         serde_json::from_str(&first.kactor(&["token", "create", "-o", "json"]).stdout).unwrap();
+    // The field `line` holds the join command.
     let join_args = token["line"].as_str().unwrap().strip_prefix("kactor up ").unwrap().to_owned();
     let revision = |it: &TestCluster| status(it)["store"]["revision"].as_u64().unwrap_or(0);
     let target_revision = revision(first);

@@ -2,9 +2,9 @@
 //! scheduler_perf -- PATTERN`.
 //!
 //! Reports Pods per second from the first stored Pod to the last durable binding, next to the threshold of Kubernetes'
-//! CI. As there, Pods are created through the API while others are being bound. It asserts nothing, because timings
-//! depend more on the machine than on a change. If `KUBERNETES` names a directory with the Kubernetes binaries, each
-//! workload also runs on those. Use a real disk (`--dir`) and two cores (`taskset -c 0,1`).
+//! CI. As in that CI, Pods are created through the API while others are being bound. It asserts nothing, because
+//! timings depend more on the machine than on a change. If `KUBERNETES` names a directory with the Kubernetes binaries,
+//! each workload also runs on those. Use a real disk (`--dir`) and two cores (`taskset -c 0,1`).
 
 #![expect(clippy::unwrap_used, reason = "benchmarks fail by panicking")]
 

@@ -1,8 +1,8 @@
 //! Compares kactor with Kubernetes and etcd on the same machine and disk. `tests/benches/compare` installs them and
 //! runs this program; docs/performance.md describes the parts and the method.
 //!
-//! It asserts nothing about the figures, because they depend more on the machine than on a change. The peers are the
-//! etcd on PATH and the Kubernetes binaries in the directory `KUBERNETES`.
+//! It asserts nothing about the figures, because they depend more on the machine than on a change. The baselines
+//! ("peers") are the etcd on PATH and the Kubernetes binaries in the directory `KUBERNETES`.
 
 #![expect(
     clippy::unwrap_used,
@@ -58,7 +58,7 @@ use sha2::{Digest, Sha256};
 use crate::figure::{Figure, Goal, Unit};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// The parts that run if none is named.
+/// The benchmarks ("parts") that run if none is named. `definitions` measures CRDs.
 const DEFAULT_PARTS: &[&str] = &[
     "rollout",
     "api",

@@ -265,7 +265,7 @@ fn commands_support_json_output() {
         vec!["inspect", "scheduler"],
         vec!["mailbox", "scheduler"],
         vec!["why", "node/host-a"],
-        vec!["dead"],
+        vec!["dead"], // Lists dead letters.
         vec!["top"],
         vec!["image", "list"],
     ] {

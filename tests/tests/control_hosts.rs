@@ -1,5 +1,7 @@
 //! Three control hosts on one machine, using the real binary: they join with the printed command, and any one of them
 //! can fail.
+//!
+//! In the output of `kactor status -o json`, the field `wrong` is the summary of the host's problems.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -30,9 +32,13 @@ pub(crate) fn run_cluster_command(host: &TestCluster, args: &[&str]) -> ProcessO
     wait_until(&format!("`kactor {}` succeeds", args.join(" ")), || {
         let result = host.kactor(args);
         // These errors mean that `leave` itself timed out.
-        let has_given_up =
+        let timeout_errors =
             ["remains cordoned", "has not been removed yet", "deleting its Node failed"];
-        assert!(!has_given_up.iter().any(|it| result.stderr.contains(it)), "{}", result.combined());
+        assert!(
+            !timeout_errors.iter().any(|it| result.stderr.contains(it)),
+            "{}",
+            result.combined()
+        );
         if result.is_ok() { Ok(result) } else { Err(result.combined()) }
     })
 }
@@ -41,6 +47,7 @@ pub(crate) fn run_cluster_command(host: &TestCluster, args: &[&str]) -> ProcessO
 fn create_join_args(host: &TestCluster, flags: &[&str]) -> Vec<String> {
     let result = run_cluster_command(host, &[&["token", "create", "-o", "json"], flags].concat());
     let token: Value = serde_json::from_str(&result.stdout).unwrap();
+    // The field `line` holds the join command.
     let line = token["line"].as_str().unwrap();
     line.strip_prefix("kactor up ").unwrap().split(' ').map(str::to_owned).collect()
 }

@@ -1,5 +1,5 @@
-//! The control plane from the outside: a panic costs one retry, cluster DNS has its Service, and in test builds
-//! messages between the node and the control actors go through the codec.
+//! The control plane from the outside: a panic in a reconcile only retries that key, cluster DNS has its Service, and
+//! in test builds messages between the node and the control actors go through the codec.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -84,6 +84,8 @@ fn test_builds_encode_local_messages() {
     let cluster = TestCluster::start(NodeRuntime::None);
     let status = cluster.kactor(&["status", "-o", "json"]);
     let status: Value = serde_json::from_str(&status.stdout).unwrap();
+    // The JSON field `letters` says whether messages between local actors are serialized (`encoded`) or passed by value
+    // (`moved`).
     let expected = if cfg!(debug_assertions) { "encoded" } else { "moved" };
     let local_delivery_mode = find(&status, "letters");
     assert_eq!(local_delivery_mode.unwrap(), expected, "{status:#}");

@@ -2,7 +2,7 @@
 //!
 //! Three checks: some host must have applied each acknowledged write exactly as requested; a new leader must have all
 //! acknowledged writes (leader completeness, Raft §5.4); and at the end, each key must hold its last acknowledged write
-//! or a later one. A restore loses writes on purpose, so it resets the oracle.
+//! or a later one. Restoring a snapshot loses writes on purpose, so it resets the oracle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! PodDisruptionBudgets are respected: an eviction is allowed only if enough healthy pods remain.
 //!
-//! Only evictions are checked, identified by `SimEvent::EvictionRequested` and by not coming from a leader-only actor.
-//! Pods lost with their node or deleted by their ReplicaSet are not voluntary disruptions (Kubernetes docs,
-//! "Disruptions"). A pod that became unhealthy recently (`DECISION_LAG_MAX`) may still have been counted, unless it was
-//! evicted, since an eviction updates the budget.
+//! Only evictions are checked, meaning deletions that follow a `SimEvent::EvictionRequested` and were not written by a
+//! controller or the scheduler. Pods lost with their node or deleted by their ReplicaSet are not voluntary disruptions
+//! (Kubernetes docs, "Disruptions"). A pod that became unhealthy recently (`DECISION_LAG_MAX`) may still have been
+//! counted, unless it was evicted, since an eviction updates the budget.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! Two hosts may both believe that they are the leader while the older lease is still running. Fencing makes that
 //! harmless (`fencing.rs`), so this oracle does not check real-time exclusivity.
+//!
+//! The leader epoch is a fencing token in the state machine, which each new leader increments with its first command.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

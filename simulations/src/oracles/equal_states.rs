@@ -1,5 +1,5 @@
-//! Hosts have equal states at equal log indexes, checked by the checksum of all live objects after each entry and in
-//! each installed state.
+//! Hosts have equal states at equal log indexes. The checksum of all live objects is compared after each applied entry,
+//! and whenever a host loads its state from disk or from a snapshot.
 //!
 //! Log matching shows that hosts applied the same entries. This oracle shows that the results are the same too,
 //! including after loading from disk or a snapshot. It uses the store's own order-independent checksum, so it detects

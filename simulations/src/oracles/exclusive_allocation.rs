@@ -1,6 +1,6 @@
 //! Controllers never allocate an exclusive resource to two nodes: a pod CIDR, or a single-node volume.
 //!
-//! Only writes by leader-only actors are checked. Users may write anything, and their allocations count as taken once a
+//! Only writes by controllers are checked. Users may write anything, and their allocations count as taken once a
 //! controller must have seen them (`DECISION_LAG_MAX`).
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Leader fencing: a leader-only actor's write is applied only in the leader epoch in which it was proposed.
+//! Leader fencing: a leader-only actor's write is applied only in the leader epoch in which it was proposed. The leader
+//! epoch is a fencing token in the state machine, which each new leader increments with its first command.
 //!
 //! There are two checks. In the log, a transaction that carries a leader epoch changes nothing in another epoch. At the
 //! client, a write that was proposed with an epoch and acknowledged took effect within that epoch, which also catches a

@@ -1,8 +1,8 @@
 //! The garbage collector never deletes an object whose owner is alive.
 //!
-//! Pods, Jobs and slices are deleted for many reasons, so only ReplicaSets with replicas are checked: a Deployment
-//! deletes only empty ones, and the garbage collector only those whose Deployment is deleted or terminating. Deleting a
-//! namespace deletes everything. `owners.rs` checks for leaked dependents.
+//! Pods, Jobs and EndpointSlices are deleted for many reasons, so only ReplicaSets with replicas are checked: a
+//! Deployment deletes only empty ones, and the garbage collector only those whose Deployment is deleted or terminating.
+//! Deleting a namespace deletes everything. `owners.rs` checks for leaked dependents.
 
 use std::collections::BTreeSet;
 

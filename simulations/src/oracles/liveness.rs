@@ -1,11 +1,11 @@
 //! Liveness checks for each controller, based only on the stored objects: once the cluster has settled, no work is left
 //! pending.
 //!
-//! Each check covers only the work of one controller, so several can fail in one run and each is named. Some work is
-//! nearly always in progress (a CronJob's next Job, a restarting pod), so a run continues while anything is pending
-//! (`Oracle::is_pending`), and only work pending for `PENDING_MAX` at the end is reported. Nothing is required where
-//! the API may legitimately reject a controller's requests: in a terminating namespace, or in a cluster with admission
-//! webhooks or policies.
+//! Each check covers only the work of one controller, so a failure identifies that controller, and several can fail in
+//! one run. Some work is nearly always in progress (a CronJob's next Job, a restarting pod), so a run continues while
+//! anything is pending (`Oracle::is_pending`), and only work pending for `PENDING_MAX` at the end is reported. Nothing
+//! is required where the API may legitimately reject a controller's requests: in a terminating namespace, or in a
+//! cluster with admission webhooks or policies.
 
 mod api;
 mod devices;

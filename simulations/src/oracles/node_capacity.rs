@@ -75,7 +75,7 @@ impl NodeCapacityOracle {
     fn on_node_changed(&mut self, change: &ObservedChange, observed: &ObservedEvent) {
         let history =
             &mut self.nodes.entry(change.key().name().into()).or_default().allocatable_history;
-        // Keep the newest size that is older than any pending decision, and all later ones.
+        // Drop the values that were replaced too long ago for the scheduler to still act on them.
         while history.len() > 1 && history[1].0 + DECISION_LAG_MAX < observed.at {
             history.remove(0);
         }

@@ -1,8 +1,8 @@
 //! Owner references are honored: once the cluster has settled, no object remains whose owners are all deleted.
 //!
 //! Kubernetes' garbage collector deletes an object when none of its owners exists (by UID). Orphaned objects have no
-//! owner references, so they need no exception. Dependents deleted too early are not detected here, but by their
-//! owner's convergence check.
+//! owner references, so they need no exception. Dependents deleted too early are not detected here, but by
+//! `live_dependents.rs` and `convergence.rs`.
 
 use std::collections::BTreeSet;
 

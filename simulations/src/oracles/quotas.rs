@@ -1,8 +1,8 @@
 //! A ResourceQuota is never exceeded, even by concurrent writers, and its final status is accurate.
 //!
-//! A limit may be lowered below the current usage, and the first count may exceed it, so only usage that grows past an
-//! unchanged limit is reported. Object counts are recomputed at the end. Pods are not recounted in a namespace with a
-//! terminating pod, because when such a pod stops counting depends on time.
+//! A limit may be lowered below the current usage, and a new quota's initial usage may exceed it, so only usage that
+//! grows past an unchanged limit is reported. Object counts are recomputed at the end. Pods are not recounted in a
+//! namespace with a terminating pod, because when such a pod stops counting depends on time.
 
 use kactor_model::resource_list;
 use kactor_objects::quantity::{Format, Quantity};

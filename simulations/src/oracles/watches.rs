@@ -23,7 +23,7 @@ pub struct WatchesOracle {
     /// Changes up to this revision have been discarded.
     discarded_revision: Revision,
     watchers: BTreeMap<u64, WatcherState>,
-    /// The revision at which the last restore epoch started.
+    /// The revision right after the last snapshot restore. Each restore starts a new "restore epoch".
     restore_epoch_start: Option<(Revision, EventRef)>,
 }
 

@@ -304,8 +304,8 @@ impl ScenarioRunner<'_> {
         self.scenario.faults.faults.iter().any(is_permanent_damage)
     }
 
-    /// Lists the control hosts that are down although no fault holds them down. A host must always restart unless it
-    /// `has_permanent_disk_fault`.
+    /// Lists the control hosts that are down although no fault holds them down. The list is empty if the scenario has a
+    /// permanent disk fault, which may prevent a restart.
     fn hosts_not_restarted(&self) -> Vec<String> {
         if self.has_permanent_disk_fault() {
             return Vec::new();

@@ -1,4 +1,7 @@
 //! Tests of scenario parsing and its error messages.
+//!
+//! In scenario YAML, `hosts: 3+2` means three control hosts and two workers, `lasts` is the minimum duration of the
+//! run, and `programs` sets the behavior of containers.
 
 use super::*;
 

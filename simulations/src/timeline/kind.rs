@@ -55,7 +55,8 @@ const PREFIXES: &[(&str, EventKind)] = &[
     ("spawns on ", EventKind::Tasks),
 ];
 
-/// The prefixes that older versions wrote, so that their saved traces stay readable.
+/// The prefixes that older versions wrote, so that their saved traces stay readable. In them, a "promise" is an
+/// invariant and a "reign" is a leader epoch.
 const LEGACY_PREFIXES: &[(&str, EventKind)] = &[
     ("broken promise (", EventKind::Violations),
     ("missed: ", EventKind::Violations),

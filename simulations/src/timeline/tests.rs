@@ -225,6 +225,8 @@ fn page_has_message_columns_with_causes_and_outcomes() {
     assert_eq!(run["lanes"], lanes);
     let messages = &run["messages"];
     assert_eq!(messages["sent"], serde_json::json!([1_500_100, 1_501_000, 5_000_500, 9_100_000]));
+    // `took` is the latency, `fate` the outcome (0: arrived, 1: lost, 2: not sent), and `why` the reason that a message
+    // was not sent.
     assert_eq!(messages["took"], serde_json::json!([800, 800, 3_999_500, 0]));
     assert_eq!(messages["fate"], serde_json::json!([0, 0, 1, 2]));
     assert_eq!(messages["cause"], serde_json::json!([-1, 0, -1, -1]));

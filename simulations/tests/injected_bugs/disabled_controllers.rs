@@ -1,6 +1,10 @@
 //! Disables each controller in the `controllers` scenario and checks that its own oracle fails.
 //!
 //! Simulating a cluster is expensive, so all controllers that do not depend on each other are disabled in the same run.
+//!
+//! The actor and oracle names in the table are released and cannot change. In them, "definitions" are CRDs, "folders"
+//! are local PVs, "ranges" are pod CIDRs, "authority" is the root CA, "judged" means that a status condition is set,
+//! "left" that pods were evicted, and "go" that objects are removed.
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;

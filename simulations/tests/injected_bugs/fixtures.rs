@@ -1,4 +1,7 @@
 //! Scenario fragments for the controller bugs. They are added to the Deployment `web` that all these scenarios have.
+//!
+//! In scenario YAML, `lasts` is the minimum duration of the run, `programs` sets the behavior of containers, and `ends`
+//! makes a container exit.
 
 /// Work for each controller: EndpointSlices, a replica count outside the HPA's range, a quota, a PVC that is deleted
 /// while in use, a deleted Deployment with a ReplicaSet, and a CronJob that runs every minute.

@@ -1,4 +1,6 @@
 //! Tests of delay, loss, bandwidth and ordering on connections that stay up.
+//!
+//! The harness sends asks (requests) with the `Latency` priority and tells (one-way messages) with the `Bulk` priority.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! Test hosts with one actor each, which records what it receives: latency-priority asks (`Heartbeats`), bulk tells
 //! (`StreamData`), and `PeerDown` notifications.
+//!
+//! An ask is an actor message that expects a reply, and a tell is a one-way message. Hosts use separate connections for
+//! the two priorities, `Latency` and `Bulk`.
 
 use std::cell::RefCell;
 use std::future::Future;

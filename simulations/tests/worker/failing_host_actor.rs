@@ -1,4 +1,6 @@
 //! A control host that opens sessions but responds to every node request with a server error.
+//!
+//! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
 
 use kactor_protocol::Incarnation;
 use kactor_protocol::node::{

@@ -2,6 +2,8 @@
 //!
 //! The store uses an in-memory log, so these tests cover nodes and sessions, not consensus: both control hosts always
 //! see the same state. The `leader` argument of `TestCluster::start_control_host` selects the leader.
+//!
+//! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -124,15 +126,15 @@ impl TestCluster {
     pub fn start_actor_system(&self, name: &str, boot_id: u64, role: PeerRole) -> ActorSystem {
         let env = self.world.host(name).env().clone();
         let transport = self.net.transport(&host(name));
-        let start_actor_system = ActorSystem::with_transport(
+        let system = ActorSystem::with_transport(
             env,
             host(name),
             Incarnation(boot_id),
             LocalDelivery::ByValue,
             transport,
         );
-        self.net.attach(&start_actor_system, &[role]);
-        start_actor_system
+        self.net.attach(&system, &[role]);
+        system
     }
 
     /// Starts a control host that follows `leader`, or is the leader if that is `None`.

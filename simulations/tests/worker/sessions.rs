@@ -1,4 +1,6 @@
 //! Sessions: authorization, failover to another control host, and heartbeat forwarding to the leader.
+//!
+//! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Reading pod logs from a worker, through control hosts with and without the node's session.
+//!
+//! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Deterministic simulation: a seeded clock, disk and network behind `Env`.
+//! Deterministic simulation: a seeded clock, disk and network behind `Env`, kactor's interface to the operating system.
 //!
 //! One seed determines the entire run. The code under test is the unmodified production code, running on a simulated
 //! `Env`.

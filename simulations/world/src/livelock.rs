@@ -18,8 +18,8 @@ use crate::trace::Trace;
 
 /// Maximum number of polls at one instant. Starting a cluster of ten hosts takes thousands of polls.
 pub(crate) const POLLS_MAX: u64 = 20_000_000;
-/// The clock is checked once per this many polls, since that costs more than counting. Also the number of final polls
-/// that are attributed to hosts.
+/// The clock is checked once per this many polls, since that costs more than counting. This many polls before the limit
+/// are also counted per host, for the report.
 const CHECK_EVERY_POLLS: u64 = 4096;
 /// Maximum number of hosts named in the report.
 const HOSTS_REPORTED_MAX: usize = 3;
@@ -40,7 +40,7 @@ struct InstantPolls {
     at: Duration,
     /// The first poll known to be at this instant.
     first_poll: u64,
-    /// The number of final polls per host.
+    /// How many of the last polls before the limit each host made.
     hosts: BTreeMap<String, u64>,
     is_detected: bool,
 }

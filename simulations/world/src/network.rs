@@ -168,7 +168,7 @@ impl SimNetwork {
 
     // Inspection.
 
-    /// Records every frame and connection change in `trace` as details. `None` disables that.
+    /// Records every frame and connection change in `trace`, without affecting its hash. `None` disables that.
     pub fn trace_frames(&self, trace: Option<Trace>) {
         self.lock().trace = trace;
     }
@@ -293,7 +293,7 @@ impl SimTransport {
         })
     }
 
-    /// Delivers a frame addressed to this host without the network, with all roles.
+    /// Delivers a frame addressed to this host without the network. The sender is granted every `PeerRole`.
     fn deliver_locally(&self, frame: Bytes) -> Result<BoxFuture<Option<Bytes>>, Rejection> {
         let unreachable = |reason: &str| Rejection::Unreachable {
             host: self.host.to_string(),

@@ -223,6 +223,7 @@ impl WorkloadRun {
         let mut before = store.as_ref().map(UsageSample::take);
         let mut created =
             create_objects(&self.target, &pods, count(op), move |it| template.pod(it)).await?;
+        // Resume the scheduler at the end of this block, and start timing from the last stored Pod.
         if let Some(_dropped_here) = pause_guard {
             created.first = created.first.and(Some(created.last));
             before = store.as_ref().map(UsageSample::take);

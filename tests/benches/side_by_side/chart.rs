@@ -1,4 +1,4 @@
-//! Draws the ratios to the peers as an SVG bar chart on a logarithmic scale.
+//! Draws kactor's results relative to Kubernetes and etcd as an SVG bar chart on a logarithmic scale.
 
 use crate::figure::{Figure, Goal, round};
 

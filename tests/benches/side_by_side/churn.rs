@@ -16,7 +16,7 @@ const PODS_MAX: usize = 110;
 /// Ten pods per second.
 const CHURN_INTERVAL: Duration = Duration::from_millis(100);
 const CHURN_MINUTES: usize = 10;
-/// Free memory is released every 30 seconds.
+/// kactor returns freed memory to the operating system every 30 seconds.
 const SETTLE_SECONDS: usize = 35;
 
 /// Measures what each further pod adds to the memory of all of kactor's processes.

@@ -1,4 +1,4 @@
-//! Measures `kactor fork` of a running cluster: the time until the copy is ready, and its memory.
+//! Measures `kactor fork`, which runs an in-memory copy of a cluster: the time until the copy is ready, and its memory.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

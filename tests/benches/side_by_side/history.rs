@@ -1,4 +1,5 @@
-//! Measures what the history of objects costs: the same writes on new hosts, with and without history.
+//! Measures the cost of recording object changes for `kactor history`: the same writes on new hosts, with and without
+//! history.
 
 use std::time::Instant;
 

@@ -1,4 +1,5 @@
-//! Measures the memory, CPU and disk writes of an idle host. The peer is Kubernetes' control plane without a node.
+//! Measures the memory, CPU and disk writes of an idle host. The baseline (`peer`) is Kubernetes' control plane without
+//! a node.
 
 use std::time::Instant;
 
@@ -7,7 +8,7 @@ use kactor_tests::harness::{NodeRuntime, TestCluster};
 use crate::figure::{Figure, Goal, Unit, compare};
 use crate::{pods, ready, start_kubernetes, usage, wait_seconds};
 
-/// Free memory is released every 30 seconds.
+/// kactor returns freed memory to the operating system every 30 seconds.
 const SETTLE_SECONDS: usize = 35;
 const WINDOW_SECONDS: usize = 30;
 

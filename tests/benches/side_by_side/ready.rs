@@ -14,6 +14,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 pub async fn measure_startup() -> Vec<Figure> {
     let start = Instant::now();
+    // The baseline: the startup time of kube-apiserver and etcd.
     let peer = start_kubernetes(1).await.map(|_kubernetes| start.elapsed().as_secs_f64());
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     let start = Instant::now();

@@ -1,4 +1,6 @@
 //! Measures large Deployments on simulated nodes: a rollout behind a Service, and a restart of the largest cluster.
+//!
+//! `peer` holds the results of upstream Kubernetes, the baseline.
 
 use std::time::Instant;
 

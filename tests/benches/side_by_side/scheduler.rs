@@ -4,7 +4,8 @@ use std::process::Command;
 
 use crate::figure::{Figure, Goal, Unit};
 
-/// The second goal is the threshold of Kubernetes' CI. A workload that does not end has a rate of 0.
+/// Each workload with its goal in pods per second. The second goal is the threshold of Kubernetes' CI. A workload that
+/// does not finish has a rate of 0.
 const WORKLOADS: [(&str, f64); 2] = [
     ("SchedulingBasic/5000Nodes_10000Pods", 3000.0),
     ("SchedulingWhileGated/1Node_10000GatedPods", 130.0),

@@ -12,7 +12,7 @@ use crate::{CONFIGMAPS, ready, scaled, usage, wait_seconds};
 const OBJECTS: usize = 100;
 const UPDATES: usize = 100_000;
 const OBJECT_BYTES: usize = 3_000;
-/// Free memory is released every 30 seconds.
+/// kactor returns freed memory to the operating system every 30 seconds.
 const SETTLE_SECONDS: usize = 40;
 
 pub async fn measure() -> Vec<Figure> {

@@ -25,8 +25,8 @@ pub fn peak_mb(pids: &[u32]) -> f64 {
     megabytes(pids, "status", "VmHWM:")
 }
 
-/// The proportional set size, which counts shared pages once. Files in memory count in full, whether or not their
-/// pages are mapped, so that this includes the shims' copy of the binary on a host without overlayfs.
+/// The proportional set size, which counts shared pages once. memfd files count in full, whether or not their pages are
+/// mapped, so that this includes the shims' copy of the binary on a host without overlayfs.
 pub fn proportional_mb(pids: &[u32]) -> f64 {
     let descriptors =
         pids.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten());
@@ -42,8 +42,8 @@ pub fn written_bytes(pids: &[u32]) -> u64 {
     sum(pids, "io", "write_bytes:")
 }
 
-/// Returns `kactor up`, the dataplane, and the shims with their guard and launcher, which all have the cluster's
-/// directory in their arguments.
+/// Returns the PIDs of `kactor up`, the dataplane, the container shims and their helper processes, which all have the
+/// cluster's directory in their arguments.
 pub fn processes_of(cluster: &TestCluster) -> Vec<u32> {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     let pids = entries.filter_map(|it| it.file_name().to_str()?.parse().ok());

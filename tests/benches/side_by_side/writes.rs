@@ -161,6 +161,7 @@ fn start_hosts(n_hosts: usize) -> Vec<TestCluster> {
     let first = TestCluster::start(NodeRuntime::None);
     let token: Value =
         serde_json::from_str(&first.kactor(&["token", "create", "-o", "json"]).stdout).unwrap();
+    // The field `line` holds the join command.
     let line = token["line"].as_str().unwrap().strip_prefix("kactor up ").unwrap().to_owned();
     let join_args: Vec<&str> = line.split(' ').collect();
     let mut hosts = vec![first];

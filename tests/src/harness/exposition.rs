@@ -68,7 +68,7 @@ impl MetricsPage {
         if !METRIC_TYPES.contains(&metric_type) {
             return Err(format!("unknown metric type {metric_type}"));
         }
-        // Kubernetes gave `kubelet_evictions` its name.
+        // `kubelet_evictions` is exempt, because the upstream kubelet uses that name.
         if metric_type == "counter" && !name.ends_with("_total") && name != "kubelet_evictions" {
             return Err("a counter's name must end with _total".to_owned());
         }

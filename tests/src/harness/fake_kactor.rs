@@ -1,4 +1,7 @@
 //! Tiny C programs that stand in for a new or broken kactor where a script would not be accepted.
+//!
+//! A feature level is a version number that determines which commands a cluster may write to its Raft log. In a trial
+//! run, `kactor upgrade` runs a new binary before installing it.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,7 +1,7 @@
 //! Runs unmodified kubectl binaries, the oldest and newest available, as a user would.
 //!
 //! [`Kubectl::set_up`], [`Kubectl::field`] and [`Kubectl::wait_for`] prepare and observe a test, so they send simple
-//! requests themselves unless `KACTOR_CLUSTER_FULL=1` is set. All other methods always run kubectl.
+//! REST requests without starting kubectl, unless `KACTOR_CLUSTER_FULL=1` is set. All other methods always run kubectl.
 
 mod direct;
 mod json_path;

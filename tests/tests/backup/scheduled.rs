@@ -1,4 +1,6 @@
 //! Scheduled snapshots: retention, status and metrics, and a restore from S3, checked against SeaweedFS and `age`.
+//!
+//! In the output of `kactor status -o json`, the field `wrong` is the summary of the host's problems.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -64,7 +66,8 @@ fn keeps_newest_snapshots_and_reports_failures() {
     create_secret(&host, "kept");
     wait_for_snapshots(&host, 1);
 
-    // A file in place of the directory makes every attempt fail. The scheduler may create the directory again first.
+    // A file in place of the directory makes every attempt fail. A snapshot may recreate the directory before the file
+    // is written, so retry.
     let moved = host.dir().join("moved");
     wait_until("the directory is replaced", || {
         let _ = std::fs::remove_dir_all(&moved);

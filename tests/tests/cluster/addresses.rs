@@ -1,4 +1,7 @@
 //! Hosts that change address: one at a time while the cluster runs, and all at once while it is stopped.
+//!
+//! In the output of `kactor status -o json`, `serves` is whether the host is ready, and `wrong` is the summary of its
+//! problems.
 
 use kactor_tests::harness::{TestHosts, wait_until};
 

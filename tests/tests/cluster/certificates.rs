@@ -147,7 +147,8 @@ fn renews_all_certificates_repeatedly_under_load() {
     });
     let outcome = load.finish();
     println!("certificates renewed: {outcome}");
-    // A stalled machine can cost the leader its lease or its leadership. Only that may fail a write, with a 503 or 504.
+    // On a stalled machine, the leader can lose its lease or its leadership. Only then may a write fail, with a 503 or
+    // 504.
     let had_election = leader_epoch(&hosts) != epoch_before;
     for FailedWrite { code, duration, error } in &outcome.failed_writes {
         assert!(matches!(code, Some(503 | 504)), "a write failed after {duration:?}: {error}");

@@ -21,7 +21,8 @@ const SLOW_LOSSY_LINK: LinkProfile = LinkProfile {
     reorder_delay: Duration::from_millis(10),
 };
 
-/// Returns the leader epoch according to the first host's store. Its JSON field is named `reign`.
+/// Returns the leader epoch, which increases with every new leader, according to the first host's store. Its JSON field
+/// is named `reign`.
 pub fn leader_epoch(hosts: &TestHosts) -> u64 {
     wait_until("the status has a leader epoch (`reign`)", || {
         let status = hosts.status(0)?;

@@ -1,5 +1,5 @@
-//! Two hosts with real containers: pod encryption, a NetworkPolicy, and a LoadBalancer address and a PVC that survive
-//! the loss of their host.
+//! Two hosts with real containers: encryption of pod traffic, a NetworkPolicy, and a LoadBalancer address and a PVC
+//! that survive the loss of their host.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -77,7 +77,7 @@ fn wait_client_served(kubectl: &Kubectl) {
     kubectl.wait_for(&REQUEST, |it| it.ends_with("\r\nhost-2\n"));
 }
 
-/// Fetches the page from the client namespace, which is on the hosts' link.
+/// Fetches the page from the test's own network namespace, which is on the same bridge as the hosts.
 fn wait_external_page(page: &str) {
     let address = SocketAddr::new(LOAD_BALANCER_IP.parse().unwrap(), 80);
     let get = || -> std::io::Result<String> {
@@ -117,6 +117,7 @@ fn check_mismatch_is_reported_and_flag_persists(hosts: &mut TestHosts, kubectl: 
     }
     let server = kubectl.field("pod/server", ".status.podIP");
     let route = hosts.all()[0].in_netns(|| ip(&["route", "get", &server]));
+    // The name of the device for encrypted pod traffic starts with `ke`.
     assert!(route.contains(" dev ke"), "{route}");
 }
 

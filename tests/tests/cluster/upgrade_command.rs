@@ -1,4 +1,7 @@
-//! `kactor upgrade` on hollow hosts, each with its own copy of the binary.
+//! `kactor upgrade` on hosts with simulated pods, each with its own copy of the binary.
+//!
+//! Each host runs the new binary in a trial run, and installs it only once the command confirms that the host is
+//! healthy. A feature level is a version number that determines which commands a cluster may write to its Raft log.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -63,7 +66,7 @@ fn upgrade_command(host: &TestHost, binary: &Path, flags: &[&str]) -> Command {
     command
 }
 
-/// The command has timeouts of its own, and takes longer than a single wait of the harness.
+/// Runs `kactor upgrade` without the harness's timeout: the command can take longer and has timeouts of its own.
 pub(super) fn upgrade(host: &TestHost, binary: &Path, flags: &[&str]) -> ProcessOutput {
     let output = upgrade_command(host, binary, flags).output().unwrap();
     let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
@@ -94,7 +97,7 @@ fn crash_switch(host: &TestHost) -> PathBuf {
     host.dir().join("crash")
 }
 
-/// A control host and two workers at feature level 1. host-3 has opted out.
+/// A control host and two workers at feature level 1. host-3 has opted out of remote upgrades.
 fn start_cluster(binary: &Path) -> Option<TestHosts> {
     let mut hosts = TestHosts::new(3)?;
     for index in 0..3 {
@@ -231,7 +234,8 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
     assert!(hosts.host(0).stop().success(), "the process has kept its PID");
 }
 
-/// A shell stands in for a host whose pods need longer to terminate than a failed trial run may take to stop.
+/// A shell script stands in for a host that shuts down slowly. The stop timeout of a failed trial run must not apply to
+/// it.
 #[test]
 fn stop_during_trial_waits_for_the_host() {
     let host =

@@ -1,4 +1,6 @@
 //! Mixed-version clusters. A kactor that is limited to feature level 1 stands in for the older version.
+//!
+//! A feature level is a version number that determines which commands a cluster may write to its Raft log.
 
 use kactor_tests::harness::{TestHosts, wait_until};
 

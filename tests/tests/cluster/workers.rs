@@ -156,7 +156,7 @@ fn create_pods(hosts: &TestHosts, prefix: &str) {
     }
 }
 
-/// Returns the control host that holds a worker's session.
+/// Returns the control host through which a worker reaches the API (its session).
 fn session_of(hosts: &TestHosts, worker: usize) -> usize {
     wait_until("the worker has a session", || {
         let status = hosts.status(worker)?;

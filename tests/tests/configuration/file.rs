@@ -159,7 +159,7 @@ fn host_runs_from_its_file_on_a_free_port() {
     }
     assert_fails_with(&connect_as("other.example.com"), "certificate is valid for");
 
-    // The next start keeps the names and the domain, updates a label, and drops the external IP.
+    // The next start keeps the TLS SANs and the cluster domain, updates a label, and drops the external IP.
     kactor(&["down"]);
     drop(host);
     fs::write(&file, format!("{base}node-label: disk=hdd\ndisable: ingress\n")).unwrap();
@@ -179,7 +179,8 @@ fn host_runs_from_its_file_on_a_free_port() {
     kactor(&["down", "--purge"]);
     assert!(!cluster.data_dir().exists());
 
-    // A restore brings back the names and the domain, and lists the other settings that must be equal.
+    // A restore brings back the TLS SANs and the cluster domain, and lists the cluster-wide settings that it does not
+    // restore.
     let output = kactor(&["snapshot", "restore", &snapshot, "--yes"]);
     assert!(output.contains("not restored: the cluster ran with --disable ingress"), "{output}");
     let saved = fs::read_to_string(cluster.data_dir().join("settings.json")).unwrap();

@@ -1,4 +1,5 @@
-//! `--manifests` on one and on two control hosts, and the warning about settings in which they differ.
+//! `--manifests` (a directory of manifests that kactor applies and prunes) on one and on two control hosts, and the
+//! warning when their settings differ.
 
 use std::fs;
 use std::path::Path;
@@ -88,7 +89,7 @@ fn manifests_are_applied_updated_and_pruned() {
     wait_for_config_maps(&kubectl, "a=one adopted=new b=one c=one d=one e=one");
     let uid = kubectl.field("configmap/d", ".metadata.uid");
 
-    // An object leaves its file, a file is removed, one is renamed, and one becomes invalid.
+    // An object is removed from its file, a file is removed, one is renamed, and one becomes invalid.
     write(&dir, "a.yaml", config_map("a", "two"));
     fs::remove_file(dir.join("c.yaml")).unwrap();
     write(&dir, "renamed.yaml", config_map("d", "one"));
@@ -157,6 +158,7 @@ fn control_hosts_share_objects_and_report_different_settings() {
     let Some(kubectl) = newest_kubectl(&a) else { return };
     let token = run_cluster_command(&a, &["token", "create", "-o", "json"]);
     let token: Value = serde_json::from_str(&token.stdout).unwrap();
+    // The field `line` holds the join command.
     let mut flags: Vec<&str> = token["line"].as_str().unwrap().split(' ').skip(2).collect();
     flags.extend(["--manifests", dir_b.to_str().unwrap()]);
     b.spawn_with(&[&flags[..], &["--disable", "ingress"]].concat());

@@ -1,4 +1,4 @@
-//! The read commands with only a kubeconfig, as on a laptop.
+//! kactor's read-only CLI commands, run with only a kubeconfig, as on a laptop.
 
 use std::fs;
 

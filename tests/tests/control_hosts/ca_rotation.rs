@@ -172,7 +172,8 @@ fn rotates_ca_without_downtime_and_offline_hosts_catch_up() {
     }
     drop(offline_worker);
 
-    // A host that was online cannot come back with its old certificate, although it has the right host key.
+    // A host that was online during the revocation cannot reconnect with its old certificate, although it has the right
+    // host key.
     worker.kill();
     fs::remove_file(worker.data_dir().join("host/ca-rotation.json")).unwrap();
     for (file, content) in worker_files.iter().zip(old_worker_files) {

@@ -1,4 +1,8 @@
 //! `kactor rotate` on three control hosts: under load, with a host down, and with a host killed in each phase.
+//!
+//! Rotation needs feature level 3 (the version of the commands in the Raft log); `KACTOR_TEST_LEVEL_MAX` makes a host
+//! act as an older kactor. In the output of `kactor status -o json`, the field `wrong` is the summary of the host's
+//! problems.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -97,7 +101,7 @@ fn is_valid(host: &TestCluster, token: &str) -> bool {
     })
 }
 
-/// Performs one step, as a `kactor rotate` that is killed afterwards would have.
+/// Performs a single rotation step, as if `kactor rotate` were killed right after it.
 fn run_step(host: &TestCluster, step: Value) {
     let request = RestRequest::post("/kactor/v1/cluster", &json!({"rotateKey": {"step": step}}));
     send(host, &request).object();

@@ -209,7 +209,8 @@ fn hosts_with_quorum_do_not_rejoin_a_recovered_host() {
         backup_dirs(&a, "before-rejoin-").is_empty()
             && backup_dirs(&b, "before-rejoin-").is_empty()
     );
-    // The recovered host does not rejoin them either, because its restore epoch is higher.
+    // The recovered host does not rejoin them either, because its restore epoch, which each restore or recovery
+    // increments, is higher.
     assert!(backup_dirs(&c, "before-rejoin-").is_empty());
     // A restore overrides all hosts: the latest one wins, even though the snapshot is older than the recovered state.
     a.kill();

@@ -1,4 +1,6 @@
 //! An administrator can reject a Raft log entry that no kactor can apply, but no other entry.
+//!
+//! In the output of `kactor status -o json`, the field `wrong` is the summary of the host's problems.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -154,6 +154,7 @@ impl TwoHosts {
         assert!(ready.is_ok(), "{}", ready.combined());
         let token = control.kactor(&["token", "create", "--role", "worker", "-o", "json"]);
         let token: Value = serde_json::from_str(&token.stdout).unwrap();
+        // The field `line` holds the join command.
         let line = token["line"].as_str().unwrap();
         let join_args: Vec<&str> = line.strip_prefix("kactor up ").unwrap().split(' ').collect();
         let mut worker = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name("host-b");
@@ -174,6 +175,8 @@ impl TwoHosts {
     fn prepare(&self) {
         let dir = self.control.dir();
         symlink(self.worker.data_dir(), dir.join("worker")).unwrap();
+        // The released command lines use these names: `theirs` is a directory that kactor does not own, `kept.yaml` a
+        // passing scenario and `missed.yaml` a failing one.
         std::fs::create_dir(dir.join("theirs")).unwrap();
         std::fs::write(dir.join("theirs/file"), "theirs").unwrap();
         std::fs::write(dir.join("kept.yaml"), "hosts: 1+0\n").unwrap();
@@ -435,7 +438,7 @@ fn unhealthy_cluster_rows() -> [Value; 2] {
     replies.map(|it| serde_json::to_value(it).unwrap())
 }
 
-/// Runs a `tap` command while creating pods, so that the actor has messages to show.
+/// Runs `kactor tap`, which prints an actor's messages, while creating pods, so that the actor has messages to show.
 fn run_tap(hosts: &TwoHosts, line: &str) -> ProcessOutput {
     std::thread::scope(|threads| {
         let mut command = hosts.command(line);

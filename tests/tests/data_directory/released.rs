@@ -160,7 +160,7 @@ fn assert_all_objects(release: &Release, access: &ClientAccess) {
                 first_difference(&before["metadata"][field], &after["metadata"][field], field);
             assert_eq!(missing, None, "{}", path(&before));
         }
-        // Status and the selector of `kubernetes` are managed by controllers.
+        // The status is not compared, because controllers update it.
         for field in ["spec", "data", "type", "roleRef", "subjects"] {
             let missing = first_difference(&before[field], &after[field], field);
             assert_eq!(missing, None, "{}", path(&before));

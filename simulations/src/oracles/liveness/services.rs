@@ -109,8 +109,8 @@ fn check_endpoints_mirrored(cluster: &SettledCluster<'_>, endpoints: &Value) -> 
         .then(|| format!("should be mirrored as {expected:?}, not {listed:?}"))
 }
 
-/// Returns the load balancer pool configured on `kube-system`. It is empty if node addresses are used, and `elsewhere`
-/// if an external controller assigns the addresses.
+/// Returns the load balancer pool configured on `kube-system`. It is empty if node addresses are used, and the literal
+/// value `elsewhere` if an external controller assigns the addresses.
 fn load_balancer_pool<'a>(cluster: &SettledCluster<'a>) -> &'a str {
     let kube_system = cluster.get("/namespaces", "", "kube-system");
     kube_system

@@ -69,6 +69,7 @@ fn reports_pending_work_and_accepts_legal_states() {
 #[test]
 fn reports_only_work_pending_at_every_poll() {
     let without_cidr = json!({});
+    // This check requires each node to have a pod CIDR.
     let mut harness = harness("nodes-have-ranges", &TestObjects::new());
     let mut poll = |node: &Value, after: Duration| {
         harness.put("//nodes//n1", node.clone()).unwrap();
@@ -88,6 +89,7 @@ fn nothing_is_overdue_after_clock_fault() {
     let failed_condition =
         json!({"type": "Failed", "status": "True", "lastTransitionTime": WALL_START.rfc3339()});
     let job = json!({"spec": {"ttlSecondsAfterFinished": 1}, "status": {"conditions": [failed_condition]}});
+    // The check `finished-jobs-go` requires a Job to be deleted after its TTL.
     let violation_after = |fault: &str| {
         let mut harness =
             harness("finished-jobs-go", &[("/batch/jobs/d/j".into(), job.clone())].into());

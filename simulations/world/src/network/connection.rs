@@ -69,7 +69,8 @@ pub(super) struct ConnectionEnd {
     pub down_reason: String,
     /// When this end stopped receiving.
     pub silent_since: Option<Duration>,
-    /// The host restarted since the connection was established, so it neither knows nor can reset the old connection.
+    /// The host restarted since the connection was established, so it has lost the state needed to reset that
+    /// connection.
     pub is_restarted: bool,
     /// The requests waiting for a reply.
     pub asks: BTreeMap<u64, ReplySender>,

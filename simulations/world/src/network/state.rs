@@ -113,8 +113,8 @@ pub(super) struct NetworkState {
     env: Env,
     rng: SimRng,
     pub hosts: BTreeMap<HostId, AttachedHost>,
-    /// Each host's boot ID, which identifies its current process. Only that process may send, so tasks left over after
-    /// a power loss cannot.
+    /// Each host's boot ID, which identifies its current process. Tasks left over from before a power loss have an
+    /// older ID and cannot send.
     pub boot_ids: BTreeMap<HostId, u64>,
     pub connections: BTreeMap<HostPair, SimConnection>,
     blocked_paths: BTreeSet<(HostId, HostId)>,

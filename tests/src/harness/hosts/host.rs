@@ -298,7 +298,7 @@ impl TestHost {
         self.child.is_some() && !self.is_frozen
     }
 
-    /// Sends SIGKILL to simulate a power loss.
+    /// Sends SIGKILL to simulate a crash.
     pub fn kill(&mut self) {
         let mut child = self.child.take().expect("kactor is running");
         child.kill().expect("a child can be killed");

@@ -11,7 +11,8 @@ use super::acknowledged::AcknowledgedWrites;
 use super::operations::{CatchUp, CrashOperation, Join, host_with_objects, store_stat};
 use crate::control_hosts::{block_on, is_stored, start_three_hosts, wait_until, write};
 
-/// More log entries than the 1000 that are retained before a checkpoint, plus the 256 of the smallest purge.
+/// More log entries than the 1000 that are retained before a checkpoint, plus the minimum batch of 256 that a log purge
+/// removes.
 const ENTRIES_FOR_PURGE: usize = 1300;
 
 /// As in a rolling upgrade: a host is down while the others compact the entries that it lacks, then catches up and
