@@ -148,7 +148,7 @@ fn hung_disk_slows_one_host_but_not_the_cluster() {
 }
 
 #[test]
-fn clock_jump_keeps_leader_and_loses_no_write() {
+fn clock_jump_loses_no_write() {
     let Some(mut hosts) = TestHosts::new(3) else { return };
     hosts.host(1).attach_clock();
     hosts.host(0).start();
