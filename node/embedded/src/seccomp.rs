@@ -8,10 +8,10 @@ use std::io;
 
 pub use program::SockFilter;
 
-mod calls;
 mod default_profile;
 mod localhost_profile;
 mod program;
+mod syscalls;
 
 pub use default_profile::default_profile;
 pub use localhost_profile::{SeccompProfileError, read_profile};

@@ -85,6 +85,7 @@ fn inspection_output(cluster: &TestCluster) -> String {
     let actors: Vec<&str> =
         actors.lines().skip(1).filter_map(|it| it.split_whitespace().next()).collect();
     assert!(actors.contains(&"store") && actors.contains(&"scheduler"), "{actors:?}");
+    // `kactor dead` lists dead letters.
     let mut queries: Vec<Vec<&str>> =
         vec![vec!["actors"], vec!["dead"], vec!["raft"], vec!["top"], vec!["status"]];
     for object in

@@ -134,7 +134,7 @@ impl<'a> Translation<'a> {
     }
 
     /// Builds a list of conditions of `object`, and reports the problems among them as Events. `current` is the
-    /// object's status or the entry of it that has the list.
+    /// value that holds the existing conditions: the object's `status`, or an entry such as `status.parents[0]`.
     pub fn conditions(
         &mut self,
         object: &ApiObject<'_>,

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::calls::{self, Architecture, Syscall};
 use super::program::{
     ALLOW, ARM_PRIVATE_BASE, ArchitectureRules, ArgCompare, ArgCondition, SockFilter, SyscallRule,
     compile_filter, errno,
 };
+use super::syscalls::{self, Architecture, Syscall};
 
 /// CLONE_NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET, NEWNS.
 const CLONE_NEW: u64 = 0x7e02_0000;
@@ -20,7 +20,7 @@ const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 /// Compiles the profile for a container with these capabilities, named with or without `CAP_`.
 pub fn default_profile(capability_set: &BTreeSet<String>) -> Vec<SockFilter> {
     let section = |it: &Architecture| architecture_rules(*it, capability_set);
-    let sections: Vec<ArchitectureRules> = calls::architectures().iter().map(section).collect();
+    let sections: Vec<ArchitectureRules> = syscalls::architectures().iter().map(section).collect();
     compile_filter(&sections, errno(libc::ENOSYS))
 }
 
@@ -30,9 +30,9 @@ fn architecture_rules(
 ) -> ArchitectureRules {
     // Calls newer than the newest allowed one return ENOSYS like unknown calls, so that programs use their fallbacks.
     let allowed =
-        calls::for_architecture(architecture).filter(|it| it.rule != "-").map(|it| it.number);
+        syscalls::for_architecture(architecture).filter(|it| it.rule != "-").map(|it| it.number);
     let newest_allowed = allowed.filter(|it| *it < ARM_PRIVATE_BASE).max().unwrap_or(0);
-    let listed = calls::for_architecture(architecture)
+    let listed = syscalls::for_architecture(architecture)
         .filter(|it| it.rule != "-" || it.number < newest_allowed);
     let calls: BTreeMap<u32, Vec<SyscallRule>> =
         listed.map(|it| (it.number, rules(it, capability_set))).collect();
@@ -91,8 +91,8 @@ mod tests {
         let capability_set = capability_set.iter().map(|it| it.to_string()).collect();
         let program = default_profile(&capability_set);
         assert!(program.len() < INSTRUCTIONS_MAX, "{} instructions", program.len());
-        let architecture = calls::architectures()[index];
-        let call = calls::for_architecture(architecture).find(|it| it.name == name).unwrap();
+        let architecture = syscalls::architectures()[index];
+        let call = syscalls::for_architecture(architecture).find(|it| it.name == name).unwrap();
         evaluate(&program, architecture.audit_arch, call.number, [first_arg, 0, 0, 0, 0, 0])
     }
 
@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(action_for(&[], 1, "clone", libc::CLONE_NEWUSER as u64), EPERM);
         let program = default_profile(&BTreeSet::new());
         const X32_READ: u32 = 0x4000_0000;
-        let native = calls::architectures()[0].audit_arch;
+        let native = syscalls::architectures()[0].audit_arch;
         assert_eq!(evaluate(&program, native, X32_READ, [0; 6]), ENOSYS);
         assert_eq!(evaluate(&program, 8, 0, [0; 6]), ENOSYS, "MIPS");
     }

@@ -8,11 +8,11 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::calls::{self, Architecture};
 use super::program::{
     ALLOW, ArchitectureRules, ArgCompare, ArgCondition, INSTRUCTIONS_MAX, SockFilter, SyscallRule,
     compile_filter, errno,
 };
+use super::syscalls::{self, Architecture};
 
 #[derive(Debug, thiserror::Error)]
 pub enum SeccompProfileError {
@@ -69,7 +69,7 @@ fn compile_profile(text: &[u8]) -> Result<Vec<SockFilter>, SeccompProfileError> 
     }
     let listed = |it: &str| profile.architectures.iter().flatten().any(|listed| listed == it);
     let mut sections = Vec::new();
-    for (index, architecture) in calls::architectures().iter().enumerate() {
+    for (index, architecture) in syscalls::architectures().iter().enumerate() {
         if index == 0 || listed(architecture.name) {
             sections.push(architecture_rules(*architecture, &entries, default_action));
         }
@@ -88,7 +88,7 @@ fn architecture_rules(
     default_action: u32,
 ) -> ArchitectureRules {
     let mut calls: BTreeMap<u32, Vec<SyscallRule>> = BTreeMap::new();
-    for call in calls::for_architecture(architecture) {
+    for call in syscalls::for_architecture(architecture) {
         let matching = entries.iter().filter(|(names, _)| names.iter().any(|it| it == call.name));
         let mut rules: Vec<SyscallRule> = matching.flat_map(|(_, rules)| rules.clone()).collect();
         // Rules with argument conditions go before unconditional ones.
@@ -164,8 +164,8 @@ mod tests {
 
     fn action_for(profile: &str, name: &str, first_arg: u64) -> u32 {
         let instructions = compile_profile(profile.as_bytes()).unwrap();
-        let native = calls::architectures()[0];
-        let call = calls::for_architecture(native).find(|it| it.name == name).unwrap();
+        let native = syscalls::architectures()[0];
+        let call = syscalls::for_architecture(native).find(|it| it.name == name).unwrap();
         evaluate(&instructions, native.audit_arch, call.number, [first_arg, 0, 0, 0, 0, 0])
     }
 

@@ -1,11 +1,11 @@
 //! The table of Linux system calls, with their numbers and their rules under `RuntimeDefault`.
 //!
-//! Each line of `calls.txt` has a name, a rule, and the numbers for x86_64, i386, the newer 64-bit architectures
+//! Each line of `syscalls.txt` has a name, a rule, and the numbers for x86_64, i386, the newer 64-bit architectures
 //! (aarch64, riscv64) and arm, with `.` for a missing call. The rule is `+` (allowed), `-` (denied), a list of
 //! capabilities of which any one allows the call, or a lowercase keyword for a call that is filtered by its arguments
 //! (see `default_profile`).
 
-const TABLE: &str = include_str!("calls.txt");
+const TABLE: &str = include_str!("syscalls.txt");
 
 /// A system call ABI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
