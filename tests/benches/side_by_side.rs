@@ -1,7 +1,7 @@
 //! Compares kactor with Kubernetes and etcd on the same machine and disk. `tests/benches/compare` installs them and
 //! runs this program; docs/performance.md describes the parts and the method.
 //!
-//! It asserts nothing about the figures, because they depend more on the machine than on a change. The baselines
+//! It asserts nothing about the metrics, because they depend more on the machine than on a change. The baselines
 //! ("peers") are the etcd on PATH and the Kubernetes binaries in the directory `KUBERNETES`.
 
 #![expect(
@@ -18,8 +18,6 @@ mod chart;
 mod churn;
 #[path = "side_by_side/crds.rs"]
 mod crds;
-#[path = "side_by_side/figure.rs"]
-mod figure;
 #[path = "side_by_side/fork.rs"]
 mod fork;
 #[path = "side_by_side/history.rs"]
@@ -28,6 +26,8 @@ mod history;
 mod idle;
 #[path = "side_by_side/load.rs"]
 mod load;
+#[path = "side_by_side/metric.rs"]
+mod metric;
 #[path = "side_by_side/pods.rs"]
 mod pods;
 #[path = "side_by_side/ready.rs"]
@@ -55,7 +55,7 @@ use kactor_tests::harness::{RestRequest, binary};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use crate::figure::{Figure, Goal, Unit};
+use crate::metric::{Goal, Metric, Unit};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The benchmarks ("parts") that run if none is named. `definitions` measures CRDs.
@@ -101,21 +101,21 @@ fn main() -> ExitCode {
     for part in selected {
         println!("measuring {part}");
         let start = Instant::now();
-        let figures = serde_json::to_vec(&runtime.block_on(run(part))).unwrap();
+        let metrics = serde_json::to_vec(&runtime.block_on(run(part))).unwrap();
         println!("  {part} took {:.0?}", start.elapsed());
-        std::fs::write(dir.join(format!("{part}.json")), figures).unwrap();
+        std::fs::write(dir.join(format!("{part}.json")), metrics).unwrap();
     }
     let saved = parts.iter().filter_map(|it| std::fs::read(dir.join(format!("{it}.json"))).ok());
-    let figures: Vec<Figure> =
-        saved.flat_map(|it| serde_json::from_slice::<Vec<Figure>>(&it).unwrap()).collect();
-    let table = figure::table(&figures);
+    let metrics: Vec<Metric> =
+        saved.flat_map(|it| serde_json::from_slice::<Vec<Metric>>(&it).unwrap()).collect();
+    let table = metric::table(&metrics);
     std::fs::write(dir.join("figures.md"), &table).unwrap();
-    std::fs::write(dir.join("chart.svg"), chart::svg(&figures)).unwrap();
+    std::fs::write(dir.join("chart.svg"), chart::svg(&metrics)).unwrap();
     println!("\n{table}\nThe table and the chart are in {}", dir.display());
     ExitCode::SUCCESS
 }
 
-async fn run(part: &str) -> Vec<Figure> {
+async fn run(part: &str) -> Vec<Metric> {
     match part {
         "rollout" => rollout::measure().await,
         "api" => api::measure().await,
@@ -149,12 +149,12 @@ fn results_dir() -> PathBuf {
     dir
 }
 
-fn measure_binary() -> Figure {
+fn measure_binary() -> Metric {
     let stripped = tempfile::NamedTempFile::new().unwrap();
     let mut strip = std::process::Command::new("strip");
     assert!(strip.arg("-o").arg(stripped.path()).arg(binary::kactor()).status().unwrap().success());
     let megabytes = std::fs::metadata(stripped.path()).unwrap().len() as f64 / 1e6;
-    Figure::new("binary, stripped", megabytes, Unit::Megabytes).goal(Goal::Value(50.0))
+    Metric::new("binary, stripped", megabytes, Unit::Megabytes).goal(Goal::Value(50.0))
 }
 
 fn setting(variable: &str, default: usize) -> usize {

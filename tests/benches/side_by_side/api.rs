@@ -8,7 +8,7 @@ use kactor_tests::harness::rest::JSON;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, RestRequest, TestCluster};
 use serde_json::json;
 
-use crate::figure::{Figure, Goal, Unit, compare};
+use crate::metric::{Goal, Metric, Unit, compare};
 use crate::pods::{PODS, pod};
 use crate::{CONFIGMAPS, load, scaled, start_kubernetes, usage};
 
@@ -23,7 +23,7 @@ const FORMATS: [(&str, &str, f64); 3] = [
     ("in JSON", JSON, 10.0),
 ];
 
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let cluster = TestCluster::start(NodeRuntime::None);
     let kactor = measure_server(&ClientAccess::admin(&cluster), &[cluster.pid()]).await;
     drop(cluster);
@@ -34,24 +34,24 @@ pub async fn measure() -> Vec<Figure> {
 }
 
 /// Measures memory first, while nothing else is stored.
-async fn measure_server(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
-    let mut figures = measure_pods(access, pids).await;
+async fn measure_server(access: &ClientAccess, pids: &[u32]) -> Vec<Metric> {
+    let mut metrics = measure_pods(access, pids).await;
     for (format, accept) in [("JSON", JSON), ("protobuf", PROTOBUF)] {
-        figures.push(measure_fan_out(access, pids, format, accept).await);
+        metrics.push(measure_fan_out(access, pids, format, accept).await);
     }
     let applies = load::measure(access, 64, apply).await;
-    figures.push(Figure::new("server-side applies, 64 clients", applies, Unit::PerSecond));
-    figures
+    metrics.push(Metric::new("server-side applies, 64 clients", applies, Unit::PerSecond));
+    metrics
 }
 
-async fn measure_pods(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
+async fn measure_pods(access: &ClientAccess, pids: &[u32]) -> Vec<Metric> {
     let mut connection = RestConnection::open(access).await.unwrap();
     // Create the default ServiceAccount: upstream runs here without the controller that would create it.
     let account = json!({"metadata": {"name": "default"}});
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     connection.send(&RestRequest::post(accounts, &account)).await.unwrap();
     let memory = |when: &str| {
-        Figure::new(format!("memory {when}"), usage::resident_mb(pids), Unit::Megabytes)
+        Metric::new(format!("memory {when}"), usage::resident_mb(pids), Unit::Megabytes)
     };
     let (n_pods, empty, start) = (scaled(PODS_LISTED), memory("without pods"), Instant::now());
     load::send_all(access, n_pods, |nth| {
@@ -62,8 +62,8 @@ async fn measure_pods(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
     .await;
     let rate = n_pods as f64 / start.elapsed().as_secs_f64();
     let stored = memory(&format!("with {n_pods} pending pods"));
-    let mut figures =
-        vec![Figure::new("Pod creates, 64 clients", rate, Unit::PerSecond).goal(Goal::Ratio(6.0))];
+    let mut metrics =
+        vec![Metric::new("Pod creates, 64 clients", rate, Unit::PerSecond).goal(Goal::Ratio(6.0))];
     // kube-apiserver serves this from its cache, which is its fastest path with any version of etcd.
     let path = format!("{PODS}?resourceVersion=0");
     for (format, accept, goal) in FORMATS {
@@ -76,10 +76,10 @@ async fn measure_pods(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
         }
         durations.sort();
         let name = format!("list of {n_pods} pods {format}");
-        figures.push(Figure::duration(name, durations[2]).goal(Goal::Ratio(goal)));
+        metrics.push(Metric::duration(name, durations[2]).goal(Goal::Ratio(goal)));
     }
-    figures.extend([empty, stored, memory("after listing them")]);
-    figures
+    metrics.extend([empty, stored, memory("after listing them")]);
+    metrics
 }
 
 async fn measure_fan_out(
@@ -87,7 +87,7 @@ async fn measure_fan_out(
     pids: &[u32],
     format: &str,
     accept: &'static str,
-) -> Figure {
+) -> Metric {
     let (n_watchers, label) = (scaled(WATCHERS), format.to_lowercase());
     // Without a resourceVersion, kube-apiserver makes each watcher wait until its cache has synced with etcd.
     let path = format!("{CONFIGMAPS}?watch=1&labelSelector={label}&resourceVersion=0");
@@ -120,7 +120,7 @@ async fn measure_fan_out(
         println!("  the server closed slow watchers after {n_events} events in total");
     }
     let per_event = (usage::cpu_time(pids) - before) / n_events as u32;
-    Figure::duration(format!("CPU time per {format} event, {n_watchers} watchers"), per_event)
+    Metric::duration(format!("CPU time per {format} event, {n_watchers} watchers"), per_event)
         .goal(Goal::Ratio(5.0))
 }
 

@@ -1,6 +1,6 @@
 //! Draws kactor's results relative to Kubernetes and etcd as an SVG bar chart on a logarithmic scale.
 
-use crate::figure::{Figure, Goal, round};
+use crate::metric::{Goal, Metric, round};
 
 const ROW_HEIGHT: usize = 20;
 const TOP: usize = 70;
@@ -14,8 +14,8 @@ fn x_of(ratio: f64) -> f64 {
     (LABELS_END + 12.0 + doublings * PIXELS_PER_DOUBLING).round()
 }
 
-pub fn svg(figures: &[Figure]) -> String {
-    let bars: Vec<_> = figures.iter().filter_map(|it| Some((it, it.ratio()?))).collect();
+pub fn svg(metrics: &[Metric]) -> String {
+    let bars: Vec<_> = metrics.iter().filter_map(|it| Some((it, it.ratio()?))).collect();
     let bottom = TOP + bars.len() * ROW_HEIGHT;
     let mut svg = format!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" width="860" height="{}" font-family="sans-serif" font-size="12">
@@ -30,15 +30,15 @@ pub fn svg(figures: &[Figure]) -> String {
         svg += &format!("<path d=\"M{x} {TOP}V{bottom}\" stroke=\"#ddd\"/>\n");
         svg += &format!("<text x=\"{x}\" y=\"{y}\" text-anchor=\"middle\">{ratio}</text>\n");
     }
-    for (nth, (figure, ratio)) in bars.into_iter().enumerate() {
-        let (y, name) = (TOP + nth * ROW_HEIGHT + ROW_HEIGHT / 2, &figure.name);
+    for (nth, (metric, ratio)) in bars.into_iter().enumerate() {
+        let (y, name) = (TOP + nth * ROW_HEIGHT + ROW_HEIGHT / 2, &metric.name);
         let (start, end, text_y) = (x_of(1.0), x_of(ratio), y + 4);
-        let color = if figure.meets_goal() == Some(false) { "#e69f00" } else { "#0072b2" };
+        let color = if metric.meets_goal() == Some(false) { "#e69f00" } else { "#0072b2" };
         svg +=
             &format!("<text x=\"{LABELS_END}\" y=\"{text_y}\" text-anchor=\"end\">{name}</text>\n");
         svg +=
             &format!("<path d=\"M{start} {y}H{end}\" stroke=\"{color}\" stroke-width=\"13\"/>\n");
-        if let Some(Goal::Ratio(goal)) = figure.goal {
+        if let Some(Goal::Ratio(goal)) = metric.goal {
             let (x, top) = (x_of(goal), y - 9);
             svg += &format!("<path d=\"M{x} {top}v18\" stroke=\"#000\" stroke-width=\"2\"/>\n");
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, TestCluster, busybox};
 use serde_json::{Value, json};
 
-use crate::figure::{Figure, Goal, Unit};
+use crate::metric::{Goal, Metric, Unit};
 use crate::pods::{PODS, pod, start_container_host};
 use crate::{scaled, usage, wait_seconds};
 
@@ -20,7 +20,7 @@ const CHURN_MINUTES: usize = 10;
 const SETTLE_SECONDS: usize = 35;
 
 /// Measures what each further pod adds to the memory of all of kactor's processes.
-pub async fn measure_full_node() -> Vec<Figure> {
+pub async fn measure_full_node() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
     let mut node = ChurnedNode::connect(&cluster).await;
     let (n_pods, mut memory) = (scaled(PODS_MAX).max(2), Vec::new());
@@ -31,18 +31,18 @@ pub async fn measure_full_node() -> Vec<Figure> {
     }
     let per_pod = (memory[1] - memory[0]) / (n_pods - 1) as f64;
     vec![
-        Figure::new("host with one pod: memory", memory[0], Unit::Megabytes),
-        Figure::new(format!("host with {n_pods} pods: memory"), memory[1], Unit::Megabytes),
-        Figure::new("memory per running pod", per_pod, Unit::Megabytes).goal(Goal::Value(0.8)),
+        Metric::new("host with one pod: memory", memory[0], Unit::Megabytes),
+        Metric::new(format!("host with {n_pods} pods: memory"), memory[1], Unit::Megabytes),
+        Metric::new("memory per running pod", per_pod, Unit::Megabytes).goal(Goal::Value(0.8)),
     ]
 }
 
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
     let mut node = ChurnedNode::connect(&cluster).await;
     node.fill(scaled(PODS_MAX)).await;
     let (pids, window) = ([cluster.pid()], Duration::from_secs(scaled(60) as u64));
-    let mut figures = Vec::new();
+    let mut metrics = Vec::new();
     for minute in 1..=CHURN_MINUTES {
         let (before, n_before, start) = (usage::cpu_time(&pids), node.n_created, Instant::now());
         let mut ticks = tokio::time::interval(CHURN_INTERVAL);
@@ -56,13 +56,13 @@ pub async fn measure() -> Vec<Figure> {
         let rate = (node.n_created - n_before) as f64 / start.elapsed().as_secs_f64();
         let cpu = (usage::cpu_time(&pids) - before).div_duration_f64(start.elapsed()) * 100.0;
         let name = |what| format!("churn, window {minute} of {} s: {what}", window.as_secs());
-        figures.extend([
-            Figure::new(name("pods replaced"), rate, Unit::PerSecond),
-            Figure::new(name("memory of `kactor up`"), usage::resident_mb(&pids), Unit::Megabytes),
-            Figure::new(name("CPU of `kactor up`"), cpu, Unit::PercentOfCore),
+        metrics.extend([
+            Metric::new(name("pods replaced"), rate, Unit::PerSecond),
+            Metric::new(name("memory of `kactor up`"), usage::resident_mb(&pids), Unit::Megabytes),
+            Metric::new(name("CPU of `kactor up`"), cpu, Unit::PercentOfCore),
         ]);
     }
-    figures
+    metrics
 }
 
 struct ChurnedNode {

@@ -6,15 +6,15 @@ use std::time::Instant;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestRequest, TestCluster};
 use serde_json::{Value, json};
 
-use crate::figure::{Figure, Unit};
+use crate::metric::{Metric, Unit};
 use crate::ready::{restart, wait_for};
 use crate::{create_configmap, load, scaled, usage};
 
 const CRDS: usize = 2_000;
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-pub async fn measure() -> Vec<Figure> {
-    let mut figures = start_and_write("no CRDs", &mut TestCluster::start(NodeRuntime::None)).await;
+pub async fn measure() -> Vec<Metric> {
+    let mut metrics = start_and_write("no CRDs", &mut TestCluster::start(NodeRuntime::None)).await;
     let mut cluster = TestCluster::start(NodeRuntime::None);
     let (access, n_crds, start) = (ClientAccess::admin(&cluster), scaled(CRDS), Instant::now());
     load::send_all(&access, n_crds, |nth| RestRequest::post(PATH, &crd(nth))).await;
@@ -22,19 +22,19 @@ pub async fn measure() -> Vec<Figure> {
         wait_for(&access, &format!("/apis/{}/v1/things{nth}", group(nth)), |_| true).await;
     }
     let name = format!("{n_crds} CRDs");
-    figures.push(Figure::duration(format!("{name}: created and served"), start.elapsed()));
-    figures.extend(start_and_write(&name, &mut cluster).await);
-    figures
+    metrics.push(Metric::duration(format!("{name}: created and served"), start.elapsed()));
+    metrics.extend(start_and_write(&name, &mut cluster).await);
+    metrics
 }
 
-async fn start_and_write(name: &str, cluster: &mut TestCluster) -> Vec<Figure> {
+async fn start_and_write(name: &str, cluster: &mut TestCluster) -> Vec<Metric> {
     let start = restart(cluster, &[]).await;
     let memory = usage::resident_mb(&[cluster.pid()]);
     let rate = load::measure(&ClientAccess::admin(cluster), 64, create_configmap).await;
     vec![
-        Figure::duration(format!("{name}: restart"), start),
-        Figure::new(format!("{name}: memory"), memory, Unit::Megabytes),
-        Figure::new(format!("{name}: ConfigMap creates, 64 clients"), rate, Unit::PerSecond),
+        Metric::duration(format!("{name}: restart"), start),
+        Metric::new(format!("{name}: memory"), memory, Unit::Megabytes),
+        Metric::new(format!("{name}: ConfigMap creates, 64 clients"), rate, Unit::PerSecond),
     ]
 }
 

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster};
 
-use crate::figure::{Figure, Goal, Unit};
+use crate::metric::{Goal, Metric, Unit};
 use crate::{ready, rollout, scaled, usage};
 
 const NODES: usize = 10;
 const PODS: usize = 1_000;
 const RUNS: usize = 5;
 
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     ready::restart(&mut cluster, &["--hollow-nodes", &NODES.to_string()]).await;
     let access = ClientAccess::admin(&cluster);
@@ -24,8 +24,8 @@ pub async fn measure() -> Vec<Figure> {
     let (elapsed, memory) = runs[RUNS / 2];
     let name = |what| format!("fork of {} pods: {what}", scaled(PODS));
     vec![
-        Figure::duration(name("time until it is ready"), elapsed).goal(Goal::Value(2.0)),
-        Figure::new(name("memory"), memory, Unit::Megabytes),
+        Metric::duration(name("time until it is ready"), elapsed).goal(Goal::Value(2.0)),
+        Metric::new(name("memory"), memory, Unit::Megabytes),
     ]
 }
 

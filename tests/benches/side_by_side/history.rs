@@ -6,8 +6,8 @@ use std::time::Instant;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestRequest, TestCluster};
 use serde_json::json;
 
-use crate::figure::{Figure, Goal, Unit};
 use crate::load::send_all;
+use crate::metric::{Goal, Metric, Unit};
 use crate::{CONFIGMAPS, VALUE_BYTES, ready, scaled, usage};
 
 const ROUNDS: usize = 7;
@@ -18,7 +18,7 @@ struct WriteCost {
     cpu_seconds: f64,
 }
 
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let (mut on, mut off) = (Vec::new(), Vec::new());
     for round in 0..scaled(ROUNDS) {
         // The order alternates, so that a drift in the machine's speed favors neither setting.
@@ -27,27 +27,27 @@ pub async fn measure() -> Vec<Figure> {
             runs.push(create_and_update(has_history).await);
         }
     }
-    let mut figures = Vec::new();
+    let mut metrics = Vec::new();
     for (nth, verb) in ["create", "update"].into_iter().enumerate() {
         for (name, runs) in [("history off", &off), ("history on", &on)] {
             let rate = median(runs.iter().map(|it| it[nth].per_second).collect());
             let cpu = median(runs.iter().map(|it| it[nth].cpu_seconds).collect());
-            figures.extend([
-                Figure::new(
+            metrics.extend([
+                Metric::new(
                     format!("{name}: ConfigMap {verb}s, 64 clients"),
                     rate,
                     Unit::PerSecond,
                 ),
-                Figure::new(format!("{name}: CPU time per {verb}"), cpu, Unit::Seconds),
+                Metric::new(format!("{name}: CPU time per {verb}"), cpu, Unit::Seconds),
             ]);
         }
         let ratios = on.iter().zip(&off).map(|(on, off)| on[nth].per_second / off[nth].per_second);
         let losses: Vec<f64> = ratios.map(|it| (1.0 - it) * 100.0).collect();
         println!("  loss of {verb} throughput in each round, in percent: {losses:.1?}");
         let name = format!("history: loss of {verb} throughput");
-        figures.push(Figure::new(name, median(losses), Unit::Percent).goal(Goal::Value(5.0)));
+        metrics.push(Metric::new(name, median(losses), Unit::Percent).goal(Goal::Value(5.0)));
     }
-    figures
+    metrics
 }
 
 async fn create_and_update(has_history: bool) -> [WriteCost; 2] {

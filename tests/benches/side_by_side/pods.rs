@@ -6,14 +6,14 @@ use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
 use kactor_tests::harness::{NodeRuntime, TestCluster, busybox};
 use serde_json::{Value, json};
 
-use crate::figure::Figure;
+use crate::metric::Metric;
 use crate::{ready, scaled};
 
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 const STARTS: usize = 30;
 
 /// Starts pods one after the other. The first, which unpacks the image, is reported separately.
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
     let access = ClientAccess::admin(&cluster);
     let mut connection = RestConnection::open(&access).await.unwrap();
@@ -30,9 +30,9 @@ pub async fn measure() -> Vec<Figure> {
     durations.sort();
     let n = durations.len();
     vec![
-        Figure::duration("pod create to Running, first pod", first),
-        Figure::duration(format!("pod create to Running, median of {n}"), durations[n / 2]),
-        Figure::duration(format!("pod create to Running, slowest of {n}"), durations[n - 1]),
+        Metric::duration("pod create to Running, first pod", first),
+        Metric::duration(format!("pod create to Running, median of {n}"), durations[n / 2]),
+        Metric::duration(format!("pod create to Running, slowest of {n}"), durations[n - 1]),
     ]
 }
 

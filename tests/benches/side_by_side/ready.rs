@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, RestRequest, TestCluster};
 use serde_json::Value;
 
-use crate::figure::Figure;
+use crate::metric::Metric;
 use crate::start_kubernetes;
 
 const TIMEOUT: Duration = Duration::from_secs(1800);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-pub async fn measure_startup() -> Vec<Figure> {
+pub async fn measure_startup() -> Vec<Metric> {
     let start = Instant::now();
     // The baseline: the startup time of kube-apiserver and etcd.
     let peer = start_kubernetes(1).await.map(|_kubernetes| start.elapsed().as_secs_f64());
@@ -22,9 +22,9 @@ pub async fn measure_startup() -> Vec<Figure> {
     let node = format!("/api/v1/nodes/{}", cluster.node());
     wait_for(&ClientAccess::admin(&cluster), &node, is_schedulable).await;
     vec![
-        Figure::duration("first start until the API is ready", api).peer(peer),
-        Figure::duration("first start until the node accepts pods", start.elapsed()),
-        Figure::duration("restart until the API is ready", restart(&mut cluster, &[]).await),
+        Metric::duration("first start until the API is ready", api).peer(peer),
+        Metric::duration("first start until the node accepts pods", start.elapsed()),
+        Metric::duration("restart until the API is ready", restart(&mut cluster, &[]).await),
     ]
 }
 

@@ -7,8 +7,8 @@ use std::time::Instant;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestRequest, TestCluster};
 use serde_json::json;
 
-use crate::figure::{Figure, Goal, Unit, compare};
 use crate::load::send_all;
+use crate::metric::{Goal, Metric, Unit, compare};
 use crate::pods::{PODS, pod};
 use crate::ready::{restart, wait_for, wait_schedulable};
 use crate::{scaled, start_kubernetes, stub_kubelet, usage, wait_seconds};
@@ -19,7 +19,7 @@ const LARGEST_NODES: usize = 5_000;
 const LARGEST_DEPLOYMENTS: usize = 30;
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let n_nodes = scaled(NODES);
     let mut peer = Vec::new();
     if let Some(mut kubernetes) = start_kubernetes(1).await {
@@ -29,7 +29,7 @@ pub async fn measure() -> Vec<Figure> {
         stub_kubelet::register_nodes(access, n_nodes).await;
         wait_schedulable(access, n_nodes).await;
         tokio::select! {
-            figures = roll_out(access, &pids) => peer = figures,
+            metrics = roll_out(access, &pids) => peer = metrics,
             () = stub_kubelet::run(access) => {}
         }
     }
@@ -38,22 +38,22 @@ pub async fn measure() -> Vec<Figure> {
     let (access, pids) = (ClientAccess::admin(&cluster), [cluster.pid()]);
     wait_schedulable(&access, n_nodes).await;
     let before = usage::resident_mb(&pids);
-    let mut figures = compare(roll_out(&access, &pids).await, &peer);
+    let mut metrics = compare(roll_out(&access, &pids).await, &peer);
     let start = Instant::now();
     send_all(&access, 1, |_| RestRequest::delete(&format!("{DEPLOYMENTS}/d0"))).await;
     wait_for(&access, &format!("{PODS}?limit=1"), |it| it["items"][0].is_null()).await;
-    figures.push(Figure::duration("rollout: deletion of all pods", start.elapsed()));
+    metrics.push(Metric::duration("rollout: deletion of all pods", start.elapsed()));
     wait_seconds(60).await;
     let growth = usage::resident_mb(&pids) - before;
-    figures.extend([
-        Figure::new("rollout: memory before", before, Unit::Megabytes),
-        Figure::new("rollout: memory growth one minute after deletion", growth, Unit::Megabytes)
+    metrics.extend([
+        Metric::new("rollout: memory before", before, Unit::Megabytes),
+        Metric::new("rollout: memory growth one minute after deletion", growth, Unit::Megabytes)
             .goal(Goal::Value(60.0)),
     ]);
-    figures
+    metrics
 }
 
-async fn roll_out(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
+async fn roll_out(access: &ClientAccess, pids: &[u32]) -> Vec<Metric> {
     let spec = json!({"selector": {"app": "d0"}, "ports": [{"port": 80}]});
     let service = json!({"metadata": {"name": "d0"}, "spec": spec});
     send_all(access, 1, |_| RestRequest::post("/api/v1/namespaces/default/services", &service))
@@ -63,12 +63,12 @@ async fn roll_out(access: &ClientAccess, pids: &[u32]) -> Vec<Figure> {
     let (elapsed, per_pod) = (start.elapsed(), (usage::cpu_time(pids) - cpu) / replicas as u32);
     println!("  {replicas} replicas were ready after {elapsed:.1?}");
     vec![
-        Figure::duration(
+        Metric::duration(
             format!("rollout: {replicas} replicas on {} nodes", scaled(NODES)),
             elapsed,
         ),
-        Figure::duration("rollout: CPU time per pod", per_pod).goal(Goal::Value(0.006)),
-        Figure::new("rollout: peak memory", usage::peak_mb(pids), Unit::Megabytes)
+        Metric::duration("rollout: CPU time per pod", per_pod).goal(Goal::Value(0.006)),
+        Metric::new("rollout: peak memory", usage::peak_mb(pids), Unit::Megabytes)
             .goal(Goal::Value(500.0)),
     ]
 }
@@ -90,7 +90,7 @@ pub async fn deploy(access: &ClientAccess, n_deployments: usize, replicas: usize
 }
 
 /// Kubernetes' published limits, 5,000 nodes and 150,000 pods, on one host.
-pub async fn measure_largest() -> Vec<Figure> {
+pub async fn measure_largest() -> Vec<Metric> {
     let n_nodes = scaled(LARGEST_NODES);
     let args = ["--hollow-nodes", &n_nodes.to_string(), "--pod-cidr", "10.128.0.0/9"];
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
@@ -100,9 +100,9 @@ pub async fn measure_largest() -> Vec<Figure> {
     let name = |what| format!("{n_nodes} nodes, {} pods: {what}", n_nodes * LARGEST_DEPLOYMENTS);
     let start = Instant::now();
     deploy(&access, LARGEST_DEPLOYMENTS, n_nodes).await;
-    let mut figures = vec![
-        Figure::duration(name("all ready"), start.elapsed()),
-        Figure::new(name("peak memory"), usage::peak_mb(&[cluster.pid()]), Unit::Megabytes),
+    let mut metrics = vec![
+        Metric::duration(name("all ready"), start.elapsed()),
+        Metric::new(name("peak memory"), usage::peak_mb(&[cluster.pid()]), Unit::Megabytes),
     ];
     let mut pods_by_node = Vec::new();
     for nth in 1..=n_nodes {
@@ -121,9 +121,9 @@ pub async fn measure_largest() -> Vec<Figure> {
     for (path, n_pods) in pods_by_node {
         wait_for(&access, &path, |it| it["items"].as_array().map_or(0, Vec::len) >= n_pods).await;
     }
-    figures.extend([
-        Figure::duration(name("restart until the API is ready"), api),
-        Figure::duration(name("until all nodes list their pods"), api + start.elapsed()),
+    metrics.extend([
+        Metric::duration(name("restart until the API is ready"), api),
+        Metric::duration(name("until all nodes list their pods"), api + start.elapsed()),
     ]);
-    figures
+    metrics
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::figure::{Figure, Goal, Unit};
+use crate::metric::{Goal, Metric, Unit};
 
 /// Each workload with its goal in pods per second. The second goal is the threshold of Kubernetes' CI. A workload that
 /// does not finish has a rate of 0.
@@ -11,7 +11,7 @@ const WORKLOADS: [(&str, f64); 2] = [
     ("SchedulingWhileGated/1Node_10000GatedPods", 130.0),
 ];
 
-pub fn measure() -> Vec<Figure> {
+pub fn measure() -> Vec<Metric> {
     let Some(program) = std::env::var_os("SCHEDULER_PERF") else {
         println!("  skipping the scheduler: SCHEDULER_PERF is not set to that benchmark's program");
         return Vec::new();
@@ -27,7 +27,7 @@ pub fn measure() -> Vec<Figure> {
         let row = text.lines().last().filter(|it| it.starts_with(workload)).unwrap();
         let rate = row.split_whitespace().nth(3).and_then(|it| it.parse().ok()).unwrap_or(0.0);
         let name = format!("{}: pods bound", workload.split('/').next().unwrap());
-        Figure::new(name, rate, Unit::PerSecond).goal(Goal::Value(goal))
+        Metric::new(name, rate, Unit::PerSecond).goal(Goal::Value(goal))
     };
     WORKLOADS.map(run).into()
 }

@@ -5,8 +5,8 @@ use std::path::Path;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestRequest, TestCluster};
 use serde_json::json;
 
-use crate::figure::{Figure, Unit};
 use crate::load::send_all;
+use crate::metric::{Metric, Unit};
 use crate::{CONFIGMAPS, ready, scaled, usage, wait_seconds};
 
 const OBJECTS: usize = 100;
@@ -15,7 +15,7 @@ const OBJECT_BYTES: usize = 3_000;
 /// kactor returns freed memory to the operating system every 30 seconds.
 const SETTLE_SECONDS: usize = 40;
 
-pub async fn measure() -> Vec<Figure> {
+pub async fn measure() -> Vec<Metric> {
     let mut cluster = TestCluster::start(NodeRuntime::None);
     let access = ClientAccess::admin(&cluster);
     let name = |nth: usize| format!("o{}", nth % OBJECTS);
@@ -24,22 +24,22 @@ pub async fn measure() -> Vec<Figure> {
         json!({"metadata": {"name": name(nth)}, "data": {"text": text}})
     };
     send_all(&access, OBJECTS, |nth| RestRequest::post(CONFIGMAPS, &object(nth))).await;
-    let mut figures = memory_and_disk(&format!("{OBJECTS} objects of 3 kB"), &cluster);
+    let mut metrics = memory_and_disk(&format!("{OBJECTS} objects of 3 kB"), &cluster);
     let update =
         |nth| RestRequest::put(&format!("{CONFIGMAPS}/{}", name(nth)), &object(OBJECTS + nth));
     send_all(&access, scaled(UPDATES), update).await;
-    figures.extend(memory_and_disk(&format!("after {} updates", scaled(UPDATES)), &cluster));
+    metrics.extend(memory_and_disk(&format!("after {} updates", scaled(UPDATES)), &cluster));
     wait_seconds(SETTLE_SECONDS).await;
-    figures.extend(memory_and_disk(&format!("{} s later", scaled(SETTLE_SECONDS)), &cluster));
+    metrics.extend(memory_and_disk(&format!("{} s later", scaled(SETTLE_SECONDS)), &cluster));
     ready::restart(&mut cluster, &[]).await;
-    figures.extend(memory_and_disk("after kill -9 and a restart", &cluster));
-    figures
+    metrics.extend(memory_and_disk("after kill -9 and a restart", &cluster));
+    metrics
 }
 
-fn memory_and_disk(when: &str, cluster: &TestCluster) -> Vec<Figure> {
+fn memory_and_disk(when: &str, cluster: &TestCluster) -> Vec<Metric> {
     let disk = dir_size(&cluster.data_dir()) as f64 / 1e6;
     [("memory", usage::resident_mb(&[cluster.pid()])), ("disk", disk)]
-        .map(|(what, size)| Figure::new(format!("{when}: {what}"), size, Unit::Megabytes))
+        .map(|(what, size)| Metric::new(format!("{when}: {what}"), size, Unit::Megabytes))
         .into()
 }
 

@@ -11,29 +11,29 @@ use kactor_tests::harness::rest::{ClientAccess, RestConnection, RestRequest};
 use kactor_tests::harness::{NodeRuntime, TestCluster};
 use serde_json::{Value, json};
 
-use crate::figure::{Figure, Goal, Unit, compare};
+use crate::metric::{Goal, Metric, Unit, compare};
 use crate::{CONFIGMAPS, create_configmap, load, scaled, setting, start_kubernetes};
 
 /// The delay between write attempts while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-pub async fn measure(n_hosts: usize) -> Vec<Figure> {
+pub async fn measure(n_hosts: usize) -> Vec<Metric> {
     let hosts = start_hosts(n_hosts);
     let access = ClientAccess::admin(&hosts[(leader(&hosts) + 1) % n_hosts]);
-    let (mut figures, creates) = measure_server(&access, n_hosts).await;
+    let (mut metrics, creates) = measure_server(&access, n_hosts).await;
     drop(hosts);
     if let Some(kubernetes) = start_kubernetes(n_hosts).await {
-        figures = compare(figures, &measure_server(&kubernetes.access, n_hosts).await.0);
+        metrics = compare(metrics, &measure_server(&kubernetes.access, n_hosts).await.0);
     }
-    let Some(members) = start_etcd(n_hosts).await else { return figures };
+    let Some(members) = start_etcd(n_hosts).await else { return metrics };
     let follower = &members[(leader_of(&members).await + 1) % n_hosts];
     let access = ClientAccess::plaintext(&follower.address);
     let puts = load::measure(&access, 64, etcd::put_request).await;
     // A create includes the API server's work, so this ratio is a lower bound for the store alone.
     let name = format!("{}: ConfigMap creates vs. etcd puts, 64 clients", cluster_name(n_hosts));
-    let figure = Figure::new(name, creates, Unit::PerSecond).peer(Some(puts));
-    figures.insert(figures.len() - 1, figure.goal((n_hosts > 1).then_some(Goal::Ratio(2.0))));
-    figures
+    let metric = Metric::new(name, creates, Unit::PerSecond).peer(Some(puts));
+    metrics.insert(metrics.len() - 1, metric.goal((n_hosts > 1).then_some(Goal::Ratio(2.0))));
+    metrics
 }
 
 fn cluster_name(n_hosts: usize) -> String {
@@ -41,24 +41,24 @@ fn cluster_name(n_hosts: usize) -> String {
 }
 
 /// Also returns the rate of creates with 64 clients.
-async fn measure_server(access: &ClientAccess, n_hosts: usize) -> (Vec<Figure>, f64) {
-    let figure = |what: &str, rate, goal| {
-        Figure::new(format!("{}: {what}", cluster_name(n_hosts)), rate, Unit::PerSecond)
+async fn measure_server(access: &ClientAccess, n_hosts: usize) -> (Vec<Metric>, f64) {
+    let metric = |what: &str, rate, goal| {
+        Metric::new(format!("{}: {what}", cluster_name(n_hosts)), rate, Unit::PerSecond)
             .goal(Option::filter(goal, |_| n_hosts > 1))
     };
     let one = load::measure(access, 1, create_configmap).await;
     let many = load::measure(access, 64, |client, step| create_configmap(client + 1, step)).await;
     let gets = load::measure(access, 64, |_, _| RestRequest::get(&format!("{CONFIGMAPS}/b0-0")));
-    let figures = vec![
-        figure("ConfigMap creates, 1 client", one, Some(Goal::Ratio(3.0))),
-        figure("ConfigMap creates, 64 clients", many, Some(Goal::Ratio(6.0))),
-        figure("consistent gets, 64 clients", gets.await, None),
+    let metrics = vec![
+        metric("ConfigMap creates, 1 client", one, Some(Goal::Ratio(3.0))),
+        metric("ConfigMap creates, 64 clients", many, Some(Goal::Ratio(6.0))),
+        metric("consistent gets, 64 clients", gets.await, None),
     ];
-    (figures, many)
+    (metrics, many)
 }
 
 /// Measures the time from `kill -9` of the leader until another member acknowledges a write.
-pub async fn measure_failover() -> Vec<Figure> {
+pub async fn measure_failover() -> Vec<Metric> {
     let n_kills = scaled(setting("KACTOR_BENCH_KILLS", 20));
     let (mut hosts, mut durations) = (start_hosts(3), Vec::new());
     for round in 0..n_kills {
@@ -69,8 +69,8 @@ pub async fn measure_failover() -> Vec<Figure> {
         hosts[leader].restart();
     }
     drop(hosts);
-    let figures = failover_figures(std::mem::take(&mut durations));
-    let Some(mut members) = start_etcd(3).await else { return figures };
+    let metrics = failover_metrics(std::mem::take(&mut durations));
+    let Some(mut members) = start_etcd(3).await else { return metrics };
     for round in 0..n_kills {
         let leader = leader_of(&members).await;
         members[leader].kill();
@@ -79,14 +79,14 @@ pub async fn measure_failover() -> Vec<Figure> {
         members[leader].spawn().unwrap();
         members[leader].wait_ready().await;
     }
-    compare(figures, &failover_figures(durations))
+    compare(metrics, &failover_metrics(durations))
 }
 
-fn failover_figures(mut durations: Vec<Duration>) -> Vec<Figure> {
+fn failover_metrics(mut durations: Vec<Duration>) -> Vec<Metric> {
     durations.sort();
     let n = durations.len();
     [("median", durations[n / 2]), ("slowest", durations[n - 1])]
-        .map(|(what, it)| Figure::duration(format!("failover vs. etcd, {what} of {n}"), it))
+        .map(|(what, it)| Metric::duration(format!("failover vs. etcd, {what} of {n}"), it))
         .into()
 }
 

@@ -44,7 +44,7 @@ pub(super) fn service_addresses(inputs: &RoutingInputs<'_>) -> ServiceAddresses 
             addresses.networks.push(service_range(inputs.cache, address));
         }
     }
-    // The ingress's own load balancer only leads to its listeners.
+    // Skip the ingress's own LoadBalancer Service, which forwards traffic only to the ingress's listeners.
     for service in inputs.cache.services().iter().filter(|it| !is_ingress_service(it)) {
         let assigned = service.ingress.iter().filter_map(|it| it["ip"].as_str());
         let external = assigned.chain(service.external_ips.iter().map(String::as_str));

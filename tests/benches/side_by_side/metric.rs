@@ -1,4 +1,4 @@
-//! A measured figure with its goal and the value for the peer (Kubernetes or etcd), and the table of all figures.
+//! A measured metric with its goal and the value for the peer (Kubernetes or etcd), and the table of all metrics.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub enum Goal {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Figure {
+pub struct Metric {
     pub name: String,
     value: f64,
     unit: Unit,
@@ -32,7 +32,7 @@ pub struct Figure {
     pub goal: Option<Goal>,
 }
 
-impl Figure {
+impl Metric {
     pub fn new(name: impl Into<String>, value: f64, unit: Unit) -> Self {
         Self { name: name.into(), value, unit, peer: None, goal: None }
     }
@@ -85,20 +85,20 @@ pub fn round(value: f64) -> String {
     format!("{value:.decimals$}")
 }
 
-/// Gives each of kactor's figures the value of the peer's figure with the same name.
-pub fn compare(kactor: Vec<Figure>, peer: &[Figure]) -> Vec<Figure> {
-    let add_peer = |figure: Figure| {
-        let value = peer.iter().find(|it| it.name == figure.name).map(|it| it.value);
-        figure.peer(value)
+/// Gives each of kactor's metrics the value of the peer's metric with the same name.
+pub fn compare(kactor: Vec<Metric>, peer: &[Metric]) -> Vec<Metric> {
+    let add_peer = |metric: Metric| {
+        let value = peer.iter().find(|it| it.name == metric.name).map(|it| it.value);
+        metric.peer(value)
     };
     kactor.into_iter().map(add_peer).collect()
 }
 
 /// Returns a Markdown table with aligned columns.
-pub fn table(figures: &[Figure]) -> String {
+pub fn table(metrics: &[Metric]) -> String {
     let mut rows =
         vec![["metric", "kactor", "Kubernetes", "ratio", "goal", "result"].map(str::to_owned)];
-    rows.extend(figures.iter().map(|it| {
+    rows.extend(metrics.iter().map(|it| {
         let goal = it.goal.map(|goal| match goal {
             Goal::Value(value) => it.format(value),
             Goal::Ratio(ratio) => format!("ratio {ratio}"),
