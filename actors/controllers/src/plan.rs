@@ -347,7 +347,7 @@ impl fmt::Display for Plan {
 
 impl fmt::Display for PlannedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = kactor_view::fixture::short(&self.key);
+        let key = kactor_view::fixture::format_key(&self.key);
         match &self.operation {
             PlanOperation::Get => write!(f, "get {key}"),
             PlanOperation::Query(query) => write!(f, "query {query}"),

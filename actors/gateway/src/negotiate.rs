@@ -54,7 +54,7 @@ impl Encoding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NegotiatedFormat {
     pub encoding: Encoding,
-    pub form: ResponseFormat,
+    pub response_format: ResponseFormat,
     /// Whether `ResponseFormat::Metadata` was requested as `PartialObjectMetadataList`.
     is_metadata_list: bool,
 }
@@ -62,7 +62,7 @@ pub struct NegotiatedFormat {
 impl NegotiatedFormat {
     /// Returns 406 if metadata was requested as a list and the response is one object, or vice versa.
     pub fn check_metadata_kind(&self, is_list: bool) -> Result<(), Status> {
-        if self.form != ResponseFormat::Metadata || self.is_metadata_list == is_list {
+        if self.response_format != ResponseFormat::Metadata || self.is_metadata_list == is_list {
             return Ok(());
         }
         let message = match is_list {
@@ -159,7 +159,7 @@ pub fn negotiate(
     let clauses = accept_clauses(headers);
     let plain = NegotiatedFormat {
         encoding: json_style(headers, query),
-        form: ResponseFormat::Object,
+        response_format: ResponseFormat::Object,
         is_metadata_list: false,
     };
     let accepts_anything =
@@ -171,10 +171,10 @@ pub fn negotiate(
         let Some(encoding) = clause_encoding(clause, shape, plain.encoding) else {
             continue;
         };
-        let Some(form) = clause_form(clause, query)? else {
+        let Some(response_format) = clause_form(clause, query)? else {
             continue;
         };
-        let is_offered = match form {
+        let is_offered = match response_format {
             ResponseFormat::Table(_) => {
                 shape != ResponseShape::Review && encoding != Encoding::Protobuf
             }
@@ -185,7 +185,7 @@ pub fn negotiate(
         };
         if is_offered {
             let is_metadata_list = clause.parameter("as") == Some("PartialObjectMetadataList");
-            return Ok(NegotiatedFormat { encoding, form, is_metadata_list });
+            return Ok(NegotiatedFormat { encoding, response_format, is_metadata_list });
         }
     }
     Err(match shape {

@@ -45,7 +45,8 @@ pub(crate) async fn serve(
         ResponseShape::Stream,
         protobuf_support,
     )?;
-    let options = options::parse(&http_request.query, OptionsVerb::Watch, negotiated.form)?;
+    let options =
+        options::parse(&http_request.query, OptionsVerb::Watch, negotiated.response_format)?;
     let watch_options = options::parse_watch(&http_request.query)?;
     let request = WatchRequest {
         caller: http_request.caller.clone(),
@@ -57,7 +58,7 @@ pub(crate) async fn serve(
         initial_events: watch_options.initial,
         bookmarks: watch_options.bookmarks,
         timeout_seconds: watch_options.timeout_seconds,
-        format: negotiated.form,
+        format: negotiated.response_format,
         deadline: http_request.deadline,
     };
     let mut reply = reply::with_body(200, negotiated.encoding.stream_type(), ReplyBody::empty());

@@ -55,12 +55,12 @@ pub(crate) struct IngressOptions {
     pub is_passthrough: bool,
     /// Client certificates were asked for, whether or not the settings are valid.
     pub wants_client_certificates: bool,
-    pub findings: Vec<AnnotationProblem>,
+    pub problems: Vec<AnnotationProblem>,
 }
 
 impl IngressOptions {
     pub fn is_blocked(&self) -> bool {
-        self.findings.iter().any(|it| it.is_blocking)
+        self.problems.iter().any(|it| it.is_blocking)
     }
 }
 
@@ -71,27 +71,27 @@ pub(crate) fn parse(
     references: &mut dyn References,
 ) -> IngressOptions {
     let mut reader = Reader::new(annotations);
-    let rewrite = reader.strict("rewrite-target", values::rewrite_target);
+    let rewrite = reader.read_or_block("rewrite-target", values::rewrite_target);
     let has_regex_paths =
-        reader.strict("use-regex", values::boolean) == Some(true) || rewrite.is_some();
+        reader.read_or_block("use-regex", values::boolean) == Some(true) || rewrite.is_some();
     template.rewritten_path = rewrite.map(PathRewrite::Captures);
-    template.rewritten_host = reader.strict("upstream-vhost", values::authority);
+    template.rewritten_host = reader.read_or_block("upstream-vhost", values::authority);
     let prefix =
-        reader.lenient("x-forwarded-prefix", values::path).and_then(|it| it.try_into().ok());
+        reader.read_or_warn("x-forwarded-prefix", values::path).and_then(|it| it.try_into().ok());
     template
         .request_headers
         .set
         .extend(prefix.map(|it| (HeaderName::from_static("x-forwarded-prefix"), it)));
-    template.policies.app_root = reader.lenient("app-root", values::path);
+    template.policies.app_root = reader.read_or_warn("app-root", values::path);
     template.policies.url_redirect = url_redirect(&mut reader);
-    template.policies.body_bytes_max = reader.lenient("proxy-body-size", values::size);
-    template.policies.has_access_log = reader.lenient("enable-access-log", values::boolean);
+    template.policies.body_bytes_max = reader.read_or_warn("proxy-body-size", values::size);
+    template.policies.has_access_log = reader.read_or_warn("enable-access-log", values::boolean);
     template.policies.affinity = traffic::affinity(&mut reader);
     template.timeouts = traffic::timeouts(&mut reader);
     template.cors = traffic::cors(&mut reader);
     let wants_client_certificates = access::apply(&mut reader, &mut template, references);
     let (backend_protocol, backend_tls) = traffic::backend_protocol(&mut reader, references);
-    let is_passthrough = reader.strict("ssl-passthrough", values::boolean) == Some(true);
+    let is_passthrough = reader.read_or_block("ssl-passthrough", values::boolean) == Some(true);
     if is_passthrough && annotations.keys().any(|it| may_restrict_access(it)) {
         reader.block(
             "ssl-passthrough",
@@ -100,7 +100,7 @@ pub(crate) fn parse(
     }
     // `canary: "false"` disables the other canary annotations.
     parse_canary_rules(&mut reader);
-    reader.strict("canary", values::boolean);
+    reader.read_or_block("canary", values::boolean);
     IngressOptions {
         template,
         has_regex_paths,
@@ -108,16 +108,16 @@ pub(crate) fn parse(
         backend_protocol,
         backend_tls,
         entrypoints: access::entrypoints(&mut reader),
-        aliases: reader.lenient("server-alias", values::hosts).unwrap_or_default(),
-        redirects_www: reader.lenient("from-to-www-redirect", values::boolean) == Some(true),
+        aliases: reader.read_or_warn("server-alias", values::hosts).unwrap_or_default(),
+        redirects_www: reader.read_or_warn("from-to-www-redirect", values::boolean) == Some(true),
         is_passthrough,
         wants_client_certificates,
-        findings: unsupported::finish(reader),
+        problems: unsupported::finish(reader),
     }
 }
 
 pub(crate) fn is_canary(annotations: &BTreeMap<String, String>) -> bool {
-    Reader::new(annotations).strict("canary", values::boolean) == Some(true)
+    Reader::new(annotations).read_or_block("canary", values::boolean) == Some(true)
 }
 
 /// Returns the rules of a canary Ingress, with a backend that has its weight and no endpoints.
@@ -125,24 +125,28 @@ pub(crate) fn parse_canary(
     annotations: &BTreeMap<String, String>,
 ) -> (Canary, Vec<AnnotationProblem>) {
     let mut reader = Reader::new(annotations);
-    (parse_canary_rules(&mut reader), reader.findings)
+    (parse_canary_rules(&mut reader), reader.problems)
 }
 
 fn parse_canary_rules(reader: &mut Reader<'_>) -> Canary {
-    let weight = reader.strict("canary-weight", values::number).unwrap_or(0);
-    let value = reader.strict("canary-by-header-value", values::exact_value);
+    let weight = reader.read_or_block("canary-weight", values::number).unwrap_or(0);
+    let value = reader.read_or_block("canary-by-header-value", values::exact_value);
     Canary {
         backend: Backend::without_endpoints(weight, StatusCode::SERVICE_UNAVAILABLE),
-        weight_total: reader.strict("canary-weight-total", values::number).unwrap_or(100).max(1),
-        header: reader.strict("canary-by-header", values::header_name),
-        header_value: value.or(reader.strict("canary-by-header-pattern", values::value_pattern)),
-        cookie: reader.strict("canary-by-cookie", values::token),
+        weight_total: reader
+            .read_or_block("canary-weight-total", values::number)
+            .unwrap_or(100)
+            .max(1),
+        header: reader.read_or_block("canary-by-header", values::header_name),
+        header_value: value
+            .or(reader.read_or_block("canary-by-header-pattern", values::value_pattern)),
+        cookie: reader.read_or_block("canary-by-cookie", values::token),
     }
 }
 
 fn https_redirect(reader: &mut Reader<'_>) -> Option<HttpsRedirect> {
-    let if_tls = reader.strict("ssl-redirect", values::boolean);
-    match (reader.strict("force-ssl-redirect", values::boolean), if_tls) {
+    let if_tls = reader.read_or_block("ssl-redirect", values::boolean);
+    match (reader.read_or_block("force-ssl-redirect", values::boolean), if_tls) {
         (Some(true), _) => Some(HttpsRedirect::Always),
         (_, Some(true)) => Some(HttpsRedirect::IfTls),
         (_, Some(false)) => Some(HttpsRedirect::Never),
@@ -154,8 +158,8 @@ fn https_redirect(reader: &mut Reader<'_>) -> Option<HttpsRedirect> {
 fn url_redirect(reader: &mut Reader<'_>) -> Option<UrlRedirect> {
     let mut read = |name: &str, default| {
         let code =
-            reader.lenient(&format!("{name}-code"), values::redirect_code).unwrap_or(default);
-        reader.strict(name, values::url).map(|url| UrlRedirect { url, code })
+            reader.read_or_warn(&format!("{name}-code"), values::redirect_code).unwrap_or(default);
+        reader.read_or_block(name, values::url).map(|url| UrlRedirect { url, code })
     };
     read("temporal-redirect", StatusCode::FOUND)
         .or(read("permanent-redirect", StatusCode::MOVED_PERMANENTLY))

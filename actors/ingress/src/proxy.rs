@@ -240,7 +240,9 @@ impl IngressProxy {
         if access::has_authentication(&route.policies) {
             let authenticator =
                 RouteAuthenticator { config, upstreams, passwords: &self.passwords };
-            if let Some(refusal) = Box::pin(authenticator.refusal(active, request, cookies)).await {
+            if let Some(refusal) =
+                Box::pin(authenticator.denial_response(active, request, cookies)).await
+            {
                 return Ok(refusal);
             }
         }

@@ -64,7 +64,7 @@ impl std::fmt::Display for ObjectEvent {
             EventSeverity::Normal => "event",
             EventSeverity::Warning => "warning",
         };
-        let object = crate::fixture::short(&self.object);
+        let object = crate::fixture::format_key(&self.object);
         write!(f, "{severity} {object} {}: {}", self.reason, self.message)
     }
 }

@@ -99,8 +99,14 @@ pub fn key_of(object_ref: &str) -> Key {
     parse_object_ref(object_ref).0
 }
 
-/// Formats a key as `rs/web` or `pod/shop/web-a`. The namespace `default` is omitted.
+/// The previous name of `format_key`, kept for the tests of scheduler plugins.
+#[deprecated(note = "renamed to `format_key`")]
 pub fn short(key: &Key) -> String {
+    format_key(key)
+}
+
+/// Formats a key as `rs/web` or `pod/shop/web-a`. The namespace `default` is omitted.
+pub fn format_key(key: &Key) -> String {
     let kind = attributes::KINDS
         .iter()
         .find(|(_, group, resource)| *group == key.group() && *resource == key.resource())

@@ -53,16 +53,18 @@ pub(crate) async fn explain_rejection(
             "Raise ResourceQuota {quota}, or request less, or delete other objects in the namespace."
         );
         return Finding::problem(cause, fix)
-            .at_path(format!("resourcequota/{namespace}/{quota}"), "exceeded");
+            .with_path_link(format!("resourcequota/{namespace}/{quota}"), "exceeded");
     }
     if let Some(quota) = text_between(error, "failed quota: ", ":") {
         let fix = "Set those requests and limits on every container, or create a LimitRange with defaults.";
-        return Finding::problem(cause, fix)
-            .at_path(format!("resourcequota/{namespace}/{quota}"), "needs requests and limits");
+        return Finding::problem(cause, fix).with_path_link(
+            format!("resourcequota/{namespace}/{quota}"),
+            "needs requests and limits",
+        );
     }
     match FIXES.iter().find(|(part, _)| error.contains(part)) {
         Some((_, fix)) => Finding::problem(cause, *fix),
-        None => Finding::reported(cause),
+        None => Finding::problem_without_fix(cause),
     }
 }
 
@@ -96,7 +98,8 @@ async fn explain_webhook(cluster: &Cluster<'_>, name: &str, error: &str) -> Find
                     format!("Check the webhook's server and caBundle. {removal}"),
                 ),
             };
-            return finding.at(configuration, format!("its webhook {name} cannot be called"));
+            return finding
+                .with_link(configuration, format!("its webhook {name} cannot be called"));
         }
     }
     Finding::problem(

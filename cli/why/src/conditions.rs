@@ -42,7 +42,7 @@ pub(crate) fn explain(object: &Value) -> Finding {
         .collect();
     match (states.is_empty(), json::opt_text(object, "status.phase")) {
         (true, None) => Finding::healthy(format!("{this} exists and has no conditions.")),
-        (true, Some(phase @ ("Failed" | "Error"))) => Finding::reported(format!(
+        (true, Some(phase @ ("Failed" | "Error"))) => Finding::problem_without_fix(format!(
             "{this} is in the phase {phase}: {}.",
             message(&object["status"])
         )),
@@ -69,7 +69,7 @@ pub(crate) fn explain_failed_condition(object: &Value) -> Option<Finding> {
             let cause = format!("{} reports {state}: {}.", title(object), message(it));
             let fix =
                 "Fix the reported problem. The log of the object's controller may have details.";
-            return Some(Finding::problem(cause, fix).at(object, state));
+            return Some(Finding::problem(cause, fix).with_link(object, state));
         }
     }
     None
@@ -89,7 +89,7 @@ pub(crate) fn explain_finalizer(object: &Value) -> Finding {
         meta::kind(object).to_lowercase(),
         kubectl_name(object)
     );
-    Finding::problem(cause, fix).at(object, "Terminating; has a finalizer")
+    Finding::problem(cause, fix).with_link(object, "Terminating; has a finalizer")
 }
 
 pub(crate) fn explain_autoscaler(autoscaler: &Value) -> Finding {

@@ -29,7 +29,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Finding {
         .with_fix(format!("See what is left with `kubectl get {} -A`.", meta::name(object))),
         Some(_) => return conditions::explain_finalizer(object),
     };
-    finding.at(object, "Terminating")
+    finding.with_link(object, "Terminating")
 }
 
 async fn explain_claim_in_use(cluster: &Cluster<'_>, claim: &Value) -> Finding {
@@ -64,9 +64,12 @@ pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) 
                 );
                 finding.with_fix(fix.trim_start())
             }
-            None => Finding::reported(format!("{this} cannot be emptied: {}.", message(failure))),
+            None => Finding::problem_without_fix(format!(
+                "{this} cannot be emptied: {}.",
+                message(failure)
+            )),
         };
-        return finding.at(namespace, "Terminating; an API cannot list its objects");
+        return finding.with_link(namespace, "Terminating; an API cannot list its objects");
     }
     if let Some(remaining) = condition(namespace, "NamespaceContentRemaining", "True") {
         let finding = match first_remaining(cluster, namespace, message(remaining)).await {
@@ -74,10 +77,12 @@ pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) 
             Some(object) if meta::is_terminating(&object) => explain(cluster, &object).await,
             _ => Finding::waiting(format!("{this} is being emptied. {}.", message(remaining))),
         };
-        return finding.at(namespace, "Terminating until its objects are gone");
+        return finding.with_link(namespace, "Terminating until its objects are gone");
     }
     match condition(namespace, "NamespaceDeletionContentFailure", "True") {
-        Some(it) => Finding::reported(format!("{this} cannot be emptied: {}.", message(it))),
+        Some(it) => {
+            Finding::problem_without_fix(format!("{this} cannot be emptied: {}.", message(it)))
+        }
         None => explain(cluster, namespace).await,
     }
 }

@@ -111,7 +111,8 @@ async fn explain_missing(
         Some(error) => {
             let finding = admission::explain_rejection(cluster, namespace, error).await;
             let cause = format!("{target} does not exist. {}", finding.cause);
-            Finding { cause, ..finding }.at_path(target.to_string(), "its creation was rejected")
+            Finding { cause, ..finding }
+                .with_path_link(target.to_string(), "its creation was rejected")
         }
         None => Finding::problem(
             format!("{target} does not exist."),

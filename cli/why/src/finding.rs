@@ -55,7 +55,7 @@ impl Finding {
     }
 
     /// A problem whose message comes from another component, so that no fix is known.
-    pub(crate) fn reported(cause: String) -> Self {
+    pub(crate) fn problem_without_fix(cause: String) -> Self {
         Self::new(HealthVerdict::Problem, cause)
     }
 
@@ -64,11 +64,11 @@ impl Finding {
     }
 
     /// Adds an object to the front of the chain.
-    pub(crate) fn at(self, object: &Value, state: impl Into<String>) -> Self {
-        self.at_path(object::path(object), state)
+    pub(crate) fn with_link(self, object: &Value, state: impl Into<String>) -> Self {
+        self.with_path_link(object::path(object), state)
     }
 
-    pub(crate) fn at_path(mut self, object: String, state: impl Into<String>) -> Self {
+    pub(crate) fn with_path_link(mut self, object: String, state: impl Into<String>) -> Self {
         self.chain.insert(0, ChainLink { object, state: state.into() });
         self
     }

@@ -28,7 +28,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     let (this, namespace) = (title(ingress), meta::namespace(ingress));
     let has_address = !json::list(ingress, "status.loadBalancer.ingress").is_empty();
     if !has_address && let Some(finding) = explain_class(cluster, ingress).await {
-        return finding.at(ingress, "no controller serves it");
+        return finding.with_link(ingress, "no controller serves it");
     }
     let paths =
         json::list(ingress, "spec.rules").iter().flat_map(|it| json::list(it, "http.paths"));
@@ -48,8 +48,8 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
                 format!("Secret {name} does not exist, so {this} has no certificate."),
                 "Create it with `kubectl create secret tls`. If cert-manager issues it, ask `kactor why` about the Certificate.",
             )
-            .at_path(format!("secret/{namespace}/{name}"), "does not exist")
-            .at(ingress, "has no certificate");
+            .with_path_link(format!("secret/{namespace}/{name}"), "does not exist")
+            .with_link(ingress, "has no certificate");
         }
     }
     if let Some(event) = cluster.last_event(ingress, &REFUSAL_REASONS).await
@@ -65,7 +65,9 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
         return Finding::healthy(format!("{this} has an address, and its backends are ready."));
     }
     match cluster.last_warning(ingress).await {
-        Some(event) => Finding::reported(format!("{this} has no address: {}.", message(&event))),
+        Some(event) => {
+            Finding::problem_without_fix(format!("{this} has no address: {}.", message(&event)))
+        }
         None => Finding::waiting(format!("{this} has no address yet."))
             .with_fix("If this persists, check that kactor does not run with `--disable ingress`."),
     }
@@ -101,7 +103,9 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
                         "{choices}. Or let kactor serve this class with `kactor up --ingress-class`."
                     ),
                 );
-                return Some(finding.at_path(format!("ingressclass/{name}"), "does not exist"));
+                return Some(
+                    finding.with_path_link(format!("ingressclass/{name}"), "does not exist"),
+                );
             }
         },
         None => {
@@ -125,7 +129,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
             format!("{this} belongs to the controller {controller}, which has not given it an address."),
             "Check that this controller is running, or let kactor serve its class with `kactor up --ingress-class`.",
         )
-        .at(class, format!("belongs to {controller}"))
+        .with_link(class, format!("belongs to {controller}"))
     })
 }
 
@@ -168,7 +172,7 @@ async fn explain_backends(
         }
         let BackendRef { namespace, service, port } = backend;
         let finding = service::explain_backend(cluster, namespace, service, port).await;
-        let finding = finding.at(object, format!("its backend {service} is unavailable"));
+        let finding = finding.with_link(object, format!("its backend {service} is unavailable"));
         match finding.verdict {
             HealthVerdict::Problem => return Some(finding),
             HealthVerdict::Healthy => {}

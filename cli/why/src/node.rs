@@ -27,13 +27,13 @@ pub(crate) fn explain(node: &Value) -> Finding {
     for (condition_type, fix) in PRESSURE_CONDITIONS {
         if let Some(it) = condition(node, condition_type, "True") {
             let cause = format!("Node {name} has {condition_type}: {}.", message(it));
-            return Finding::problem(cause, fix).at(node, condition_type);
+            return Finding::problem(cause, fix).with_link(node, condition_type);
         }
     }
     if json::is_true(node, "spec.unschedulable") {
         return Finding::waiting(format!("Node {name} is cordoned, so it gets no new pods."))
             .with_fix(format!("Run `kubectl uncordon {name}`."))
-            .at(node, "cordoned");
+            .with_link(node, "cordoned");
     }
     match condition(node, "Ready", "True") {
         Some(_) => Finding::healthy(format!("Node {name} is Ready and reports no problems.")),
@@ -47,7 +47,7 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
     if let Some(ready) = condition(node, "Ready", "False") {
         let cause = format!("Node {name} is not ready{}: {}.", since(ready), message(ready));
         let fix = "Run `kactor status` and `kactor doctor` on that host.";
-        return Some(Finding::problem(cause, fix).at(node, "not ready"));
+        return Some(Finding::problem(cause, fix).with_link(node, "not ready"));
     }
     let ready = condition(node, "Ready", "Unknown")?;
     let fix = format!(
@@ -55,7 +55,7 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
          --host {name}`."
     );
     let cause = format!("Node {name} is unreachable{}.", since(ready));
-    Some(Finding::problem(cause, fix).at(node, "unreachable"))
+    Some(Finding::problem(cause, fix).with_link(node, "unreachable"))
 }
 
 fn since(ready: &Value) -> String {

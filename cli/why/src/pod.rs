@@ -69,9 +69,9 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     };
     match (phase, finding.verdict) {
         ("Running", HealthVerdict::Problem | HealthVerdict::Waiting) if !is_ready(pod) => {
-            finding.at(pod, "Running, not ready")
+            finding.with_link(pod, "Running, not ready")
         }
-        _ => finding.at(pod, phase),
+        _ => finding.with_link(pod, phase),
     }
 }
 
@@ -79,14 +79,14 @@ async fn explain_node_problem(cluster: &Cluster<'_>, pod: &Value, name: &str) ->
     match cluster.get(ApiResourceType::NODES, "", name).await {
         Lookup::Found(node) => {
             let state = node::describe_unavailable_node(pod, &node)?;
-            Some(node::explain_unavailable(&node)?.at(pod, state))
+            Some(node::explain_unavailable(&node)?.with_link(pod, state))
         }
         Lookup::Missing => Some(
             Finding::problem(
                 format!("{} is assigned to the node {name}, which does not exist.", title(pod)),
                 "Correct or remove spec.nodeName, and recreate the pod.",
             )
-            .at(pod, "has no node"),
+            .with_link(pod, "has no node"),
         ),
         Lookup::Unreadable => None,
     }
@@ -105,7 +105,7 @@ fn explain_terminating(pod: &Value) -> Finding {
     .with_fix(
         "To stop sooner, handle SIGTERM in the container, or lower terminationGracePeriodSeconds.",
     )
-    .at(pod, "Terminating")
+    .with_link(pod, "Terminating")
 }
 
 async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
@@ -124,7 +124,7 @@ async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         ),
         "" => containers::explain_failure(cluster, pod).await.unwrap_or_else(|| {
             let disruption = condition(pod, "DisruptionTarget", "True").unwrap_or(status);
-            Finding::reported(format!("{this} has failed: {}.", message(disruption)))
+            Finding::problem_without_fix(format!("{this} has failed: {}.", message(disruption)))
         }),
         reason => Finding::problem(
             format!("Node {node} rejected or stopped {this} ({reason}): {}.", message(status)),

@@ -36,7 +36,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, service: &Value) -> Finding {
             None => Finding::waiting(format!("{this} is waiting for an external address.")),
         },
     };
-    finding.at(service, "has no external address")
+    finding.with_link(service, "has no external address")
 }
 
 /// Explains the Service that another object refers to. `port` is a number, a name, or `Null` for any port.
@@ -66,7 +66,7 @@ pub(crate) fn explain_missing(namespace: &str, name: &str) -> Finding {
         format!("Service {name} does not exist in the namespace {namespace}."),
         "Create the Service, or correct its name.",
     )
-    .at_path(format!("service/{namespace}/{name}"), "does not exist")
+    .with_path_link(format!("service/{namespace}/{name}"), "does not exist")
 }
 
 pub(crate) fn explain_missing_port(service: &Value, port: &str) -> Finding {
@@ -76,7 +76,7 @@ pub(crate) fn explain_missing_port(service: &Value, port: &str) -> Finding {
         format!("{} has no port {port}.", title(service)),
         format!("Add the port to the Service, or use one of its ports: {ports}."),
     )
-    .at(service, format!("has no port {port}"))
+    .with_link(service, format!("has no port {port}"))
 }
 
 pub(crate) async fn endpoint_slices(cluster: &Cluster<'_>, service: &Value) -> Option<Vec<Value>> {
@@ -109,7 +109,7 @@ pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) ->
     if ready.is_empty()
         && let Some(finding) = pod::explain_worst(cluster, &pods).await
     {
-        return finding.at(service, format!("0/{} pods are ready", pods.len()));
+        return finding.with_link(service, format!("0/{} pods are ready", pods.len()));
     }
     let policies =
         cluster.list(ApiResourceType::NETWORK_POLICIES, namespace).await.unwrap_or_default();
@@ -134,7 +134,7 @@ async fn explain_without_selector(cluster: &Cluster<'_>, service: &Value) -> Fin
             format!("{this} has no selector, and no EndpointSlice gives it a ready endpoint."),
             "Add spec.selector, or create an EndpointSlice with the label kubernetes.io/service-name.",
         )
-        .at(service, "has no endpoints"),
+        .with_link(service, "has no endpoints"),
         count => Finding::healthy(format!("{this} has {count} ready endpoints.")),
     }
 }
@@ -165,7 +165,7 @@ pub(crate) async fn explain_empty_selection(
         "The selector {selector} of {} matches no pod in the namespace {namespace}.",
         title(object)
     );
-    Finding::problem(cause, fix).at(object, "selects no pod")
+    Finding::problem(cause, fix).with_link(object, "selects no pod")
 }
 
 /// Explains a port that none of the ready pods can receive traffic on.
@@ -187,7 +187,7 @@ fn explain_port(
         let cause =
             format!("{this} has the targetPort {name}, but its pods have no port with that name.");
         let fix = "Name the container's port accordingly, or use its number as targetPort.";
-        return Some(Finding::problem(cause, fix).at(service, "has an unknown targetPort"));
+        return Some(Finding::problem(cause, fix).with_link(service, "has an unknown targetPort"));
     };
     let is_closed = |(pod, number): &(&Value, i64)| {
         let isolating = network_policy::isolating(policies, pod, Direction::Ingress);
@@ -207,7 +207,11 @@ fn explain_port(
         "Add an ingress rule for that port and its clients.",
     );
     let state = format!("its pods are ready, but port {} is unreachable", port["port"]);
-    Some(finding.at(isolating.first()?, "allows no ingress on this port").at(service, state))
+    Some(
+        finding
+            .with_link(isolating.first()?, "allows no ingress on this port")
+            .with_link(service, state),
+    )
 }
 
 /// Containers need not declare their ports, so a target port that differs from the declared ones is only a hint.
@@ -229,7 +233,7 @@ pub(crate) async fn explain_api_service(cluster: &Cluster<'_>, api: &Value) -> F
         let (namespace, name) = (json::text(reference, "namespace"), json::text(reference, "name"));
         let finding = explain_backend(cluster, namespace, name, &reference["port"]).await;
         if finding.is_problem() {
-            return finding.at(api, "unavailable");
+            return finding.with_link(api, "unavailable");
         }
     }
     conditions::explain(api)

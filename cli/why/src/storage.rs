@@ -20,8 +20,8 @@ pub(crate) async fn explain_claim(cluster: &Cluster<'_>, claim: &Value) -> Findi
             ),
             "Create that PersistentVolume again, or recreate the claim to get an empty volume.",
         )
-        .at(claim, "Lost"),
-        _ => explain_pending_claim(cluster, claim).await.at(claim, "Pending"),
+        .with_link(claim, "Lost"),
+        _ => explain_pending_claim(cluster, claim).await.with_link(claim, "Pending"),
     }
 }
 
@@ -57,7 +57,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
                     class_choices(cluster).await
                 ),
             )
-            .at_path(format!("storageclass/{class_name}"), "does not exist");
+            .with_path_link(format!("storageclass/{class_name}"), "does not exist");
         }
     };
     if let Some(event) = cluster.last_event(claim, &["ProvisioningFailed"]).await {
@@ -79,7 +79,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
             format!("No PersistentVolume matches {this}, and StorageClass {class_name} has no provisioner."),
             "Create a PersistentVolume with the claim's class, size and access modes.",
         )
-        .at(&class, "has no provisioner");
+        .with_link(&class, "has no provisioner");
     }
     if provisioner.is_empty() || provisioner.starts_with(BUILT_IN_PROVISIONER_PREFIX) {
         return Finding::waiting(format!("{this} is waiting for its volume to be created."));
@@ -88,7 +88,7 @@ async fn explain_pending_claim(cluster: &Cluster<'_>, claim: &Value) -> Finding 
         format!("The provisioner {provisioner} has not created a volume for {this}."),
         "Check that this CSI driver is installed and that its controller pod is running, and read that pod's log.",
     )
-    .at(&class, format!("uses the provisioner {provisioner}"))
+    .with_link(&class, format!("uses the provisioner {provisioner}"))
 }
 
 async fn class_choices(cluster: &Cluster<'_>) -> String {
@@ -113,9 +113,10 @@ pub(crate) fn explain_volume(volume: &Value) -> Finding {
             "To reuse it with its data, remove spec.claimRef with `kubectl edit pv {}`.",
             kubectl_name(volume)
         )),
-        "Failed" => {
-            Finding::reported(format!("{this} has failed: {}.", message(&volume["status"])))
-        }
+        "Failed" => Finding::problem_without_fix(format!(
+            "{this} has failed: {}.",
+            message(&volume["status"])
+        )),
         _ => Finding::waiting(format!("{this} is Pending.")),
     }
 }

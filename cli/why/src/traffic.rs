@@ -97,8 +97,9 @@ async fn check(
         DestinationKind::Service => check.service(namespace, &to.name, to.port.into()).await,
         DestinationKind::Pod => check.pod(namespace, &to.name, to.port.into()).await,
     };
-    finding
-        .map_err(|it| it.at(&source.pod, format!("connects to port {}/{}", to.port, to.protocol)))
+    finding.map_err(|it| {
+        it.with_link(&source.pod, format!("connects to port {}/{}", to.port, to.protocol))
+    })
 }
 
 async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> CheckResult<Peer> {
@@ -116,7 +117,11 @@ async fn running_pod(cluster: &Cluster<'_>, namespace: &str, name: &str) -> Chec
     if addresses.is_empty() || pod::has_finished(&pod) {
         let finding = pod::explain(cluster, &pod).await;
         let cause = format!("Pod {name} has no active IP address. {}", finding.cause);
-        return Err(Finding { fix: finding.fix, chain: finding.chain, ..Finding::reported(cause) });
+        return Err(Finding {
+            fix: finding.fix,
+            chain: finding.chain,
+            ..Finding::problem_without_fix(cause)
+        });
     }
     peer(cluster, pod, addresses).await
 }
@@ -183,10 +188,10 @@ impl TrafficCheck<'_> {
         }
         let total = endpoints.len();
         match first_block {
-            Some(finding) => {
-                Err(finding
-                    .at(&service, format!("{blocked} of {total} endpoints checked are blocked")))
-            }
+            Some(finding) => Err(finding.with_link(
+                &service,
+                format!("{blocked} of {total} endpoints checked are blocked"),
+            )),
             None => Ok(Finding::healthy(format!(
                 "Traffic passes: {name}.{namespace}.svc resolves, and no NetworkPolicy blocks the {total} ready endpoints checked."
             ))),
@@ -230,7 +235,7 @@ impl TrafficCheck<'_> {
             return Err(Finding {
                 fix: finding.fix,
                 chain: finding.chain,
-                ..Finding::reported(cause)
+                ..Finding::problem_without_fix(cause)
             });
         }
         if service["spec"]["internalTrafficPolicy"] == "Local" && !is_headless {
@@ -241,7 +246,9 @@ impl TrafficCheck<'_> {
                     "{this} has internalTrafficPolicy: Local and no ready endpoint on the node {node}."
                 );
                 let fix = "Run one of its pods on that node, or set the policy to Cluster.";
-                return Err(Finding::problem(cause, fix).at(service, "has no local endpoint"));
+                return Err(
+                    Finding::problem(cause, fix).with_link(service, "has no local endpoint")
+                );
             }
         }
         endpoints.truncate(ENDPOINTS_MAX);
@@ -340,9 +347,8 @@ impl TrafficCheck<'_> {
                 let fix = format!(
                     "Add such an {word} rule to a NetworkPolicy in the namespace {namespace}."
                 );
-                return Err(
-                    Finding::problem(cause, fix).at(first, format!("has no matching {word} rule"))
-                );
+                return Err(Finding::problem(cause, fix)
+                    .with_link(first, format!("has no matching {word} rule")));
             }
         }
         Ok(())

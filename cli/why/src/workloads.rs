@@ -48,7 +48,7 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
     let mut pods = pods_of(cluster, workload).await.unwrap_or_default();
     pods.retain(|it| !pod::has_finished(it));
     let worst = match pod::explain_worst(cluster, &pods).await {
-        Some(finding) if finding.is_problem() => return finding.at(workload, state),
+        Some(finding) if finding.is_problem() => return finding.with_link(workload, state),
         worst => worst,
     };
     if created < desired
@@ -81,7 +81,7 @@ pub(crate) async fn explain_replicas(cluster: &Cluster<'_>, workload: &Value) ->
         _ if ready >= desired && updated >= desired => {
             Finding::healthy(format!("{this} has {state}."))
         }
-        Some(finding) => finding.at(workload, state),
+        Some(finding) => finding.with_link(workload, state),
         None => {
             explain_stalled_update(workload, &format!("{this} has {state} and {updated} updated"))
         }
@@ -99,7 +99,7 @@ fn explain_stalled_update(workload: &Value, state: &str) -> Finding {
             .with_fix("Lower spec.updateStrategy.rollingUpdate.partition to update more pods.");
     }
     match condition(workload, "Progressing", "False") {
-        Some(it) => Finding::reported(format!("{state}: {}.", message(it))),
+        Some(it) => Finding::problem_without_fix(format!("{state}: {}.", message(it))),
         None => Finding::waiting(format!("{state}; the rollout is in progress.")),
     }
 }
@@ -112,7 +112,7 @@ async fn explain_failed_create(
     let finding =
         admission::explain_rejection(cluster, meta::namespace(workload), message(failure)).await;
     let cause = format!("{} cannot create pods. {}", title(workload), finding.cause);
-    Finding { cause, ..finding }.at(workload, "cannot create pods")
+    Finding { cause, ..finding }.with_link(workload, "cannot create pods")
 }
 
 pub(crate) async fn explain_job(cluster: &Cluster<'_>, job: &Value) -> Finding {
@@ -123,7 +123,7 @@ pub(crate) async fn explain_job(cluster: &Cluster<'_>, job: &Value) -> Finding {
     if json::is_true(job, "spec.suspend") {
         return Finding::waiting(format!("{this} is suspended."))
             .with_fix("Set spec.suspend to false.")
-            .at(job, "suspended");
+            .with_link(job, "suspended");
     }
     let pods = pods_of(cluster, job).await.unwrap_or_default();
     let worst = pod::explain_worst(cluster, &pods).await;
@@ -142,7 +142,7 @@ pub(crate) async fn explain_job(cluster: &Cluster<'_>, job: &Value) -> Finding {
                 "Its pods are gone. Use restartPolicy: Never to keep failed pods and their logs.",
             ),
         };
-        return finding.at(job, format!("Failed ({})", json::text(failure, "reason")));
+        return finding.with_link(job, format!("Failed ({})", json::text(failure, "reason")));
     }
     let active = count(job, "status.active");
     if pods.iter().all(pod::has_finished)
@@ -152,7 +152,9 @@ pub(crate) async fn explain_job(cluster: &Cluster<'_>, job: &Value) -> Finding {
         return explain_failed_create(cluster, job, &event).await;
     }
     let state = format!("{active} pods active, {} succeeded", count(job, "status.succeeded"));
-    worst.unwrap_or_else(|| Finding::waiting(format!("{this} is running: {state}."))).at(job, state)
+    worst
+        .unwrap_or_else(|| Finding::waiting(format!("{this} is running: {state}.")))
+        .with_link(job, state)
 }
 
 pub(crate) async fn explain_cron_job(cluster: &Cluster<'_>, cron_job: &Value) -> Finding {
@@ -171,7 +173,7 @@ pub(crate) async fn explain_cron_job(cluster: &Cluster<'_>, cron_job: &Value) ->
     match jobs.iter().filter(is_own).max_by_key(|it| meta::creation_timestamp(it)) {
         Some(job) => explain_job(cluster, job)
             .await
-            .at(cron_job, format!("its latest Job is {}", meta::name(job))),
+            .with_link(cron_job, format!("its latest Job is {}", meta::name(job))),
         None => Finding::waiting(format!(
             "{this} has no Job; its schedule is \"{}\".",
             json::text(cron_job, "spec.schedule")
@@ -213,5 +215,5 @@ pub(crate) async fn explain_budget(cluster: &Cluster<'_>, budget: &Value) -> Fin
             "Run more replicas, or lower minAvailable, or raise maxUnavailable.",
         ),
     };
-    finding.at(budget, "allows no eviction")
+    finding.with_link(budget, "allows no eviction")
 }

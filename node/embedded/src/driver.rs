@@ -160,8 +160,9 @@ impl EmbeddedDriver {
                 .or_else(|_| std::fs::create_dir_all(&dir))
                 .map_err(|it| io_error(&format!("creating {}", dir.display()), it))?;
         }
-        let shim_executable = SealedExecutable::open(&config.shim.program, &layout.empty_dir())
-            .map_err(|it| io_error("opening the shim binary", it))?;
+        let shim_executable =
+            SealedExecutable::open(&config.shim.program, &layout.empty_layer_dir())
+                .map_err(|it| io_error("opening the shim binary", it))?;
         let bounding_set = kactor_drivers::capabilities::bounding_set()
             .map_err(|it| io_error("reading the capability bounding set", it))?;
         let driver = Self {

@@ -19,7 +19,7 @@ impl NodeLayout {
     }
 
     /// An empty directory. Shims run from a read-only overlayfs mount of kactor's binary, which needs a second layer.
-    pub fn empty_dir(&self) -> PathBuf {
+    pub fn empty_layer_dir(&self) -> PathBuf {
         self.run_dir.join("empty")
     }
 

@@ -4,7 +4,7 @@
 //! requests. For each key it retains the newest version at the compaction revision (unless that is a tombstone) and all
 //! later versions.
 //!
-//! Compaction by age uses `time_marks`, which are periodic (timestamp, revision) samples.
+//! Compaction by age uses `revision_samples`, which are periodic (timestamp, revision) samples.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use kactor_protocol::time::Timestamp;
 
 use crate::command::{ApplyResult, CommandOutcome};
 use crate::object::KeyVersion;
-use crate::state::{ClusterState, TIME_MARK_INTERVAL_MS, object_bytes};
+use crate::state::{ClusterState, REVISION_SAMPLE_INTERVAL_MS, object_bytes};
 
 /// Maximum number of expired objects deleted in one maintenance run.
 pub const EXPIRY_BATCH_LEN_MAX: usize = WRITES_PER_TRANSACTION_MAX;
@@ -63,11 +63,15 @@ impl ClusterState {
         for key in keys {
             self.compact_key(key, compact_revision, &mut removed);
         }
-        if self.time_marks.len() > 1 {
-            let last = self.time_marks.len() - 1;
-            let n_stale_marks =
-                self.time_marks.iter().take(last).filter(|(_, it)| *it < compact_revision).count();
-            self.time_marks.drain(..n_stale_marks);
+        if self.revision_samples.len() > 1 {
+            let last = self.revision_samples.len() - 1;
+            let n_stale_samples = self
+                .revision_samples
+                .iter()
+                .take(last)
+                .filter(|(_, it)| *it < compact_revision)
+                .count();
+            self.revision_samples.drain(..n_stale_samples);
         }
         ApplyResult {
             removed_versions: removed,
@@ -123,12 +127,12 @@ impl ClusterState {
 
     /// Returns the newest revision known to have been reached by `time`.
     fn revision_as_of(&self, time: Timestamp) -> Option<Revision> {
-        let (last, _) = self.time_marks.back()?;
-        if last.0.saturating_add(TIME_MARK_INTERVAL_MS) <= time.0 {
+        let (last, _) = self.revision_samples.back()?;
+        if last.0.saturating_add(REVISION_SAMPLE_INTERVAL_MS) <= time.0 {
             return Some(self.revision); // Any later command would have recorded a newer timestamp.
         }
-        let marks = self.time_marks.iter().rev();
-        marks.into_iter().find(|(marked_at, _)| *marked_at <= time).map(|(_, revision)| *revision)
+        let samples = self.revision_samples.iter().rev();
+        samples.into_iter().find(|(marked_at, _)| *marked_at <= time).map(|(_, revision)| *revision)
     }
 
     fn n_changes_until(&self, compact_revision: Revision) -> usize {

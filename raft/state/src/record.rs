@@ -99,7 +99,7 @@ impl ClusterState {
             epoch_leader: self.epoch_leader,
             restore_epoch: self.restore_epoch,
             feature_level: self.feature_level,
-            time_marks: self.time_marks.iter().copied().collect(),
+            time_marks: self.revision_samples.iter().copied().collect(),
         }
     }
 
@@ -132,7 +132,7 @@ impl ClusterState {
             epoch_leader: meta.epoch_leader,
             restore_epoch: meta.restore_epoch,
             feature_level: meta.feature_level,
-            time_marks: meta.time_marks.into(),
+            revision_samples: meta.time_marks.into(),
             ..Self::default()
         };
         let mut changes = Vec::new();

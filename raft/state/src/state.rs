@@ -21,10 +21,10 @@ use crate::transaction::{TransactionPlan, WriteStep, plan_transaction};
 
 /// Minimum revision jump when a backup is restored.
 pub const RESTORE_REVISION_JUMP: u64 = 1_000_000_000;
-/// Minimum interval between time marks, which map a timestamp to a revision.
-pub(crate) const TIME_MARK_INTERVAL_MS: u64 = 10_000;
-/// Number of time marks retained. They cover over an hour, far more than compaction needs.
-const TIME_MARKS_MAX: usize = 512;
+/// Minimum interval between revision samples, which map a timestamp to a revision.
+pub(crate) const REVISION_SAMPLE_INTERVAL_MS: u64 = 10_000;
+/// Number of revision samples retained. They cover over an hour, far more than compaction needs.
+const REVISION_SAMPLES_MAX: usize = 512;
 
 /// The requested revision has been compacted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -61,7 +61,7 @@ pub struct ClusterState {
     pub(crate) changes: VecDeque<(Revision, Key)>,
     pub(crate) expiring: BTreeSet<(Timestamp, Key)>,
     /// Pairs of a timestamp and the revision at that time, oldest first.
-    pub(crate) time_marks: VecDeque<(Timestamp, Revision)>,
+    pub(crate) revision_samples: VecDeque<(Timestamp, Revision)>,
     pub(crate) checksums: Checksums,
     pub(crate) live_bytes: u64,
     pub(crate) history_bytes: u64,
@@ -76,7 +76,7 @@ impl ClusterState {
     /// Applies the log entry at `index`. Never fails: an invalid command is rejected in the outcome.
     pub fn apply(&mut self, index: u64, command: Command) -> ApplyResult {
         self.applied_index = index;
-        self.record_time_mark(command.now());
+        self.record_revision_sample(command.now());
         match command {
             Command::Transact { proposal, .. } => self.transact(&proposal),
             Command::BeginLeaderEpoch { leader, .. } => {
@@ -203,14 +203,14 @@ impl ClusterState {
         ApplyResult { outcome, ..compaction_result }
     }
 
-    fn record_time_mark(&mut self, now: Timestamp) {
-        let is_due = self.time_marks.back().is_none_or(|(marked_at, _)| {
-            now.0 >= marked_at.0.saturating_add(TIME_MARK_INTERVAL_MS)
+    fn record_revision_sample(&mut self, now: Timestamp) {
+        let is_due = self.revision_samples.back().is_none_or(|(sampled_at, _)| {
+            now.0 >= sampled_at.0.saturating_add(REVISION_SAMPLE_INTERVAL_MS)
         });
         if is_due {
-            self.time_marks.push_back((now, self.revision));
-            if self.time_marks.len() > TIME_MARKS_MAX {
-                self.time_marks.pop_front();
+            self.revision_samples.push_back((now, self.revision));
+            if self.revision_samples.len() > REVISION_SAMPLES_MAX {
+                self.revision_samples.pop_front();
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Two control hosts that share one store, and workers with simulated pods, connected by a `SimNetwork`.
 //!
 //! The store uses an in-memory log, so these tests cover nodes and sessions, not consensus: both control hosts always
-//! see the same state. The `leader` argument of `TestCluster::start_control_host` selects the leader.
+//! see the same state. The `leader` argument of `WorkerCluster::start_control_host` selects the leader.
 //!
 //! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
 
@@ -51,7 +51,7 @@ pub fn host(name: &str) -> HostId {
     HostId::new(name).unwrap()
 }
 
-pub struct TestCluster {
+pub struct WorkerCluster {
     pub world: Rc<SimWorld>,
     pub net: SimNetwork,
     pub api: Api,
@@ -86,14 +86,14 @@ impl KubeletConnector for NoKubeletApi {
 }
 
 /// Runs a scenario in a cluster that lists `c1` and `c2` as its control hosts and has no workers yet.
-pub fn run<F>(seed: u64, scenario: impl FnOnce(Rc<TestCluster>) -> F)
+pub fn run<F>(seed: u64, scenario: impl FnOnce(Rc<WorkerCluster>) -> F)
 where
     F: Future<Output = ()>,
 {
     SimWorld::run(seed, |world| async move {
         let env = world.host("simulator").env().clone();
         let store = Store::in_memory(env.clone());
-        let cluster = Rc::new(TestCluster {
+        let cluster = Rc::new(WorkerCluster {
             net: SimNetwork::new(env.clone()),
             world,
             api: api(&env, &store),
@@ -122,7 +122,7 @@ fn api(env: &Env, store: &Store) -> Api {
     Api::new(store.clone(), env.clone(), config).unwrap()
 }
 
-impl TestCluster {
+impl WorkerCluster {
     pub fn start_actor_system(&self, name: &str, boot_id: u64, role: PeerRole) -> ActorSystem {
         let env = self.world.host(name).env().clone();
         let transport = self.net.transport(&host(name));

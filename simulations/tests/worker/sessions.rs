@@ -15,7 +15,7 @@ use kactor_runtime::ActorSystem;
 use serde_json::Value;
 
 use crate::worker::failing_host_actor;
-use crate::worker::harness::{self, TestCluster, WAIT_TIMEOUT, host, state_of};
+use crate::worker::harness::{self, WAIT_TIMEOUT, WorkerCluster, host, state_of};
 
 /// Returns the control host with which the worker has its session. `uplink` is the worker's session client actor.
 async fn session_host(system: &ActorSystem) -> String {
@@ -47,7 +47,7 @@ fn worker_runs_pods_through_one_session() {
 }
 
 /// Breaks the connection to the worker's control host and returns the name of the other control host.
-async fn disconnect_session_host(cluster: &Rc<TestCluster>, worker: &ActorSystem) -> String {
+async fn disconnect_session_host(cluster: &Rc<WorkerCluster>, worker: &ActorSystem) -> String {
     let first = session_host(worker).await;
     cluster.net.partition_and_reset(&host("w1"), &host(&first));
     other_control_host(&first).to_owned()

@@ -45,7 +45,7 @@ impl Metric {
         Self { goal: goal.into(), ..self }
     }
 
-    pub fn peer(self, peer: Option<f64>) -> Self {
+    pub fn with_baseline(self, peer: Option<f64>) -> Self {
         Self { peer, ..self }
     }
 
@@ -89,7 +89,7 @@ pub fn round(value: f64) -> String {
 pub fn compare(kactor: Vec<Metric>, peer: &[Metric]) -> Vec<Metric> {
     let add_peer = |metric: Metric| {
         let value = peer.iter().find(|it| it.name == metric.name).map(|it| it.value);
-        metric.peer(value)
+        metric.with_baseline(value)
     };
     kactor.into_iter().map(add_peer).collect()
 }

@@ -22,7 +22,7 @@ pub async fn measure_startup() -> Vec<Metric> {
     let node = format!("/api/v1/nodes/{}", cluster.node());
     wait_for(&ClientAccess::admin(&cluster), &node, is_schedulable).await;
     vec![
-        Metric::duration("first start until the API is ready", api).peer(peer),
+        Metric::duration("first start until the API is ready", api).with_baseline(peer),
         Metric::duration("first start until the node accepts pods", start.elapsed()),
         Metric::duration("restart until the API is ready", restart(&mut cluster, &[]).await),
     ]

@@ -31,7 +31,7 @@ pub async fn measure(n_hosts: usize) -> Vec<Metric> {
     let puts = load::measure(&access, 64, etcd::put_request).await;
     // A create includes the API server's work, so this ratio is a lower bound for the store alone.
     let name = format!("{}: ConfigMap creates vs. etcd puts, 64 clients", cluster_name(n_hosts));
-    let metric = Metric::new(name, creates, Unit::PerSecond).peer(Some(puts));
+    let metric = Metric::new(name, creates, Unit::PerSecond).with_baseline(Some(puts));
     metrics.insert(metrics.len() - 1, metric.goal((n_hosts > 1).then_some(Goal::Ratio(2.0))));
     metrics
 }

@@ -52,7 +52,7 @@ const SHARDS_PER_OPERATION: usize = 4;
 const COPIES_MAX: usize = 16;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum CrashKind {
+enum CrashPointFault {
     Killed,
     DiskFull,
 }
@@ -124,13 +124,13 @@ impl Selection {
     fn crash_points(
         self,
         operation: &str,
-        fault: CrashKind,
+        fault: CrashPointFault,
         changes: &[FileOperation],
     ) -> Vec<u64> {
         let last = changes.last().map(|it| it.sequence);
         let is_candidate = |it: &&FileOperation| match fault {
-            CrashKind::Killed => it.changes_state() || Some(it.sequence) == last,
-            CrashKind::DiskFull => it.allocates_space,
+            CrashPointFault::Killed => it.changes_state() || Some(it.sequence) == last,
+            CrashPointFault::DiskFull => it.allocates_space,
         };
         let candidates: Vec<u64> =
             changes.iter().filter(is_candidate).map(|it| it.sequence).collect();
@@ -138,7 +138,7 @@ impl Selection {
             Self::Every(n) => candidates.into_iter().step_by(n.max(1) as usize).collect(),
             Self::Random { seed } => {
                 let rng = SimRng::new(seed, &format!("{operation} {fault:?}"));
-                let n = if fault == CrashKind::Killed { repetitions(1, 2) } else { 1 };
+                let n = if fault == CrashPointFault::Killed { repetitions(1, 2) } else { 1 };
                 let draw = |_| candidates.get(rng.below(candidates.len() as u64) as usize).copied();
                 (0..n).filter_map(draw).collect()
             }
@@ -150,7 +150,7 @@ impl Selection {
 #[derive(Default)]
 struct CrashReport {
     n_changes: usize,
-    n_tried: BTreeMap<CrashKind, u64>,
+    n_tried: BTreeMap<CrashPointFault, u64>,
     /// The number of kills that were simulated by a copy.
     n_copies: u64,
     /// The crash points from which kactor did not recover, grouped by normalized error.
@@ -200,7 +200,7 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String>
 /// the result.
 fn attempt(
     operation: &mut dyn CrashOperation,
-    fault: CrashKind,
+    fault: CrashPointFault,
     crash_point: u64,
 ) -> (Option<FileOperation>, Result<(), String>) {
     let faulted_change = Arc::new(Mutex::new(None));
@@ -216,8 +216,8 @@ fn attempt(
             }
             *faulted_change.lock().unwrap() = Some(change.clone());
             match fault {
-                CrashKind::Killed => InterceptAction::Kill,
-                CrashKind::DiskFull => {
+                CrashPointFault::Killed => InterceptAction::Kill,
+                CrashPointFault::DiskFull => {
                     fill();
                     InterceptAction::Continue
                 }
@@ -292,7 +292,7 @@ fn try_copies(
                 *operation.single_host_writes().expect("the operation has a single host") = writes;
                 operation.check()
             });
-            *report.n_tried.entry(CrashKind::Killed).or_default() += 1;
+            *report.n_tried.entry(CrashPointFault::Killed).or_default() += 1;
             report.n_copies += 1;
             if let Err(error) = result {
                 report.record_failure(
@@ -343,15 +343,15 @@ fn test_crash_points(
         Vec::new()
     });
     report.n_changes = changes.len();
-    for fault in [CrashKind::Killed, CrashKind::DiskFull] {
-        if fault == CrashKind::DiskFull && !operation.host().has_own_disk() {
+    for fault in [CrashPointFault::Killed, CrashPointFault::DiskFull] {
+        if fault == CrashPointFault::DiskFull && !operation.host().has_own_disk() {
             skip::skip("mounting a separate disk needs root");
             continue;
         }
         let mut crash_points = shard.select(selection.crash_points(name, fault, &changes));
         let can_use_copies =
             operation.host().has_own_disk() && operation.single_host_writes().is_some();
-        if fault == CrashKind::Killed && selection.is_all() && can_use_copies {
+        if fault == CrashPointFault::Killed && selection.is_all() && can_use_copies {
             crash_points = try_copies(&mut *operation, &crash_points, &mut report);
         }
         for crash_point in crash_points {
@@ -374,9 +374,9 @@ fn format_report(name: &str, report: &CrashReport) -> String {
         "{name}: {} changes; killed at {} ({} of them as copies), disk filled at {}; {n_failures} failed \
              to recover\n",
         report.n_changes,
-        n(CrashKind::Killed),
+        n(CrashPointFault::Killed),
         report.n_copies,
-        n(CrashKind::DiskFull),
+        n(CrashPointFault::DiskFull),
     );
     for crash_points in report.failures.values() {
         out.push_str(&format!("  {} times: {}\n", crash_points.len(), crash_points[0]));

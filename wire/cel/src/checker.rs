@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::checked_type::CheckedType;
 use crate::cost::{LIST_BASE_COST, MAP_BASE_COST, MESSAGE_BASE_COST};
-use crate::declaration::{Declaration, Type};
+use crate::declaration::{CelEnv, Type};
 use crate::error::SourceError;
 use crate::escape::{escape, is_reserved};
 use crate::estimate::{self, CostEstimate};
@@ -30,7 +30,7 @@ pub(crate) struct TypeCheckResult {
 /// Type-checks the syntax tree, and rewrites it for evaluation at the same time.
 pub(crate) fn check(
     node: &mut AstNode,
-    declaration: &Declaration,
+    declaration: &CelEnv,
 ) -> Result<TypeCheckResult, Vec<SourceError>> {
     let root = declaration.find("self").or_else(|| declaration.find("device"));
     let mut checker = TypeChecker {
@@ -75,12 +75,12 @@ const TYPE_NAMES: &[&str] = &[
 ];
 
 struct TypeChecker<'t> {
-    declaration: &'t Declaration,
+    declaration: &'t CelEnv,
     /// The variables bound by macros, innermost last.
     locals: Vec<(Arc<str>, CheckedExpr<'t>)>,
     errors: Vec<SourceError>,
     /// Errors for constructs that kactor can run but Kubernetes would not compile. They do not prevent evaluation. See
-    /// `Program::check_standard`.
+    /// `Program::check_compatibility`.
     nonstandard_errors: Vec<SourceError>,
     /// The number of regexes compiled so far.
     regex_count: usize,
@@ -104,7 +104,7 @@ impl<'t> TypeChecker<'t> {
         CheckedType::Error
     }
 
-    fn record_nonstandard(&mut self, offset: usize, message: impl Into<String>) {
+    fn record_incompatibility(&mut self, offset: usize, message: impl Into<String>) {
         self.nonstandard_errors.push(SourceError::new(offset, message));
     }
 
@@ -165,7 +165,7 @@ impl<'t> TypeChecker<'t> {
             Expression::Comprehension(comprehension) => self.check_comprehension(comprehension),
             Expression::Bind { name, value, body } => {
                 if !self.declaration.has_bind() {
-                    self.record_nonstandard(
+                    self.record_incompatibility(
                         offset,
                         "undeclared reference to 'bind' (in container '')",
                     );
@@ -190,7 +190,7 @@ impl<'t> TypeChecker<'t> {
             let estimate = local.estimate.with_cost(1);
             return (path == root).then(|| CheckedExpr { ty: local.ty.clone(), estimate });
         }
-        let declaration: &'t Declaration = self.declaration;
+        let declaration: &'t CelEnv = self.declaration;
         if let Some(ty) = declaration.find(&path) {
             node.expression = Expression::Identifier(Arc::from(path));
             return Some(CheckedExpr {

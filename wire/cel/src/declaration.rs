@@ -85,13 +85,13 @@ impl Type {
 /// The variables available to an expression, like cel-go's `Env`. A name may contain dots, such as
 /// `variables.replicas`.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Declaration {
+pub struct CelEnv {
     variables: BTreeMap<String, Type>,
     messages: Vec<String>,
     has_bind: bool,
 }
 
-impl Declaration {
+impl CelEnv {
     pub fn new() -> Self {
         Self::default()
     }

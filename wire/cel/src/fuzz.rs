@@ -3,7 +3,7 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::{Bindings, CostBudget, Declaration, Program, Type};
+use crate::{Bindings, CelEnv, CostBudget, Program, Type};
 
 const COST_MAX: u64 = 10_000;
 
@@ -46,7 +46,7 @@ const PARSING_EXPRESSIONS: &[&str] = &[
 
 /// Compiles and evaluates the expression. Returns whether it compiled.
 fn run(source: &str, object: &Json, ty: &Type) -> bool {
-    let declaration = Declaration::new().variable("self", ty.clone());
+    let declaration = CelEnv::new().variable("self", ty.clone());
     let Ok(program) = Program::compile(source, &declaration) else { return false };
     let bindings = Bindings::new().bind("self", object, ty);
     let _ = program.evaluate(&bindings, &mut CostBudget::new(COST_MAX));

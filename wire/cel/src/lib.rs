@@ -30,7 +30,7 @@ pub mod value;
 
 pub use bindings::Bindings;
 pub use budget::CostBudget;
-pub use declaration::{Declaration, Type};
+pub use declaration::{CelEnv, Type};
 pub use error::{CompileError, CompileIssue, EvaluateError};
 pub use escape::is_reserved;
 pub use program::Program;

@@ -3,7 +3,7 @@
 use crate::bindings::Bindings;
 use crate::budget::CostBudget;
 use crate::checker::{TypeCheckResult, check};
-use crate::declaration::{Declaration, Type};
+use crate::declaration::{CelEnv, Type};
 use crate::error::{CompileError, EvaluateError};
 use crate::evaluate::Interpreter;
 use crate::parser::parse;
@@ -15,11 +15,11 @@ pub struct Program {
     root: AstNode,
     result_type: Type,
     estimated_cost: u64,
-    nonstandard_error: Option<CompileError>,
+    compatibility_error: Option<CompileError>,
 }
 
 impl Program {
-    pub fn compile(source: &str, declaration: &Declaration) -> Result<Program, CompileError> {
+    pub fn compile(source: &str, declaration: &CelEnv) -> Result<Program, CompileError> {
         let mut root = parse(source).map_err(|error| CompileError::new(source, vec![error]))?;
         let TypeCheckResult {
             result_type: result,
@@ -31,14 +31,14 @@ impl Program {
             root,
             result_type: result,
             estimated_cost: estimate,
-            nonstandard_error: nonstandard,
+            compatibility_error: nonstandard,
         })
     }
 
     /// Checks that Kubernetes would compile the expression too. Validation requires this of new expressions, but
     /// expressions that an earlier kactor release stored still run.
-    pub fn check_standard(&self) -> Result<(), &CompileError> {
-        self.nonstandard_error.as_ref().map_or(Ok(()), Err)
+    pub fn check_compatibility(&self) -> Result<(), &CompileError> {
+        self.compatibility_error.as_ref().map_or(Ok(()), Err)
     }
 
     /// The worst-case cost of an evaluation, given the sizes that the declared types allow.

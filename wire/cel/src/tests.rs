@@ -44,8 +44,7 @@ fn self_type() -> Type {
 }
 
 fn compile(source: &str) -> Result<Program, CompileError> {
-    let declaration =
-        Declaration::new().variable("self", self_type()).variable("oldSelf", self_type());
+    let declaration = CelEnv::new().variable("self", self_type()).variable("oldSelf", self_type());
     Program::compile(source, &declaration)
 }
 
@@ -360,8 +359,7 @@ fn estimates_match_kubernetes() {
         ("times", Type::List(Box::new(Type::Duration)).at_most(10)),
     ];
     let fields = fields.map(|(name, it)| (name.to_owned(), it)).into();
-    let declaration =
-        Declaration::new().variable("self", Type::Object { name: "self".into(), fields });
+    let declaration = CelEnv::new().variable("self", Type::Object { name: "self".into(), fields });
     for (source, expected) in [
         ("isURL(self.text)", 3),
         ("matches(self.text, '^a+$')", 3),
@@ -395,7 +393,7 @@ fn nonstandard_expressions_are_reported_but_compile() {
         ("self.name.matches('a**')", "invalid matches argument"),
     ] {
         let program = compile(source).expect(source);
-        let message = program.check_standard().err().map(|it| it.issues[0].message.clone());
+        let message = program.check_compatibility().err().map(|it| it.issues[0].message.clone());
         let message = message.unwrap_or_default();
         assert!(
             message.contains(reported) && message.is_empty() == reported.is_empty(),
@@ -426,7 +424,7 @@ fn evaluation_stops_at_cost_and_size_limits() {
     assert_eq!(run(&program, u64::MAX).0, Err(EvaluateError::CostLimitExceeded));
 
     let text = Json::String("a".repeat(2_000_000));
-    let declaration = Declaration::new().variable("self", Type::String);
+    let declaration = CelEnv::new().variable("self", Type::String);
     let source = "self.replace('a', 'aaa').size() > 0";
     let program = Program::compile(source, &declaration).expect(source);
     let ty = Type::String;
@@ -486,7 +484,7 @@ impl Authorizer for ReadOnlyAuthorizer {
 
 #[test]
 fn policies_can_call_authorizer_and_build_objects() {
-    let declaration = Declaration::new()
+    let declaration = CelEnv::new()
         .variable("authorizer", Type::AUTHORIZER)
         .variable("variables.limit", Type::Int)
         .variable("object", Type::Dyn)

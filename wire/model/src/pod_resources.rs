@@ -22,7 +22,7 @@ pub trait ResourceQuantities: Clone + Default {
     fn add_all(&mut self, other: &Self);
 
     /// Sets each resource to the larger of its two amounts.
-    fn raise_to(&mut self, other: &Self);
+    fn max_with(&mut self, other: &Self);
 
     /// Replaces the amount of each resource that `other` names.
     fn override_with(&mut self, other: &Self);
@@ -62,11 +62,11 @@ pub fn aggregate<A: ResourceQuantities>(
             }
             ContainerRole::Init => {
                 amounts.add_all(&sidecars);
-                init_peak.raise_to(&amounts);
+                init_peak.max_with(&amounts);
             }
         }
     }
-    sum.raise_to(&init_peak);
+    sum.max_with(&init_peak);
     sum
 }
 
@@ -100,8 +100,8 @@ pub fn pod_requests_with_defaults<A: ResourceQuantities>(
             _ => A::from_json(json::get(container, "resources.requests")),
         };
         if let Some(status) = status {
-            requests.raise_to(&A::from_json(json::get(status, "resources.requests")));
-            requests.raise_to(&A::from_json(json::get(status, "allocatedResources")));
+            requests.max_with(&A::from_json(json::get(status, "resources.requests")));
+            requests.max_with(&A::from_json(json::get(status, "allocatedResources")));
         }
         let mut with_defaults = defaults.clone();
         with_defaults.override_with(&requests);
@@ -121,7 +121,7 @@ pub fn pod_limits(pod: &Value, source: ResourceSource) -> ResourceList {
             _ => ResourceList::from_json(json::get(container, "resources.limits")),
         };
         if let Some(status) = status {
-            limits.raise_to(&ResourceList::from_json(json::get(status, "resources.limits")));
+            limits.max_with(&ResourceList::from_json(json::get(status, "resources.limits")));
         }
         (role, limits)
     }));
@@ -149,7 +149,7 @@ fn pod_level<A: ResourceQuantities>(
     for path in status_paths {
         // The status also includes resources that are set only on containers, not at pod level. Skip them.
         let reported = json::get(status, path).as_object().into_iter().flatten();
-        amounts.raise_to(&A::from_entries(reported.filter(|it| desired.get(it.0).is_some())));
+        amounts.max_with(&A::from_entries(reported.filter(|it| desired.get(it.0).is_some())));
     }
     amounts
 }

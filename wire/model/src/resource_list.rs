@@ -34,7 +34,7 @@ impl ResourceQuantities for ResourceList {
         add(self, other);
     }
 
-    fn raise_to(&mut self, other: &Self) {
+    fn max_with(&mut self, other: &Self) {
         for (name, amount) in other {
             let current = self.entry(name.clone()).or_insert(*amount);
             // If the quantities are equal, keep the existing one and its format.

@@ -103,8 +103,8 @@ impl ResourceQuantities for Resources {
         self.add(other);
     }
 
-    fn raise_to(&mut self, other: &Self) {
-        self.max_with(other);
+    fn max_with(&mut self, other: &Self) {
+        Resources::max_with(self, other);
     }
 
     fn override_with(&mut self, other: &Self) {

@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use kactor_cel::{Bindings, CompileError, CostBudget, Declaration, Program, Type};
+use kactor_cel::{Bindings, CelEnv, CompileError, CostBudget, Program, Type};
 use serde_json::Value;
 
 pub use kactor_cel::{Authorizer, AuthorizerAttributes, AuthorizerDecision};
@@ -15,7 +15,7 @@ const REQUEST_RESOURCE_COST_MAX: u64 = 10_000;
 
 static DYN: Type = Type::Dyn;
 static NULL: Value = Value::Null;
-static BASE_DECLARATION: LazyLock<Declaration> =
+static BASE_DECLARATION: LazyLock<CelEnv> =
     LazyLock::new(|| declare_variables(ParamsVariable::Undeclared));
 
 /// Computes `authorizer.requestResource`, the authorization check for the request's own resource.
@@ -53,7 +53,7 @@ impl ParamsVariable {
     }
 }
 
-pub(crate) fn declare_variables(params: ParamsVariable) -> Declaration {
+pub(crate) fn declare_variables(params: ParamsVariable) -> CelEnv {
     let check = Type::Opaque("kubernetes.authorization.ResourceCheck");
     declare_variables_without_authorizer(params)
         .variable("authorizer", Type::AUTHORIZER)
@@ -61,10 +61,10 @@ pub(crate) fn declare_variables(params: ParamsVariable) -> Declaration {
 }
 
 /// Declares the variables for message expressions, which cannot use `authorizer`.
-pub(crate) fn declare_variables_without_authorizer(params: ParamsVariable) -> Declaration {
+pub(crate) fn declare_variables_without_authorizer(params: ParamsVariable) -> CelEnv {
     let declaration = ["object", "oldObject", "request", "namespaceObject"]
         .into_iter()
-        .fold(Declaration::new(), |declaration, name| declaration.variable(name, Type::Dyn));
+        .fold(CelEnv::new(), |declaration, name| declaration.variable(name, Type::Dyn));
     match params {
         ParamsVariable::Undeclared => declaration,
         ParamsVariable::Declared => declaration.variable("params", Type::Dyn),

@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use kactor_cel::{Declaration, Program, Type};
+use kactor_cel::{CelEnv, Program, Type};
 
 use crate::field_error::{FieldError, FieldPath};
 
@@ -19,7 +19,7 @@ const DRIVER_LEN_MAX: u64 = 63;
 const ENTRIES_MAX: u64 = 32;
 const ATTRIBUTE_LEN_MAX: u64 = 64;
 
-static DECLARATION: LazyLock<Declaration> = LazyLock::new(|| {
+static DECLARATION: LazyLock<CelEnv> = LazyLock::new(|| {
     let map = |value_type: Type| Type::Map(Box::new(value_type)).at_most(ENTRIES_MAX);
     let fields = [
         ("driver", Type::String.at_most(DRIVER_LEN_MAX)),
@@ -29,7 +29,7 @@ static DECLARATION: LazyLock<Declaration> = LazyLock::new(|| {
     ];
     let fields = fields.map(|(name, it)| (name.to_owned(), it)).into();
     let device = Type::Object { name: "kubernetes.DRADevice".to_owned(), fields };
-    Declaration::new().variable("device", device).with_bind()
+    CelEnv::new().variable("device", device).with_bind()
 });
 
 /// Returns an error if the selectors use too many regular expressions. This runs before compilation, so it counts the
@@ -57,7 +57,7 @@ pub(crate) fn validate(text: &str, path: FieldPath) -> Option<FieldError> {
         }
     };
     // Reject expressions that kactor can run but Kubernetes would not compile.
-    if let Err(detail) = program.check_standard() {
+    if let Err(detail) = program.check_compatibility() {
         return Some(FieldError::invalid(path, text, format!("compilation failed: {detail}")));
     }
     // The type of an attribute is only known at run time.

@@ -2,7 +2,7 @@
 //!
 //! Follows Kubernetes' apiserver pkg/admission/plugin/webhook/matchconditions.
 
-use kactor_cel::{Bindings, CostBudget, Declaration, Program, Type};
+use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
 use serde_json::Value;
 
 use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
@@ -93,7 +93,7 @@ impl MatchCondition {
     }
 }
 
-fn compile(text: &str, declaration: &Declaration) -> Result<Program, String> {
+fn compile(text: &str, declaration: &CelEnv) -> Result<Program, String> {
     let program =
         Program::compile(text, declaration).map_err(|it| format!("compilation failed: {it}"))?;
     match program.result_type().unwrapped() {
@@ -117,10 +117,10 @@ pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) 
         match text {
             "" => errors.push(FieldError::required(expression_path, "")),
             text => {
-                // `check_standard` rejects expressions that kactor can compile but Kubernetes cannot.
+                // `check_compatibility` rejects expressions that kactor can compile but Kubernetes cannot.
                 let compile_error = match compile(text, &declaration) {
                     Ok(it) => it
-                        .check_standard()
+                        .check_compatibility()
                         .err()
                         .map(|error| format!("compilation failed: {error}")),
                     Err(error) => Some(error),

@@ -18,7 +18,7 @@ use crate::descriptor::{Kind, SubresourceAccess};
 use crate::disabled_fields;
 use crate::field_error::FieldError;
 use crate::json;
-use crate::kinds::pod::recent_defaults;
+use crate::kinds::pod::ratcheted_defaults;
 use crate::meta;
 use crate::names;
 use crate::status::Status;
@@ -147,7 +147,7 @@ fn default_update(kind: &Kind, new: &mut Value, old: &Value) {
     if let Some(path) = kind.strategy.pod_spec
         && let Some(spec) = json::find_mut(new, path)
     {
-        recent_defaults::keep_unset(spec, json::get(old, path));
+        ratcheted_defaults::keep_unset(spec, json::get(old, path));
     }
 }
 

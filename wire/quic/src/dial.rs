@@ -19,7 +19,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the peer to open its first stream on an incoming or superseded connection. It also limits how long an
 /// incoming stream waits for the sender's previous stream to finish.
-pub(crate) const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const STREAM_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The host with the larger name delays its first dial by this much, so that usually only one connection is made.
 const FIRST_DIAL_DELAY: Duration = Duration::from_millis(100);
 

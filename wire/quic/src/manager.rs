@@ -390,7 +390,7 @@ impl ConnectionManager {
         let (manager, connection, half_close) =
             (self.clone(), connection.clone(), half_close.clone());
         self.spawn(async move {
-            dial::sleep(&manager.0.runtime, dial::UNUSED_TIMEOUT).await;
+            dial::sleep(&manager.0.runtime, dial::STREAM_WAIT_TIMEOUT).await;
             if !half_close.remote_opened.load(Ordering::SeqCst) {
                 connection.close(CLOSE_SUPERSEDED, SUPERSEDED);
             }
@@ -426,7 +426,7 @@ impl ConnectionManager {
                 };
                 manager.observe_hello(&identity.host, priority, &hello);
                 let (sequencer, traffic) = manager.reader_state(&identity.host, priority);
-                let timeout = dial::sleep(&manager.0.runtime, dial::UNUSED_TIMEOUT);
+                let timeout = dial::sleep(&manager.0.runtime, dial::STREAM_WAIT_TIMEOUT);
                 let Ok(read_permit) = sequencer.acquire(hello, timeout).await else { return };
                 let reading = read_frames(&mut stream, &traffic, |frame| {
                     manager.handle_frame(&identity, priority, frame);

@@ -156,11 +156,11 @@ pub(crate) struct FieldEntry {
 pub enum ZeroValue {
     /// An unset field is omitted, but an explicit zero value is kept: a pointer, or a type with custom serialization.
     #[default]
-    Kept,
+    KeptIfSet,
     /// The zero value is omitted too: `""`, `0`, `false`, `[]`, `{}`.
     Omitted,
     /// The zero value is always written: a non-pointer struct, or a scalar without `omitempty`.
-    Written,
+    AlwaysWritten,
 }
 
 /// The type of a leaf value.

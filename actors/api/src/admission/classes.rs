@@ -13,7 +13,12 @@ use crate::store_reader::StoreReader;
 /// Maximum number of classes scanned for a default.
 const CLASSES_SCANNED_MAX: usize = 10_000;
 
-pub(super) fn find(store: &StoreReader, group: &str, resource: &str, name: &str) -> Option<Value> {
+pub(super) fn get_cluster_scoped(
+    store: &StoreReader,
+    group: &str,
+    resource: &str,
+    name: &str,
+) -> Option<Value> {
     let stored = store.get(&Key::new(group, resource, "", name).ok()?)?;
     serde_json::from_slice(&stored.value.body).ok()
 }

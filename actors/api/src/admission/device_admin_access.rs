@@ -56,6 +56,6 @@ impl AdmissionPlugin for DeviceAdminAccess {
 
 fn namespace_allows_admin_access(admission: &AdmissionContext<'_>) -> bool {
     let name = admission.request.resource.namespace.as_deref().unwrap_or_default();
-    let namespace = classes::find(&admission.deps.store, "", "namespaces", name);
+    let namespace = classes::get_cluster_scoped(&admission.deps.store, "", "namespaces", name);
     namespace.is_some_and(|it| meta::label(&it, LABEL) == Some("true"))
 }

@@ -164,7 +164,7 @@ fn check_mirror_pod(
             "node {node:?} can only create pods with a controller owner reference set to itself"
         )));
     }
-    let node_object = classes::find(&admission.deps.store, "", "nodes", node)
+    let node_object = classes::get_cluster_scoped(&admission.deps.store, "", "nodes", node)
         .ok_or_else(|| Status::not_found(GroupResource { group: "", resource: "nodes" }, node))?;
     let owner = pod.pointer("/metadata/ownerReferences/0/uid").and_then(Value::as_str);
     let (owner, uid) = (owner.unwrap_or_default(), meta::uid(&node_object));

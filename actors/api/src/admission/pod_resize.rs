@@ -32,7 +32,7 @@ impl AdmissionPlugin for PodResizeValidator {
             return Ok(());
         }
         let forbid = |message: &str| admission.forbid(meta::name(pod), message);
-        let node = classes::find(&admission.deps.store, "", "nodes", node)
+        let node = classes::get_cluster_scoped(&admission.deps.store, "", "nodes", node)
             .ok_or_else(|| forbid(&format!("node {node:?} not found")))?;
         let Some((reason, message)) = rejection_reason(pod, &node) else { return Ok(()) };
         let cause =

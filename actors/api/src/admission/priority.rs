@@ -70,7 +70,9 @@ fn resolve_priority(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result
     let class = if class_name.is_empty() {
         default_class(&admission.deps.store)
     } else {
-        let Some(class) = classes::find(&admission.deps.store, GROUP, RESOURCE, &class_name) else {
+        let Some(class) =
+            classes::get_cluster_scoped(&admission.deps.store, GROUP, RESOURCE, &class_name)
+        else {
             let message = format!("no PriorityClass with name {class_name} was found");
             return Err(admission.forbid(meta::name(pod), &message));
         };

@@ -50,7 +50,7 @@ fn size(claim: &Value) -> Quantity {
 fn allows_expansion(admission: &AdmissionContext<'_>, new: &Value, old: &Value) -> bool {
     let class = classes::pvc_storage_class(new).filter(|it| !it.is_empty());
     class.filter(|_| class == classes::pvc_storage_class(old)).is_some_and(|name| {
-        classes::find(&admission.deps.store, "storage.k8s.io", "storageclasses", name)
+        classes::get_cluster_scoped(&admission.deps.store, "storage.k8s.io", "storageclasses", name)
             .is_some_and(|it| json::is_true(&it, "allowVolumeExpansion"))
     })
 }

@@ -19,10 +19,15 @@ impl AdmissionPlugin for RuntimeClass {
         let reject = |pod: &Value, message: &str| admission.forbid(meta::name(pod), message);
         let class = match json::text(new, "spec.runtimeClassName") {
             "" => Value::Null,
-            name => classes::find(&admission.deps.store, "node.k8s.io", "runtimeclasses", name)
-                .ok_or_else(|| {
-                    reject(new, &format!("pod rejected: RuntimeClass {name:?} not found"))
-                })?,
+            name => classes::get_cluster_scoped(
+                &admission.deps.store,
+                "node.k8s.io",
+                "runtimeclasses",
+                name,
+            )
+            .ok_or_else(|| {
+                reject(new, &format!("pod rejected: RuntimeClass {name:?} not found"))
+            })?,
         };
         add_overhead(new, json::get(&class, "overhead.podFixed"))
             .map_err(|message| reject(new, message))?;

@@ -56,7 +56,9 @@ fn references_audience(store: &StoreReader, namespace: &str, pod: &Value, audien
     json::list(pod, "spec.volumes").iter().any(|volume| {
         json::list(volume, "projected.sources").iter().any(is_projected)
             || csi_driver(store, namespace, pod, volume)
-                .and_then(|it| classes::find(store, "storage.k8s.io", "csidrivers", &it))
+                .and_then(|it| {
+                    classes::get_cluster_scoped(store, "storage.k8s.io", "csidrivers", &it)
+                })
                 .is_some_and(|it| json::list(&it, "spec.tokenRequests").iter().any(has_audience))
     })
 }

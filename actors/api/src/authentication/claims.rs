@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, CostBudget, Declaration, Program, Type};
+use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
 use serde_json::Value;
 
 use crate::request::User;
@@ -55,7 +55,7 @@ pub(super) struct ClaimExpression {
 
 impl ClaimExpression {
     pub fn compile(text: &str, input: ExpressionInput) -> Result<Self, String> {
-        let declaration = Declaration::new().variable(input.name(), input.cel_type().clone());
+        let declaration = CelEnv::new().variable(input.name(), input.cel_type().clone());
         let program = Program::compile(text, &declaration);
         let program = program.map_err(|it| format!("compilation failed: {it}"))?;
         Ok(Self { text: text.to_owned(), program: Box::new(program), input })

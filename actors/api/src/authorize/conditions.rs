@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, CostBudget, Declaration, Program, Type};
+use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
 use serde_json::Value;
 
 const VARIABLE_NAME: &str = "request";
@@ -48,7 +48,7 @@ impl AuthorizerConditions {
 
     pub fn add(&mut self, text: &str) -> Result<(), String> {
         let program =
-            Program::compile(text, &Declaration::new().variable(VARIABLE_NAME, REQUEST.clone()));
+            Program::compile(text, &CelEnv::new().variable(VARIABLE_NAME, REQUEST.clone()));
         let program = program.map_err(|it| format!("compilation failed: {it}"))?;
         if !matches!(program.result_type().unwrapped(), Type::Bool) {
             return Err("must evaluate to bool".to_owned());

@@ -50,21 +50,21 @@ fn joining_host(name: &str) -> JoiningHost {
     }
 }
 
-struct TestCluster {
+struct JoinFixture {
     token: Option<TokenRecord>,
     hosts: Hosts,
     voters: BTreeSet<ReplicaId>,
 }
 
 /// A cluster with control hosts c1, c2, …, of which the first `n_voters` vote.
-fn cluster_with(token: TokenRecord, n_control: u64, n_voters: u64) -> TestCluster {
+fn cluster_with(token: TokenRecord, n_control: u64, n_voters: u64) -> JoinFixture {
     let records = (1..=n_control)
         .map(|id| (host(&format!("c{id}")), record(HostRole::Control, id, 6000 + id as u16)));
     let voters = (1..=n_voters).map(ReplicaId).collect();
-    TestCluster { token: Some(token), hosts: records.collect(), voters }
+    JoinFixture { token: Some(token), hosts: records.collect(), voters }
 }
 
-impl TestCluster {
+impl JoinFixture {
     fn join(&self, joining_host: &JoiningHost) -> Result<JoinGrant, JoinRejection> {
         let state = JoinState {
             token: self.token.as_ref(),
@@ -173,7 +173,7 @@ fn rejects_invalid_tokens_with_reason() {
         result_with(|it| it.expires_at = NOW.plus(std::time::Duration::from_millis(1))),
         "control Some(9)"
     );
-    let without_token = TestCluster { token: None, ..cluster_with(token(TokenRole::Any, 1), 1, 1) };
+    let without_token = JoinFixture { token: None, ..cluster_with(token(TokenRole::Any, 1), 1, 1) };
     assert_eq!(without_token.role_or_rejection(&joining_host("new")), "UnknownToken");
     let mut revoked = cluster_with(token(TokenRole::Any, 1), 1, 1);
     revoked.token.as_mut().unwrap().revoked = true;

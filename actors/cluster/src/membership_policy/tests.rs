@@ -16,7 +16,7 @@ use crate::unreadable::UnreadableError;
 
 const LAST_INDEX: u64 = 10_000;
 
-struct TestCluster {
+struct MembershipFixture {
     hosts: Hosts,
     unreadable: UnreadableHosts,
     members: MembershipState,
@@ -40,7 +40,7 @@ fn record(role: HostRole, replica: Option<u64>) -> HostRecord {
     }
 }
 
-fn parse_cluster(text: &str) -> TestCluster {
+fn parse_cluster(text: &str) -> MembershipFixture {
     let (mut hosts, mut unreadable) = (Hosts::new(), UnreadableHosts::new());
     let mut members =
         MembershipState { is_committed: true, last_index: LAST_INDEX, ..Default::default() };
@@ -80,10 +80,10 @@ fn parse_cluster(text: &str) -> TestCluster {
         members.progress.insert(id, MemberProgress { matched_index, since_last_ack });
     }
     members.voters = vec![voters];
-    TestCluster { hosts, unreadable, members, leader: leader.unwrap(), min_host_level }
+    MembershipFixture { hosts, unreadable, members, leader: leader.unwrap(), min_host_level }
 }
 
-impl TestCluster {
+impl MembershipFixture {
     fn decide(&self, leader_seconds: u64) -> Option<MembershipChange> {
         decide_membership_change(MembershipInput {
             hosts: &self.hosts,
@@ -211,7 +211,7 @@ fn rejoined_host_catches_up_before_old_replica_is_removed() {
     let mut cluster = parse_cluster("1 a voter\n2 b voter\n3 c voter silent=60s no-record");
     let host = HostId::new("c").unwrap();
     cluster.hosts.insert(host.clone(), record(HostRole::Control, Some(4)));
-    let step = |cluster: &TestCluster| cluster.decide(3600).unwrap().to_string();
+    let step = |cluster: &MembershipFixture| cluster.decide(3600).unwrap().to_string();
     assert_eq!(step(&cluster), "adding replica 4 on c as a learner");
     cluster.members.hosts.insert(ReplicaId(4), host);
     assert_eq!(cluster.decide(3600), None, "the three voters stay until the learner responds");

@@ -21,14 +21,14 @@ use serde_json::{Value, json};
 /// Far longer than any test needs; reaching it fails the test.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct TestCluster {
+pub(crate) struct ControllerFixture {
     pub(crate) system: ActorSystem,
     pub(crate) api: Api,
     pub(crate) cache: SharedCache,
     pub(crate) log: Arc<InMemoryLog>,
 }
 
-pub(crate) fn block_on<F: Future>(test: impl FnOnce(TestCluster) -> F) -> F::Output {
+pub(crate) fn block_on<F: Future>(test: impl FnOnce(ControllerFixture) -> F) -> F::Output {
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
     let config = ApiConfig {
@@ -53,12 +53,12 @@ pub(crate) fn block_on<F: Future>(test: impl FnOnce(TestCluster) -> F) -> F::Out
             let deadline = Deadline::after(api.env().monotonic(), TIMEOUT);
             api.bootstrap(deadline).await.unwrap();
             let cache = start::start_cache(&system, &api);
-            test(TestCluster { system, api, cache, log }).await
+            test(ControllerFixture { system, api, cache, log }).await
         })
         .unwrap()
 }
 
-impl TestCluster {
+impl ControllerFixture {
     pub(crate) fn start_all(&self) {
         self.start_with_signer(Arc::new(|signing_request: &SigningRequest| {
             Ok(format!("for {}", signing_request.signer))

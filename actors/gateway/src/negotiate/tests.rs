@@ -26,7 +26,7 @@ fn negotiate_with(
     shape: ResponseShape,
 ) -> Result<(Encoding, ResponseFormat), u16> {
     negotiate(&with_accept(accept), &Query::default(), shape, protobuf_support)
-        .map(|it| (it.encoding, it.form))
+        .map(|it| (it.encoding, it.response_format))
         .map_err(|it| it.code)
 }
 

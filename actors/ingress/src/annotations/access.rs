@@ -24,15 +24,15 @@ pub(super) fn apply(
     references: &mut dyn References,
 ) -> bool {
     let policies = &mut route.policies;
-    let legacy_allowlist = reader.strict("whitelist-source-range", values::networks);
+    let legacy_allowlist = reader.read_or_block("whitelist-source-range", values::networks);
     policies.allowed_sources =
-        reader.strict("allowlist-source-range", values::networks).or(legacy_allowlist);
+        reader.read_or_block("allowlist-source-range", values::networks).or(legacy_allowlist);
     policies.denied_sources =
-        reader.strict("denylist-source-range", values::networks).unwrap_or_default();
+        reader.read_or_block("denylist-source-range", values::networks).unwrap_or_default();
     policies.basic_auth = basic_auth(reader, references);
     policies.external_auth = external_auth(reader, references);
     policies.rate_limit = rate_limit(reader);
-    let satisfies_any = reader.strict("satisfy", |it| match it {
+    let satisfies_any = reader.read_or_block("satisfy", |it| match it {
         "any" | "all" => Ok(it == "any"),
         _ => Err(ExpectedFormat("any or all")),
     });
@@ -46,7 +46,8 @@ pub(super) fn secret(
     annotation: &str,
     references: &mut dyn References,
 ) -> Option<ReferencedData> {
-    let name = reader.strict(annotation, |it| values::secret_name(it, references.namespace()))?;
+    let name =
+        reader.read_or_block(annotation, |it| values::secret_name(it, references.namespace()))?;
     let data = references.secret(name);
     if data.is_none() {
         reader.block(annotation, &format!("refers to the Secret {name:?}, which does not exist"));
@@ -56,9 +57,11 @@ pub(super) fn secret(
 
 fn basic_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Option<BasicAuth> {
     let (has_type, has_secret) = (reader.has("auth-type"), reader.has("auth-secret"));
-    let realm = reader.lenient("auth-realm", values::printable).unwrap_or_default();
-    reader.strict("auth-type", |it| (it == "basic").then_some(()).ok_or(ExpectedFormat("basic")));
-    let is_map = reader.strict("auth-secret-type", |it| match it {
+    let realm = reader.read_or_warn("auth-realm", values::printable).unwrap_or_default();
+    reader.read_or_block("auth-type", |it| {
+        (it == "basic").then_some(()).ok_or(ExpectedFormat("basic"))
+    });
+    let is_map = reader.read_or_block("auth-secret-type", |it| match it {
         "auth-file" | "auth-map" => Ok(it == "auth-map"),
         _ => Err(ExpectedFormat("auth-file or auth-map")),
     });
@@ -108,18 +111,18 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
     if !reader.has("auth-url") {
         return None; // Related annotations such as `auth-signin` stay unread, which blocks the Ingress.
     }
-    let method = reader.strict("auth-method", |it| {
+    let method = reader.read_or_block("auth-method", |it| {
         let method = it.to_ascii_uppercase().parse().ok().filter(|it| it != Method::CONNECT);
         method.ok_or(ExpectedFormat("an HTTP method"))
     });
     let parameter = reader
-        .strict("auth-signin-redirect-param", values::token)
+        .read_or_block("auth-signin-redirect-param", values::token)
         .unwrap_or_else(|| "rd".to_owned());
     let signin_url =
-        reader.strict("auth-signin", values::url).map(|it| with_return_url(it, &parameter));
+        reader.read_or_block("auth-signin", values::url).map(|it| with_return_url(it, &parameter));
     let response_headers =
-        reader.strict("auth-response-headers", |it| values::list(it, copyable_header));
-    let url = reader.strict("auth-url", |it| match url_template::host_source(it) {
+        reader.read_or_block("auth-response-headers", |it| values::list(it, copyable_header));
+    let url = reader.read_or_block("auth-url", |it| match url_template::host_source(it) {
         HostSource::Mixed => Err(ExpectedFormat(
             "a URL whose host is a name, or exactly $host and followed by a path",
         )),
@@ -175,10 +178,12 @@ fn auth_service(url: &Uri, references: &mut dyn References) -> Option<Backend> {
 }
 
 fn rate_limit(reader: &mut Reader<'_>) -> Option<RateLimit> {
-    let legacy_allowlist = reader.strict("limit-whitelist", values::networks);
-    let exempt_sources =
-        reader.strict("limit-allowlist", values::networks).or(legacy_allowlist).unwrap_or_default();
-    let mut read = |name| reader.strict(name, values::number).filter(|it| *it > 0);
+    let legacy_allowlist = reader.read_or_block("limit-whitelist", values::networks);
+    let exempt_sources = reader
+        .read_or_block("limit-allowlist", values::networks)
+        .or(legacy_allowlist)
+        .unwrap_or_default();
+    let mut read = |name| reader.read_or_block(name, values::number).filter(|it| *it > 0);
     let limit = RateLimit {
         per_second: read("limit-rps"),
         per_minute: read("limit-rpm"),
@@ -196,21 +201,21 @@ fn client_certificates(
 ) -> bool {
     let (has_secret, has_subject) =
         (reader.has("auth-tls-secret"), reader.has("auth-tls-match-cn"));
-    let mode = reader.strict("auth-tls-verify-client", |it| match it {
+    let mode = reader.read_or_block("auth-tls-verify-client", |it| match it {
         "on" => Ok(Some(ClientValidationMode::Required)),
         "optional" => Ok(Some(ClientValidationMode::Optional)),
         "optional_no_ca" => Ok(Some(ClientValidationMode::AllowInvalid)),
         "off" => Ok(None),
         _ => Err(ExpectedFormat("on, off, optional or optional_no_ca")),
     });
-    let depth = reader.strict("auth-tls-verify-depth", values::number).unwrap_or(1);
-    let passes = reader.lenient("auth-tls-pass-certificate-to-upstream", values::boolean);
+    let depth = reader.read_or_block("auth-tls-verify-depth", values::number).unwrap_or(1);
+    let passes = reader.read_or_warn("auth-tls-pass-certificate-to-upstream", values::boolean);
     route.policies.passes_client_certificate = passes == Some(true);
-    route.policies.client_subject = reader.strict("auth-tls-match-cn", values::pattern);
+    route.policies.client_subject = reader.read_or_block("auth-tls-match-cn", values::pattern);
     let Some(mode) =
         mode.unwrap_or((has_secret || has_subject).then_some(ClientValidationMode::Required))
     else {
-        reader.lenient("auth-tls-secret", Ok);
+        reader.read_or_warn("auth-tls-secret", Ok);
         if has_subject {
             reader.block(
                 "auth-tls-match-cn",
@@ -244,17 +249,18 @@ fn client_certificates(
 
 /// Reads the annotations with which Traefik and other controllers keep an Ingress off plain HTTP.
 pub(super) fn entrypoints(reader: &mut Reader<'_>) -> Vec<Entrypoint> {
-    let listed = reader.strict("traefik.ingress.kubernetes.io/router.entrypoints", |it| {
+    let listed = reader.read_or_block("traefik.ingress.kubernetes.io/router.entrypoints", |it| {
         values::list(it, |it| match it {
             "web" => Ok(Entrypoint::Http),
             "websecure" => Ok(Entrypoint::Https),
             _ => Err(ExpectedFormat("web, websecure or both")),
         })
     });
-    let needs_tls =
-        reader.strict("traefik.ingress.kubernetes.io/router.tls", values::boolean) == Some(true);
+    let needs_tls = reader
+        .read_or_block("traefik.ingress.kubernetes.io/router.tls", values::boolean)
+        == Some(true);
     let allows_http =
-        reader.strict("kubernetes.io/ingress.allow-http", values::boolean) != Some(false);
+        reader.read_or_block("kubernetes.io/ingress.allow-http", values::boolean) != Some(false);
     let is_served = |it: &Entrypoint| {
         listed.as_ref().is_none_or(|listed| listed.contains(it))
             && (*it == Entrypoint::Https || (allows_http && !needs_tls))

@@ -17,7 +17,7 @@ pub(crate) struct AnnotationProblem {
 
 pub(super) struct Reader<'a> {
     pub unread: BTreeMap<&'a str, &'a str>,
-    pub findings: Vec<AnnotationProblem>,
+    pub problems: Vec<AnnotationProblem>,
 }
 
 /// A name without a prefix gets the ingress-nginx prefix.
@@ -28,7 +28,7 @@ fn full_name(name: &str) -> String {
 impl<'a> Reader<'a> {
     pub fn new(annotations: &'a BTreeMap<String, String>) -> Self {
         let unread = annotations.iter().map(|(name, value)| (name.as_str(), value.trim()));
-        Self { unread: unread.collect(), findings: Vec::new() }
+        Self { unread: unread.collect(), problems: Vec::new() }
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -36,7 +36,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an annotation whose invalid value blocks the Ingress.
-    pub fn strict<T>(
+    pub fn read_or_block<T>(
         &mut self,
         name: &str,
         parse: impl FnOnce(&'a str) -> Result<T, ExpectedFormat>,
@@ -45,7 +45,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an annotation whose invalid value is ignored with a warning.
-    pub fn lenient<T>(
+    pub fn read_or_warn<T>(
         &mut self,
         name: &str,
         parse: impl FnOnce(&'a str) -> Result<T, ExpectedFormat>,
@@ -76,6 +76,6 @@ impl<'a> Reader<'a> {
 
     fn report(&mut self, name: &str, is_blocking: bool, problem: &str) {
         let message = format!("annotation {} {problem}", full_name(name));
-        self.findings.push(AnnotationProblem { is_blocking, message });
+        self.problems.push(AnnotationProblem { is_blocking, message });
     }
 }

@@ -17,12 +17,12 @@ const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
 
 /// The proxy has one idle timeout for both directions, so `proxy-read-timeout` overrides `proxy-send-timeout`.
 pub(super) fn timeouts(reader: &mut Reader<'_>) -> Timeouts {
-    let send = reader.lenient("proxy-send-timeout", values::seconds);
+    let send = reader.read_or_warn("proxy-send-timeout", values::seconds);
     Timeouts {
         idle: reader
-            .lenient("proxy-read-timeout", values::seconds)
+            .read_or_warn("proxy-read-timeout", values::seconds)
             .or(send.map(|it| it.max(TIMEOUT_DEFAULT))),
-        connect: reader.lenient("proxy-connect-timeout", values::seconds),
+        connect: reader.read_or_warn("proxy-connect-timeout", values::seconds),
         ..Timeouts::default()
     }
 }
@@ -31,21 +31,22 @@ pub(super) fn backend_protocol(
     reader: &mut Reader<'_>,
     references: &mut dyn References,
 ) -> (Option<BackendProtocol>, Option<BackendTls>) {
-    let protocol = reader.strict("backend-protocol", |it| match it.to_ascii_uppercase().as_str() {
-        "HTTP" => Ok((BackendProtocol::Http1, false)),
-        "HTTPS" => Ok((BackendProtocol::Http1, true)),
-        "GRPC" => Ok((BackendProtocol::Http2, false)),
-        "GRPCS" => Ok((BackendProtocol::Http2, true)),
-        _ => Err(ExpectedFormat("HTTP, HTTPS, GRPC or GRPCS")),
-    });
+    let protocol =
+        reader.read_or_block("backend-protocol", |it| match it.to_ascii_uppercase().as_str() {
+            "HTTP" => Ok((BackendProtocol::Http1, false)),
+            "HTTPS" => Ok((BackendProtocol::Http1, true)),
+            "GRPC" => Ok((BackendProtocol::Http2, false)),
+            "GRPCS" => Ok((BackendProtocol::Http2, true)),
+            _ => Err(ExpectedFormat("HTTP, HTTPS, GRPC or GRPCS")),
+        });
     let switch = |it: &str| match it {
         "on" | "off" => Ok(it == "on"),
         _ => Err(ExpectedFormat("on or off")),
     };
-    let verifies = reader.strict("proxy-ssl-verify", switch) == Some(true);
-    reader.lenient("proxy-ssl-server-name", switch); // Only validated: it does not turn SNI off.
+    let verifies = reader.read_or_block("proxy-ssl-verify", switch) == Some(true);
+    reader.read_or_warn("proxy-ssl-server-name", switch); // Only validated: it does not turn SNI off.
     let mut tls = BackendTls::new(
-        reader.strict("proxy-ssl-name", values::host).unwrap_or_default(),
+        reader.read_or_block("proxy-ssl-name", values::host).unwrap_or_default(),
         BackendTrust::Unverified,
     );
     let data = access::secret(reader, "proxy-ssl-secret", references).unwrap_or_default();
@@ -63,9 +64,9 @@ pub(super) fn backend_protocol(
 
 pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
     let name = reader
-        .lenient("session-cookie-name", values::token)
+        .read_or_warn("session-cookie-name", values::token)
         .unwrap_or_else(|| "INGRESSCOOKIE".to_owned());
-    let path = reader.lenient("session-cookie-path", |it| {
+    let path = reader.read_or_warn("session-cookie-path", |it| {
         values::path(it).and_then(|it| {
             if it.contains(';') {
                 Err(ExpectedFormat("a path without a semicolon"))
@@ -75,18 +76,20 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
         })
     });
     let domain =
-        reader.lenient("session-cookie-domain", |it| values::host(it.trim_start_matches('.')));
-    let expires = reader.lenient("session-cookie-expires", values::number);
-    let max_age = reader.lenient("session-cookie-max-age", values::number).or(expires);
-    let same_site = reader.lenient("session-cookie-samesite", |text| {
+        reader.read_or_warn("session-cookie-domain", |it| values::host(it.trim_start_matches('.')));
+    let expires = reader.read_or_warn("session-cookie-expires", values::number);
+    let max_age = reader.read_or_warn("session-cookie-max-age", values::number).or(expires);
+    let same_site = reader.read_or_warn("session-cookie-samesite", |text| {
         ["None", "Lax", "Strict"]
             .into_iter()
             .find(|it| it.eq_ignore_ascii_case(text))
             .ok_or(ExpectedFormat("None, Lax or Strict"))
     });
-    let is_always_secure = reader.lenient("session-cookie-secure", values::boolean) == Some(true);
-    reader
-        .lenient("affinity", |it| (it == "cookie").then_some(()).ok_or(ExpectedFormat("cookie")))?;
+    let is_always_secure =
+        reader.read_or_warn("session-cookie-secure", values::boolean) == Some(true);
+    reader.read_or_warn("affinity", |it| {
+        (it == "cookie").then_some(()).ok_or(ExpectedFormat("cookie"))
+    })?;
     let attributes = [
         path.map(|it| format!("; Path={it}")),
         domain.map(|it| format!("; Domain={it}")),
@@ -105,7 +108,7 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
 pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
     let mut read_list =
         |name, default: &str, parse: fn(&str) -> Parsed<String>| match reader.has(name) {
-            true => reader.lenient(name, |it| values::list(it, parse)).unwrap_or_default(),
+            true => reader.read_or_warn(name, |it| values::list(it, parse)).unwrap_or_default(),
             false => values::list(default, parse).unwrap_or_default(),
         };
     let cors = Cors {
@@ -114,13 +117,13 @@ pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
         allow_headers: read_list("cors-allow-headers", CORS_HEADERS, values::token),
         expose_headers: read_list("cors-expose-headers", "", values::token),
         allow_credentials: !reader.has("cors-allow-credentials")
-            || reader.lenient("cors-allow-credentials", values::boolean) == Some(true),
+            || reader.read_or_warn("cors-allow-credentials", values::boolean) == Some(true),
         max_age_seconds: Some(
-            reader.lenient("cors-max-age", values::number).unwrap_or(CORS_MAX_AGE_SECONDS),
+            reader.read_or_warn("cors-max-age", values::number).unwrap_or(CORS_MAX_AGE_SECONDS),
         ),
         dialect: CorsDialect::IngressNginx,
     };
-    reader.lenient("enable-cors", values::boolean)?.then_some(cors)
+    reader.read_or_warn("enable-cors", values::boolean)?.then_some(cors)
 }
 
 fn origin(text: &str) -> Parsed<String> {

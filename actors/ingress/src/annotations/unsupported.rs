@@ -102,7 +102,7 @@ const ALREADY_SATISFIED: &[(&str, &str)] = &[
 ];
 
 /// Keeps a message within the size of an Event.
-const NAMES_PER_FINDING_MAX: usize = 8;
+const NAMES_PER_PROBLEM_MAX: usize = 8;
 
 pub(crate) fn is_controller_annotation(name: &str) -> bool {
     let Some((prefix, _)) = name.split_once('/') else { return false };
@@ -124,7 +124,7 @@ pub(crate) fn may_restrict_access(name: &str) -> bool {
 
 /// Returns the problems that the reader found, plus the ingress controller annotations that were never read.
 pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
-    let Reader { unread, mut findings } = reader;
+    let Reader { unread, mut problems } = reader;
     let is_satisfied = |name: &str, value| {
         name.strip_prefix(NGINX_PREFIX).is_some_and(|it| ALREADY_SATISFIED.contains(&(it, value)))
     };
@@ -139,7 +139,7 @@ pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
         } else {
             ""
         };
-        findings.extend(names.chunks(NAMES_PER_FINDING_MAX).map(|it| {
+        problems.extend(names.chunks(NAMES_PER_PROBLEM_MAX).map(|it| {
             let message = match it {
                 [name] => format!("annotation {name} is not supported{consequence}"),
                 _ => format!("annotations {} are not supported{consequence}", it.join(", ")),
@@ -147,5 +147,5 @@ pub(super) fn finish(reader: Reader<'_>) -> Vec<AnnotationProblem> {
             AnnotationProblem { is_blocking, message }
         }));
     }
-    findings
+    problems
 }

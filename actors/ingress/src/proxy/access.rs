@@ -68,7 +68,7 @@ pub(super) struct RouteAuthenticator<'a> {
 
 impl RouteAuthenticator<'_> {
     /// Returns the response for a request that is refused. An auth server's cookies are added to `cookies`.
-    pub async fn refusal(
+    pub async fn denial_response(
         &self,
         active: &ActiveRoute,
         request: &mut ProxyRequest,
@@ -101,7 +101,7 @@ impl RouteAuthenticator<'_> {
             let (config, upstreams, source) = (self.config, self.upstreams, &active.route.source);
             let check = AuthCheck { config, upstreams, source, auth, server };
             // If both checks reject the request, the Basic authentication challenge is the more useful response.
-            refusal = check.refusal(request, cookies).await.map(|it| refusal.unwrap_or(it));
+            refusal = check.denial_response(request, cookies).await.map(|it| refusal.unwrap_or(it));
         }
         let is_replaced = policies
             .external_auth

@@ -60,7 +60,7 @@ pub(super) struct AuthCheck<'a> {
 impl AuthCheck<'_> {
     /// Returns the response for a request that is refused. An admitted request gets the configured headers of the
     /// server's response. The server's cookies are added to `cookies` in both cases.
-    pub async fn refusal(
+    pub async fn denial_response(
         &self,
         request: &mut ProxyRequest,
         cookies: &mut Vec<HeaderValue>,

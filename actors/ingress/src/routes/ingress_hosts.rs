@@ -15,7 +15,7 @@ use crate::route_table::{
 };
 
 /// An Ingress's client certificate requirements for a host. `None` if its settings are invalid.
-pub(super) type ClientRules = Option<(ClientValidation, Option<Pattern>)>;
+pub(super) type ClientCertPolicy = Option<(ClientValidation, Option<Pattern>)>;
 
 /// A listener of a Gateway that shares the addresses of the Ingresses.
 pub(super) struct ListenerClaim {
@@ -51,7 +51,7 @@ pub(super) struct HostClaims {
     paths: BTreeMap<(Entrypoint, String, bool, String), Key>,
     /// The Ingress and its Secret.
     certificates: BTreeMap<String, (Key, Key)>,
-    client_rules: BTreeMap<String, (Key, ClientRules)>,
+    client_cert_policies: BTreeMap<String, (Key, ClientCertPolicy)>,
     /// The hosts of the Ingresses in `add_omitted_restriction`, by namespace.
     omitted_hosts: BTreeMap<String, BTreeSet<String>>,
     warnings: BTreeSet<(Key, &'static str, String)>,
@@ -146,7 +146,12 @@ impl HostClaims {
 
     /// Returns an object of another namespace whose rule, listener or certificate covers the host. A listener without a
     /// hostname only counts if it is older than the Ingress.
-    pub fn foreign_user(&self, ingress: &Key, created: Timestamp, host: &str) -> Option<&Key> {
+    pub fn owner_in_other_namespace(
+        &self,
+        ingress: &Key,
+        created: Timestamp,
+        host: &str,
+    ) -> Option<&Key> {
         let patterns: Vec<String> =
             [host.to_owned()].into_iter().chain(wildcard_of(host)).collect();
         let rules = patterns.iter().filter_map(|it| self.rules.get(it)).flatten();
@@ -216,9 +221,14 @@ impl HostClaims {
         false
     }
 
-    pub fn claim_client_rules(&mut self, ingress: &Key, host: &str, rules: &ClientRules) {
+    pub fn claim_client_cert_policy(
+        &mut self,
+        ingress: &Key,
+        host: &str,
+        rules: &ClientCertPolicy,
+    ) {
         let (owner, used) = self
-            .client_rules
+            .client_cert_policies
             .entry(host.to_owned())
             .or_insert_with(|| (ingress.clone(), rules.clone()));
         if used.as_ref().zip(rules.as_ref()).is_some_and(|(used, rules)| used.0 != rules.0) {
@@ -237,14 +247,16 @@ impl HostClaims {
         routes: &mut Vec<(Entrypoint, Route)>,
         totals: &mut RouteTotals,
     ) {
-        if self.client_rules.is_empty() {
+        if self.client_cert_policies.is_empty() {
             return;
         }
         // The default backend of a protected host must not be reachable under another name.
         let protected: BTreeSet<&String> = self
             .sources
             .iter()
-            .filter(|(_, (_, hosts))| hosts.iter().any(|it| self.client_rules.contains_key(it)))
+            .filter(|(_, (_, hosts))| {
+                hosts.iter().any(|it| self.client_cert_policies.contains_key(it))
+            })
             .map(|it| it.0)
             .collect();
         routes.retain(|(_, it)| {
@@ -253,7 +265,9 @@ impl HostClaims {
         });
         let mut costs: BTreeMap<String, RouteCost> = BTreeMap::new();
         for (entrypoint, route) in routes.iter_mut() {
-            let Some((_, rules)) = self.client_rules.get(&route.host.to_string()) else { continue };
+            let Some((_, rules)) = self.client_cert_policies.get(&route.host.to_string()) else {
+                continue;
+            };
             if is_acme_route(*entrypoint, route) {
                 continue;
             }

@@ -144,10 +144,10 @@ impl IngressBuilder<'_> {
             .aliases
             .retain(|it| !all_hosts.contains(it) && claims.admit_host(self.key, bare.created, it));
         if options.wants_client_certificates {
-            let finding = self.check_host_ownership(&options, claims);
-            options.findings.extend(finding);
+            let problem = self.check_host_ownership(&options, claims);
+            options.problems.extend(problem);
         }
-        self.report_findings(&options.findings, "the Ingress is not served and returns 503");
+        self.report_problems(&options.problems, "the Ingress is not served and returns 503");
         let exceeded = route_cost(self.ingress, &options).check().err();
         if let Some(limit) = &exceeded {
             self.warn(
@@ -207,7 +207,7 @@ impl IngressBuilder<'_> {
                 let validation = options.template.client_validation.clone();
                 let rules =
                     validation.map(|it| (it, options.template.policies.client_subject.clone()));
-                claims.claim_client_rules(self.key, host, &rules);
+                claims.claim_client_cert_policy(self.key, host, &rules);
             }
             let www_alias =
                 host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
@@ -282,7 +282,7 @@ impl IngressBuilder<'_> {
         annotations: &Annotations,
         primaries: &BTreeMap<String, (&Key, &Annotations)>,
     ) {
-        let (canary, mut findings) = annotations::parse_canary(annotations);
+        let (canary, mut problems) = annotations::parse_canary(annotations);
         let rules = json::list(self.ingress, "/spec/rules").iter();
         for (host, path) in rules
             .flat_map(|rule| json::list(rule, "/http/paths").iter().map(|it| (rule_host(rule), it)))
@@ -305,13 +305,13 @@ impl IngressBuilder<'_> {
                 else {
                     continue;
                 };
-                for finding in canary_conflicts(annotations, inherited) {
-                    if !findings.contains(&finding) {
-                        findings.push(finding);
+                for problem in canary_conflicts(annotations, inherited) {
+                    if !problems.contains(&problem) {
+                        problems.push(problem);
                     }
                 }
                 is_attached = true;
-                if !findings.iter().any(|it| it.is_blocking) {
+                if !problems.iter().any(|it| it.is_blocking) {
                     let backend = Backend {
                         weight: canary.backend.weight,
                         endpoints: backend.endpoints.clone(),
@@ -329,7 +329,7 @@ impl IngressBuilder<'_> {
                 self.is_complete = false;
             }
         }
-        self.report_findings(&findings, "the canary gets no requests");
+        self.report_problems(&problems, "the canary gets no requests");
         self.report_if_complete();
     }
 
@@ -447,7 +447,9 @@ impl IngressBuilder<'_> {
                     self.warn("NoRuleForHost", message);
                     continue;
                 }
-                if !has_rule && let Some(user) = claims.foreign_user(self.key, created, host) {
+                if !has_rule
+                    && let Some(user) = claims.owner_in_other_namespace(self.key, created, host)
+                {
                     let message = format!(
                         "the certificate in secret {name:?} is not used for {host}: the Ingress has no rule for that \
                          host, and {} of another namespace serves it",
@@ -533,8 +535,8 @@ impl IngressBuilder<'_> {
         self.routing.report_problem(self.key, EventSeverity::Warning, reason, message);
     }
 
-    fn report_findings(&mut self, findings: &[AnnotationProblem], effect: &str) {
-        for AnnotationProblem { is_blocking, message } in findings {
+    fn report_problems(&mut self, problems: &[AnnotationProblem], effect: &str) {
+        for AnnotationProblem { is_blocking, message } in problems {
             match is_blocking {
                 true => {
                     self.warn("NotServed", format!("{effect}: {message}; correct or remove it"))

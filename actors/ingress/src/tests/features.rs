@@ -6,11 +6,11 @@ use std::time::Duration;
 use http::HeaderValue;
 
 use super::backend::{MockBackend, reply};
-use super::harness::{Cluster, Site, exchange, loopback, request, run};
+use super::harness::{Cluster, TestProxy, exchange, loopback, request, run};
 use crate::route_table::{Backend, BackendProtocol, RequestMirror};
 
 async fn count_backends(
-    site: &Site,
+    site: &TestProxy,
     urls: &[&str],
     headers: &[&str],
     rounds: usize,
@@ -350,7 +350,7 @@ fn mirrors_get_a_copy_and_backends_their_own_headers() {
         let header = ("x-version".parse().unwrap(), HeaderValue::from_static("2"));
         route.backends[0].request_headers.set.push(header.clone());
         route.backends[0].response_headers.set.push(header);
-        let site = Site::start(&env, config);
+        let site = TestProxy::start(&env, config);
         let chunked = request("POST", "a.test/", &["transfer-encoding: chunked"], "")
             + "2\r\nda\r\n2\r\nta\r\n0\r\n\r\n";
         for sent in [

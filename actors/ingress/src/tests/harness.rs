@@ -136,8 +136,8 @@ impl Cluster {
         serde_json::from_str(&stored.replace(POD_ADDRESS, "127.0.0.1")).unwrap()
     }
 
-    pub fn serve(&self, env: &Env) -> Site {
-        Site::start(env, self.config())
+    pub fn serve(&self, env: &Env) -> TestProxy {
+        TestProxy::start(env, self.config())
     }
 }
 
@@ -148,13 +148,13 @@ fn object_data(entries: &[(&str, &str)]) -> ReferencedData {
 }
 
 /// A running proxy with its HTTP and HTTPS listeners.
-pub struct Site {
+pub struct TestProxy {
     pub proxy: Arc<IngressProxy>,
     pub http: ProxyListener,
     pub https: ProxyListener,
 }
 
-impl Site {
+impl TestProxy {
     pub fn start(env: &Env, config: ProxyConfig) -> Self {
         let proxy = IngressProxy::new(env).unwrap();
         proxy.set_config(config);

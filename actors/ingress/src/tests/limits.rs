@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::backend::{Message, MockBackend, reply};
-use super::harness::{Cluster, Site, exchange, request, run};
+use super::harness::{Cluster, TestProxy, exchange, request, run};
 use crate::route_table::Timeouts;
 
 #[test]
@@ -95,7 +95,7 @@ fn slow_backends_time_out() {
         ] {
             let mut config = cluster.config();
             config.routes[0].1.timeouts = timeouts;
-            let site = Site::start(&env, config);
+            let site = TestProxy::start(&env, config);
             assert_eq!(site.get("a.test/", &["x-then: hang"]).await.status(), 504);
             let unfinished =
                 reply("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n");

@@ -11,7 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
 use super::backend::MockBackend;
-use super::harness::{Cluster, Site, has_program, run};
+use super::harness::{Cluster, TestProxy, has_program, run};
 use crate::route_table::{BackendTrust, KeyPair, SubjectAltName};
 
 const SPIFFE_ID: &str = "spiffe://example.test/web";
@@ -184,7 +184,7 @@ fn backend_certificates_are_verified_as_configured() {
             (tls.server_name, tls.subject_alt_names) = ("sni.test".to_owned(), vec![name.clone()]);
             tls.trust = trust.unwrap_or(tls.trust.clone());
             assert_eq!(
-                Site::start(&env, config).get("verified.test/", &[]).await.status(),
+                TestProxy::start(&env, config).get("verified.test/", &[]).await.status(),
                 status,
                 "{name:?}"
             );

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_cel::value::MapKey;
-use kactor_cel::{Bindings, CostBudget, Declaration, Program, Type, Value as Cel};
+use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type, Value as Cel};
 use kactor_view::{devices, json};
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ pub struct DeviceSelectors(Vec<Program>);
 impl DeviceSelectors {
     /// Compiles the selectors of a class spec or request. `source` is the prefix of error messages.
     pub fn add(&mut self, spec: &Value, source: &str) -> Result<(), String> {
-        let declarations = Declaration::new().variable("device", Type::Dyn);
+        let declarations = CelEnv::new().variable("device", Type::Dyn);
         for (index, it) in json::list(spec, "/selectors").iter().enumerate() {
             let text = json::text(it, "/cel/expression");
             let program = Program::compile(text, &declarations).map_err(|error| {

@@ -81,7 +81,7 @@ fn tracks_dependents_of_missing_owners() {
     let dependents: Vec<_> = fixture
         .cache()
         .dependents(&Uid::from("uid-rs-gone"))
-        .map(|it| fixture::short(&it.key))
+        .map(|it| fixture::format_key(&it.key))
         .collect();
     assert_eq!(dependents, ["cm/a", "secret/b"]);
     let widget = fixture.cache().meta(&key_of("widget/w")).unwrap();

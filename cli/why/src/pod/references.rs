@@ -30,13 +30,13 @@ pub(super) async fn explain_claim_problem(cluster: &Cluster<'_>, pod: &Value) ->
                 format!("{this} uses {}, which is being deleted.", title(&claim)),
                 "Create the claim again once it is gone.",
             )
-            .at(&claim, "Terminating"),
+            .with_link(&claim, "Terminating"),
             Lookup::Found(claim) => storage::explain_claim(cluster, &claim).await,
             Lookup::Missing => Finding::problem(
                 format!("{this} uses PersistentVolumeClaim {name}, which does not exist."),
                 format!("Create the claim in the namespace {namespace}, or correct claimName."),
             )
-            .at_path(format!("persistentvolumeclaim/{namespace}/{name}"), "does not exist"),
+            .with_path_link(format!("persistentvolumeclaim/{namespace}/{name}"), "does not exist"),
             Lookup::Unreadable => continue,
         };
         if finding.is_problem() {
@@ -77,7 +77,8 @@ pub(super) async fn explain_missing_configuration(
                     };
                     let cause = format!("{kind} {name} has no key {key}, which {this} needs.");
                     return Some(
-                        Finding::problem(cause, fix).at(&object, format!("has no key {key}")),
+                        Finding::problem(cause, fix)
+                            .with_link(&object, format!("has no key {key}")),
                     );
                 }
             }
@@ -89,7 +90,7 @@ pub(super) async fn explain_missing_configuration(
                     ),
                 );
                 let path = format!("{}/{namespace}/{name}", kind.to_lowercase());
-                return Some(finding.at_path(path, "does not exist"));
+                return Some(finding.with_path_link(path, "does not exist"));
             }
             Lookup::Unreadable => {}
         }

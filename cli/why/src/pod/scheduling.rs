@@ -73,7 +73,7 @@ pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         let cause = format!("{this} fits on no node: {}.", filters.trim_end_matches('.'));
         return match FIXES.iter().find(|(part, _)| filters.contains(part)) {
             Some((_, fix)) => Finding::problem(cause, *fix),
-            None => Finding::reported(cause),
+            None => Finding::problem_without_fix(cause),
         };
     }
     match json::opt_text(pod, "spec.schedulerName").unwrap_or(DEFAULT_SCHEDULER) {

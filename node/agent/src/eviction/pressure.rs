@@ -18,7 +18,7 @@ use kactor_pod::termination::TerminationReason;
 use kactor_ports::HostStats;
 
 use crate::eviction::eviction_resource::{EvictionResource, MEMORY_PRESSURE};
-use crate::eviction::storage_eviction::{EVICTED, GRACE_SECONDS, StorageUsage};
+use crate::eviction::storage_eviction::{EVICTED, GRACE_SECONDS, PodResourceUsage};
 use crate::eviction::thresholds::EvictionThreshold;
 
 /// How long a pressure condition stays set after its threshold was last crossed (kubelet
@@ -135,7 +135,7 @@ pub struct EvictionCandidate {
     pub pod: Arc<Pod>,
     /// The pod's usage of the scarce resource. For inodes this is its disk usage in bytes, and for PIDs its process
     /// count.
-    pub usage: StorageUsage,
+    pub usage: PodResourceUsage,
 }
 
 /// The pod selected for eviction.
@@ -204,7 +204,7 @@ fn eviction_message(breach: &ThresholdBreach, candidate: &EvictionCandidate) -> 
 fn container_excess_message(
     resource: EvictionResource,
     container: &Container,
-    used: &StorageUsage,
+    used: &PodResourceUsage,
 ) -> Option<String> {
     let used = resource.quantity(*used.containers.get(&container.name)?);
     let requested = container.resources.requests.get(resource.name());

@@ -16,7 +16,7 @@ use crate::eviction::eviction_resource::EvictionResource;
 use crate::eviction::pressure::{
     EvictionCandidate, EvictionVictim, ThresholdBreach, select_victim,
 };
-use crate::eviction::storage_eviction::{self, StorageUsage};
+use crate::eviction::storage_eviction::{self, PodResourceUsage};
 use crate::eviction::thresholds::hard_threshold;
 use crate::images::image_gc::ImageRecords;
 use crate::kubelet_config::KubeletConfig;
@@ -124,8 +124,8 @@ async fn container_usage(
     ctx: &EvictionContext,
     pod: &Pod,
     metric: fn(&ContainerStats) -> u64,
-) -> StorageUsage {
-    let mut usage = StorageUsage::default();
+) -> PodResourceUsage {
+    let mut usage = PodResourceUsage::default();
     let id = SandboxId(pod.metadata.uid.clone());
     let Ok(sandbox) = ctx.driver.sandbox(&id).await else { return usage };
     let is_running = |it: &&ContainerStatus| matches!(it.state, ContainerState::Running { .. });

@@ -28,16 +28,16 @@ pub const MONITORING_PERIOD: Duration = Duration::from_secs(10);
 const CHECK_DELAY_FACTOR: u32 = 20;
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
-/// A pod's disk usage in bytes.
+/// A pod's usage of one resource, such as disk space, memory or PIDs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct StorageUsage {
+pub struct PodResourceUsage {
     /// By volume, excluding memory-backed and hostPath volumes.
     pub volumes: BTreeMap<String, u64>,
-    /// By container: its logs plus its writable layer.
+    /// By container. Its disk usage is its logs plus its writable layer.
     pub containers: BTreeMap<String, u64>,
 }
 
-impl StorageUsage {
+impl PodResourceUsage {
     pub fn total(&self) -> u64 {
         let sizes = self.volumes.values().chain(self.containers.values());
         sizes.fold(0, |sum, it| sum.saturating_add(*it))
@@ -55,7 +55,7 @@ pub fn has_storage_limit(pod: &Pod) -> bool {
 pub fn eviction_reason(
     pod: &Pod,
     volumes: &[Volume],
-    used: &StorageUsage,
+    used: &PodResourceUsage,
 ) -> Option<TerminationReason> {
     let exceeds = |used: u64, limit: i64| limit > 0 && i128::from(used) > i128::from(limit);
     let evicted = |message: String| Some(TerminationReason { reason: EVICTED.to_owned(), message });
@@ -109,17 +109,17 @@ pub(crate) async fn check(
 }
 
 /// Measures a pod's storage usage, whether or not it has limits.
-pub(crate) async fn storage_usage(ctx: &EvictionContext, pod: &Pod) -> StorageUsage {
+pub(crate) async fn storage_usage(ctx: &EvictionContext, pod: &Pod) -> PodResourceUsage {
     // Volumes that fail to parse were never created.
     let volumes = pod.spec.volumes.parse().unwrap_or_default();
     measure(ctx, pod, &volumes).await
 }
 
-async fn measure(ctx: &EvictionContext, pod: &Pod, volumes: &[Volume]) -> StorageUsage {
+async fn measure(ctx: &EvictionContext, pod: &Pod, volumes: &[Volume]) -> PodResourceUsage {
     let uid = &pod.metadata.uid;
-    let mut used = StorageUsage {
+    let mut used = PodResourceUsage {
         volumes: ctx.volumes.disk_usage(uid, volumes).await,
-        ..StorageUsage::default()
+        ..PodResourceUsage::default()
     };
     let Ok(sandbox) = ctx.driver.sandbox(&SandboxId(uid.clone())).await else { return used };
     for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
@@ -200,7 +200,7 @@ mod tests {
             let it = pod(limits, volume);
             let volumes = it.spec.volumes.parse().unwrap();
             let [v, a, b] = used.map(|it: u64| it * MIB);
-            let used = StorageUsage {
+            let used = PodResourceUsage {
                 volumes: BTreeMap::from([("v".to_owned(), v)]),
                 containers: BTreeMap::from([("a".to_owned(), a), ("b".to_owned(), b)]),
             };

@@ -9,14 +9,14 @@ use kactor_protocol::store::{Precondition, Propose};
 use kactor_sim_world::NetworkConditions;
 use kactor_store::{ReadError, TransferDirection};
 
-use crate::cluster::harness::{FillPoint, TestCluster, host_of, put, run};
+use crate::cluster::harness::{FillPoint, ReplicaCluster, host_of, put, run};
 
 const OBJECTS: usize = 300;
 const OBJECT_BYTES: usize = 20_000;
 const STATE_BYTES: u64 = (OBJECTS * OBJECT_BYTES) as u64;
 
 /// Crashes host 3 and writes enough that it needs a snapshot.
-async fn make_host_3_fall_behind(cluster: &Rc<TestCluster>) {
+async fn make_host_3_fall_behind(cluster: &Rc<ReplicaCluster>) {
     cluster.start_three().await;
     cluster.crash(3).await;
     write_many(cluster, "f", OBJECTS, Duration::ZERO).await;
@@ -25,7 +25,7 @@ async fn make_host_3_fall_behind(cluster: &Rc<TestCluster>) {
     cluster.wait_until("the journal is purged", is_purged).await;
 }
 
-async fn write_many(cluster: &Rc<TestCluster>, name: &str, n: usize, delay: Duration) {
+async fn write_many(cluster: &Rc<ReplicaCluster>, name: &str, n: usize, delay: Duration) {
     for nth in 0..n {
         let body = vec![b'a' + (nth % 20) as u8; OBJECT_BYTES];
         cluster.write(1, &format!("{name}{nth}"), &body).await.unwrap();
@@ -34,7 +34,7 @@ async fn write_many(cluster: &Rc<TestCluster>, name: &str, n: usize, delay: Dura
 }
 
 /// Limits the bandwidth between the leader and host 3.
-fn limit_bandwidth(cluster: &Rc<TestCluster>, bytes_per_second: u64) {
+fn limit_bandwidth(cluster: &Rc<ReplicaCluster>, bytes_per_second: u64) {
     let path = NetworkConditions {
         bytes_per_second: Some(bytes_per_second),
         ..NetworkConditions::default()
@@ -43,7 +43,7 @@ fn limit_bandwidth(cluster: &Rc<TestCluster>, bytes_per_second: u64) {
 }
 
 /// Returns how many bytes of the snapshot have reached host 3.
-fn snapshot_bytes_sent(cluster: &Rc<TestCluster>) -> Option<u64> {
+fn snapshot_bytes_sent(cluster: &Rc<ReplicaCluster>) -> Option<u64> {
     let transfers = cluster.store(1).transfers();
     transfers.iter().find(|it| it.direction == TransferDirection::Outgoing).map(|it| it.bytes)
 }

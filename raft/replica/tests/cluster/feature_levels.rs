@@ -7,10 +7,10 @@ use kactor_protocol::store::{Precondition, Propose, ProposeError, Write};
 use kactor_replica::{BootstrapMode, ReplicaStartError};
 use kactor_state::CommandOutcome;
 
-use crate::cluster::harness::{TestCluster, key, run};
+use crate::cluster::harness::{ReplicaCluster, key, run};
 
 /// Deletes one object through two replicas and returns how many deletions succeeded.
-async fn delete_twice(cluster: &TestCluster, name: &str, replicas: [u64; 2]) -> usize {
+async fn delete_twice(cluster: &ReplicaCluster, name: &str, replicas: [u64; 2]) -> usize {
     cluster.write(1, name, b"1").await.unwrap();
     let ids = [1, 2, 3];
     cluster.assert_converged(&ids).await;

@@ -35,7 +35,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const BOOTS_PATH: &str = "/data/boots";
 const BOOTS_HEADER_BYTES: usize = 12;
 
-pub struct TestCluster {
+pub struct ReplicaCluster {
     pub world: Rc<SimWorld>,
     pub net: SimNetwork,
     hosts: RefCell<BTreeMap<u64, Rc<SimHost>>>,
@@ -147,13 +147,13 @@ pub fn put(name: &str, precondition: Precondition, body: &[u8]) -> Write {
 }
 
 /// Runs a test in its own simulation.
-pub fn run<F>(seed: u64, scenario: impl FnOnce(Rc<TestCluster>) -> F)
+pub fn run<F>(seed: u64, scenario: impl FnOnce(Rc<ReplicaCluster>) -> F)
 where
     F: Future<Output = ()>,
 {
     SimWorld::run(seed, |world| async move {
         let clock = world.host("network");
-        let cluster = Rc::new(TestCluster {
+        let cluster = Rc::new(ReplicaCluster {
             net: SimNetwork::new(clock.env().clone()),
             world,
             hosts: RefCell::default(),
@@ -168,7 +168,7 @@ where
     });
 }
 
-impl TestCluster {
+impl ReplicaCluster {
     /// Starts three voters in sync, with replica 1 as the leader.
     pub async fn start_three(self: &Rc<Self>) {
         self.bootstrap(1, BootstrapMode::NewCluster).await;

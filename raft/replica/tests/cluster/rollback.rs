@@ -6,13 +6,13 @@ use std::time::Duration;
 use kactor_protocol::ids::ReplicaId;
 use kactor_replica::BootstrapMode;
 
-use crate::cluster::harness::{DiskCopy, TestCluster, host_of, run};
+use crate::cluster::harness::{DiskCopy, ReplicaCluster, host_of, run};
 
 /// Many election timeouts: long enough for any possible election to finish.
 const ELECTION_WAIT: Duration = Duration::from_secs(20);
 
 /// Copies the host's disk, then restarts the host so that all peers record a later boot (process start).
-async fn copy_and_reboot(cluster: &Rc<TestCluster>, id: u64) -> DiskCopy {
+async fn copy_and_reboot(cluster: &Rc<ReplicaCluster>, id: u64) -> DiskCopy {
     let copy = cluster.copy_disk(id);
     cluster.crash(id).await;
     cluster.restart(id).await;
@@ -24,13 +24,13 @@ async fn copy_and_reboot(cluster: &Rc<TestCluster>, id: u64) -> DiskCopy {
 }
 
 /// Whether the replica has learned of its rollback and stopped participating in Raft.
-fn is_retired(cluster: &Rc<TestCluster>, id: u64) -> bool {
+fn is_retired(cluster: &Rc<ReplicaCluster>, id: u64) -> bool {
     cluster.replica(id).retirement_reason().is_some()
 }
 
 /// Replicas 1 and 3 acknowledge a write. Then 3's disk is rolled back and 1 is partitioned, so 2 and 3 form a majority
 /// without the write.
-async fn roll_back_acknowledged_write(cluster: &Rc<TestCluster>, copy: &DiskCopy) {
+async fn roll_back_acknowledged_write(cluster: &Rc<ReplicaCluster>, copy: &DiskCopy) {
     cluster.net.isolate(&host_of(2));
     cluster.write(1, "kept", b"1").await.unwrap();
     cluster.net.isolate(&host_of(1));

@@ -6,7 +6,7 @@ use kactor_protocol::raft::{
 };
 use kactor_protocol::{ActorAddress, ActorName, Incarnation};
 
-use crate::cluster::harness::{TestCluster, host_of, run};
+use crate::cluster::harness::{ReplicaCluster, host_of, run};
 
 fn raft_header(from: u64, to: u64) -> RaftHeader {
     RaftHeader { cluster: "c1".to_owned(), from: ReplicaId(from), to: ReplicaId(to) }
@@ -14,7 +14,7 @@ fn raft_header(from: u64, to: u64) -> RaftHeader {
 
 /// Sends host 3 a vote request for a high term from `host`, claiming to be replica `from` with a vote for `candidate`.
 async fn request_vote(
-    cluster: &TestCluster,
+    cluster: &ReplicaCluster,
     host: u64,
     from: u64,
     candidate: u64,

@@ -5,10 +5,10 @@ use std::rc::Rc;
 use kactor_protocol::ids::ReplicaId;
 use kactor_replica::BootstrapMode;
 
-use crate::cluster::harness::{TestCluster, host_of, run};
+use crate::cluster::harness::{ReplicaCluster, host_of, run};
 
 /// Writes through replica `id` until the start of its journal is purged.
-async fn write_until_purged(cluster: &Rc<TestCluster>, id: u64, n: usize) {
+async fn write_until_purged(cluster: &Rc<ReplicaCluster>, id: u64, n: usize) {
     for nth in 0..n {
         let body = vec![b'a' + (nth % 20) as u8; 20_000];
         cluster.write(id, &format!("f{nth}"), &body).await.unwrap();

@@ -35,7 +35,7 @@ const LAGGING: u64 = 3;
 /// The number of objects written while the replica is down: more than the other journals retain.
 const N_OBJECTS: u64 = 60;
 
-struct TestCluster {
+struct CatchUpCluster {
     world: Rc<SimWorld>,
     net: SimNetwork,
     hosts: BTreeMap<u64, TestHost>,
@@ -54,7 +54,7 @@ fn host_id(id: u64) -> HostId {
     HostId::new(format!("h{id}")).unwrap()
 }
 
-impl TestCluster {
+impl CatchUpCluster {
     /// Starts three voters, with replica 1 as the leader.
     async fn new(world: Rc<SimWorld>) -> Self {
         let net = SimNetwork::new(world.host("network").env().clone());
@@ -176,7 +176,7 @@ impl TestCluster {
 /// Cuts the power at operation `crash_point`. Returns the number of operations if that point was never reached.
 fn run_with_crash_at(crash_point: u64) -> Option<u64> {
     SimWorld::run(7, |world| async move {
-        let mut cluster = TestCluster::new(world).await;
+        let mut cluster = CatchUpCluster::new(world).await;
         cluster.crash(LAGGING).await;
         for nth in 0..N_OBJECTS {
             cluster.write(1, nth, &"x".repeat(3000)).await;

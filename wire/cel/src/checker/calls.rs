@@ -102,12 +102,12 @@ impl<'t> TypeChecker<'t> {
     /// fold at compile time.
     fn check_availability(&mut self, offset: usize, call: &CallExpr) {
         match (call.name.as_str(), call.arguments.as_slice()) {
-            ("sign", _) if call.is_method => self.record_nonstandard(
+            ("sign", _) if call.is_method => self.record_incompatibility(
                 offset,
                 "found no matching overload for 'sign' applied to 'kubernetes.Quantity.()'",
             ),
             ("jsonpatch.escapeKey", _) if !self.declaration.has_message("JSONPatch") => {
-                self.record_nonstandard(
+                self.record_incompatibility(
                     offset,
                     "undeclared reference to 'jsonpatch' (in container '')",
                 );
@@ -117,7 +117,7 @@ impl<'t> TypeChecker<'t> {
                 let values = std::slice::from_ref(value);
                 let overload = call.overloads.iter().find(|it| it.accepts(values));
                 if let Some(Err(error)) = overload.map(|it| (it.run)(values)) {
-                    self.record_nonstandard(offset, error.to_string());
+                    self.record_incompatibility(offset, error.to_string());
                 }
             }
             _ => {}
@@ -136,7 +136,7 @@ impl<'t> TypeChecker<'t> {
             match CompiledRegex::new(&text) {
                 Ok(pattern) => {
                     if re2::check_syntax(&text).is_err() {
-                        self.record_nonstandard(
+                        self.record_incompatibility(
                             argument.offset,
                             format!("invalid {name} argument"),
                         );

@@ -1,5 +1,5 @@
 //! Checks CEL's `'…'.format([…])` when both operands are literals, because Kubernetes validates the clauses against the
-//! list at compile time. `record_nonstandard` records an error that only Kubernetes' compiler would report.
+//! list at compile time. `record_incompatibility` records an error that only Kubernetes' compiler would report.
 
 use super::TypeChecker;
 use crate::checked_type::CheckedType;
@@ -21,23 +21,23 @@ impl TypeChecker<'_> {
             let verb = match segment {
                 Ok(FormatSegment::Literal(_)) => continue,
                 Ok(FormatSegment::Clause { verb, .. }) => verb,
-                Err(error) => return self.record_nonstandard(offset, error.to_string()),
+                Err(error) => return self.record_incompatibility(offset, error.to_string()),
             };
             let Some((element, ty)) =
                 elements.get(clause_count).zip(element_types.get(clause_count))
             else {
                 return self
-                    .record_nonstandard(offset, format!("index {clause_count} out of range"));
+                    .record_incompatibility(offset, format!("index {clause_count} out of range"));
             };
             if !accepts(verb, ty.non_null()) {
                 let message = type_error_message(verb, &ty.to_string());
-                return self.record_nonstandard(element.value.offset, message);
+                return self.record_incompatibility(element.value.offset, message);
             }
             clause_count += 1;
         }
         if elements.len() > clause_count {
             let counts = format!("expected {clause_count}, got {}", elements.len());
-            self.record_nonstandard(
+            self.record_incompatibility(
                 offset,
                 format!("too many arguments supplied to string.format ({counts})"),
             );

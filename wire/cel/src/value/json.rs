@@ -166,10 +166,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{Bindings, CostBudget, Declaration, Program, Type};
+    use crate::{Bindings, CelEnv, CostBudget, Program, Type};
 
     fn eval_to_json(source: &str) -> Result<Json, String> {
-        let declaration = Declaration::new().variable("object", Type::Dyn).message_type("Object");
+        let declaration = CelEnv::new().variable("object", Type::Dyn).message_type("Object");
         let object = json!({"spec": {"ports": [{"port": 80}], "name": "a"}});
         let dyn_type = Type::Dyn;
         let bindings = Bindings::new().bind("object", &object, &dyn_type);

@@ -90,7 +90,7 @@ impl StructuralSchema {
 
     /// The field metadata for managedFields and server-side apply.
     pub fn field_schema(&self, group: &str, version: &str, kind: &str) -> Schema {
-        Schema::custom(group, version, kind, &fields::schema_outline(&self.root))
+        Schema::custom(group, version, kind, &fields::ownership_schema(&self.root))
     }
 }
 

@@ -19,7 +19,7 @@ pub mod default;
 mod image_reference;
 mod label_keys;
 pub mod print;
-pub(crate) mod recent_defaults;
+pub(crate) mod ratcheted_defaults;
 mod resize;
 mod status;
 pub mod update;

@@ -7,9 +7,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{
-    Bindings, CostBudget, Declaration, EvaluateError, Program, Type, Value as CelValue,
-};
+use kactor_cel::{Bindings, CelEnv, CostBudget, EvaluateError, Program, Type, Value as CelValue};
 use serde_json::Value;
 
 use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
@@ -18,7 +16,7 @@ use crate::json;
 #[derive(Debug)]
 pub(crate) struct PolicyCompiler {
     params: ParamsVariable,
-    declaration: Declaration,
+    declaration: CelEnv,
     /// In declaration order. A variable may refer to earlier ones.
     variables: Vec<PolicyVariable>,
     variable_indexes: BTreeMap<String, usize>,
@@ -107,7 +105,7 @@ impl PolicyCompiler {
                     Err(format!("must evaluate to {expected} but got {result_type}"))
                 }
             });
-        let nonstandard = program.as_ref().ok().and_then(|it| it.check_standard().err());
+        let nonstandard = program.as_ref().ok().and_then(|it| it.check_compatibility().err());
         let nonstandard = nonstandard.map(|error| format!("compilation failed: {error}"));
         PolicyExpression {
             text: text.to_owned(),
@@ -117,7 +115,7 @@ impl PolicyCompiler {
         }
     }
 
-    fn declaration_for(&self, role: ExpressionRole) -> Cow<'_, Declaration> {
+    fn declaration_for(&self, role: ExpressionRole) -> Cow<'_, CelEnv> {
         match role {
             ExpressionRole::Variable | ExpressionRole::Validation | ExpressionRole::Annotation => {
                 Cow::Borrowed(&self.declaration)
@@ -206,7 +204,7 @@ impl ExpressionRole {
 
 /// Declares `variables` as an object without fields. Each variable is declared by its full path, so any other field is
 /// undefined.
-pub(super) fn declare_variables_object(declaration: Declaration) -> Declaration {
+pub(super) fn declare_variables_object(declaration: CelEnv) -> CelEnv {
     let (name, fields) = ("kubernetes.variables".to_owned(), BTreeMap::new());
     declaration.variable("variables", Type::Object { name, fields })
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_cel::{Declaration, Program, Type};
+use kactor_cel::{CelEnv, Program, Type};
 use serde_json::{Value, json};
 
 use super::composition::{declare_variables_object, variable_path};
@@ -83,7 +83,7 @@ fn matched_kinds<'a>(spec: &Value, kinds: &'a Registry) -> Vec<&'a Kind> {
 }
 
 /// The variables available to the policy's expressions for this kind.
-fn declaration(spec: &Value, kind: &Kind, kinds: &Registry) -> Declaration {
+fn declaration(spec: &Value, kind: &Kind, kinds: &Registry) -> CelEnv {
     let object = kind_types::kind_type(kind);
     let mut variables = declare_variables_object(admission_cel::declare_variables(
         ParamsVariable::for_policy(spec),

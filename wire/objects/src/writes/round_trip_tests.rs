@@ -52,8 +52,8 @@ fn add_unset_fields(
 fn unset_value(unset: ZeroValue, node: SchemaNode<'_>, style: UnsetStyle) -> Value {
     use kactor_schema::Scalar::{Boolean, Bytes, Double, Int32, Int64, Text};
     match (unset, style, node.shape()) {
-        (ZeroValue::Kept, _, _) => Value::Null,
-        (ZeroValue::Written, _, NodeShape::Struct(_)) => json!({}),
+        (ZeroValue::KeptIfSet, _, _) => Value::Null,
+        (ZeroValue::AlwaysWritten, _, NodeShape::Struct(_)) => json!({}),
         (ZeroValue::Omitted, UnsetStyle::Nulls, _) => Value::Null,
         (_, _, NodeShape::Struct(_) | NodeShape::Map(_)) => json!({}),
         (_, _, NodeShape::List(_)) => json!([]),

@@ -98,7 +98,7 @@ impl ConnectionManager {
             first = tokio::select! {
                 biased;
                 first = first_stream(&connection) => first,
-                () = dial::sleep(&self.0.runtime, dial::UNUSED_TIMEOUT) => None,
+                () = dial::sleep(&self.0.runtime, dial::STREAM_WAIT_TIMEOUT) => None,
             };
             let is_used = match &first {
                 Some((_, hello)) => self.admit_process(&connection, &identity, hello).await,

@@ -72,7 +72,7 @@ fn element_identity(list: ListSchema<'_>, item: &Value) -> Result<PathElement, S
 fn key_default(field: FieldSchema<'_>) -> Option<Value> {
     field
         .default()
-        .or_else(|| (field.zero_value() == ZeroValue::Written).then(|| zero_of(field.node())))
+        .or_else(|| (field.zero_value() == ZeroValue::AlwaysWritten).then(|| zero_of(field.node())))
 }
 
 /// The elements of a list, grouped by identity. Elements in the same group are duplicates.
@@ -376,7 +376,7 @@ fn single_element<'v>(group: &[&'v Value]) -> Option<&'v Value> {
 /// take ownership of it.
 fn value_when_unset(field: FieldSchema<'_>) -> Option<Value> {
     match (field.zero_value(), field.node().shape()) {
-        (ZeroValue::Written, _) => Some(zero_of(field.node())),
+        (ZeroValue::AlwaysWritten, _) => Some(zero_of(field.node())),
         (_, NodeShape::Scalar(Scalar::Time | Scalar::MicroTime)) => Some(Value::Null),
         // Required fields have no `omitempty`.
         (_, NodeShape::Struct(_)) if field.required() => Some(Value::Object(Map::new())),

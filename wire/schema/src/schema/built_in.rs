@@ -39,8 +39,8 @@ struct FileDefinition {
     #[serde(default)]
     #[serde(rename = "a")]
     atomic: u8,
-    /// One letter per field, in order, for its `ZeroValue`. `.` is `Kept` (the default), `o` is `Omitted` and `w` is
-    /// `Written`.
+    /// One letter per field, in order, for its `ZeroValue`. `.` is `KeptIfSet` (the default), `o` is `Omitted` and `w` is
+    /// `AlwaysWritten`.
     #[serde(default)]
     #[serde(rename = "z")]
     zero_values: String,
@@ -142,7 +142,7 @@ impl SchemaTable {
             .map(|(group, version, kind)| GroupVersionKindName { group, version, kind })
             .collect();
         let is_written = |(index, entry): (usize, &FieldEntry)| {
-            (entry.zero_value == ZeroValue::Written).then(|| to_index(index))
+            (entry.zero_value == ZeroValue::AlwaysWritten).then(|| to_index(index))
         };
         let always_serialized = fields.iter().enumerate().filter_map(is_written).collect();
         let (name, required, atomic) = (file.name, file.required, file.atomic == 1);
@@ -201,9 +201,9 @@ fn parse_strategy(text: &str) -> PatchStrategy {
 
 fn parse_zero_value(code: Option<char>) -> ZeroValue {
     match code {
-        None | Some('.') => ZeroValue::Kept,
+        None | Some('.') => ZeroValue::KeptIfSet,
         Some('o') => ZeroValue::Omitted,
-        Some('w') => ZeroValue::Written,
+        Some('w') => ZeroValue::AlwaysWritten,
         Some(other) => panic!("data/facts.json.deflate has an unknown zero-value code {other:?}"),
     }
 }

@@ -210,7 +210,7 @@ fn field_entry(name: &str, node: u32, default: Option<Value>) -> FieldEntry {
         merge_key: None,
         default,
         granular: false,
-        zero_value: ZeroValue::Kept,
+        zero_value: ZeroValue::KeptIfSet,
     }
 }
 

@@ -150,7 +150,7 @@ fn ranks_by_excess_then_priority_then_usage() {
         let spec =
             format!(r#"{},"priority":{priority}"#, containers_requesting("memory", requested));
         let containers = BTreeMap::from([("a".to_owned(), used * MIB)]);
-        let used = StorageUsage { containers, ..StorageUsage::default() };
+        let used = PodResourceUsage { containers, ..PodResourceUsage::default() };
         EvictionCandidate { pod: Arc::new(pod(uid, &spec)), usage: used }
     };
     let within_requests = candidate("within-requests", "900Mi", -5, 800);
@@ -174,7 +174,7 @@ fn ranks_by_excess_then_priority_then_usage() {
 
 #[test]
 fn eviction_message_matches_upstream() {
-    let used = |containers| StorageUsage { containers, ..StorageUsage::default() };
+    let used = |containers| PodResourceUsage { containers, ..PodResourceUsage::default() };
     let reason_for = |resource: EvictionResource, amount: &str, bytes: u64| {
         let pod = Arc::new(pod("u", &containers_requesting(resource.name(), amount)));
         let used = used(BTreeMap::from([("a".to_owned(), bytes)]));
@@ -202,7 +202,7 @@ fn soft_threshold_caps_grace_period() {
     {
         let breach = ThresholdBreach { is_soft, ..hard_breach(EvictionResource::Memory) };
         let candidate =
-            EvictionCandidate { pod: Arc::new(pod("u", spec)), usage: StorageUsage::default() };
+            EvictionCandidate { pod: Arc::new(pod("u", spec)), usage: PodResourceUsage::default() };
         let victim = select_victim(&breach, &[candidate], max).unwrap();
         assert_eq!(victim.grace_seconds, expected, "{is_soft} {max}");
     }
@@ -212,7 +212,7 @@ fn soft_threshold_caps_grace_period() {
 fn mirror_annotation_does_not_prevent_eviction() {
     let json = r#"{"metadata":{"uid":"u","annotations":{"kubernetes.io/config.mirror":"x"}},"spec":{"containers":[{"name":"a"}]}}"#;
     let pod = Arc::new(kactor_pod::spec::parse(json.as_bytes()).unwrap());
-    let candidate = EvictionCandidate { pod: pod.clone(), usage: StorageUsage::default() };
+    let candidate = EvictionCandidate { pod: pod.clone(), usage: PodResourceUsage::default() };
     assert!(select_victim(&hard_breach(EvictionResource::Memory), &[candidate], 0).is_some());
     let active = BTreeMap::from([(EvictionResource::Storage.condition(), Duration::ZERO)]);
     assert!(

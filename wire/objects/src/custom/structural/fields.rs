@@ -5,13 +5,13 @@ use kactor_schema::{ListType, OwnershipField, OwnershipSchema};
 use super::node::{AdditionalProperties, JsonType, StructuralNode};
 
 /// Converts a node of a CRD's schema to its field ownership schema.
-pub(super) fn schema_outline(node: &StructuralNode) -> OwnershipSchema {
+pub(super) fn ownership_schema(node: &StructuralNode) -> OwnershipSchema {
     match node.json_type.filter(|_| !node.int_or_string) {
         None if node.int_or_string => OwnershipSchema::Scalar,
         None => OwnershipSchema::Schemaless,
         Some(JsonType::Array) => OwnershipSchema::List {
             items: Box::new(
-                node.items.as_deref().map_or(OwnershipSchema::Schemaless, schema_outline),
+                node.items.as_deref().map_or(OwnershipSchema::Schemaless, ownership_schema),
             ),
             list_type: node.list_type.unwrap_or(ListType::Atomic),
             keys: node.list_map_keys.clone(),
@@ -24,7 +24,7 @@ pub(super) fn schema_outline(node: &StructuralNode) -> OwnershipSchema {
 fn object_ownership_schema(node: &StructuralNode) -> OwnershipSchema {
     if let AdditionalProperties::Schema(value_schema) = &node.additional_properties {
         return OwnershipSchema::Map {
-            value: Box::new(schema_outline(value_schema)),
+            value: Box::new(ownership_schema(value_schema)),
             atomic: node.is_atomic,
         };
     }
@@ -32,7 +32,7 @@ fn object_ownership_schema(node: &StructuralNode) -> OwnershipSchema {
         return if node.is_atomic { OwnershipSchema::Scalar } else { OwnershipSchema::Schemaless };
     }
     let field = |node: &StructuralNode| OwnershipField {
-        schema: schema_outline(node),
+        schema: ownership_schema(node),
         default: node.default.clone(),
     };
     let fields = node.properties.iter().map(|(name, node)| (name.clone(), field(node)));

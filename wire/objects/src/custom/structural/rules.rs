@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::{OBJECT_COST_MAX, REQUEST_BYTES_MAX};
-use kactor_cel::{Bindings, CostBudget, Declaration, EvaluateError, Program, Type};
+use kactor_cel::{Bindings, CelEnv, CostBudget, EvaluateError, Program, Type};
 use kactor_schema::ListType;
 use serde_json::Value;
 
@@ -57,7 +57,7 @@ pub(super) type CompileResult = Result<Program, String>;
 pub(super) fn estimate_cost(program: &CompileResult) -> Result<u64, String> {
     let program = program.as_ref().map_err(String::clone)?;
     // Reject expressions that kactor can run but Kubernetes would not compile.
-    program.check_standard().map_err(|detail| format!("compilation failed: {detail}"))?;
+    program.check_compatibility().map_err(|detail| format!("compilation failed: {detail}"))?;
     Ok(program.estimated_cost())
 }
 
@@ -93,7 +93,7 @@ impl ValidationRule {
                 true => Type::Optional(Box::new(self_type.clone())),
                 false => self_type.clone(),
             };
-            let declaration = Declaration::new().variable("self", self_type.clone());
+            let declaration = CelEnv::new().variable("self", self_type.clone());
             let declaration = declaration.variable("oldSelf", old_type);
             let program =
                 Program::compile(text, &declaration).map_err(|it| format!("{detail}{it}"))?;
@@ -109,7 +109,7 @@ impl ValidationRule {
         // An expression uses `oldSelf` if it does not compile without it.
         let uses_old_self = text.contains("oldSelf") && program.is_ok() && {
             let variable_type = self_type.cloned().unwrap_or(Type::Dyn);
-            Program::compile(&text, &Declaration::new().variable("self", variable_type)).is_err()
+            Program::compile(&text, &CelEnv::new().variable("self", variable_type)).is_err()
         };
         let message_expression = json::text(json, "messageExpression");
         let message_program = (!message_expression.is_empty()).then(|| {

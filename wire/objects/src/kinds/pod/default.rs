@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::json;
 use crate::kinds::persistent_volume_claim;
-use crate::kinds::pod::{image_reference, recent_defaults};
+use crate::kinds::pod::{image_reference, ratcheted_defaults};
 use crate::kinds::quantities::canonicalize_quantities;
 use crate::quantity;
 
@@ -57,10 +57,10 @@ fn sync_pod_ips(status: &mut Value) {
 /// Applies defaults to the spec of a pod or a template.
 pub fn default_spec(spec: &mut Value) {
     default_spec_without_recent_defaults(spec);
-    recent_defaults::apply(spec);
+    ratcheted_defaults::apply(spec);
 }
 
-/// Like `default_spec`, but without the defaults that older kactor releases did not write (`recent_defaults`). Used for
+/// Like `default_spec`, but without the defaults that older kactor releases did not write (`ratcheted_defaults`). Used for
 /// a copy of a stored template, which must stay equal to that template.
 pub(crate) fn default_spec_without_recent_defaults(spec: &mut Value) {
     json::default_if_empty(spec, "dnsPolicy", "ClusterFirst");
