@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_model::well_known::HEADLESS_LABEL;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 use kactor_view::watches::{self, Watches};
@@ -15,7 +16,7 @@ use kactor_view::{ClusterCache, Labels, Meta, Object, ObjectChange, Pod, Selecto
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};
-use crate::endpointslice::{HEADLESS, is_endpoint_candidate, resolve_port, services_affected_by};
+use crate::endpointslice::{is_endpoint_candidate, resolve_port, services_affected_by};
 use crate::merge_patch::replace_map_patch;
 use crate::owner;
 use crate::plan::Plan;
@@ -218,9 +219,9 @@ impl Controller for EndpointsController {
 
 fn labels(service: &Service) -> Labels {
     let mut labels = service.meta.labels.clone();
-    labels.remove(HEADLESS);
+    labels.remove(HEADLESS_LABEL);
     if service.is_headless() {
-        labels.insert(HEADLESS.to_owned(), String::new());
+        labels.insert(HEADLESS_LABEL.to_owned(), String::new());
     }
     labels.insert(MANAGED_BY.to_owned(), "endpoint-controller".to_owned());
     labels

@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
+use kactor_model::well_known::{
+    ENDPOINT_SLICE_MANAGED_BY_LABEL, HEADLESS_LABEL, SERVICE_NAME_LABEL,
+};
 use kactor_protocol::store::Key;
 use kactor_view::watches::{self, Watches};
 use kactor_view::{ClusterCache, EndpointSlice, Object, ObjectChange, Service};
@@ -32,7 +34,6 @@ pub(crate) use desired::{is_endpoint_candidate, resolve_port, services_affected_
 /// Kubernetes' maxEndpointsPerSlice.
 const ENDPOINTS_PER_SLICE_MAX: usize = 100;
 const MANAGER: &str = "endpointslice-controller.k8s.io";
-pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
 /// The minimum time between writes for a large Service is one millisecond per endpoint, up to this limit. Every node
 /// receives each write, and the more slices a Service has, the more of them a rollout changes at once.
 const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -265,9 +266,9 @@ fn warn_on_failure(request: &mut crate::plan::PlannedRequest, service: &Service)
 /// The Service's labels, plus those that identify its slices.
 fn slice_labels(service: &Service) -> kactor_view::Labels {
     let mut labels = service.meta.labels.clone();
-    labels.remove(HEADLESS);
+    labels.remove(HEADLESS_LABEL);
     if service.is_headless() {
-        labels.insert(HEADLESS.to_owned(), String::new());
+        labels.insert(HEADLESS_LABEL.to_owned(), String::new());
     }
     labels.insert(SERVICE_NAME_LABEL.to_owned(), service.meta.name().to_owned());
     labels.insert(ENDPOINT_SLICE_MANAGED_BY_LABEL.to_owned(), MANAGER.to_owned());

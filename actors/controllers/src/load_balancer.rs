@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
+pub use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION as POOL_ANNOTATION;
 use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
 use kactor_protocol::store::Key;
 use kactor_view::watches::{self, Watches};
@@ -30,8 +31,6 @@ mod annotations;
 pub mod pool;
 mod sharing;
 
-/// The annotation on the `kube-system` Namespace that configures the address pool.
-pub const POOL_ANNOTATION: &str = "kactor.dev/load-balancer-pool";
 /// The annotation value that leaves load balancers to another controller, such as MetalLB or a cloud provider's.
 pub const EXTERNAL_CONTROLLER: &str = "elsewhere";
 const KUBE_SYSTEM: &str = "kube-system";

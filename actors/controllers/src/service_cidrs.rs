@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use kactor_model::well_known::IP_ADDRESS_MANAGED_BY_LABEL;
 use kactor_protocol::store::Key;
 use kactor_view::watches::{self, Watches};
 use kactor_view::{ClusterCache, Condition, ObjectChange, ServiceCidr};
@@ -16,7 +17,7 @@ use crate::{conditions, finalizers};
 const GROUP: &str = "networking.k8s.io";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 const READY: &str = "Ready";
-const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
+const MANAGED_BY: (&str, &str) = (IP_ADDRESS_MANAGED_BY_LABEL, "ipallocator.k8s.io");
 /// Time for every control host to observe the deletion and stop allocating from the range.
 const DELETION_GRACE: Duration = Duration::from_secs(10);
 const IN_USE: &str = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";

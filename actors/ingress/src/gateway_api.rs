@@ -8,9 +8,7 @@
 //! Gateways share the host's two ports, so their listeners are distinguished by hostname only. The exceptions are those
 //! with their own load balancer address (`dedicated`).
 
-pub(crate) use self::dedicated::{
-    AddressRequest, GATEWAY_ANNOTATION, SERVICE_PREFIX, has_dedicated_addresses,
-};
+pub(crate) use self::dedicated::{AddressRequest, SERVICE_PREFIX, has_dedicated_addresses};
 pub(crate) use self::gateways::requested_addresses;
 pub(crate) use self::hostnames::is_within;
 pub(crate) use self::listeners::{allows_namespace, client_validation_spec};

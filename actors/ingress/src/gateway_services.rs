@@ -5,15 +5,14 @@
 use std::collections::BTreeMap;
 
 use kactor_api::{Operation, PatchType};
+use kactor_model::well_known::{GATEWAY_ANNOTATION, METALLB_IPS_ANNOTATION};
 use kactor_protocol::store::Key;
 use kactor_view::ClusterCache;
 use serde_json::{Value, json};
 
-use crate::gateway_api::{AddressRequest, GATEWAY_ANNOTATION, SERVICE_PREFIX};
+use crate::gateway_api::{AddressRequest, SERVICE_PREFIX};
 use crate::routes::GATEWAY_GROUP;
 use crate::shared_address::{NAMESPACE, ObjectWrite, SERVICES};
-
-const ADDRESSES_ANNOTATION: &str = "metallb.io/loadBalancerIPs";
 
 /// `listed` has the objects from which `requests` was computed. The cache may already have newer Gateways, whose
 /// Services must be kept.
@@ -32,8 +31,8 @@ pub(crate) fn plan(
         let (meta, name) = (&service.meta, service.meta.name());
         if let Some((gateway, request)) = missing.remove(name) {
             let desired = build_service(gateway, request);
-            if desired["metadata"]["annotations"][ADDRESSES_ANNOTATION].as_str()
-                != meta.annotation(ADDRESSES_ANNOTATION)
+            if desired["metadata"]["annotations"][METALLB_IPS_ANNOTATION].as_str()
+                != meta.annotation(METALLB_IPS_ANNOTATION)
             {
                 let mut patch = json!({"metadata": desired["metadata"]});
                 if request.wants_ipv6 {
@@ -66,7 +65,7 @@ fn build_service(gateway: &Key, request: &AddressRequest) -> Value {
     let addresses: Vec<String> = request.addresses.iter().map(ToString::to_string).collect();
     let annotations = json!({
         GATEWAY_ANNOTATION: format!("{}/{}", gateway.namespace(), gateway.name()),
-        ADDRESSES_ANNOTATION: (!addresses.is_empty()).then(|| addresses.join(",")),
+        METALLB_IPS_ANNOTATION: (!addresses.is_empty()).then(|| addresses.join(",")),
     });
     json!({
         "apiVersion": "v1", "kind": "Service",

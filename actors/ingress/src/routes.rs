@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use http::StatusCode;
+pub use kactor_model::well_known::INGRESS_CONTROLLER as CONTROLLER;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_view::events::{EventSeverity, ObjectEvent};
@@ -27,8 +28,6 @@ mod ingress_hosts;
 mod ingresses;
 mod settings;
 
-/// The controller name that assigns an IngressClass or GatewayClass to this controller.
-pub const CONTROLLER: &str = "kactor.dev/ingress";
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The resources that are listed from the API, as (group, resource).
 pub const WATCHED: &[(&str, &str)] = &[

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
+use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_view::{ClusterCache, EndpointSlice, Service};
@@ -24,7 +25,6 @@ pub(crate) const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "kactor-ingress";
 pub(crate) const SERVICES: (&str, &str) = ("", "services");
 const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
-const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "ingress.kactor.dev";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -96,8 +96,9 @@ fn plan_service_slices(
         }
     }
     let mut writes = Vec::new();
-    let is_managed =
-        |it: &EndpointSlice| it.meta.labels.get(MANAGED_BY_LABEL).is_some_and(|it| it == MANAGER);
+    let is_managed = |it: &EndpointSlice| {
+        it.meta.labels.get(ENDPOINT_SLICE_MANAGED_BY_LABEL).is_some_and(|it| it == MANAGER)
+    };
     for slice in
         cache.endpoint_slices().referring_to(NAMESPACE, service_name).filter(|it| is_managed(it))
     {
@@ -136,7 +137,7 @@ fn build_slice(
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {
             "name": name, "namespace": NAMESPACE, "ownerReferences": [owner],
-            "labels": {"kubernetes.io/service-name": service.meta.name(), MANAGED_BY_LABEL: MANAGER},
+            "labels": {SERVICE_NAME_LABEL: service.meta.name(), ENDPOINT_SLICE_MANAGED_BY_LABEL: MANAGER},
         },
         "addressType": family,
         "endpoints": [{"addresses": [address], "conditions": {"ready": true}, "nodeName": node}],

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_model::well_known::POD_KEY_ANNOTATION;
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
@@ -23,8 +24,6 @@ use tokio::sync::Notify;
 
 use crate::node_watch::{BatchSink, deliver};
 
-/// Annotation with the public key of a node that encrypts pod traffic (`node/network`).
-const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
 /// Maximum number of deleted nodes remembered for watches that have not seen the deletion yet.
 const TOMBSTONES_MAX: usize = 1024;
 /// Changes within this window are batched, so that when many nodes join, each gets a few updates rather than one per

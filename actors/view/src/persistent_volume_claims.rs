@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+pub use kactor_model::well_known::BOUND_BY_CONTROLLER_ANNOTATION as BOUND_BY_CONTROLLER;
 pub use kactor_model::well_known::SELECTED_NODE_ANNOTATION as SELECTED_NODE;
 use kactor_model::well_known::STORAGE_CLASS_ANNOTATION;
 use serde_json::Value;
@@ -15,8 +16,6 @@ use crate::table::Projected;
 
 /// PVC annotation: binding is complete. If the volume disappears afterward, the PVC becomes `Lost`.
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// PVC or PV annotation: the controller chose the binding; the user did not pre-bind it.
-pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const STATUS_ATTRIBUTES_CLASS_PATHS: [&str; 2] = [
     "/status/currentVolumeAttributesClassName",
     "/status/modifyVolumeStatus/targetVolumeAttributesClassName",

@@ -1,12 +1,12 @@
 //! Kind-specific rules for recreating a deleted object. Pure functions.
 
+use kactor_model::well_known::BOUND_BY_CONTROLLER_ANNOTATION;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use serde_json::{Map, Value};
 
 use crate::render::{remove_annotation, without_unrecorded_fields};
 
-const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const BINDING_ANNOTATIONS: [&str; 4] = [
     "pv.kubernetes.io/bind-completed",
     "volume.kubernetes.io/selected-node",
@@ -74,7 +74,7 @@ pub(crate) fn prepare(key: &Key, old: &Value, volume: Option<&Value>) -> (Value,
 
 fn prepare_claim(mut claim: Value, volume: Option<&Value>) -> (Value, Vec<String>) {
     let name = json::text(&claim, "spec.volumeName").to_owned();
-    let was_bound_by_controller = remove_annotation(&mut claim, BOUND_BY_CONTROLLER);
+    let was_bound_by_controller = remove_annotation(&mut claim, BOUND_BY_CONTROLLER_ANNOTATION);
     for it in BINDING_ANNOTATIONS {
         remove_annotation(&mut claim, it);
     }
@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn claim_keeps_its_volume_only_if_the_data_is_retained() {
         let key = Key::parse("//persistentvolumeclaims/a/data").unwrap();
-        let metadata = json!({ "uid": "1", "annotations": { BOUND_BY_CONTROLLER: "yes" } });
+        let metadata =
+            json!({ "uid": "1", "annotations": { BOUND_BY_CONTROLLER_ANNOTATION: "yes" } });
         let claim = json!({ "metadata": metadata, "spec": { "volumeName": "pv-1" } });
         for (policy, volume_name, warning) in [
             (Some("Retain"), "pv-1", "was retained"),

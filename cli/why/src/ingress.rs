@@ -1,6 +1,8 @@
 //! Explains Ingresses and Gateway API routes: their controller, backends and certificates.
 
-use kactor_model::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
+use kactor_model::well_known::{
+    DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION, INGRESS_CONTROLLER,
+};
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 use serde_json::Value;
@@ -10,7 +12,6 @@ use crate::finding::{Finding, HealthVerdict};
 use crate::object::{join_truncated, message, title};
 use crate::{conditions, service};
 
-const BUILT_IN_CONTROLLER: &str = "kactor.dev/ingress";
 /// An Ingress has no conditions, so the built-in controller can report these only as Events.
 const REFUSAL_REASONS: [&str; 5] =
     ["NotServed", "TooLarge", "ExternalName", "HostEndpoint", "ServiceEndpoint"];
@@ -124,7 +125,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
         }
     };
     let controller = json::text(class, "spec.controller");
-    (controller != BUILT_IN_CONTROLLER).then(|| {
+    (controller != INGRESS_CONTROLLER).then(|| {
         Finding::problem(
             format!("{this} belongs to the controller {controller}, which has not given it an address."),
             "Check that this controller is running, or let kactor serve its class with `kactor up --ingress-class`.",

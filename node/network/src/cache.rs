@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use kactor_model::well_known::{GATEWAY_ANNOTATION, HEADLESS_LABEL};
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, NodeWatchKind};
 use serde::Deserialize;
 use serde_json::Value;
@@ -27,10 +28,6 @@ mod index;
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 /// Marks a Service that another proxy handles.
 const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
-/// Marks the Service that the ingress controller creates for a Gateway with its own address.
-const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
-/// Marks a Service or an EndpointSlice that is only for DNS.
-const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// Namespace and name.
 pub type ObjectName = (String, String);

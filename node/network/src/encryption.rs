@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub use kactor_model::well_known::POD_KEY_ANNOTATION as KEY_ANNOTATION;
 use kactor_plugins::versioned;
 use kactor_runtime::env::Disk;
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,6 @@ use crate::cidr::Cidr;
 
 /// UDP port on which hosts receive encrypted pod traffic.
 pub const PORT: u16 = 8473;
-/// Node annotation with the public key of a node that encrypts. The other nodes get it from their Node watch.
-pub const KEY_ANNOTATION: &str = "kactor.dev/pod-key";
 const FILE: &str = "encryption.json";
 const FILE_BYTES_MAX: u64 = 4096;
 

@@ -38,8 +38,28 @@ pub const IP_ADDRESS_MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-b
 pub const LOAD_BALANCER_FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
 pub const INGRESS_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 pub const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+/// Marks a Service or an EndpointSlice that is only for DNS.
+pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
+/// On the `kube-system` Namespace: the address pool for LoadBalancer Services.
+pub const LOAD_BALANCER_POOL_ANNOTATION: &str = "kactor.dev/load-balancer-pool";
+/// On a LoadBalancer Service: the addresses that it requests.
+pub const METALLB_IPS_ANNOTATION: &str = "metallb.io/loadBalancerIPs";
+/// The controller name that assigns an IngressClass or GatewayClass to the built-in controller.
+pub const INGRESS_CONTROLLER: &str = "kactor.dev/ingress";
+/// On the Service of a Gateway with its own address: the Gateway's `NAMESPACE/NAME`. Nodes do not forward such a
+/// Service to other nodes.
+pub const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
+
+// Pod network and DNS.
+/// On a Node that encrypts pod traffic: its public key. The other nodes get it from their Node watch.
+pub const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
+/// On the Service `kube-system/kube-dns`; `node/network/src/dns/zone/custom_records.rs` describes the format. It is
+/// separate from the nameservers' annotation because older nodes reject unknown entries there.
+pub const DNS_RECORDS_ANNOTATION: &str = "kactor.dev/dns-records";
 
 // Storage.
+/// On a PVC or PV: the controller chose the binding; the user did not pre-bind it.
+pub const BOUND_BY_CONTROLLER_ANNOTATION: &str = "pv.kubernetes.io/bound-by-controller";
 /// The predecessor of `spec.storageClassName`.
 pub const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 pub const SELECTED_NODE_ANNOTATION: &str = "volume.kubernetes.io/selected-node";

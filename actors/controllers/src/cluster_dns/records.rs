@@ -4,12 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+pub(super) use kactor_model::well_known::DNS_RECORDS_ANNOTATION as ANNOTATION;
 use kactor_objects::names::dns1123_subdomain;
 use serde_json::{Value, json};
 
-/// Read by `node/network/src/dns/zone/custom_records.rs`, which describes the format. It is separate from the
-/// nameservers' annotation because older nodes reject unknown entries there.
-pub(super) const ANNOTATION: &str = "kactor.dev/dns-records";
 /// Leaves room for the stub domains within the 256 KiB of a Service's annotations.
 const ANNOTATION_BYTES_MAX: usize = 64 * 1024;
 

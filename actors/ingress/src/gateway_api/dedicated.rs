@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION;
 use kactor_protocol::store::Key;
 use kactor_view::{ClusterCache, json};
 use serde_json::Value;
@@ -15,10 +16,6 @@ use crate::conditions::DesiredCondition;
 use crate::config::DedicatedGateway;
 
 const CLASS_ANNOTATION: &str = "kactor.dev/addresses";
-const POOL_ANNOTATION: &str = "kactor.dev/load-balancer-pool";
-/// An annotation on the Service that holds the `NAMESPACE/NAME` of its Gateway. Nodes do not forward such a Service to
-/// other nodes.
-pub(crate) const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
 /// The Service's name is this prefix followed by the Gateway's UID.
 pub(crate) const SERVICE_PREFIX: &str = "kactor-gateway-";
 /// Each Service takes a node port for health checks, and other Services need those too.
@@ -99,7 +96,7 @@ pub(super) fn add(
 
 fn pool(cache: &ClusterCache) -> Option<&str> {
     let namespace = cache.namespaces().get(&Key::new("", "namespaces", "", "kube-system").ok()?)?;
-    namespace.meta.annotation(POOL_ANNOTATION).filter(|it| !it.is_empty())
+    namespace.meta.annotation(LOAD_BALANCER_POOL_ANNOTATION).filter(|it| !it.is_empty())
 }
 
 /// Leaves out the addresses of nodes, which a Service can have for a moment when the pool is added or removed.

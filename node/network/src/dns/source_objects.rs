@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_model::well_known::SERVICE_NAME_LABEL;
 use kactor_protocol::node::NodeWatchKind;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 
 /// The Service whose annotations hold the DNS configuration.
 const CONFIG_SERVICE: &str = "kube-system/kube-dns";
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ZoneObjectKind {

@@ -1,10 +1,11 @@
 //! Tests of requested and shared addresses.
 
+use kactor_model::well_known::METALLB_IPS_ANNOTATION as REQUEST;
+
 use super::*;
 
 const POOL: &str = "192.0.2.70-192.0.2.79,fd00::/64";
 const SHARED: (&str, &str) = ("metallb.io/allow-shared-ip", "names");
-const REQUEST: &str = "metallb.io/loadBalancerIPs";
 
 /// Returns the fixture line of a Service with one port, such as `53/UDP`.
 fn service(name: &str, port: &str, annotations: &[(&str, &str)], fields: &str) -> String {

@@ -6,10 +6,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+pub use kactor_model::well_known::DNS_RECORDS_ANNOTATION as ANNOTATION;
 use serde::{Deserialize, Serialize};
-
-/// Annotation on the Service `kube-system/kube-dns`, written by `actors/controllers/src/cluster_dns/records.rs`.
-pub const ANNOTATION: &str = "kactor.dev/dns-records";
 
 /// Names are in lowercase and have no trailing dot. `*.example` matches one or more labels.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
