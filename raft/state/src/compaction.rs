@@ -132,7 +132,7 @@ impl ClusterState {
             return Some(self.revision); // Any later command would have recorded a newer timestamp.
         }
         let samples = self.revision_samples.iter().rev();
-        samples.into_iter().find(|(marked_at, _)| *marked_at <= time).map(|(_, revision)| *revision)
+        samples.into_iter().find(|(taken_at, _)| *taken_at <= time).map(|(_, revision)| *revision)
     }
 
     fn n_changes_until(&self, compact_revision: Revision) -> usize {

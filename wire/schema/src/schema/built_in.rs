@@ -39,8 +39,8 @@ struct FileDefinition {
     #[serde(default)]
     #[serde(rename = "a")]
     atomic: u8,
-    /// One letter per field, in order, for its `ZeroValue`. `.` is `KeptIfSet` (the default), `o` is `Omitted` and `w` is
-    /// `AlwaysWritten`.
+    /// One letter per field, in order, for its `ZeroValue`. `.` is `KeptIfSet` (the default), `o` is `Omitted` and `w`
+    /// is `AlwaysWritten`.
     #[serde(default)]
     #[serde(rename = "z")]
     zero_values: String,

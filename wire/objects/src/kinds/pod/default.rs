@@ -60,8 +60,8 @@ pub fn default_spec(spec: &mut Value) {
     ratcheted_defaults::apply(spec);
 }
 
-/// Like `default_spec`, but without the defaults that older kactor releases did not write (`ratcheted_defaults`). Used for
-/// a copy of a stored template, which must stay equal to that template.
+/// Like `default_spec`, but without the defaults that older kactor releases did not write (`ratcheted_defaults`). Used
+/// for a copy of a stored template, which must stay equal to that template.
 pub(crate) fn default_spec_without_recent_defaults(spec: &mut Value) {
     json::default_if_empty(spec, "dnsPolicy", "ClusterFirst");
     json::default_if_empty(spec, "restartPolicy", "Always");
