@@ -42,8 +42,9 @@ pub(crate) fn conversion_webhook(kind: &Kind) -> Option<&Value> {
 pub(crate) struct Converter {
     client: EgressContext,
     cache: EncodingCache,
-    /// The kinds of the real cluster, set only for a what-if query (`Api::sandbox`). Only their webhooks are then
-    /// called: writes in a what-if query are not audited, so they must not be able to send objects to a new URL.
+    /// The kinds of the real cluster, set only for a what-if query (`Api::sandbox`), which simulates a change on a
+    /// private copy of the store. Only these kinds' webhooks are then called: writes in a what-if query are not
+    /// audited, so they must not be able to send objects to a new URL.
     cluster_kinds: Option<Arc<KindCache>>,
 }
 

@@ -21,6 +21,7 @@ mod extenders;
 
 use self::extenders::RawExtender;
 
+// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
 #[allow(deprecated)]
 pub use crate::deprecated::Configuration;
 

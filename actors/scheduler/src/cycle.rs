@@ -23,6 +23,7 @@ use crate::profile::Profile;
 // Standard names for variants that keep their old names in the plugin API.
 pub use ScheduleResult::Nowhere as NoFeasibleNode;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Choice, Evaluations, choose, verdict_on};
 

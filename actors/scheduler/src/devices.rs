@@ -13,6 +13,7 @@ use kactor_view::{
 };
 use serde_json::Value;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Devices, Offered, Offers, search, terms};
 

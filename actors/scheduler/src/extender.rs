@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 pub use self::victims::PodsByNode;
 use crate::framework::{PendingPod, QueueingHint, SCORE_MAX};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Opinion, Residents, said_well};
 

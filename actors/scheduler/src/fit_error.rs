@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Refusal, Refusals};
 

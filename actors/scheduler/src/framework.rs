@@ -32,6 +32,7 @@ pub use PreFilterResult::{
 };
 pub use PreScoreResult::{Alike as PerClassScore, Ask as PerNodeScore};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{
     Ask, Before, Change, Hint, Most, Prepared, Scored, Seeker, normalise_by_largest,

@@ -47,6 +47,7 @@ pub use scheduler::{BindRequest, Scheduler, SchedulingOutcome};
 #[cfg(feature = "shell")]
 pub use scheduler_actor::start;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{
     Choice, Columns, Configuration, Evaluations, Fault, Point, Registry, Told, figures, herds,

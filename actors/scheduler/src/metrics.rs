@@ -7,6 +7,7 @@ use std::time::Duration;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use kactor_view::ClusterCache;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Figures, Tried};
 

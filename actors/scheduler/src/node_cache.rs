@@ -16,6 +16,7 @@ use crate::nominated::NominatedPods;
 use crate::pod_groups::PodGroups;
 use crate::storage::StorageCache;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Columns, Placed};
 

@@ -11,6 +11,7 @@ use kactor_view::json::fingerprint;
 use kactor_view::scheduling::HOSTNAME;
 use kactor_view::{Labels, Resources, Taint};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Crowd, Looks};
 

@@ -11,6 +11,7 @@ use kactor_view::scheduling::{HOSTNAME, ZONE};
 
 use crate::node_cache::{PlacedPod, decrement};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Herd, Herds, Places};
 

@@ -11,6 +11,7 @@ use kactor_protocol::store::Key;
 
 use crate::framework::{PendingPod, QueueingHint};
 
+// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
 #[allow(deprecated)]
 pub use crate::deprecated::Queue;
 

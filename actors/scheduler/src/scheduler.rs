@@ -42,6 +42,7 @@ pub use extender_preemption::PreemptionQuery;
 pub use pre_bind::PreBindRequest;
 pub use preemption::PreemptRequest;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{ChangeRequest, Compared, Inquiry, RoomInquiry, Step, Told};
 

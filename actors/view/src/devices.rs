@@ -11,6 +11,7 @@ use crate::table::Projected;
 
 pub use kactor_model::taints::tolerates;
 
+// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
 #[allow(deprecated)]
 pub use crate::deprecated::Reach;
 

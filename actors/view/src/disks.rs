@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::json;
 
+// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
 #[allow(deprecated)]
 pub use crate::deprecated::Disk;
 

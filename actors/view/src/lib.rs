@@ -88,6 +88,7 @@ pub use table::{Projected, Table};
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Changed, Current, Reign, ending};
 

@@ -11,6 +11,7 @@ use crate::meta::Meta;
 use crate::selector::Selector;
 use crate::table::Projected;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Group, Groups, Namespaces};
 

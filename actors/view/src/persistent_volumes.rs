@@ -15,6 +15,7 @@ use crate::quantity::Resources;
 use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
+// Former names of `CsiVolumeSource`, `ClaimRef`, `VolumeTopology` and `ReclaimPolicy`, kept for scheduler plugins.
 #[allow(deprecated)]
 pub use crate::deprecated::{DrivenBy, Holder, Place, Reclaim};
 

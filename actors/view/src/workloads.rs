@@ -13,6 +13,7 @@ use crate::meta::{Condition, Labels, Meta};
 use crate::selector::Selector;
 use crate::table::Projected;
 
+// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
 #[allow(deprecated)]
 pub use crate::deprecated::Strategy;
 

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::matching::{self, DeviceSelectors};
 use super::{DeviceCache, DeviceInventory, SliceDevice};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Found, Wishes};
 

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::SliceDevice;
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Selectors, is_plain, seen};
 

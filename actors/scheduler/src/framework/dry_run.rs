@@ -17,6 +17,7 @@ use crate::profile::Profile;
 // Standard names for variants that keep their old names in the plugin API.
 pub use PreemptionResult::{Nowhere as NoCandidate, Room as CandidateFound};
 
+// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
 #[allow(deprecated)]
 pub use crate::deprecated::{Attempt, Preemption, Room, Trial};
 

@@ -27,6 +27,7 @@ use crate::node_cache::{PlacedPod, to_placed_pod};
 
 pub use explain::explain_preemption;
 
+// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
 #[allow(deprecated)]
 pub use crate::deprecated::prospects;
 
