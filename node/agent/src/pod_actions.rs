@@ -123,14 +123,14 @@ async fn mount(
     if let Err(error) = devices::prepare(&deps.device_context(), &task.pod).await {
         let message = ErrorChain(&error).to_string();
         events.push(warning("FailedPrepareDynamicResources", message.clone()));
-        return ActionOutcome::VolumesFailed { message };
+        return ActionOutcome::SetupFailed { message };
     }
     match mount_all(&deps.volume_context(), &task.pod, &task.observed).await {
         Ok(claims) => ActionOutcome::VolumesReady { pvc_sources: claims },
         Err(error) => {
             let message = ErrorChain(&error).to_string();
             events.push(warning("FailedMount", message.clone()));
-            ActionOutcome::VolumesFailed { message }
+            ActionOutcome::SetupFailed { message }
         }
     }
 }
@@ -145,7 +145,7 @@ async fn unmount(
         Err(error) => {
             let message = ErrorChain(&error).to_string();
             events.push(warning("FailedUnmount", message.clone()));
-            ActionOutcome::VolumesFailed { message }
+            ActionOutcome::SetupFailed { message }
         }
     }
 }

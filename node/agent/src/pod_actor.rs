@@ -436,7 +436,7 @@ impl PodActor {
 
     fn trace_outcome(&self, pod: &Pod, outcome: &ActionOutcome) {
         match outcome {
-            ActionOutcome::VolumesFailed { message }
+            ActionOutcome::SetupFailed { message }
             | ActionOutcome::SandboxFailed { message }
             | ActionOutcome::ImageFailed { message, .. }
             | ActionOutcome::ContainerCreateFailed { message, .. }

@@ -38,7 +38,8 @@ pub enum ActionOutcome {
     VolumesReady {
         pvc_sources: BTreeMap<String, VolumeSource>,
     },
-    VolumesFailed {
+    /// A retryable failure to set up or release the pod's volumes, devices or exclusive CPUs.
+    SetupFailed {
         message: String,
     },
     VolumesUnmounted,
@@ -130,7 +131,7 @@ impl fmt::Display for ActionOutcome {
                 f.write_str("the pod was cleaned up and deleted from the API server")
             }
             Self::Rejected { reason } => f.write_str(&reason.message),
-            Self::VolumesFailed { message }
+            Self::SetupFailed { message }
             | Self::SandboxFailed { message }
             | Self::ImageFailed { message, .. }
             | Self::ContainerCreateFailed { message, .. }
@@ -146,7 +147,7 @@ impl ActionOutcome {
     pub fn target(&self) -> ActionTarget {
         match self {
             Self::VolumesReady { .. }
-            | Self::VolumesFailed { .. }
+            | Self::SetupFailed { .. }
             | Self::VolumesUnmounted
             | Self::Rejected { .. } => ActionTarget::Volumes,
             Self::SandboxReady { .. } | Self::SandboxFailed { .. } | Self::SandboxRemoved => {
@@ -183,7 +184,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
     let target = outcome.target();
     observed.actions_in_flight.remove(&target);
     let previous_attempts = observed.backoffs.remove(&target).map_or(0, |it| it.attempts);
-    if let ActionOutcome::VolumesFailed { .. }
+    if let ActionOutcome::SetupFailed { .. }
     | ActionOutcome::SandboxFailed { .. }
     | ActionOutcome::ContainerStopFailed { .. }
     | ActionOutcome::ResizeFailed { .. }
@@ -203,7 +204,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
         }
         ActionOutcome::VolumesUnmounted => observed.volumes = SetupState::Absent,
         ActionOutcome::Rejected { reason } => observed.termination = Some(reason.clone()),
-        ActionOutcome::VolumesFailed { message } => {
+        ActionOutcome::SetupFailed { message } => {
             let attempts = 1 + failed_attempts(&observed.volumes);
             let retry_at = now.plus(backoff(attempts, RETRY_INITIAL, RETRY_MAX));
             observed.volumes = SetupState::Failed { message: message.clone(), retry_at, attempts };
@@ -292,7 +293,7 @@ mod tests {
     #[test]
     fn failure_backoff_doubles_up_to_limit() {
         let mut observed = ObservedPod::default();
-        let failed = ActionOutcome::VolumesFailed { message: "injected failure".to_owned() };
+        let failed = ActionOutcome::SetupFailed { message: "injected failure".to_owned() };
         for expected in [1, 2, 4, 8, 16, 32, 64, 120, 120] {
             apply(&mut observed, &failed, Timestamp(0));
             let SetupState::Failed { retry_at, .. } = observed.volumes else {

@@ -176,14 +176,14 @@ pub(crate) async fn assign(ctx: &CpuContext, pod: &Pod) -> Result<(), ActionOutc
     }
     load_assignments(ctx, config)
         .await
-        .map_err(|it| ActionOutcome::VolumesFailed { message: ErrorChain(&it).to_string() })?;
+        .map_err(|it| ActionOutcome::SetupFailed { message: ErrorChain(&it).to_string() })?;
     let uid = &pod.metadata.uid;
     {
         let mut state = ctx.cpu_manager.state();
         if !state.active_pods.as_ref().is_some_and(|it| it.contains(uid)) {
             let message =
                 "waiting for the node's pod list before assigning exclusive CPUs".to_owned();
-            return Err(ActionOutcome::VolumesFailed { message });
+            return Err(ActionOutcome::SetupFailed { message });
         }
         if state.pod_cpus(uid).is_none() {
             let free = config.allocatable_cpus().difference(&state.assigned_cpus());

@@ -15,6 +15,7 @@ use crate::termination::TerminationReason;
 /// The pod's state as last observed by its actor.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ObservedPod {
+    /// The state of the setup step that provides the pod's volumes, devices and exclusive CPUs.
     pub volumes: SetupState,
     /// The resolved PVC sources by volume name, once mounted, so that a container restart does not resolve them again.
     pub pvc_sources: BTreeMap<String, VolumeSource>,
