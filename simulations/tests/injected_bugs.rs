@@ -7,6 +7,8 @@
 //! In scenario YAML, `lasts` is the minimum duration of the run, `programs` sets the behavior of containers, and `ends`
 //! makes a container exit. Oracle names are part of the simulator's output and cannot change; "reign" in them means
 //! leader epoch.
+//!
+//! `hosts: 3+2` means three control hosts (c1, c2, c3) and two workers (w1, w2).
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 

@@ -1,4 +1,7 @@
 //! Runs the built-in scenarios.
+//!
+//! In scenario YAML, `hosts: 3+2` means three control hosts (c1, c2, c3) and two workers (w1, w2).
+//! `lasts` is the minimum duration of the run, `kill` sends SIGKILL to kactor, and `crash` is a power loss.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 

@@ -4,6 +4,8 @@
 //! restore from a snapshot. Keys and certificates are kept. The new store is built in `recover.new`. Once it is
 //! complete, a plan file with the remaining steps is written there, and running the command again only finishes those
 //! steps. `up` refuses to start until they are finished.
+//!
+//! A restore epoch identifies one continuous history of the store.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;

@@ -15,7 +15,7 @@ pub enum SnapshotCommand {
         after_help = "The file contains the cluster's private keys: anyone who can read it has full control of the cluster.\nIt is written with mode 0600; encrypt it before it leaves the host (age, gpg).\n\nExample: kactor snapshot save /backup/kactor-$(date +%F).snapshot"
     )]
     Save(SnapshotSaveArgs),
-    /// Restore a snapshot into an empty data directory, as a new restore epoch. kactor must be stopped.
+    /// Restore a snapshot into an empty data directory. kactor must be stopped.
     #[command(
         after_help = "Revisions jump ahead, which forces every client to relist. Existing kubeconfigs and tokens remain valid.\nWith --s3, FILE is the name of an object in the bucket's folder.\n\nExamples:\n  kactor snapshot restore /backup/kactor.snapshot --data-dir /var/lib/kactor\n  kactor snapshot restore NAME --s3 --s3-bucket backups --age-identity key.txt"
     )]

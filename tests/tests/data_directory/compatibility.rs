@@ -4,6 +4,8 @@
 //! Each list is a data file with a header line and one entry per line. Every entry is checked against the current
 //! kactor, and all failures are reported together. Complete command lines are tested next to their parser
 //! (`cli/src/flags.rs`).
+//!
+//! In scenario YAML, `hosts: 3+2` means three control hosts (c1, c2, c3) and two workers (w1, w2).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};

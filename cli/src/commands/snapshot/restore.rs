@@ -1,5 +1,7 @@
 //! `kactor snapshot restore`: creates a data directory from a snapshot file, as a new restore epoch.
 //!
+//! A restore epoch identifies one continuous history of the store.
+//!
 //! The file is verified completely before anything is changed. The new store and keys are built in `restore.new` inside
 //! the directory, any existing cluster is moved to `before-restore-TIME`, and then the new one is renamed into place.
 //! An interrupted restore leaves `restore.new` behind, and `kactor up` refuses to start from such a directory.
