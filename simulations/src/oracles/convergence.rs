@@ -78,7 +78,7 @@ fn parse_relevant(stored: &StoredObject) -> Value {
 
 fn may_be_terminating(stored: &StoredObject) -> bool {
     let mut rest = &stored.value.body[..];
-    // `str::contains` is generic code, for which a dev build links the unoptimized instance of another crate.
+    // `str::contains` is slow in dev builds, where rustc reuses an unoptimized monomorphization from another crate.
     while let [first, ref tail @ ..] = *rest {
         if first == b'd' && rest.starts_with(b"deletionTimestamp") {
             return true;

@@ -1,7 +1,7 @@
 //! A fast hash with which oracles compare log entries and bodies. It does not resist deliberate collisions.
 //!
-//! Oracles hash every byte that each host applies. `DefaultHasher` is generic code, for which a dev build links the
-//! unoptimized instance of another crate.
+//! Oracles hash every byte that each host applies. `DefaultHasher` is too slow for that in dev builds, where rustc
+//! reuses an unoptimized monomorphization from another crate (share-generics).
 
 use std::hash::Hasher;
 

@@ -201,7 +201,8 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
     create_new_version(&old, &new);
     fs::write(crash_switch(&hosts.all()[1]), "").unwrap();
     let result = upgrade(&hosts.all()[0], &new, &[]);
-    // The leader has restarted without a checkpoint. That must not raise the level, which would prevent the rollback.
+    // The leader restarted before its first Raft snapshot, so it replayed its whole log. It must not raise the feature
+    // level during the replay, because that would prevent the rollback.
     let steps = ["host-1: upgraded", "host-2: the new binary exited", "host-1: rolled back"];
     assert_output(&result, 1, &steps);
     assert_installed(&hosts, &old);
