@@ -58,7 +58,7 @@ pub(super) struct Simulation {
     next_pause: Duration,
     created_pods: BTreeSet<Key>,
     /// The Pods that were bound or deleted, and that their simulated nodes must still start or terminate.
-    pods_for_nodes: BTreeSet<Key>,
+    pods_to_start_or_stop: BTreeSet<Key>,
     /// Why each pending Pod is unschedulable.
     unschedulable: BTreeMap<Key, String>,
     drained_node: Option<String>,
@@ -91,7 +91,7 @@ impl Simulation {
             deadline: now + TIME_MAX,
             next_pause: now + TIME_SLICE,
             created_pods: BTreeSet::new(),
-            pods_for_nodes: BTreeSet::new(),
+            pods_to_start_or_stop: BTreeSet::new(),
             unschedulable: BTreeMap::new(),
             drained_node: None,
             rollouts: BTreeSet::new(),

@@ -29,7 +29,7 @@ impl Simulation {
             it.node != pod.node || it.meta.is_terminating() != pod.meta.is_terminating()
         });
         if has_changed && pod.node.is_some() {
-            self.pods_for_nodes.insert(change.key.clone());
+            self.pods_to_start_or_stop.insert(change.key.clone());
         }
     }
 
@@ -92,7 +92,7 @@ impl Simulation {
     }
 
     pub(super) async fn run_nodes(&mut self) -> Result<(), Interruption> {
-        while let Some(key) = self.pods_for_nodes.pop_first() {
+        while let Some(key) = self.pods_to_start_or_stop.pop_first() {
             let Some(pod) = self.cache.pods().get(&key) else { continue };
             let (operation, resource, body) = if pod.meta.is_terminating() {
                 (Operation::Delete, resource_of(&key), json!({"gracePeriodSeconds": 0}))
