@@ -35,7 +35,7 @@ pub use wait::wait_until;
 pub use webhook::TestWebhook;
 
 /// Returns the directory for lock files of one kind. Each user has their own, because a file that root created would be
-/// closed to everyone else.
+/// inaccessible to other users.
 fn lock_directory(kind: &str) -> std::path::PathBuf {
     let user = nix::unistd::geteuid();
     let directory = std::env::temp_dir().join(format!("kactor-test-{kind}-{user}"));

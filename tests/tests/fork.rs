@@ -41,7 +41,7 @@ impl OrdinaryUser {
         let mut kactor = binary::kactor().to_owned();
         if geteuid().is_root() {
             chown(home.path(), Some(NOBODY), Some(NOBODY)).unwrap();
-            // The build directory may be closed to other users.
+            // The build directory may not be accessible to other users.
             kactor = home.path().join("kactor");
             if std::fs::hard_link(binary::kactor(), &kactor).is_err() {
                 let copied =
@@ -182,7 +182,7 @@ spec: {template: {spec: {restartPolicy: Never, containers: [{name: migrate, imag
 ";
 
 #[test]
-fn fork_of_live_cluster_is_isolated_and_takes_a_helm_upgrade() {
+fn fork_of_live_cluster_is_isolated_and_supports_helm_upgrade() {
     let Some(helm_binary) = helm_binary() else { return skip("there is no helm in HELM or PATH") };
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     let Some(real) = newest_kubectl(&cluster) else { return };
@@ -256,7 +256,8 @@ fn fork_of_live_cluster_is_isolated_and_takes_a_helm_upgrade() {
         assert!(matches!(code, None | Some(401)), "{code:?}");
     }
 
-    // Nothing reaches the listener: not a webhook call, and no proxy request for a pod or node with its address.
+    // The fork must not connect to the listener, either to call a webhook or to proxy a request to a pod or node
+    // that has the listener's address.
     let limits = "{apiVersion: v1, kind: LimitRange, metadata: {name: a}, spec: {limits: []}}";
     let created = fork.run_with_stdin(&["create", "-f", "-"], limits);
     let warning =
@@ -404,6 +405,8 @@ fn snapshot_can_be_forked_and_used_to_simulate_host_failures() {
         assert!(output.code == 1 && is_reported, "{}", output.combined());
     }
 
+    // Simulate the loss of each host in turn. `--lasts` is the simulated time per host, and the output has one
+    // report per host.
     let args = ["sim", "run", "--from-snapshot", "cluster.snapshot", "--lasts", "2m", "-o", "json"];
     let output = process::run(&mut user.command(&args), "");
     assert!(output.is_ok(), "{}", output.combined());
