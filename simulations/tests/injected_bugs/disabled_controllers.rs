@@ -4,7 +4,9 @@
 //!
 //! The actor and oracle names in the table are released and cannot change. In them, "definitions" are CRDs, "folders"
 //! are local PVs, "ranges" are pod CIDRs, "authority" is the root CA, "judged" means that a status condition is set,
-//! "left" that pods were evicted, and "go" that objects are removed.
+//! "left" that pods were evicted, and "go" that objects are removed. `cron-times-come` checks that CronJobs run on
+//! schedule, `owners-honoured` that the dependents of deleted owners are garbage collected, and `quotas-kept` that
+//! ResourceQuotas are enforced and their status is accurate. `docs/simulations.md` describes the oracles.
 
 use std::collections::BTreeSet;
 use std::panic::resume_unwind;
