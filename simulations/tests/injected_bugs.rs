@@ -6,7 +6,13 @@
 //!
 //! In scenario YAML, `lasts` is the minimum duration of the run, `programs` sets the behavior of containers, and `ends`
 //! makes a container exit. Oracle names are part of the simulator's output and cannot change; "reign" in them means
-//! leader epoch.
+//! leader epoch. docs/simulations.md describes every oracle. The less obvious names are:
+//!
+//! - `given-to-one-node`: no two nodes get the same pod CIDR or the same ReadWriteOnce volume.
+//! - `services-name-ready-pods`: a Service's EndpointSlices list exactly its ready pods.
+//! - `tolerations-kept`: a taint evicts a pod only after the pod's toleration has expired.
+//! - `quotas-kept`, `disruption-budgets-kept`: ResourceQuotas and PodDisruptionBudgets are enforced.
+//! - `owners-honoured`: the dependents of deleted owners are garbage collected.
 //!
 //! `hosts: 3+2` means three control hosts (c1, c2, c3) and two workers (w1, w2).
 

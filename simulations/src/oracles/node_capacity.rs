@@ -152,7 +152,7 @@ impl NodeCapacityOracle {
             totals.iter().find(|(it, amount)| is_relevant(it) && **amount > allocatable(it));
         let Some((resource, amount)) = exceeded else { return Ok(()) };
         let message = format!(
-            "after binding {}, the pods on {node} request {} of {resource}, but only {} is allocatable",
+            "after binding {}, the pods on {node} request {resource}={}, but only {} is allocatable",
             change.key().name(),
             format_milli(*amount),
             format_milli(allocatable(resource))
@@ -263,12 +263,12 @@ mod tests {
         let violation = bind(&["1", "1", "1m"]).err().unwrap();
         assert_eq!(
             violation.message,
-            "after binding p2, the pods on n1 request 2001m of cpu, but only 2 is allocatable"
+            "after binding p2, the pods on n1 request cpu=2001m, but only 2 is allocatable"
         );
         let violation = bind(&["0", "0", "0", "0"]).err().unwrap();
         assert_eq!(
             violation.message,
-            "after binding p3, the pods on n1 request 4 of pods, but only 3 is allocatable"
+            "after binding p3, the pods on n1 request pods=4, but only 3 is allocatable"
         );
     }
 

@@ -60,9 +60,9 @@ impl Oracle for QuotasOracle {
                 let Some(n) = count(final_state, key.namespace(), name) else { continue };
                 let reported = used.get(name);
                 if reported != Some(&Quantity::from_units(n, Format::DecimalSi)) {
-                    let reported = reported.map_or("nothing".to_owned(), ToString::to_string);
+                    let reported = reported.map_or("<unset>".to_owned(), ToString::to_string);
                     let message =
-                        format!("{} reports {reported} of {name}, but there are {n}", key.name());
+                        format!("{} reports {name}={reported}, but the count is {n}", key.name());
                     return Err(Violation::new(self, message));
                 }
             }
@@ -83,7 +83,7 @@ fn find_overuse(change: &ObservedChange) -> Option<String> {
         let (hard, previous) = (hard.get(name)?, previous.get(name)?);
         let quota = change.key().name();
         let is_over = used > previous && used > hard;
-        is_over.then(|| format!("{quota} allows {hard} of {name}, but {used} are used"))
+        is_over.then(|| format!("{quota} limits {name} to {hard}, but usage is {used}"))
     })
 }
 
@@ -147,15 +147,15 @@ mod tests {
         quota(&mut harness, &two, &json!({"pods": "5"})).unwrap();
         quota(&mut harness, &two, &json!({"pods": "4"})).unwrap();
         let violation = quota(&mut harness, &two, &json!({"pods": "5"})).unwrap_err();
-        assert_eq!(violation.message, "quota allows 2 of pods, but 5 are used");
+        assert_eq!(violation.message, "quota limits pods to 2, but usage is 5");
     }
 
     #[test]
     fn final_status_must_match_object_count() {
         for (name, used, expected) in [
             ("pods", json!({"pods": "1"}), None),
-            ("pods", json!({"pods": "2"}), Some("quota reports 2 of pods, but there are 1")),
-            ("pods", json!({}), Some("quota reports nothing of pods, but there are 1")),
+            ("pods", json!({"pods": "2"}), Some("quota reports pods=2, but the count is 1")),
+            ("pods", json!({}), Some("quota reports pods=<unset>, but the count is 1")),
             ("count/pods", json!({"count/pods": "2"}), None),
             ("count/jobs.batch", json!({"count/jobs.batch": "1"}), None),
             ("requests.cpu", json!({}), None),
