@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 const POD_AND_JOB: &str = "\
 apiVersion: v1
 kind: Pod
-metadata: {name: moved}
+metadata: {name: migrated}
 spec: {schedulerName: none, containers: [{name: c, image: busybox}]}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata: {name: moved}
+metadata: {name: migrated}
 spec: {suspend: true, template: {spec: {restartPolicy: Never, containers: [{name: c, image: busybox}]}}}
 ";
 
@@ -36,12 +36,12 @@ spec:
           spec:
             type: object
             x-kubernetes-validations:
-            - rule: has(self.own) != has(self.until)
-              messageExpression: "'%s needs %d way'.format([self.note, 1])"
+            - rule: has(self.ca) != has(self.expiry)
+              messageExpression: "'%s must set exactly %d of ca and expiry'.format([self.note, 1])"
             properties:
               note: {type: string}
-              until: {type: string, nullable: true}
-              own: {type: object, properties: {key: {type: string}}}
+              expiry: {type: string, nullable: true}
+              ca: {type: object, properties: {key: {type: string}}}
               urls:
                 type: array
                 items: {type: string, x-kubernetes-validations: [{rule: isURL(self)}]}
@@ -85,22 +85,22 @@ fn check_ownership_of_nulls_and_empty_structs(kubectl: &Kubectl) {
         let arguments = ["apply", "--server-side", "--field-manager", manager, "-f", "-"];
         kubectl.run_with_stdin(&arguments, &signer.to_string())
     };
-    let neither = apply("one", json!({"note": "a", "until": null}));
-    assert!(neither.stderr.contains("a needs 1 way"), "{neither:?}");
-    let emptied = json!({"note": "a", "own": {}, "until": null});
-    for spec in [json!({"note": "a", "own": {"key": "k"}}), emptied.clone()] {
+    let neither = apply("one", json!({"note": "a", "expiry": null}));
+    assert!(neither.stderr.contains("a must set exactly 1 of ca and expiry"), "{neither:?}");
+    let emptied = json!({"note": "a", "ca": {}, "expiry": null});
+    for spec in [json!({"note": "a", "ca": {"key": "k"}}), emptied.clone()] {
         let applied = apply("one", spec);
         assert!(applied.is_ok(), "{applied:?}");
     }
     assert_eq!(kubectl.json(&["get", "signer", "a"])["spec"], emptied);
-    let other = apply("two", json!({"until": "noon"}));
-    assert!(other.stderr.contains(r#"conflict with "one": .spec.until"#), "{other:?}");
+    let other = apply("two", json!({"expiry": "noon"}));
+    assert!(other.stderr.contains(r#"conflict with "one": .spec.expiry"#), "{other:?}");
 }
 
 fn check_duplicate_merge_key_is_rejected(kubectl: &Kubectl) {
     let container = |index: u32| json!({"name": "c", "env": [{"name": format!("E{index}")}]});
     let patch = json!({"spec": {"containers": (0..10_000).map(container).collect::<Vec<_>>()}});
     let file = kubectl.write_file("repeated.json", &patch.to_string());
-    let error = kubectl.fails(&["patch", "pod", "moved", "--patch-file", &file]);
+    let error = kubectl.fails(&["patch", "pod", "migrated", "--patch-file", &file]);
     assert!(error.contains("repeats a value of the merge key"), "{error}");
 }

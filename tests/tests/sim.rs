@@ -283,5 +283,5 @@ fn pod_that_stays_pending_fails_the_run_unless_expected() {
     assert!(passed, "{output}");
     let both = "expect: [deployment/web may stay Pending, deploy/web stays Pending]";
     let (passed, output) = run_with_files(WEB, "", both);
-    assert!(!passed && output.matches("but no pod of it stayed Pending").count() == 1, "{output}");
+    assert!(!passed && output.matches("but no such pod stayed Pending").count() == 1, "{output}");
 }

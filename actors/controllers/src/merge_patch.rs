@@ -1,4 +1,4 @@
-//! JSON merge patch (RFC 7386), the only patch type that plans use.
+//! JSON merge patch (RFC 7386), the only patch type that a controller's `Plan` uses.
 
 use kactor_view::Labels;
 use serde_json::{Map, Value};

@@ -96,7 +96,7 @@ impl<'a> PendingPods<'a> {
                 && !stuck_pods.iter().any(|it| it.owner_chain.contains(key))
         });
         let unmet =
-            unmet.map(|(it, _)| format!("expected \"{it}\", but no pod of it stayed Pending"));
+            unmet.map(|(it, _)| format!("expected \"{it}\", but no such pod stayed Pending"));
         let mut reported = BTreeSet::new();
         let unexpected = stuck_pods.iter().filter(|it| !self.is_expected(it));
         let unexpected = unexpected.filter(|it| reported.insert(it.root.to_string())).map(|it| {
