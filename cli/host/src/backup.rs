@@ -1,8 +1,8 @@
 //! Scheduled snapshots: when they are saved, how they are encrypted, where they go and how long they are kept.
 //!
-//! ```text
-//! schedule -> scheduler -> writer (-> age) -> local directory -> s3 -> retention (names) -> last success
-//! ```
+//! When a snapshot is due (`schedule.rs`), `scheduler.rs` writes it to a local directory (`writer.rs`), optionally
+//! encrypted in the `age` file format (`age.rs`), and uploads it to S3 if configured (`s3.rs`). It also deletes old
+//! snapshots, which it selects by file name (`names.rs`), and records the successful run (`last_success.rs`).
 
 pub mod age;
 pub mod config;

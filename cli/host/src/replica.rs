@@ -35,7 +35,7 @@ pub struct RunningStore {
     _lock: DirLock,
 }
 
-/// Rejects a directory that this kactor must not start from. Changes nothing.
+/// Rejects a directory that this kactor binary must not start from. Changes nothing.
 pub fn check(env: &Env, dir: &DataDir) -> anyhow::Result<()> {
     if must_rebuild(env, dir) { Ok(()) } else { identity(env, dir).map(drop) }
 }
