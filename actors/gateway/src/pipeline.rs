@@ -1,7 +1,9 @@
 //! The request pipeline: authenticates, authorizes, routes, responds and records metrics.
 //!
-//! authn → impersonation → authorization → per-user memory limit → API Priority and Fairness → body and work
-//! (`resources`). Requests without a body to read (`discovery`, `watch`, `upgrade`) are authorized while they hold
+//! authn → impersonation → authorization → per-user memory limit → API Priority and Fairness → read the body and run
+//! the handler (`resources`).
+//!
+//! Requests without a body to read (`discovery`, `watch`, `upgrade`) are authorized while they hold
 //! their APF seat. Nothing here knows about specific kinds. Every outcome is a [`Reply`] with an audit ID. A panic
 //! while handling a request fails only that request with a 500, never the others on its connection.
 

@@ -80,7 +80,8 @@ fn init_state_dir(config: &CriConfig) -> Result<(), DriverError> {
 }
 
 impl CriDriver {
-    /// Starts the driver and adopts the existing pods. Fails with an explanation without root or a responding runtime.
+    /// Starts the driver and adopts the existing pods. Fails if kactor is not running as root or the runtime does not
+    /// respond.
     pub async fn start(config: CriConfig, env: Env) -> Result<Self, DriverError> {
         let start_error = |reason: &str| DriverError::Runtime {
             operation: "starting the CRI runtime driver".to_owned(),

@@ -84,8 +84,8 @@ pub(crate) struct DockerDriverInner {
 }
 
 impl DockerDriver {
-    /// Starts the driver and adopts the existing containers. Fails with an explanation without root or a responding
-    /// dockerd.
+    /// Starts the driver and adopts the existing containers. Fails if kactor is not running as root or dockerd does not
+    /// respond.
     pub async fn start(config: DockerConfig, env: Env) -> Result<Self, DriverError> {
         let start_error = |reason: &str| DriverError::Runtime {
             operation: "starting the Docker runtime driver".to_owned(),

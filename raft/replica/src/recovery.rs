@@ -50,8 +50,8 @@ pub enum RecoveryError {
     )]
     SetsLevel { index: u64, level: u32 },
     #[error(
-        "this kactor can apply entry {index}, which may be an acknowledged write; start this host with \
-             `kactor up`. Nothing was changed"
+        "refusing to skip the entry: this kactor version can apply entry {index}, which may be an acknowledged \
+             write; start this host with `kactor up`. Nothing was changed"
     )]
     CanBeApplied { index: u64 },
     #[error("entry {index} is already rejected; start this host with `kactor up`")]

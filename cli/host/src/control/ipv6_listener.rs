@@ -16,7 +16,7 @@ use crate::open_files;
 /// How long in-flight requests may take to finish when the address is no longer needed.
 const CLOSE_GRACE: Duration = Duration::from_secs(5);
 
-/// The TLS configuration of the API's main listener, which follows the cluster's CAs.
+/// The TLS configuration of the API's main listener. It is updated when the cluster's CAs change.
 pub(super) type ApiTls = (Arc<rustls::ServerConfig>, ClientCertChecker);
 
 pub(super) struct Ipv6Listener {
