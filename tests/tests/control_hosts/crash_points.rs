@@ -242,7 +242,7 @@ struct CrashCopy {
     writes: AcknowledgedWrites,
 }
 
-/// Runs the operation once and copies the data directory before each of these changes that it reaches.
+/// Runs the operation once and copies the data directory at each of these crash points that it reaches.
 fn collect_copies(
     operation: &mut dyn CrashOperation,
     crash_points: &[u64],
@@ -271,7 +271,7 @@ fn collect_copies(
     Ok(copies)
 }
 
-/// Checks that copies of a single host recover as after a kill. Returns the changes that no run reached.
+/// Checks that copies of a single host recover as after a kill. Returns the crash points that no run reached.
 fn try_copies(
     operation: &mut dyn CrashOperation,
     crash_points: &[u64],
@@ -305,7 +305,7 @@ fn try_copies(
     unreached
 }
 
-/// Runs the operation without a fault and returns its changes.
+/// Runs the operation without a fault and returns the file operations that it performed.
 fn dry_run(operation: &mut dyn CrashOperation) -> Result<Vec<FileOperation>, String> {
     operation.reset()?;
     let recorded = Arc::new(Mutex::new(Vec::new()));

@@ -199,7 +199,7 @@ pub async fn exchange(stream: &mut BufReader<TcpStream>, request: &str) -> Messa
     Message::read_response(stream, request.starts_with("HEAD ")).await.unwrap()
 }
 
-/// Sends every host name to this loopback port.
+/// Runs curl over HTTPS, connecting to this loopback port regardless of the host in `url`.
 pub async fn curl(port: u16, url: &str, arguments: &[&str]) -> Option<Message> {
     let mut command = tokio::process::Command::new("curl");
     command.args(["-q", "-sgik", "--noproxy", "*", "--connect-to", &format!("::127.0.0.1:{port}")]);

@@ -174,7 +174,7 @@ impl CrashHost {
         kactor_error.or(non_empty.last()).map_or("no output".to_owned(), |it| (*it).to_owned())
     }
 
-    /// Runs `kactor ARGS` to completion, calling `hook` before each change, and returns its output.
+    /// Runs `kactor ARGS` to completion, calling `hook` before each file operation, and returns its output.
     pub fn run_intercepted(&mut self, args: &[&str], hook: InterceptHook) -> (Interceptor, String) {
         let log = self.cluster.dir().join("command.log");
         let output = std::fs::File::create(&log).unwrap();

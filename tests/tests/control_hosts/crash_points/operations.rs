@@ -24,7 +24,7 @@ pub trait CrashOperation {
     fn run(&mut self, hook: InterceptHook) -> Result<Interceptor, String>;
     /// Restarts the host and checks that every acknowledged write exists.
     fn check(&mut self) -> Result<(), String>;
-    /// Returns the host whose changes are intercepted.
+    /// Returns the host whose file operations are intercepted.
     fn host(&mut self) -> &mut CrashHost;
     /// Returns the acknowledged writes if this is a single host. In a cluster, other hosts would remember state that a
     /// copy of its directory lacks.
@@ -83,7 +83,7 @@ pub fn store_stat(host: &TestCluster, pointer: &str) -> Option<u64> {
     status(host).ok()?.pointer(&format!("/store/{pointer}")).and_then(Value::as_u64)
 }
 
-/// Wraps `hook` so that it is only called, and changes are only counted, once the flag is set.
+/// Wraps `hook` so that it is only called, and file operations are only counted, once `is_armed` is set.
 pub fn hook_after_armed(is_armed: Arc<AtomicBool>, mut hook: InterceptHook) -> InterceptHook {
     let mut n_skipped = 0;
     Box::new(move |change| {

@@ -86,7 +86,7 @@ fn synced_files_are_not_rewritten() {
     restart(&page_cache);
     let log = page_cache.join("generation-1/db");
     assert!(!was_rewritten(&log));
-    // The first restart cleared the marker, since an interrupted process may have modified the files.
+    // The first restart removed the `synced` marker file, since an interrupted process may have modified the files.
     restart(&page_cache);
     assert!(was_rewritten(&log));
 }
