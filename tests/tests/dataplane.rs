@@ -63,7 +63,7 @@ spec:
   - host: secure.example.com
     http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}
 "#;
-const SHARED_ADDRESSES: &str = r#"
+const VIRTUAL_IP_SERVICES: &str = r#"
 apiVersion: v1
 kind: Service
 metadata: {name: kactor-ingress, namespace: kube-system}
@@ -99,7 +99,7 @@ fn dns_and_ingress_outlive_kactor_and_its_quorum() {
     let Some(mut fixture) = start() else { return };
     gateways_have_their_own_addresses(&fixture);
     only_a_labeled_worker_serves(&fixture);
-    shared_addresses_move(&fixture);
+    virtual_ips_fail_over(&fixture);
     nothing_fails_during_restarts_and_upgrades(&mut fixture);
     process_is_restarted_or_reported(&fixture);
     nothing_fails_without_a_quorum(&mut fixture);
@@ -305,9 +305,10 @@ fn only_a_labeled_worker_serves(fixture: &Fixture) {
     fixture.wait_serving(worker);
 }
 
-fn shared_addresses_move(fixture: &Fixture) {
+/// The Ingress proxy and the API server each have a virtual IP (a shared address) that fails over between nodes.
+fn virtual_ips_fail_over(fixture: &Fixture) {
     let system = fixture.kubectl.with_namespace("kube-system");
-    apply(&system, SHARED_ADDRESSES);
+    apply(&system, VIRTUAL_IP_SERVICES);
     fixture.wait_status_addresses("10.203.0.65");
     let wait_reachable = || {
         wait_until("the Ingress is served on its shared address", || fetch([10, 203, 0, 65]));

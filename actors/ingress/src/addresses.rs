@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn publishes_worker_ipv6_and_shared_addresses() {
+    fn publishes_worker_ipv6_and_virtual_ips() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         // 1 is this host, 2 and 3 are workers that poll it, 4 is restarting its kactor, and 5 is lost.
         let current = ["192.0.2.3", "192.0.2.4", "192.0.2.5", "2001:db8::3"];

@@ -115,9 +115,8 @@ impl IngressController {
     pub(crate) fn is_active(&self) -> bool {
         // A GatewayClass gets a status even before any Gateway exists.
         let has_status = !self.routing.served.is_empty() || !self.routing.statuses.is_empty();
-        let has_shared_address =
-            !shared_address::services(&self.config.cache.snapshot()).is_empty();
-        has_status || has_shared_address || !self.stale.is_empty()
+        let has_virtual_ip = !shared_address::services(&self.config.cache.snapshot()).is_empty();
+        has_status || has_virtual_ip || !self.stale.is_empty()
     }
 
     /// A summary for `kactor inspect`, without the content of any object.
@@ -337,7 +336,7 @@ impl IngressController {
         self.reported = reported;
     }
 
-    /// Returns the addresses for the status, and the writes that update the endpoints of the shared address.
+    /// Returns the addresses for the status, and the writes that update the endpoints of the virtual IP.
     fn plan_addresses(&self, is_leader: bool) -> (NodeAddresses, Vec<ObjectWrite>) {
         let (cache, own_node) = (self.config.cache.snapshot(), self.config.system.host().as_str());
         let (workers, control_hosts) = (self.workers.reports(), (self.config.control_hosts)());

@@ -56,6 +56,7 @@ pub(super) struct Installer {
 #[derive(Clone, Default)]
 pub(super) struct InstallerState {
     pub staged: Option<StagedBinary>,
+    /// Why the last trial run of a new binary failed.
     pub trial_failure: Option<String>,
 }
 

@@ -106,6 +106,7 @@ impl Inspect for UpgradeActor {
         let state = self.installer.state();
         let staged =
             state.staged.map(|it| json!({ "bytes": it.size_bytes, "verified": it.is_verified }));
+        // A new binary gets a trial run before it is installed. `trial_failure` is why the last such run failed.
         json!({ "staged": staged, "trial_failure": state.trial_failure })
     }
 }
