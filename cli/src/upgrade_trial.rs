@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The PID never changes, so this works the same under systemd, in a terminal and as PID 1. The installed file changes
-//! only after the confirmation, so a kill or a power loss before that also returns to the old binary.
+//! only after the confirmation, so a kill or a power loss before that also rolls back to the old binary.
 //!
 //! The supervisor and its child are different versions: the exit codes and variables here must never change.
 //!

@@ -26,7 +26,7 @@ const OBJECTS_MAX: usize = 5000;
 const USERS_PER_OBJECT_MAX: usize = 8;
 const GAPS_MAX: usize = 16;
 
-/// Returns when the history begins, and its newest gaps between `from` and `to`.
+/// Returns the history's start time, and its newest gaps between `from` and `to`.
 pub(crate) fn coverage(found: &SearchResult, from: Timestamp, to: Option<Timestamp>) -> Coverage {
     let overlaps = |it: &&(Timestamp, Timestamp)| it.1 >= from && to.is_none_or(|to| it.0 < to);
     let gaps = found.gaps.iter().rev().filter(overlaps).take(GAPS_MAX);

@@ -1,7 +1,8 @@
 //! `kactor upgrade`: verifies a new binary on all hosts, then restarts them with it one at a time.
 //!
-//! The command keeps no state. A host whose trial run the command does not confirm returns to its old binary by itself,
-//! and running the command again skips the hosts that already have the new one.
+//! Each host first runs the new binary without installing it (a trial run). Unless the command confirms that the host
+//! is healthy, the host rolls back automatically. The command keeps no state; running it again skips the hosts that
+//! already have the new binary.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -139,7 +140,7 @@ async fn upgrade(rollout: &Rollout, targets: &[Target<'_>], dry_run: bool) -> an
     Ok(())
 }
 
-/// Returns the hosts to their old binaries, the last one first, and describes the result.
+/// Rolls back the hosts in reverse order. Returns an error that describes the result.
 async fn roll_back(rollout: &Rollout, attempted: &[Target<'_>]) -> anyhow::Error {
     let mut failed = Vec::new();
     for (host, _) in attempted.iter().rev() {

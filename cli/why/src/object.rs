@@ -69,7 +69,7 @@ pub(crate) fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Opti
     conditions.iter().find(|it| it["type"] == name && it["status"] == status)
 }
 
-/// Returns the message of a condition, Event or container state as the end of a sentence, or else its reason.
+/// Returns the `message` of a condition, Event or container state without a trailing period. Falls back to `reason`.
 pub(crate) fn message(value: &Value) -> &str {
     let text = json::opt_text(value, "message").or_else(|| json::opt_text(value, "reason"));
     text.unwrap_or("no reason is given").trim().trim_end_matches('.')

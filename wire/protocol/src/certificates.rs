@@ -52,7 +52,7 @@ pub struct CaSyncStatus {
     pub last_error: Option<String>,
 }
 
-/// Returns when to renew a certificate: after two thirds of its lifetime.
+/// Returns a certificate's renewal time: after two thirds of its lifetime.
 pub fn renewal_time(not_before: Timestamp, not_after: Timestamp) -> Timestamp {
     let lifetime_ms = not_after.0.saturating_sub(not_before.0);
     Timestamp(not_before.0.saturating_add(lifetime_ms - lifetime_ms / 3))

@@ -78,7 +78,7 @@ impl UiTokens {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when the link expires.
+    /// Returns the link's expiration time.
     pub(super) fn add_link(
         &self,
         link: &UiToken,

@@ -108,7 +108,7 @@ fn parse_terminated(terminated: &Value) -> Option<ContainerTermination> {
     })
 }
 
-/// Returns when the node admitted the pod, if it has.
+/// Returns the time at which the node admitted the pod, if it has.
 pub fn start_time(status: &Value) -> Option<Timestamp> {
     timestamp_field(status, "startTime")
 }
