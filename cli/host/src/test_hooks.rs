@@ -1,5 +1,5 @@
-//! Test hooks, compiled only with debug assertions: panicking reconciles, simulating an older kactor, and certificates
-//! that last only seconds.
+//! Test hooks, compiled only with debug assertions: panicking reconciles, simulating an older kactor, certificates
+//! that last only seconds, and snapshots that are overdue at once.
 //!
 //! This file is not part of a release build (`tests/tests/tidy.rs` enforces that), so users cannot trigger these hooks.
 
@@ -20,6 +20,8 @@ pub const PANIC_VARIABLE: &str = "KACTOR_TEST_PANIC";
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
 /// Overrides the certificate lifetime, in seconds.
 const LIFETIME_VARIABLE: &str = "KACTOR_TEST_CERTIFICATE_SECONDS";
+/// Overrides how late a scheduled snapshot may be, in seconds.
+const OVERDUE_VARIABLE: &str = "KACTOR_TEST_SNAPSHOT_OVERDUE_SECONDS";
 
 pub fn feature_level_max() -> Option<u32> {
     env_number(LEVEL_VARIABLE)
@@ -27,6 +29,10 @@ pub fn feature_level_max() -> Option<u32> {
 
 pub fn certificate_lifetime() -> Option<Duration> {
     env_number(LIFETIME_VARIABLE).map(Duration::from_secs)
+}
+
+pub fn snapshot_overdue_after() -> Option<Duration> {
+    env_number(OVERDUE_VARIABLE).map(Duration::from_secs)
 }
 
 /// # Panics

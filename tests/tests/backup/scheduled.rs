@@ -16,6 +16,7 @@ use super::{assert_fails, assert_secret, create_secret, send, stdout_of, wait_st
 
 const LAST_SUCCESS: &str = "kactor_snapshot_last_success_timestamp_seconds";
 const FAILURES: &str = "kactor_snapshot_failures_total";
+const OVERDUE_VARIABLE: &str = "KACTOR_TEST_SNAPSHOT_OVERDUE_SECONDS";
 
 fn metric(host: &TestCluster, name: &str) -> Option<f64> {
     let page = send(host, &RestRequest::get("/metrics")).text();
@@ -59,6 +60,7 @@ fn keeps_newest_snapshots_and_reports_failures() {
         assert!(!host.data_dir().exists(), "{flags:?} changed the data directory");
     }
 
+    host.set_env(OVERDUE_VARIABLE, "3");
     let dir = host.dir().join("snapshots");
     let flags = ["--etcd-snapshot-retention=2", &format!("--snapshot-dir={}", text(&dir))];
     host.spawn_with(&[&flags[..], &["--snapshot-schedule=@every 1s"]].concat());
@@ -79,12 +81,18 @@ fn keeps_newest_snapshots_and_reports_failures() {
         problems.any(|it| it["kind"] == "Snapshot" && it.to_string().contains("failed to create"))
     });
     assert!(metric(&host, FAILURES).unwrap() >= 1.0);
+    wait_status(&host, "the snapshot is reported as overdue", |status| {
+        let is_reported = status["problems"].to_string().contains("is overdue (the last good one");
+        is_reported && status["snapshots"]["overdue"] == true
+    });
     std::fs::remove_file(&dir).unwrap();
     wait_for_snapshots(&host, 1);
     let other_cluster = dir.join("kactor-host-a-00000000-20000101T000000Z.snapshot");
     std::fs::write(&other_cluster, "").unwrap();
     wait_for_snapshots(&host, 3);
-    wait_status(&host, "the problem is gone", |it| it["snapshots"]["lastError"].is_null());
+    wait_status(&host, "the problem is gone", |it| {
+        it["snapshots"]["lastError"].is_null() && it["snapshots"]["overdue"] == false
+    });
     wait_until("retention leaves two snapshots and the other cluster's", || {
         let paths = std::fs::read_dir(&dir).unwrap().flatten().map(|it| text(&it.path()));
         let files: Vec<String> = paths.filter(|it| it.ends_with(".snapshot")).collect();
@@ -98,6 +106,8 @@ fn keeps_newest_snapshots_and_reports_failures() {
     assert!(matches!(files.len(), 2 | 3), "{files:?}");
     assert_eq!(Path::new(&files[1]).metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
+    // With the short limit, a restart at a time of the default schedule would report a problem.
+    host.set_env(OVERDUE_VARIABLE, "1800");
     host.restart();
     let status = stdout_of(host.kactor(&["status"]));
     assert!(status.contains("backup   last snapshot "), "the age survives a restart: {status}");

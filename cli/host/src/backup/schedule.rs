@@ -12,6 +12,14 @@ const DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// How long a snapshot may be late. It allows for the delay after a start and for a slow upload.
 const OVERDUE_AFTER: Duration = Duration::from_secs(30 * 60);
 
+fn overdue_after() -> Duration {
+    #[cfg(debug_assertions)]
+    if let Some(limit) = crate::test_hooks::snapshot_overdue_after() {
+        return limit;
+    }
+    OVERDUE_AFTER
+}
+
 /// A cron schedule in UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SnapshotSchedule(Schedule);
@@ -47,8 +55,8 @@ impl SnapshotSchedule {
 
     /// A host that has just started is not overdue, because it has not had the time to catch up.
     pub(super) fn is_overdue(self, last: Timestamp, now: Timestamp, uptime: Duration) -> bool {
-        uptime > OVERDUE_AFTER
-            && self.due_at(last, now).is_some_and(|it| now.since(it) > OVERDUE_AFTER)
+        uptime > overdue_after()
+            && self.due_at(last, now).is_some_and(|it| now.since(it) > overdue_after())
     }
 
     /// How long to wait after a start, so that a snapshot does not slow down the recovery of pods, and after a failure.
