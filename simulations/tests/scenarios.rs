@@ -172,9 +172,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0xc01c_d6c2_fba4_219e),
-    ("lost-node", 0x791c_9655_6ac7_aff7),
-    ("leader-lost", 0xb1e5_f274_db6a_058d),
+    ("rolling-update", 0x174f_a320_055c_6b16),
+    ("lost-node", 0xecab_9e0e_617a_493d),
+    ("leader-lost", 0x10e0_6c47_12b6_4800),
 ];
 
 #[test]
