@@ -66,9 +66,12 @@ pub fn check(file: &Path) -> anyhow::Result<()> {
 
 /// Parses a kubeconfig. Returns `None` if the file is missing or empty.
 fn read(file: &Path) -> anyhow::Result<Option<Value>> {
-    match std::fs::read_to_string(file) {
-        Ok(text) if text.trim().is_empty() => Ok(None),
-        Ok(text) => parse(file, &text).map(Some),
+    match std::fs::read(file) {
+        Ok(bytes) => {
+            let text = kactor_host::text_file::read_from(bytes.as_slice(), file)
+                .map_err(|it| anyhow::anyhow!("failed to read {it}"))?;
+            if text.trim().is_empty() { Ok(None) } else { parse(file, &text).map(Some) }
+        }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("failed to read {}", file.display())),
     }
@@ -482,6 +485,16 @@ mod tests {
         assert_eq!(remaining["users"], json!([{ "name": "me" }]));
         assert_eq!(remaining["contexts"].as_array().unwrap().len(), 1);
         assert_eq!(remaining["current-context"], "");
+    }
+
+    #[test]
+    fn reads_utf16_kubeconfig() {
+        let fixture = Fixture::new();
+        let file = fixture.file("config", USER_KUBECONFIG);
+        let expected = read(&file).unwrap();
+        let units = [0xFEFF].into_iter().chain(USER_KUBECONFIG.encode_utf16());
+        std::fs::write(&file, units.flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+        assert_eq!(read(&file).unwrap(), expected);
     }
 
     #[test]

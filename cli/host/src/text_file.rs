@@ -71,7 +71,8 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 fn utf8(bytes: &[u8]) -> Result<String, String> {
     String::from_utf8(bytes.to_vec()).map_err(|it| {
         let offset = it.utf8_error().valid_up_to();
-        let line = 1 + bytes[..offset].iter().filter(|it| **it == b'\n').count();
+        let valid_text = normalize_line_ends(&String::from_utf8_lossy(&bytes[..offset]));
+        let line = 1 + valid_text.matches('\n').count();
         format!(
             "line {line} is not valid UTF-8 (byte {:#04x}); save the file as UTF-8",
             bytes[offset]
@@ -126,6 +127,7 @@ mod tests {
     fn rejects_invalid_text_with_line_number() {
         let latin = decode(b"a: 1\nb: Gr\xF6\xDFe\n").unwrap_err();
         assert!(latin.contains("line 2") && latin.contains("0xf6"), "{latin}");
+        assert!(decode(b"a\rb\r\n\xF6").unwrap_err().contains("line 3"));
         for damaged in [&b"\xFF\xFEa"[..], b"\xFF\xFE\x00\xD8a\x00"] {
             assert!(decode(damaged).unwrap_err().contains("UTF-16"), "{damaged:x?}");
         }
