@@ -64,7 +64,7 @@ fn init_logging(cli: &Cli) {
         _ if cli.verbose => "info,openraft=warn",
         // Faults are expected in a simulation, and its trace records them all.
         CliCommand::Sim(_) => "off",
-        // The ingress writes its access log only on request.
+        // The filter can always allow the ingress access log, which is written only if access logging is enabled.
         _ => &format!("{},kactor_ingress::access=info", kactor_replica::LOG_FILTER),
     };
     match &cli.command {

@@ -86,7 +86,7 @@ impl ActorMessage for ActorDown {
 /// Why an actor is gone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DownReason {
-    /// It stopped by itself or on request.
+    /// It stopped by itself or was asked to stop.
     Stopped,
     /// Its restarts were exhausted.
     GaveUp { error: String },

@@ -181,7 +181,7 @@ impl DockerDriverInner {
                 Some(ContainerIdentity::Container(id)) => {
                     self.events.publish(DriverEvent::ContainerExited(id));
                 }
-                // A sandbox that was removed on request is no longer listed, so this event is then harmless.
+                // A sandbox that was explicitly removed is no longer listed, so this event is then harmless.
                 Some(ContainerIdentity::Sandbox(id)) => {
                     self.events.publish(DriverEvent::SandboxLost(id))
                 }

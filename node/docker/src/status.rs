@@ -154,7 +154,7 @@ impl DockerDriverInner {
         inspected.try_filter_map(|it| async { Ok(it) }).try_collect().await
     }
 
-    /// Returns the size of a container's writable layer, which dockerd computes on request.
+    /// Returns the size of a container's writable layer, which dockerd computes on demand.
     pub async fn writable_layer_bytes(&self, id: &ContainerId) -> Result<u64, DriverError> {
         let name = labels::container_name(&self.node_id, id);
         let options = InspectContainerOptions { size: true };

@@ -12,7 +12,8 @@ use super::client::{RETRY_TIMEOUT, UpgradeClient, UpgradeRequestError};
 use super::plan;
 
 const CHUNK_BYTES: usize = 1 << 20;
-/// The time for a host to stop twice, on top of the timeouts of its two starts.
+/// Time allowed for shutdowns, in addition to the startup timeouts. An upgrade restarts a host twice: for the trial
+/// run, and again after the trial is confirmed.
 const STOP_ALLOWANCE: Duration = Duration::from_secs(60);
 /// How long a host must be healthy after its final restart. Its readiness is probed about once per second.
 const FINAL_READY_TIME: Duration = Duration::from_secs(2);
@@ -26,7 +27,7 @@ pub(super) struct TargetHost {
 
 pub(super) struct Rollout {
     pub client: UpgradeClient,
-    /// Names this command's staged binaries.
+    /// Identifies the binaries that this rollout uploads.
     pub id: u64,
     pub timeout_seconds: u32,
     pub min_ready: Duration,
@@ -60,7 +61,7 @@ impl Rollout {
         Ok(info)
     }
 
-    /// Returns a host to the binary that it ran before the upgrade, and whether that needed a restart.
+    /// Rolls a host back to the binary that it ran before the upgrade. Returns whether that needed a restart.
     pub async fn roll_back(&self, host: &TargetHost) -> anyhow::Result<bool> {
         let settled_status = async || {
             let status = self.client.host_status(&host.name).await?;

@@ -44,7 +44,7 @@ impl AgentActor {
             let known_pods = live.iter().cloned().chain(listed).collect();
             let (sandboxes, ()) =
                 join(deps.driver.list(), logs.remove_all_except(known_pods)).await;
-            // Only the logs of a terminated pod are kept.
+            // A terminated pod keeps its logs, but its sandbox is removed.
             for sandbox in sandboxes.unwrap_or_default() {
                 let uid = sandbox.spec.id.0.clone();
                 if !live.contains(&uid)
