@@ -85,7 +85,7 @@ pub fn round(value: f64) -> String {
     format!("{value:.decimals$}")
 }
 
-/// Gives each of kactor's metrics the value of the peer's metric with the same name.
+/// Sets the baseline of each kactor metric to the result of the same name for Kubernetes or etcd (`peer`).
 pub fn compare(kactor: Vec<Metric>, peer: &[Metric]) -> Vec<Metric> {
     let add_peer = |metric: Metric| {
         let value = peer.iter().find(|it| it.name == metric.name).map(|it| it.value);

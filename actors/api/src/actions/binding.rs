@@ -1,7 +1,7 @@
 //! `pods/NAME/binding`: assigns the pod to a node.
 //!
 //! The same transaction bumps the revision of the node's allocation key (an internal store key, one per node), so that
-//! a concurrent binding that was based on the node's old set of pods conflicts. The binding's annotations and labels,
+//! a concurrent binding fails with a conflict if it did not count this pod. The binding's annotations and labels,
 //! and the node's zone and region labels, are copied to the pod. Reference: Kubernetes pkg/registry/core/pod/storage
 //! (`BindingREST`).
 

@@ -21,7 +21,7 @@ const FORBIDDEN_FIELDS: &[&str] = &[
     "startupProbe",
 ];
 
-/// Runs the checks that apply in addition to those for every container. `targets` holds the valid values of
+/// Runs the checks that apply only to ephemeral containers. `targets` holds the valid values of
 /// `targetContainerName`.
 pub(super) fn validate(
     container: &Value,
