@@ -4,6 +4,7 @@ mod abusive_clients;
 mod api_rules;
 mod backup;
 mod bad_input;
+mod build_settings;
 mod clients;
 mod cluster;
 mod command_line;

@@ -144,10 +144,7 @@ fn fault_injection_is_absent_from_release_builds() {
     let manifest = std::fs::read_to_string(tidy::root().join("Cargo.toml")).unwrap();
     for section in manifest.split("\n[").filter(|it| it.contains("debug-assertions")) {
         let is_dev = section.starts_with("profile.dev.package");
-        assert!(
-            is_dev,
-            "only dependencies in the dev profile may set debug-assertions: [{section}"
-        );
+        assert!(is_dev, "only packages in the dev profile may set debug-assertions: [{section}");
     }
 }
 

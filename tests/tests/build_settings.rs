@@ -1,0 +1,56 @@
+//! Checks that the settings which shorten the build do not switch off an assertion or a test.
+
+use std::fs::read_to_string;
+
+use kactor_tests::tidy::{self, SourceFile, WorkspaceMember};
+
+/// Returns the files that match `is_affected` in the crates that match `has_setting`.
+fn affected_files(
+    has_setting: impl Fn(&WorkspaceMember) -> bool,
+    is_affected: fn(&str) -> bool,
+) -> Vec<String> {
+    let directories: Vec<String> = tidy::members(&tidy::metadata())
+        .into_iter()
+        .filter(has_setting)
+        .flat_map(|member| ["src", "tests"].map(|name| format!("{}/{name}/", member.dir)))
+        .collect();
+    assert!(!directories.is_empty(), "no crate has the setting");
+    let matches = |file: &&SourceFile| {
+        directories.iter().any(|it| file.path.starts_with(it)) && is_affected(&file.text)
+    };
+    tidy::sources().iter().filter(matches).map(|file| file.path.clone()).collect()
+}
+
+#[test]
+fn crates_without_debug_assertions_have_nothing_for_them_to_check() {
+    let manifest = read_to_string(tidy::root().join("Cargo.toml")).unwrap();
+    let crates: Vec<&str> = manifest
+        .lines()
+        .filter(|line| line.contains("debug-assertions = false"))
+        .filter_map(|line| line.split(['.', ' ']).next())
+        .collect();
+    let files = affected_files(
+        |member| crates.contains(&member.name.as_str()),
+        |text| text.contains("debug_assert") || text.contains("unsafe {"),
+    );
+    assert!(files.is_empty(), "in Cargo.toml, remove `debug-assertions = false` for {files:?}");
+}
+
+fn has_doctest(source: &str) -> bool {
+    let fences =
+        source.lines().map(str::trim).filter(|it| it.starts_with("//") && it.contains("```"));
+    // Every second fence closes a block.
+    fences.step_by(2).any(|it| !it.ends_with("```text"))
+        || source.lines().any(|it| it.starts_with('#') && it.contains("[doc = include_str!"))
+}
+
+#[test]
+fn crates_that_skip_rustdoc_have_no_doctests() {
+    assert!(has_doctest("/// ```\n/// run();\n/// ```"));
+    let skips_rustdoc = |member: &WorkspaceMember| {
+        let manifest = read_to_string(tidy::root().join(&member.dir).join("Cargo.toml")).unwrap();
+        manifest.contains("doctest = false")
+    };
+    let files = affected_files(skips_rustdoc, has_doctest);
+    assert!(files.is_empty(), "remove `doctest = false` from the crates of {files:?}");
+}
