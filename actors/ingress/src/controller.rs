@@ -1,5 +1,5 @@
 //! The controller's state: reads the cluster, sends the configuration to this host's proxy and to the workers that
-//! poll this host, and plans status writes. `actor` decides when.
+//! poll this host, and plans status writes. `controller_actor` decides when.
 //!
 //! It runs on every control host, because each one serves traffic. Only the leader writes the conditions of Gateways
 //! and routes. If a read or a bind fails, the current configuration stays in place and the operation is retried.

@@ -2,9 +2,8 @@
 //!
 //! `routes` builds a routing table from the cluster's objects, and `route_table` finds the route for a request; both
 //! are pure. `proxy` forwards requests from `listener` (clients) to `upstreams` (backends). `controller` is the IO
-//! layer that `actor` runs when the cluster changes. rustls is only used in `listener` and `tls`.
+//! layer that `controller_actor` runs when the cluster changes. rustls is only used in `listener` and `tls`.
 
-mod actor;
 mod addresses;
 mod annotations;
 mod client;
@@ -12,6 +11,7 @@ mod client_limiter;
 mod conditions;
 mod config;
 mod controller;
+mod controller_actor;
 mod encoding;
 mod gateway_api;
 mod gateway_services;
@@ -39,9 +39,9 @@ mod workers;
 mod write_batcher;
 mod writes;
 
-pub use actor::start;
 pub use config::{ProxyConfig, ProxySettings};
 pub use controller::IngressConfig;
+pub use controller_actor::start;
 pub use listener::ProxyListener;
 pub use listeners::{
     INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, ListenerStatus, ProxyHandle,

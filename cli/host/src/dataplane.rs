@@ -74,7 +74,7 @@ impl Dataplane {
         if config.ingress.is_none() {
             supervisor.set_ingress(None);
         }
-        let zone = network.use_external_dns();
+        let zone = network.delegate_dns();
         env.spawn(Executor::Node, supervisor.clone().run(network.clone(), zone));
         network.save_routes(paths.routes_file());
         // Only the proxy uses the routes: after a reboot, no pod starts until a control host responds.

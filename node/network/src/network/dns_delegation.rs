@@ -37,7 +37,7 @@ impl ZoneFeed {
 
 impl NodeNetwork {
     /// Stops this network from running its own DNS server. Call it before the node starts.
-    pub fn use_external_dns(&self) -> Arc<ZoneFeed> {
+    pub fn delegate_dns(&self) -> Arc<ZoneFeed> {
         let create = || {
             let tracker = ZoneTracker::new(ZoneSettings {
                 domain: self.config.domain.clone(),

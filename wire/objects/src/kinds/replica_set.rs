@@ -34,7 +34,7 @@ pub const STRATEGY: Strategy = Strategy {
         match owners.any(|it| json::is_true(it, "controller")) {
             // A Deployment finds its ReplicaSet by comparing templates, and an older kactor release may have stored the
             // Deployment's template without the defaults that were added since.
-            true => pod::default::default_spec_without_recent_defaults(json::entry_mut(
+            true => pod::default::default_stored_spec(json::entry_mut(
                 replica_set,
                 "spec.template.spec",
             )),

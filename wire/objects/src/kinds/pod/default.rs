@@ -56,13 +56,13 @@ fn sync_pod_ips(status: &mut Value) {
 
 /// Applies defaults to the spec of a pod or a template.
 pub fn default_spec(spec: &mut Value) {
-    default_spec_without_recent_defaults(spec);
+    default_stored_spec(spec);
     ratcheted_defaults::apply(spec);
 }
 
 /// Like `default_spec`, but without the defaults that older kactor releases did not write (`ratcheted_defaults`). Used
 /// for a copy of a stored template, which must stay equal to that template.
-pub(crate) fn default_spec_without_recent_defaults(spec: &mut Value) {
+pub(crate) fn default_stored_spec(spec: &mut Value) {
     json::default_if_empty(spec, "dnsPolicy", "ClusterFirst");
     json::default_if_empty(spec, "restartPolicy", "Always");
     json::default_if_empty(spec, "schedulerName", "default-scheduler");
