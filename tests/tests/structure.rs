@@ -28,7 +28,7 @@ fn every_declared_dependency_is_used() {
     let (metadata, sources) = (tidy::metadata(), tidy::sources());
     let mut unused = Vec::new();
     let mut declared = BTreeSet::new();
-    for member in tidy::members(&metadata) {
+    for member in tidy::members(metadata) {
         let dir = format!("{}/", member.dir);
         let crate_sources: Vec<_> = sources.iter().filter(|it| it.path.starts_with(&dir)).collect();
         for name in member.all_dependencies {

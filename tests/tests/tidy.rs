@@ -85,7 +85,7 @@ fn is_within(path: &str, dir: &str) -> bool {
 
 #[test]
 fn crate_dependencies_are_allowed() {
-    let members = tidy::members(&tidy::metadata());
+    let members = tidy::members(tidy::metadata());
     let dir_of = |name: &str| members.iter().find(|it| it.name == name).map(|it| &it.dir);
     let mut violations = Vec::new();
     for WorkspaceMember { name, dir, dependencies: uses, .. } in &members {
@@ -103,7 +103,7 @@ fn crate_dependencies_are_allowed() {
 
 #[test]
 fn node_does_not_depend_on_raft_or_gateway() {
-    let members = tidy::members(&tidy::metadata());
+    let members = tidy::members(tidy::metadata());
     for start in members.iter().filter(|it| is_within(&it.dir, "node")) {
         let mut reachable: Vec<&str> = vec![&start.name];
         let mut next = 0;
@@ -238,11 +238,15 @@ fn is_allowed_in(path: &str, allowed_in: &[&str]) -> bool {
 fn restricted_names_are_only_used_where_allowed() {
     let mut violations = Vec::new();
     for source in tidy::sources().iter().filter(|it| !it.path.starts_with("tests/")) {
+        // Searching the whole file first is much cheaper than searching each line.
+        let rules: Vec<_> = RESTRICTED_NAMES
+            .iter()
+            .filter(|it| !is_allowed_in(&source.path, it.allowed_in))
+            .filter(|it| it.names.iter().any(|name| source.text.contains(name)))
+            .collect();
         for (number, line) in source.production_lines() {
             let code = line.split("//").next().unwrap_or_default();
-            for rule in
-                RESTRICTED_NAMES.iter().filter(|it| !is_allowed_in(&source.path, it.allowed_in))
-            {
+            for rule in &rules {
                 for name in rule.names.iter().filter(|it| code.contains(**it)) {
                     violations.push(format!(
                         "{}:{number}: `{name}` is only allowed in {:?}",
@@ -372,7 +376,7 @@ fn every_license_is_permissive() {
     let is_exempt = |package: &str| {
         LICENSES_ALLOWED.iter().any(|(name, _)| package.split(' ').next() == Some(name))
     };
-    let violations: Vec<String> = tidy::licenses(&tidy::metadata())
+    let violations: Vec<String> = tidy::licenses(tidy::metadata())
         .into_iter()
         .filter(|(package, license)| !is_permissive(license) && !is_exempt(package))
         .map(|(package, license)| format!("{package}: {license}"))
@@ -420,7 +424,7 @@ fn histogram_crate_of_openraft_is_replaced() {
 
 #[test]
 fn no_heavy_crate_is_built_twice() {
-    let packages = tidy::licenses(&tidy::metadata());
+    let packages = tidy::licenses(tidy::metadata());
     let count =
         |heavy: &str| packages.keys().filter(|it| it.split(' ').next() == Some(heavy)).count();
     let violations: Vec<String> = HEAVY
