@@ -112,7 +112,7 @@ pub(super) fn write_hosts(
     now: kactor_protocol::Timestamp,
 ) {
     let connected = connections.connected_hosts().borrow().clone();
-    let help = "1 if this host is connected to the host.";
+    let help = "1 if this host has a connection to the peer host.";
     let mut family = page.family("kactor_host_connected", Gauge, help);
     for host in hosts.keys() {
         let is_connected = host == connections.host() || connected.contains(host);
