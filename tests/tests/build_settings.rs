@@ -9,7 +9,7 @@ fn affected_files(
     has_setting: impl Fn(&WorkspaceMember) -> bool,
     is_affected: fn(&str) -> bool,
 ) -> Vec<String> {
-    let directories: Vec<String> = tidy::members(&tidy::metadata())
+    let directories: Vec<String> = tidy::members(tidy::metadata())
         .into_iter()
         .filter(has_setting)
         .flat_map(|member| ["src", "tests"].map(|name| format!("{}/{name}/", member.dir)))

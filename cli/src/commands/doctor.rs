@@ -256,9 +256,11 @@ impl KernelModules {
     fn has(&self, module: &str, symbol: &str) -> bool {
         let is_loaded = self.loaded.lines().any(|it| it.split(' ').next() == Some(module));
         let file = format!("/{module}.ko");
+        // The kernel has over 100,000 symbols, so splitting each line is slow. A tab precedes a module's name.
+        let pattern = regex::Regex::new(&format!(" {}[\t\n]", regex::escape(symbol)));
         is_loaded
             || self.on_disk.contains(&file)
-            || self.symbols.lines().any(|it| it.split_whitespace().nth(2) == Some(symbol))
+            || pattern.is_ok_and(|it| it.is_match(&self.symbols))
     }
 }
 

@@ -288,8 +288,10 @@ fn compress_document(
     etag: String,
     write: impl FnOnce(&mut dyn Write) -> std::io::Result<()>,
 ) -> OpenApiDocument {
-    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-    let written = write(&mut encoder).and_then(|()| encoder.finish());
+    let encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+    // JSON is written token by token, and each call of the compressor has a high fixed cost.
+    let mut buffered = std::io::BufWriter::new(encoder);
+    let written = write(&mut buffered).and_then(|()| buffered.into_inner()?.finish());
     let gzip = written.expect("writing to memory does not fail");
     OpenApiDocument { etag, gzip: gzip.into() }
 }
