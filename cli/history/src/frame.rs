@@ -92,26 +92,31 @@ pub(crate) struct FrameIndex {
 #[derive(Default)]
 pub(crate) struct FrameBuilder {
     pub changes: Vec<ChangeRecord>,
-    bodies: Vec<u8>,
+    /// Shared with the store, so that only `encode` copies them.
+    bodies: Vec<Bytes>,
+    bodies_len: usize,
 }
 
 impl FrameBuilder {
     pub fn add_body(&mut self, value: &StoreValue) -> BodyRef {
-        let (offset, len) = (self.bodies.len() as u32, value.body.len() as u32);
-        self.bodies.extend_from_slice(&value.body);
+        let (offset, len) = (self.bodies_len as u32, value.body.len() as u32);
+        self.bodies.push(value.body.clone());
+        self.bodies_len += value.body.len();
         BodyRef { offset, len, flags: value.flags, checksum: crc32c::crc32c(&value.body) }
     }
 
     pub fn is_full(&self) -> bool {
-        self.changes.len() >= CHANGES_MAX || self.bodies.len() >= BODIES_BYTES_TARGET
+        self.changes.len() >= CHANGES_MAX || self.bodies_len >= BODIES_BYTES_TARGET
     }
 
     pub fn encode(self, from: Position, until: Position) -> Vec<u8> {
         let index = codec::encode(&FrameIndex { from, until, changes: self.changes });
         let index = index.expect("an index is far smaller than the codec's limit");
-        let lengths = [index.len(), self.bodies.len()].map(|it| (it as u32).to_le_bytes()).concat();
+        let lengths = [index.len(), self.bodies_len].map(|it| (it as u32).to_le_bytes()).concat();
         let checksum = crc32c::crc32c_append(crc32c::crc32c(&lengths), &index).to_le_bytes();
-        [&MAGIC[..], &lengths[..], &checksum[..], &index[..], &self.bodies[..]].concat()
+        let mut parts = vec![&MAGIC[..], &lengths[..], &checksum[..], &index[..]];
+        parts.extend(self.bodies.iter().map(|it| &it[..]));
+        parts.concat()
     }
 }
 

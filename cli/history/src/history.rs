@@ -18,8 +18,8 @@ use crate::recorder::Recorder;
 use crate::search_queue::SearchQueue;
 use crate::segments::{Limits, SegmentEntry, SegmentReader};
 
-/// How long changes are collected before they are written together.
-const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// How long changes are collected before they are written together. Queries do not wait for it: they flush first.
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// Shorter than the time for which the store keeps changes, so that a crash leaves no gap.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
 
