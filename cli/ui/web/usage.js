@@ -90,7 +90,8 @@ function chartOptions({ format, color, floor, incrs }, element, onCursor) {
   return {
     width: element.clientWidth,
     height: 140,
-    padding: [10, 22, 0, 0],
+    // A time label is centered on its tick, so half of it can extend past the plot.
+    padding: [10, 32, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false } },
     hooks: { setCursor: [(plot) => onCursor(plot.cursor.idx)] },
