@@ -32,9 +32,11 @@ pub(crate) fn has_finished(pod: &Value) -> bool {
 pub(crate) async fn explain_worst(cluster: &Cluster<'_>, pods: &[Value]) -> Option<Finding> {
     let mut unready: Vec<&Value> =
         pods.iter().filter(|it| !is_ready(it) && it["status"]["phase"] != "Succeeded").collect();
-    // Finished and deleted pods may be left over from an earlier problem.
+    // Finished and deleted pods may be left over from an earlier problem. In a large workload, the newest pods
+    // may all be queued while the scheduler has already reported why the others fit nowhere.
     unready.sort_by_key(|it| {
-        (has_finished(it), meta::is_terminating(it), Reverse(meta::creation_timestamp(it)))
+        let newest_first = Reverse(meta::creation_timestamp(it));
+        (has_finished(it), meta::is_terminating(it), scheduling::is_queued(it), newest_first)
     });
     let mut worst: Option<Finding> = None;
     for pod in unready.into_iter().take(PODS_EXAMINED_MAX) {

@@ -49,6 +49,13 @@ const FIXES: [(&str, &str); 13] = [
     ("no nodes available", "Start a host that has a container runtime."),
 ];
 
+/// Whether the default scheduler has yet to report on the pod.
+pub(super) fn is_queued(pod: &Value) -> bool {
+    json::text(pod, "spec.nodeName").is_empty()
+        && condition(pod, "PodScheduled", "False").is_none()
+        && json::opt_text(pod, "spec.schedulerName").is_none_or(|it| it == DEFAULT_SCHEDULER)
+}
+
 pub(super) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let this = title(pod);
     let gates = json::list(pod, "spec.schedulingGates");

@@ -104,6 +104,22 @@ fn names_cause_and_fix() {
 }
 
 #[test]
+fn queued_pods_do_not_hide_an_unschedulable_one() {
+    let api = FakeApi::new(
+        "- {kind: Service, name: web, spec: {selector: {app: web}, ports: [{port: 80}]}}
+- {kind: Pod, name: a, labels: {app: web}}
+- {kind: Pod, name: b, labels: {app: web}}
+- {kind: Pod, name: c, labels: {app: web}}
+- kind: Pod
+  name: d
+  labels: {app: web}
+  status: {conditions: [{type: PodScheduled, status: 'False', message: Too many pods}]}",
+    );
+    let finding = api.why("//services/default/web").finding;
+    assert_eq!(finding.cause, "Pod d fits on no node: Too many pods.");
+}
+
+#[test]
 fn forbidden_object_is_not_reported_as_missing() {
     let pod = pod_with("state: {waiting: {reason: ContainerCreating}}")
         .replace("nodeName: n1,", "nodeName: n1, volumes: [{secret: {secretName: s}}],");
