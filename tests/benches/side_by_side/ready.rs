@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::metric::Metric;
 use crate::start_kubernetes;
 
-const TIMEOUT: Duration = Duration::from_secs(1800);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
@@ -47,11 +47,31 @@ pub async fn restart(cluster: &mut TestCluster, args: &[&str]) -> Duration {
 
 /// Polls until a GET of `path` succeeds with an object that satisfies `condition`.
 pub async fn wait_for(access: &ClientAccess, path: &str, condition: impl Fn(&Value) -> bool) {
-    let (mut connection, start) = (RestConnection::open(access).await.unwrap(), Instant::now());
+    poll(access, &mut None, path, condition).await;
+}
+
+/// Like `wait_for`, but reuses `connection` and returns the object. It reconnects if a request fails, so that one
+/// timeout of an overloaded server does not end a long benchmark.
+pub async fn poll(
+    access: &ClientAccess,
+    connection: &mut Option<RestConnection>,
+    path: &str,
+    condition: impl Fn(&Value) -> bool,
+) -> Value {
+    let start = Instant::now();
     loop {
-        let reply = connection.send(&RestRequest::get(path)).await.unwrap();
-        if reply.is_ok() && condition(&reply.json()) {
-            return;
+        let mut open = match connection.take() {
+            Some(it) => it,
+            None => RestConnection::open(access).await.unwrap(),
+        };
+        match open.send(&RestRequest::get(path)).await {
+            Ok(reply) => {
+                *connection = Some(open);
+                if let Some(object) = reply.is_ok().then(|| reply.json()).filter(&condition) {
+                    return object;
+                }
+            }
+            Err(error) => println!("  GET {path} failed; will retry: {error:#}"),
         }
         pause(start, path).await;
     }

@@ -5,12 +5,12 @@
 use std::time::Instant;
 
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestRequest, TestCluster};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::load::send_all;
-use crate::metric::{Goal, Metric, Unit, compare};
+use crate::metric::{Goal, Metric, Unit, compare, table};
 use crate::pods::{PODS, pod};
-use crate::ready::{restart, wait_for, wait_schedulable};
+use crate::ready::{poll, restart, wait_for, wait_schedulable};
 use crate::{scaled, start_kubernetes, stub_kubelet, usage, wait_seconds};
 
 const NODES: usize = 250;
@@ -104,22 +104,21 @@ pub async fn measure_largest() -> Vec<Metric> {
         Metric::duration(name("all ready"), start.elapsed()),
         Metric::new(name("peak memory"), usage::peak_mb(&[cluster.pid()]), Unit::Megabytes),
     ];
-    let mut pods_by_node = Vec::new();
+    // These results took long to get, and the restart may fail.
+    print!("{}", table(&metrics));
+    let count = |list: &Value| list["items"].as_array().map_or(0, Vec::len);
+    let (mut pods_by_node, mut connection) = (Vec::new(), None);
     for nth in 1..=n_nodes {
         let suffix = if nth == 1 { String::new() } else { format!("-{nth}") };
         let path = format!("/api/v1/nodes/{}{suffix}/proxy/pods", cluster.node());
-        let n_pods = std::cell::Cell::new(0);
-        wait_for(&access, &path, |it| {
-            n_pods.set(it["items"].as_array().map_or(0, Vec::len));
-            true
-        })
-        .await;
-        pods_by_node.push((path, n_pods.get()));
+        let n_pods = count(&poll(&access, &mut connection, &path, |_| true).await);
+        pods_by_node.push((path, n_pods));
     }
     let api = restart(&mut cluster, &args).await;
-    let start = Instant::now();
+    // A TLS handshake for each node would add seconds to the result.
+    let (start, mut connection) = (Instant::now(), None);
     for (path, n_pods) in pods_by_node {
-        wait_for(&access, &path, |it| it["items"].as_array().map_or(0, Vec::len) >= n_pods).await;
+        poll(&access, &mut connection, &path, |it| count(it) >= n_pods).await;
     }
     metrics.extend([
         Metric::duration(name("restart until the API is ready"), api),

@@ -33,7 +33,9 @@ pub async fn register_nodes(access: &ClientAccess, n_nodes: usize) {
 /// Runs until it is dropped.
 pub async fn run(access: &ClientAccess) {
     let selector = "spec.nodeName!%3D,status.phase%3DPending";
-    let path = format!("{PODS}?watch=1&resourceVersion=0&fieldSelector={selector}");
+    // The client panics if a watch is silent for a minute, as it is while the controllers catch up.
+    let path =
+        format!("{PODS}?watch=1&timeoutSeconds=45&resourceVersion=0&fieldSelector={selector}");
     let (connections, n_ready) = (&Mutex::new(Vec::new()), &mut 0_u32);
     // The server ends a watch that falls behind.
     loop {
