@@ -4,11 +4,13 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 use kactor_tests::harness::process::{self, ProcessOutput};
+use kactor_tests::harness::terminal::Terminal;
 use kactor_tests::harness::{NodeRuntime, TestCluster, wait_until};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
@@ -47,11 +49,15 @@ impl<'a> Client<'a> {
         Self { cluster, kubeconfig }
     }
 
-    #[track_caller]
-    fn run(&self, line: &str) -> ProcessOutput {
+    fn command(&self, line: &str) -> Command {
         let mut command = self.cluster.command(&words(line));
         command.args(["-n", "test", "--kubeconfig"]).arg(&self.kubeconfig);
-        let output = process::run(&mut command, "");
+        command
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> ProcessOutput {
+        let output = process::run(&mut self.command(line), "");
         assert_has_no_canary(&output.combined());
         output
     }
@@ -82,6 +88,15 @@ impl<'a> Client<'a> {
     #[track_caller]
     fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.ok(&format!("{line} -o json"))).unwrap()
+    }
+
+    /// Runs the command on a terminal, answers its prompt after the plan, and returns the exit code.
+    fn answer(&self, line: &str, plan: &str, answer: &str) -> i32 {
+        let mut terminal = Terminal::start(&mut self.command(line), 40, 200);
+        terminal.wait_for(plan);
+        terminal.wait_for("continue? [y/N]");
+        terminal.type_in(answer);
+        terminal.wait()
     }
 
     /// Returns one field of each change of the object, newest first.
@@ -150,12 +165,16 @@ fn check_updates(kubectl: &Kubectl, admin: &Client) {
         &["configmaps/test/settings updated", "+  mode:"],
     );
     admin.fails("undo cm/settings", "pass --yes");
+    assert_eq!(admin.answer("undo cm/settings", "mode: fast", "n\n"), 1);
     admin.prints(
         "undo cm/settings --dry-run",
         &["update configmaps/test/settings", "+  mode: fast"],
     );
     assert_eq!(admin.column("cm/settings", "operation"), ["update", "create"]);
     assert_eq!(admin.json("undo cm/settings --yes")["applied"], true);
+    assert_eq!(kubectl.field("cm/settings", ".data.mode"), "fast");
+    set_mode(kubectl, "wrong");
+    assert_eq!(admin.answer("undo cm/settings", "mode: fast", "y\n"), 0);
     assert_eq!(kubectl.field("cm/settings", ".data.mode"), "fast");
 
     // The controller's writes after a rollout are not what the user wants to undo.
@@ -259,7 +278,8 @@ fn history_survives_restarts_and_its_damage_is_harmless() {
     assert!(cluster.stop_with(Signal::SIGTERM).success());
     let files = segment_files(&cluster);
     fs::write(&files[1], "\u{0}damaged".repeat(100)).unwrap();
-    cluster.restart();
+    cluster.spawn_with(&["--history-max-size", "1Mi"]);
+    cluster.wait_ready();
     let output = cluster.kactor(&words("history cm/settings -n test"));
     assert!(output.stderr.contains("history has a gap from"), "{}", output.combined());
     let has_change =
@@ -272,6 +292,15 @@ fn history_survives_restarts_and_its_damage_is_harmless() {
     });
     set_mode(&kubectl, "4");
     assert_eq!(Client::admin(&cluster).column("cm/settings", "operation"), ["update"]);
+
+    // Only two of these fit into the history.
+    let file = kubectl.write_file("large", &"x".repeat(400_000));
+    for name in ["a", "b", "c"] {
+        kubectl.ok(&["create", "configmap", name, "--from-file", &file]);
+        Client::admin(&cluster).prints(&format!("history cm/{name} --brief"), &["created by"]);
+    }
+    let size: u64 = segment_files(&cluster).iter().map(|it| it.metadata().unwrap().len()).sum();
+    assert!(size <= 1 << 20, "{size}");
 
     cluster.kill();
     cluster.spawn_with(&["--history-max-age", "0"]);

@@ -135,6 +135,22 @@ async fn session_is_audited_and_never_exceeds_or_outlives_its_credential() {
     }
 }
 
+fn check_phone_and_themes(browser: &mut Browser) {
+    let phone = json!({ "width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": true });
+    browser.call("Emulation.setDeviceMetricsOverride", phone);
+    for theme in ["dark", "light"] {
+        let features = json!([{ "name": "prefers-color-scheme", "value": theme }]);
+        browser.call("Emulation.setEmulatedMedia", json!({ "features": features }));
+        wait_until(&format!("the page is {theme} and as wide as the phone"), || {
+            let state = browser.evaluate(
+                "[getComputedStyle(document.body).colorScheme, document.documentElement.scrollWidth]",
+            );
+            if state == json!([theme, 390]) { Ok(()) } else { Err(state.to_string()) }
+        });
+    }
+    browser.call("Emulation.clearDeviceMetricsOverride", json!({}));
+}
+
 #[test]
 fn page_works_in_chromium() {
     if !browser::isolate_network() {
@@ -177,6 +193,7 @@ fn page_works_in_chromium() {
         "SecurityError"
     );
     browser.open(&format!("{server}/ui"), &["Needs attention"]);
+    check_phone_and_themes(&mut browser);
 
     browser.open(&viewer_link(&cluster), &[VIEWER, "no access", cause]);
     browser.show("list?kind=deployments.apps", &["You do not have access"]);
