@@ -76,12 +76,11 @@ pub async fn execute(
         InspectionReply::Inspect { report },
     ) = (command, &reply)
     {
-        let state = report
-            .state
-            .as_deref()
-            .context("the `links` actor did not report its state in time")?;
+        let state = report.state.as_deref().context(
+            "timed out waiting for the host to report its connections and certificates; try again",
+        )?;
         let state: Value = serde_json::from_str(state)
-            .context("failed to parse the state of the `links` actor")?;
+            .context("failed to parse the host's report of its connections and certificates")?;
         match (output, command) {
             (OutputFormat::Json, _) => print::json(&state),
             (OutputFormat::Text, InspectCommand::Certs { .. }) => {
