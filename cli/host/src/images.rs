@@ -128,8 +128,7 @@ fn to_io_error(error: anyhow::Error) -> std::io::Error {
 
 /// Reads a file in any encoding, and normalizes its line endings to `\n`.
 fn read_text(path: &Path) -> anyhow::Result<String> {
-    let text = text_file::read(path).map_err(|it| anyhow!(it))?;
-    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+    text_file::read(path).map_err(|it| anyhow!(it))
 }
 
 /// Reads a YAML or JSON file. Returns `None` if it is empty. An error does not quote its lines, which hold passwords.

@@ -9,7 +9,7 @@ use std::path::Path;
 /// Maximum file size: far above any manifest, far below a host's memory.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Reads a complete file as text, without its byte order mark.
+/// Reads a complete file as text, without its byte order mark and with LF line endings.
 ///
 /// # Errors
 /// Returns a message that names the file.
@@ -28,7 +28,8 @@ pub fn read_from(file: impl Read, path: &Path) -> Result<String, String> {
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(with_path(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
     }
-    decode(&bytes).map_err(with_path)
+    let text = decode(&bytes).map_err(with_path)?;
+    Ok(if text.contains('\r') { normalize_line_ends(&text) } else { text })
 }
 
 /// Reads the YAML documents of a file, without the empty ones. An error gives the line but does not quote it, because

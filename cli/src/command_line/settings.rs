@@ -76,7 +76,7 @@ fn comparable_value(flag: &Arg, value: Option<&str>) -> String {
         kind == "FILE" && !help_text(flag).starts_with("Kubeconfig") && Path::new(value).is_file();
     let text = is_input.then(|| text_file::read(Path::new(value)).ok()).flatten();
     text.map_or("set".to_owned(), |it| {
-        let digest = KeyHash::of(text_file::normalize_line_ends(&it).as_bytes()).to_string();
+        let digest = KeyHash::of(it.as_bytes()).to_string();
         format!("a file with SHA-256 {}", &digest[..12])
     })
 }

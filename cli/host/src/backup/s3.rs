@@ -255,7 +255,7 @@ fn redact(mut error: reqwest::Error) -> reqwest::Error {
 fn read_certificates(file: &Path) -> anyhow::Result<Vec<reqwest::Certificate>> {
     let pem =
         text_file::read(file).map_err(|it| anyhow!("failed to read --s3-endpoint-ca {it}"))?;
-    let certificates = reqwest::Certificate::from_pem_bundle(pem.replace('\r', "\n").as_bytes());
+    let certificates = reqwest::Certificate::from_pem_bundle(pem.as_bytes());
     certificates.ok().filter(|it| !it.is_empty()).with_context(|| {
         format!("--s3-endpoint-ca {} contains no valid PEM certificate", file.display())
     })

@@ -96,7 +96,8 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(temp.path().join(name), text).unwrap();
         std::fs::create_dir(temp.path().join("subdirectory")).unwrap();
-        write("a.yaml", &format!("\u{feff}# two\n---\n{}---\n{}", pod("one"), pod("two")));
+        let two_pods = format!("\u{feff}# two\n---\n{}---\n{}", pod("one"), pod("two"));
+        write("a.yaml", &two_pods.replace('\n', "\r"));
         write("b.json", r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"three"}}"#);
         write("c.yaml", "# comment only\n");
         write(".a.yaml.swp", "\u{0}");
