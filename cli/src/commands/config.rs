@@ -8,8 +8,10 @@ use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
 use kactor_host::network::cidrs;
+use kactor_host::runtime_kind::RuntimeKind;
 use serde_json::json;
 
+use super::up::checks::check_values;
 use crate::flags::{CliCommand, ConfigArgs, OutputFormat};
 use crate::{command_line, print};
 
@@ -48,9 +50,8 @@ fn settings_from_files(args: &ConfigArgs) -> anyhow::Result<Vec<Setting>> {
     let CliCommand::Up(up) = command_line::parse(argv)?.command else {
         bail!("expected the `up` command")
     };
-    let checked = up.kubelet.to_config().map(drop);
+    let checked = check_values(&up, up.runtime.unwrap_or(RuntimeKind::Embedded));
     let checked = checked.and_then(|()| cidrs::validate(&up.pod_cidr, &up.service_cidr, &[]));
-    let checked = checked.and_then(|()| up.access.to_config().validate());
     checked.map_err(|it| command_line::add_locations(it, &up.settings))?;
     Ok(up.settings)
 }

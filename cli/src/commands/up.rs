@@ -26,7 +26,7 @@ use crate::signals::StopSignals;
 use crate::{heap, upgrade_trial};
 
 mod admin_renewal;
-mod checks;
+pub(super) mod checks;
 mod control;
 mod effective_settings;
 mod report;

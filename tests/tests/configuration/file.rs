@@ -50,6 +50,20 @@ fn encodings_give_same_settings_and_wrong_file_changes_nothing() {
         assert_fails_with(&result, message);
         assert!(!result.stderr.contains('\x1b') && !cluster.data_dir().exists(), "{result:?}");
     }
+    for (entry, hint) in [
+        ("snapshot-schedule: daily", "expected a cron schedule such as"),
+        ("snapshot-age-recipient: age1", "as printed by `age-keygen`"),
+        (&format!("registries: {path}"), "mirrors, configs"),
+        ("scheduler-config: /nonexistent/scheduler.yaml", "No such file"),
+        ("load-balancer-pool: 192.0.2", "is neither an IPv4 network"),
+        ("node-name: A_B", "lowercase"),
+        ("token: abc", "--token"),
+    ] {
+        fs::write(&file, format!("\n{entry}")).unwrap();
+        let result = process::run(&mut cluster.command(&["config", "--config", path]), "");
+        assert_fails_with(&result, hint);
+        assert_fails_with(&result, &format!("is set in {path}:2"));
+    }
     fs::remove_file(&file).unwrap();
     assert_fails_with(&process::run(cluster.up_command().args(["--config", path]), ""), path);
 }

@@ -17,13 +17,17 @@ const NO_POOL: &str = "none";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Returns `None` for the values that stand for no addresses.
+pub fn parse(text: &str) -> anyhow::Result<Option<AddressPool>> {
+    if text == NO_POOL || text == EXTERNAL_CONTROLLER {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|error| anyhow!("--load-balancer-pool: {error}"))
+}
+
 /// Rejects an invalid pool, or one that overlaps the pod or Service CIDRs.
 pub fn validate(text: &str, pods: &str, services: &str) -> anyhow::Result<()> {
-    if text == NO_POOL || text == EXTERNAL_CONTROLLER {
-        return Ok(());
-    }
-    let pool =
-        text.parse::<AddressPool>().map_err(|error| anyhow!("--load-balancer-pool: {error}"))?;
+    let Some(pool) = parse(text)? else { return Ok(()) };
     if pool.has_family(AddressFamily::Ipv6) && cidrs::split(services).1.is_none() {
         bail!(
             "--load-balancer-pool {text} has IPv6 addresses, but this cluster's Services are IPv4-only; \

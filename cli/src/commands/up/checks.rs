@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
+use kactor_cluster::token::Token;
 use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::{DataDir, data_dir_id};
 use kactor_host::join::JoinOptions;
 use kactor_host::network::pod_network::{self, PodNetwork};
-use kactor_host::network::{cidrs, pod_encryption};
+use kactor_host::network::{cidrs, load_balancer_pool, pod_encryption};
 use kactor_host::node::{components, manifests};
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::TLS_SANS_MAX;
@@ -103,27 +104,10 @@ pub(super) fn preflight(
     if let Some(file) = &args.kubeconfig {
         kubeconfig_file::check(file)?;
     }
-    args.access.to_config().validate()?;
-    args.snapshots.validate()?;
-    if let Some(file) = &args.scheduler_config {
-        scheduler_config::read(file)?;
-    }
-    args.images.to_options().validate(options.runtime)?;
+    check_values(args, options.runtime)?;
     kubelet::validate(&args.kubelet, options.runtime)?;
-    if let Some(manifest_dir) = &args.pod_manifest_path {
-        manifests::check(manifest_dir)?;
-    }
-    if let Some(manifest_dir) = &args.manifests {
-        let listed = std::fs::read_dir(manifest_dir);
-        listed.with_context(|| format!("--manifests {}", manifest_dir.display()))?;
-    }
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
-    }
-    if args.tls_san.len() > TLS_SANS_MAX {
-        bail!(
-            "--tls-san has more than {TLS_SANS_MAX} entries; use a wildcard such as *.example.com"
-        );
     }
     check_networks(args, dir, options.runtime, identity)?;
     if options.runtime == RuntimeKind::Docker {
@@ -136,6 +120,33 @@ pub(super) fn preflight(
         let socket = components::cri_socket(dir, args.cri_endpoint.as_deref())?;
         block_on(async { Ok(kactor_cri::CriRuntime::connect(&socket, &Env::host()).await?) })
             .context("--runtime cri")?;
+    }
+    Ok(())
+}
+
+/// Validates the settings and the files that they name, without a data directory. `kactor config` also calls this.
+pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
+    args.node_name.as_deref().map(check_node_name).transpose()?;
+    args.token.as_deref().map(str::parse::<Token>).transpose().context("--token")?;
+    args.load_balancer_pool.as_deref().map(load_balancer_pool::parse).transpose()?;
+    args.access.to_config().validate()?;
+    args.snapshots.validate()?;
+    if let Some(file) = &args.scheduler_config {
+        scheduler_config::read(file)?;
+    }
+    args.images.to_options().validate(runtime)?;
+    args.kubelet.to_config()?;
+    if let Some(manifest_dir) = &args.pod_manifest_path {
+        manifests::check(manifest_dir)?;
+    }
+    if let Some(manifest_dir) = &args.manifests {
+        let listed = std::fs::read_dir(manifest_dir);
+        listed.with_context(|| format!("--manifests {}", manifest_dir.display()))?;
+    }
+    if args.tls_san.len() > TLS_SANS_MAX {
+        bail!(
+            "--tls-san has more than {TLS_SANS_MAX} entries; use a wildcard such as *.example.com"
+        );
     }
     Ok(())
 }
