@@ -5,12 +5,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use kactor_tests::harness::cluster::NODE;
 use kactor_tests::harness::kubectl::newest_kubectl;
-use kactor_tests::harness::{process, wait_until};
+use kactor_tests::harness::{Kubectl, process, wait_until};
 
 use super::{
     container_cluster, container_cluster_with, pod_manifest, wait_pod_field, wait_pod_ready,
 };
+use crate::kubelet::client::parse_metrics;
 
 const DISK_BYTES: u64 = 64 << 20;
 const CONTENT: &str = "hello disk";
@@ -54,6 +56,32 @@ fn volumes(claim: &str, extra_fields: &str) -> String {
     format!("volumes: [{{name: v, persistentVolumeClaim: {{claimName: {claim}{extra_fields}}}}}]")
 }
 
+/// Checks `container_fs_*` for the pod `writer`, which has the disk at `/dev/xvda`.
+fn check_disk_metrics(kubectl: &Kubectl, disk: &LoopDevice) {
+    // With cgroup v1, recent kernels count a device's I/O only after a limit was written for it. 0 means no limit.
+    let limits = Path::new("/sys/fs/cgroup/blkio/blkio.throttle.read_bps_device");
+    if limits.exists() {
+        let number =
+            std::fs::read_to_string(disk.0.replace("/dev", "/sys/block") + "/dev").unwrap();
+        std::fs::write(limits, format!("{} 0", number.trim())).unwrap();
+    }
+    let script = "dd if=/dev/xvda of=/dev/null bs=64k count=2 iflag=direct && \
+                  dd if=/dev/zero of=/dev/xvda bs=64k count=16 seek=1 oflag=direct";
+    kubectl.ok(&["exec", "writer", "--", "sh", "-c", script]);
+    let path = format!("/api/v1/nodes/{NODE}/proxy/metrics/cadvisor");
+    wait_until("the container's disk I/O is reported", || {
+        let page = parse_metrics(&kubectl.ok(&["get", "--raw", &path]));
+        let values = ["reads", "reads_bytes", "writes", "writes_bytes"].map(|name| {
+            let labels = [("pod", "writer"), ("container", "main"), ("device", &disk.0)];
+            let samples = page.samples(&format!("container_fs_{name}_total"), &labels);
+            samples.first().map_or(0, |it| it.value as u64)
+        });
+        let expected = [2..1000, 128 << 10..DISK_BYTES, 16..1000, 1 << 20..DISK_BYTES];
+        let is_counted = expected.iter().zip(&values).all(|(range, it)| range.contains(it));
+        if is_counted { Ok(()) } else { Err(format!("{values:?}")) }
+    });
+}
+
 #[test]
 fn block_volume_is_writable_or_read_only() {
     let Some(cluster) = container_cluster() else { return };
@@ -82,6 +110,7 @@ fn block_volume_is_writable_or_read_only() {
         let text = String::from_utf8_lossy(&start);
         if text == CONTENT { Ok(()) } else { Err(format!("the file starts with {text:?}")) }
     });
+    check_disk_metrics(&kubectl, &disk);
 
     let mounts = "volumeMounts: [{name: v, mountPath: /data}]";
     kubectl.set_up(&pod_manifest(
