@@ -92,6 +92,11 @@ pub trait AdminBackend: Send + Sync {
     /// cluster.
     fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>>;
 
+    /// The names, sizes and times of the snapshots in this host's snapshot directory.
+    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+        Box::pin(async { Err(kactor_api::Status::path_not_found()) })
+    }
+
     /// Executes a `kactor image` request on this host's node. The error message is shown to the user.
     fn images(&self, request: ImageRequest) -> BoxFuture<'_, Result<Value, String>>;
 }

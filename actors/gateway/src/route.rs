@@ -88,6 +88,8 @@ pub enum SystemEndpoint {
     Images,
     /// `/kactor/v1/snapshot`
     Snapshot,
+    /// `/kactor/v1/snapshots`
+    SnapshotList,
     /// `/kactor/v1/cluster`
     Cluster,
     /// `/kactor/v1/upgrade`
@@ -195,6 +197,7 @@ fn non_resource_route(segments: &[&str]) -> ApiRoute {
         ["kactor", "v1", "status"] => ApiRoute::SystemEndpoint(SystemEndpoint::Status),
         ["kactor", "v1", "images"] => ApiRoute::SystemEndpoint(SystemEndpoint::Images),
         ["kactor", "v1", "snapshot"] => ApiRoute::SystemEndpoint(SystemEndpoint::Snapshot),
+        ["kactor", "v1", "snapshots"] => ApiRoute::SystemEndpoint(SystemEndpoint::SnapshotList),
         ["kactor", "v1", "cluster"] => ApiRoute::SystemEndpoint(SystemEndpoint::Cluster),
         ["kactor", "v1", "upgrade"] => ApiRoute::SystemEndpoint(SystemEndpoint::Upgrade),
         ["kactor", "v1", "ca"] => ApiRoute::SystemEndpoint(SystemEndpoint::Ca),

@@ -88,6 +88,9 @@ impl ApiServer {
                 let body = ReplyBody::stream(stream);
                 Ok(reply::with_body(200, "application/octet-stream", body))
             }
+            (SystemEndpoint::SnapshotList, "GET" | "HEAD") => {
+                Ok(reply::json(200, &self.admin_backend.list_snapshots().await?))
+            }
             (SystemEndpoint::Cluster, "POST") => {
                 let body = self.read_body(&request).await?;
                 let cluster_request: ClusterRequest = serde_json::from_slice(&body)

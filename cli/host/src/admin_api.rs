@@ -18,6 +18,7 @@ pub mod tokens;
 pub mod upgrade;
 
 pub const STATUS_PATH: &str = "/kactor/v1/status";
+pub const SNAPSHOTS_PATH: &str = "/kactor/v1/snapshots";
 pub const WHAT_IF_PATH: &str = "/kactor/v1/whatif";
 /// The resource name under which a worker polls for its ingress configuration through its node session.
 pub const INGRESS_POLL_RESOURCE: &str = "ingresspolls";

@@ -11,6 +11,7 @@ use kactor_host::backup::s3::{BucketLookup, S3Client, S3Config, bucket_url};
 use kactor_runtime::env::Env;
 
 use super::OutputFormat;
+use super::remote::RemoteArgs;
 
 const SNAPSHOT_HEADING: &str = "Scheduled snapshots (on each control host)";
 const S3_HEADING: &str = "Snapshots in S3";
@@ -207,8 +208,10 @@ pub struct SnapshotListArgs {
     /// Data directory of the host whose snapshots are listed.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    pub remote: RemoteArgs,
     /// The directory to list. Default: that of the host's last scheduled snapshot.
-    #[arg(long, alias = "etcd-snapshot-dir", value_name = "DIR")]
+    #[arg(long, alias = "etcd-snapshot-dir", value_name = "DIR", conflicts_with_all = ["kubeconfig", "context"])]
     pub snapshot_dir: Option<PathBuf>,
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,

@@ -40,6 +40,9 @@ fn read_commands_work_with_kubeconfig_and_namespace() {
         let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
         process::run(command.arg("--kubeconfig").arg(&file).current_dir(cluster.dir()), input)
     };
+    let snapshot_dir = cluster.data_dir().join("scheduled-snapshots");
+    fs::create_dir_all(&snapshot_dir).unwrap();
+    fs::write(snapshot_dir.join("on-host.snapshot"), "").unwrap();
     let pod = "{apiVersion: v1, kind: Pod, metadata: {name: p}, spec: {containers: [{name: c, image: i}]}}";
     for (line, input, expected) in [
         ("status --wait", "", "host-a (hollow)"),
@@ -50,6 +53,7 @@ fn read_commands_work_with_kubeconfig_and_namespace() {
         ("repl -n test", "why -o json deployment/web", "web-"),
         ("repl", "why -o json deployment/web -n test", "web-"),
         ("snapshot save laptop.snapshot", "", "saved laptop.snapshot from the kactor at 127.0.0.1"),
+        ("snapshot list", "", "on-host.snapshot"),
         ("support-bundle bundle.tar.gz", "", "wrote bundle.tar.gz"),
         ("actors", "", "scheduler"),
         ("token list", "", "there are no tokens"),
@@ -67,6 +71,8 @@ fn read_commands_work_with_kubeconfig_and_namespace() {
     stdout_of(process::run(by_context.env("KUBECONFIG", &file), ""));
     for (line, message) in [
         ("snapshot save denied.snapshot --context app", "system:serviceaccount:test:default"),
+        ("snapshot list --context app", "system:serviceaccount:test:default"),
+        ("snapshot list --snapshot-dir /", "cannot be used with"),
         ("status --context misnamed", "certificate"),
         ("status --context missing", "has no context \"missing\""),
         ("why pod/web -n a/b", "invalid value"),

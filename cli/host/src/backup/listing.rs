@@ -5,11 +5,14 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::Context;
 use kactor_protocol::Timestamp;
+use serde::{Deserialize, Serialize};
 
+use super::last_success::LastSnapshot;
 use super::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX};
+use crate::data_dir::DataDir;
 
 /// A file in a directory, or an object in a bucket's folder.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileEntry {
     pub name: String,
     pub bytes: u64,
@@ -20,6 +23,29 @@ impl FileEntry {
     /// Whether the name has the extension of a snapshot.
     pub fn is_snapshot(&self) -> bool {
         self.name.ends_with(PLAIN_SUFFIX) || self.name.ends_with(ENCRYPTED_SUFFIX)
+    }
+}
+
+/// The snapshots in one directory. This is also the response of `/kactor/v1/snapshots`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SnapshotListing {
+    /// The directory, with a trailing slash.
+    pub location: String,
+    pub files: Vec<FileEntry>,
+}
+
+impl SnapshotListing {
+    pub fn of_dir(dir: &Path) -> anyhow::Result<Self> {
+        let mut files = list_dir(dir)?;
+        files.retain(FileEntry::is_snapshot);
+        Ok(Self { location: dir.join("").display().to_string(), files })
+    }
+
+    /// Lists the directory of the host's last scheduled snapshot, or else the default directory.
+    pub fn of_host(data_dir: &DataDir) -> anyhow::Result<Self> {
+        let last = LastSnapshot::read(data_dir)?;
+        let last_dir = last.as_ref().and_then(|it| it.file.parent());
+        Self::of_dir(last_dir.unwrap_or(&data_dir.scheduled_snapshots()))
     }
 }
 

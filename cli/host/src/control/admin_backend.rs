@@ -16,6 +16,7 @@ use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::upgrade::UpgradeRequest;
 use kactor_runtime::ActorSystem;
+use kactor_runtime::env::Executor;
 use kactor_store::{MembershipControl, Store};
 use kactor_streams::BoxFuture;
 use kactor_transport::{HostTransport, InspectTarget};
@@ -29,6 +30,7 @@ use super::serving::store_unready_reason;
 use crate::admin_api::images::run_image_command;
 use crate::admin_api::problems::ProblemKind;
 use crate::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
+use crate::backup::listing::SnapshotListing;
 use crate::backup::scheduler::SnapshotScheduler;
 use crate::data_dir::DataDir;
 use crate::dataplane::Dataplane;
@@ -97,6 +99,17 @@ impl AdminBackend for ControlAdminBackend {
             let chunks = chunks.map_err(|it| error_chain(&it))?;
             Ok(Box::pin(futures::stream::iter(chunks)) as ByteStream)
         })
+    }
+
+    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+        let dir = self.dir.clone();
+        let list = async move {
+            let listing = SnapshotListing::of_host(&dir);
+            listing
+                .map(|it| json!(it))
+                .map_err(|it| kactor_api::Status::internal(&error_chain(&it)))
+        };
+        Box::pin(self.system.env().run_on(Executor::Blocking, list))
     }
 
     fn write_host_metrics(&self, page: &mut kactor_metrics::MetricsPage) {

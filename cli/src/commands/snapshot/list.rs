@@ -1,14 +1,15 @@
-//! `kactor snapshot list`: lists the snapshots in this host's snapshot directory and, with `--s3`, in a bucket.
+//! `kactor snapshot list`: lists the snapshots in a host's snapshot directory and, with `--s3`, in a bucket.
 
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use kactor_host::backup::last_success::LastSnapshot;
-use kactor_host::backup::listing::{FileEntry, list_dir};
+use anyhow::ensure;
+use kactor_host::admin_api::{self, SNAPSHOTS_PATH};
+use kactor_host::backup::listing::{FileEntry, SnapshotListing};
 use kactor_host::backup::s3::S3Client;
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
 use kactor_host::format::{format_bytes, format_duration};
+use kactor_host::terminal::escape;
 use kactor_runtime::env::Env;
 use serde_json::json;
 
@@ -18,8 +19,8 @@ use crate::print;
 
 pub fn run(args: &SnapshotListArgs) -> anyhow::Result<ExitCode> {
     let env = Env::host();
-    let dir = snapshot_dir(args)?;
-    let mut locations = vec![(dir.join("").display().to_string(), list_dir(&dir)?)];
+    let listing = list_directory(args)?;
+    let mut locations = vec![(listing.location, listing.files)];
     if let Some(config) = args.s3.to_config()? {
         let objects = block_on(async { S3Client::new(&env, &config)?.list("").await })?;
         locations.push((config.location(""), objects));
@@ -44,7 +45,7 @@ pub fn run(args: &SnapshotListArgs) -> anyhow::Result<ExitCode> {
         }
         OutputFormat::Text if snapshots.is_empty() => {
             let locations: Vec<&str> = locations.iter().map(|it| it.0.as_str()).collect();
-            println!("no snapshots in {}", locations.join(" or "));
+            println!("no snapshots in {}", escape(&locations.join(" or ")));
         }
         OutputFormat::Text => {
             let to_row = |(location, file): &(&str, &FileEntry)| {
@@ -58,12 +59,17 @@ pub fn run(args: &SnapshotListArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn snapshot_dir(args: &SnapshotListArgs) -> anyhow::Result<PathBuf> {
+fn list_directory(args: &SnapshotListArgs) -> anyhow::Result<SnapshotListing> {
     if let Some(dir) = &args.snapshot_dir {
-        return Ok(dir.clone());
+        return SnapshotListing::of_dir(dir);
     }
-    let data_dir = DataDir::find(args.data_dir.as_deref())?;
-    let last = LastSnapshot::read(&data_dir)?;
-    let last_dir = last.and_then(|it| it.file.parent().map(Path::to_owned));
-    Ok(last_dir.unwrap_or_else(|| data_dir.scheduled_snapshots()))
+    if !args.remote.is_remote() {
+        return SnapshotListing::of_host(&DataDir::find(args.data_dir.as_deref())?);
+    }
+    let response = block_on(async { args.remote.client(None)?.get(SNAPSHOTS_PATH).await })?;
+    ensure!(
+        response.code != 404,
+        "the server cannot list its snapshots; upgrade it, or run this command on a control host"
+    );
+    admin_api::parse(&response.json()?)
 }
