@@ -20,29 +20,34 @@ mod settings;
 
 /// A usage error, and also `--help`, is returned as a `clap::Error`.
 pub fn parse(argv: Vec<OsString>) -> anyhow::Result<Cli> {
-    let given = match Cli::command().try_get_matches_from(&argv) {
-        // The file may have the missing flag.
+    let argv_matches = match Cli::command().try_get_matches_from(&argv) {
+        // The configuration file may supply the missing required flag.
         Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => {
             Cli::command().ignore_errors(true).try_get_matches_from(&argv)?
         }
         result => result?,
     };
-    if let Some(up) = given.subcommand_matches("up") {
+    if let Some(up) = argv_matches.subcommand_matches("up") {
         let explicit = up.get_one::<PathBuf>("config").map(PathBuf::as_path);
         return parse_up(argv, up, &config_file::read_all(explicit)?);
     }
-    let reads_file = given.subcommand_name() != Some("fork") && needs_data_dir(&given);
+    let reads_file =
+        argv_matches.subcommand_name() != Some("fork") && needs_data_dir(&argv_matches);
     let data_dir = if reads_file { configured_data_dir()? } else { None };
     let argv = with_flags(argv, data_dir.map(|it| format!("--data-dir={it}")));
     Ok(Cli::from_arg_matches(&Cli::command().try_get_matches_from(argv)?)?)
 }
 
-fn parse_up(argv: Vec<OsString>, given: &ArgMatches, files: &[ConfigFile]) -> anyhow::Result<Cli> {
+fn parse_up(
+    argv: Vec<OsString>,
+    argv_matches: &ArgMatches,
+    files: &[ConfigFile],
+) -> anyhow::Result<Cli> {
     let mut root = Cli::command();
     root.build(); // This copies the global flags to `up`.
     let up = root.find_subcommand("up").expect("`up` is a command").clone();
     let mut from_files = file_flags::resolve(&up, files)?;
-    from_files.retain(|id, _| given.value_source(id) != Some(ValueSource::CommandLine));
+    from_files.retain(|id, _| argv_matches.value_source(id) != Some(ValueSource::CommandLine));
     let flags = from_files.values().flat_map(|it| it.flags.iter().cloned());
     let matches = root.try_get_matches_from(with_flags(argv, flags)).map_err(|error| {
         let locations = from_files.values().map(|it| (it.name.as_str(), it.location.as_str()));

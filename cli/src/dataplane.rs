@@ -9,7 +9,7 @@ use kactor_host::{dataplane, terminal};
 
 use crate::{heap, logging};
 
-/// The process has its own log file, and little to report.
+/// The `info` level is not too verbose here, because this process logs rarely and has its own log file.
 const LOG_FILTER: &str = "info";
 
 pub fn main(args: &[String]) -> ExitCode {

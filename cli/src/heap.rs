@@ -36,9 +36,10 @@ async fn trim_all_heaps(env: &Env) {
         (0..env.http_executors).map(Executor::Gateway).chain(kactor_gateway::bulk_executors(env));
     let executors: Vec<Executor> =
         executors.into_iter().chain(BLOCKING_EXECUTORS).chain(http_executors).collect();
-    // Each thread has its own heap. Only a forced collection releases the empty pages that a heap keeps for reuse, but it
-    // also returns the whole process's free memory to the kernel. The first pass leaves that slow part to an executor
-    // that may block, so that little of it remains for the busy ones.
+    // Each thread has its own heap. Only a forced collection releases the empty pages that a heap keeps for reuse, but
+    // it also returns the whole process's free memory to the kernel. That is slow, so the first pass forces a
+    // collection only on the blocking executor. The second pass forces one on every executor, when little is left to
+    // return.
     for force in [false, true] {
         kactor_allocator::collect(force);
         for executor in &executors {

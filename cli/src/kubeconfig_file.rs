@@ -189,7 +189,8 @@ fn record_merged_file(dir: &DataDir, file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the files that the context was merged into. Format 1 is a list of paths; a newer format is an error.
+/// Returns the files that the context was merged into. They are recorded as a JSON list of paths; a newer file format
+/// is an error.
 fn merged_files(dir: &DataDir) -> anyhow::Result<Vec<PathBuf>> {
     let list_file = dir.merged_kubeconfigs_file();
     let text = match std::fs::read(&list_file) {

@@ -1,4 +1,4 @@
-//! Fuzzes the JSONPaths of printer columns with `[path, object]`.
+//! Fuzzes the JSONPaths of printer columns. The input is a JSON array `[path, object]`.
 
 #![no_main]
 

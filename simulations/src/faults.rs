@@ -18,7 +18,8 @@ pub use generate::{FaultProfile, FaultTargets, UnknownProfile};
 pub use inject::{FaultInjectable, inject_faults};
 pub(crate) use syntax::TimedWords;
 
-/// Slightly more than the number of disk changes that a control host makes while starting and installing a snapshot.
+/// Slightly more than the number of mutating file operations that a control host performs while starting and installing
+/// a snapshot.
 const CRASH_POINTS_MAX: u64 = 64;
 
 /// All faults of a run, ordered by start time.
@@ -71,9 +72,9 @@ pub enum HostFault {
     Kill,
     /// Power loss: containers stop, and unsynced data may be lost.
     Crash,
-    /// Sends SIGKILL just before a control host's `nth` disk change from now. The host restarts automatically. Without
-    /// a number, the run's seed chooses one. Never generated randomly, so that recorded seeds still reproduce the same
-    /// runs.
+    /// Sends SIGKILL just before a control host's `nth` mutating file operation from now. The host restarts
+    /// automatically. Without a number, the run's seed chooses one. Never generated randomly, so that recorded seeds
+    /// still reproduce the same runs.
     KillAtWrite(Option<u64>),
     /// Like `KillAtWrite`, but with power loss.
     CrashAtWrite(Option<u64>),
@@ -98,7 +99,7 @@ pub enum HostFault {
     RestoreSnapshot,
     /// The wall clock jumps by this many milliseconds, and back when the fault ends.
     JumpClock(i64),
-    /// Both clocks drift by this many parts per million.
+    /// The wall clock and the monotonic clock drift by this many parts per million.
     DriftClock(i32),
     /// Kills the `nth` running container, by signal or by OOM.
     KillContainer {

@@ -42,7 +42,7 @@ const DEFAULT_HOSTS: (usize, usize) = (1, 2);
 const HOSTS_MAX: usize = 1000;
 /// How long random faults are injected if the scenario has no duration.
 const DEFAULT_CHAOS_DURATION: Duration = Duration::from_secs(300);
-/// Maximum duration with random faults. A week has about 140,000 of them.
+/// Maximum duration with random faults. A simulated week has about 140,000 faults.
 const CHAOS_DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Time for the initial manifests to settle before random faults start.
 const CHAOS_START: Duration = Duration::from_secs(10);
@@ -329,7 +329,7 @@ impl Scenario {
     pub fn with_generated_faults(&self, seed: u64) -> Self {
         let until = if self.duration.is_zero() { DEFAULT_CHAOS_DURATION } else { self.duration };
         let generated = FaultPlan::generate(seed, self.chaos, &self.hosts(), (CHAOS_START, until));
-        // The stream's name is part of its seed, so renaming it would change every run's crash points.
+        // The RNG stream's name is part of its seed, so renaming it would change every run's crash points.
         let crash_point_rng = SimRng::new(seed, "writes at which hosts end");
         let scripted = self.faults.faults.iter().cloned().map(|it| it.resolve(&crash_point_rng));
         let faults = scripted.chain(generated.faults);

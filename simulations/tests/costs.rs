@@ -1,4 +1,5 @@
-//! Guards the cost of a pod and of an idle host with counts that do not depend on the machine.
+//! Performance regression tests for pods and an idle host. They count allocations and Raft log entries, which do not
+//! depend on the machine.
 //!
 //! Each limit is about a quarter above the measured value, which `--nocapture` prints. Lower a limit after an
 //! improvement, and raise it only for a cost that is worth paying.

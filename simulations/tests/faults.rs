@@ -186,6 +186,7 @@ fn overlapping_partitions_end_independently() {
 
 #[test]
 fn clocks_and_disks_recover_after_faults() {
+    // `fill disk of a but 7 bytes` leaves 7 bytes free on host `a`.
     let plan = plan(&[
         "at 10s jump clock of a by 5s for 10s",
         "at 10s fill disk of a but 7 bytes for 10s",

@@ -95,7 +95,7 @@ const N_CATCH_UP_WRITES: u64 = 48;
 fn host_recovers_from_crash_at_any_write_during_catch_up() {
     let is_full = std::env::var("KACTOR_SWEEP").is_ok_and(|it| it == "full");
     let mut failed = Vec::new();
-    // In the sample, the two faults take turns at every twelfth write.
+    // The sample covers every twelfth write, alternating between a kill and a crash.
     for (fault, first_sampled) in [("kill", 1), ("crash", 13)] {
         for nth in (1..=N_CATCH_UP_WRITES).filter(|it| is_full || it % 24 == first_sampled) {
             let text = crash_point_scenario(nth, fault);

@@ -167,7 +167,7 @@ fn shrink() -> usize {
     setting("KACTOR_BENCH_SHRINK", 1)
 }
 
-/// Reduces a count or a waiting time for a trial run.
+/// Divides a count or a waiting time by `KACTOR_BENCH_SHRINK`, for a quick run.
 fn scaled(n: usize) -> usize {
     n.div_ceil(shrink())
 }

@@ -22,7 +22,7 @@ pub(crate) fn try_send(
     response.map_err(|it| format!("{it:#}"))
 }
 
-/// Sends a request as the administrator, repeating it through elections.
+/// Sends a request as the administrator, retrying transient errors such as those during a leader election.
 #[track_caller]
 pub(crate) fn send(host: &TestCluster, request: &RestRequest) -> RestResponse {
     wait_until(&format!("{} gets a definite response", request.path), || {

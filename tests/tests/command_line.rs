@@ -171,7 +171,7 @@ fn non_root_user_can_run_hollow_pods_but_not_containers() {
 }
 
 /// Builds `up` without `--kubeconfig`, so that it merges into the user's kubeconfig.
-fn up_merging(cluster: &TestCluster, kubeconfig: &str) -> Command {
+fn up_with_kubeconfig_env(cluster: &TestCluster, kubeconfig: &str) -> Command {
     let listen = format!("127.0.0.1:{}", cluster.port());
     let mut command = cluster.command(&["up", "--runtime", "none", "--listen", &listen]);
     command.arg("--data-dir").arg(cluster.data_dir()).env("KUBECONFIG", kubeconfig);
@@ -186,7 +186,7 @@ fn merges_into_user_kubeconfig_and_purge_restores_it() {
         contexts:\n- context:\n    cluster: prod\n    user: me\n  name: prod\ncurrent-context: prod\nkind: Config\nusers:\n- name: me\n  user:\n    token: \"0123\"\n";
     std::fs::write(&file, original).unwrap();
     let list = format!("{}:{}", missing_file.display(), file.display());
-    let mut running = BackgroundProcess::start(&mut up_merging(&cluster, &list));
+    let mut running = BackgroundProcess::start(&mut up_with_kubeconfig_env(&cluster, &list));
     let line = running.wait_for("kubeconfig");
     let context = format!("kactor-{}", cluster.port());
     assert!(line.contains(file.to_str().unwrap()) && line.contains(&context), "{line}");
@@ -213,7 +213,8 @@ fn leaves_unreadable_kubeconfig_untouched_and_still_serves() {
     let result = process::run(up.arg("--kubeconfig").arg(&file), "");
     assert_fails(&result, &[file.to_str().unwrap(), "left unchanged"]);
 
-    let mut running = BackgroundProcess::start(&mut up_merging(&cluster, file.to_str().unwrap()));
+    let mut running =
+        BackgroundProcess::start(&mut up_with_kubeconfig_env(&cluster, file.to_str().unwrap()));
     running.wait_for("left unchanged");
     assert!(cluster.kactor(&["status", "--wait"]).is_ok());
     assert_eq!(read(&file), "clusters: [\n");

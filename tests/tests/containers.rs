@@ -23,7 +23,7 @@ use kactor_tests::harness::kubectl::Kubectl;
 use kactor_tests::harness::skip::skip;
 use kactor_tests::harness::{NodeRuntime, TestCluster, busybox, wait_until};
 
-/// Starts a cluster and imports the image. If that is not possible here, reports a skip and returns `None`.
+/// Starts a cluster and imports the busybox image. If that is not possible here, reports a skip and returns `None`.
 pub(crate) fn container_cluster() -> Option<TestCluster> {
     container_cluster_with(&[], |_| ())
 }
@@ -54,7 +54,7 @@ pub(crate) fn container_cluster_with(
 pub(crate) fn wait_node_started(cluster: &TestCluster) {
     wait_until("kactor reports that its node is ready", || {
         let stdout = cluster.stdout();
-        // All runs append to the same output, and the current one has printed its kubeconfig line.
+        // The output accumulates across restarts. Each start prints a `kubeconfig` line, so look after the last one.
         let current_run = stdout.rsplit_once("\n  kubeconfig ");
         let is_ready = current_run.is_some_and(|(_, rest)| rest.contains("\n  ready "));
         if is_ready { Ok(()) } else { Err(stdout) }

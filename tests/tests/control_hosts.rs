@@ -236,7 +236,7 @@ fn join_requires_valid_token_of_this_cluster() {
     );
 
     let valid_token = create_join_args(&a, &[]);
-    // The error is a different one until host-b has recorded its start.
+    // Retry, because the join fails with another error until host-b has updated its host record after starting.
     wait_until("the name is reported as taken", || {
         let error = failed_join("host-b", &valid_token);
         if error.contains("host-b belongs to a host with a different key") {

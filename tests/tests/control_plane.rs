@@ -1,5 +1,5 @@
-//! The control plane from the outside: a panic in a reconcile only retries that key, cluster DNS has its Service, and
-//! in test builds messages between the node and the control actors go through the codec.
+//! Black-box tests of the control plane: a panic in a reconcile only retries that key, cluster DNS has its Service, and
+//! in test builds messages between the node and the control actors are serialized.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

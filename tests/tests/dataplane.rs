@@ -187,7 +187,7 @@ fn wait_for_pids(data_dir: &Path, what: &str, condition: impl Fn(&[i32]) -> bool
 }
 
 #[track_caller]
-fn single_pid(host: &TestHost) -> i32 {
+fn wait_for_dataplane_pid(host: &TestHost) -> i32 {
     wait_until("there is one dataplane process and its standby", || {
         let name = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         let pids = dataplane_pids(&host.data_dir()).into_iter();
@@ -332,7 +332,7 @@ fn virtual_ips_fail_over(fixture: &Fixture) {
 fn nothing_fails_during_restarts_and_upgrades(fixture: &mut Fixture) {
     let hosts = &mut fixture.hosts;
     let load = Load::start(hosts, fixture.service);
-    let pids: Vec<i32> = hosts.all().iter().map(single_pid).collect();
+    let pids: Vec<i32> = hosts.all().iter().map(wait_for_dataplane_pid).collect();
     hosts.host(0).kill();
     load.check("after kill -9");
     hosts.host(0).start();
@@ -379,7 +379,7 @@ fn process_is_restarted_or_reported(fixture: &Fixture) {
     let start_lock = run_dir.unwrap().join("start.lock");
     fs::remove_file(&start_lock).unwrap();
     fs::create_dir(&start_lock).unwrap();
-    kill(Pid::from_raw(single_pid(host)), Signal::SIGKILL).unwrap();
+    kill(Pid::from_raw(wait_for_dataplane_pid(host)), Signal::SIGKILL).unwrap();
     wait_until("status reports the missing process", || {
         let status = host.kactor(&["status"]).combined();
         let is_reported =
@@ -406,7 +406,7 @@ fn standby_takes_over_while_kactor_is_stopped(fixture: &Fixture) {
     let host = &fixture.hosts.all()[1];
     // The second time, the process is a former standby.
     for _ in 0..2 {
-        let pid = single_pid(host);
+        let pid = wait_for_dataplane_pid(host);
         kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
         wait_for_pids(&host.data_dir(), "the process is gone", |it| !it.contains(&pid));
         fixture.wait_serving(host);
@@ -448,19 +448,19 @@ fn lock_like_older_kactor(data_dir: &Path) -> fs::File {
 fn no_process_is_left_behind(hosts: &mut TestHosts) {
     let rolled_back = hosts.host(WORKER);
     rolled_back.kill();
-    single_pid(rolled_back);
+    wait_for_dataplane_pid(rolled_back);
     let lock = lock_like_older_kactor(&rolled_back.data_dir());
     wait_for_pids(&rolled_back.data_dir(), "a rollback ends the process", <[i32]>::is_empty);
     assert!(!ingress_file(rolled_back).exists());
     drop(lock);
 
     let (purged, deleted) = (&hosts.all()[1], &hosts.all()[2]);
-    single_pid(purged);
+    wait_for_dataplane_pid(purged);
     assert!(purged.kactor(&["down", "--purge", "--keep-data"]).is_ok());
     wait_for_pids(&purged.data_dir(), "a purge ends the process", <[i32]>::is_empty);
     assert!(!ingress_file(purged).exists());
 
-    single_pid(deleted);
+    wait_for_dataplane_pid(deleted);
     let (data_dir, moved) = (deleted.data_dir(), deleted.dir().join("moved"));
     fs::rename(&data_dir, &moved).unwrap();
     wait_for_pids(&data_dir, "the process exits without its data directory", <[i32]>::is_empty);

@@ -298,7 +298,7 @@ fn fork_of_live_cluster_is_isolated_and_supports_helm_upgrade() {
         assert!(status.contains("NoNewPrivs:\t1") && status.contains("Seccomp:\t2"), "{status}");
     }
 
-    // Helm reads its release from a Secret, and the chart's webhook is down.
+    // The upgrade works only if the fork can read Helm's release Secret and skips the chart's stopped webhook.
     assert!(helm(&fork_config, "upgrade", "image=demo:2").contains("REVISION: 2"));
     let images = ["get", "pods", "-o", "jsonpath={.items[*].status.containerStatuses[0].image}"];
     fork.wait_for(&images, |it| it == "demo:2 demo:2 demo:2 demo:2");
@@ -437,7 +437,7 @@ fn snapshot_can_be_forked_and_used_to_simulate_host_failures() {
             outage["impact"] == "down" && outage["cause"].as_str().unwrap().contains(cause),
             "{outage}"
         );
-        // Simulated time: the grace period of the node, then the toleration.
+        // The simulated outage lasts for the node monitor grace period plus the pod's `tolerationSeconds`.
         assert_eq!(
             outage["seconds"].as_u64().map(|it| (70..=80).contains(&it)),
             recovers.then_some(true),

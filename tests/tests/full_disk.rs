@@ -144,7 +144,7 @@ async fn writes_stop_before_disk_is_full_and_nothing_is_lost() {
     assert_eq!(reason, "ServiceUnavailable", "{message}");
     assert!(message.contains("disk is almost full"), "{message}");
     assert!(host.free_bytes() > 32 << 20, "writes stopped too late: {}", host.free_bytes());
-    // A checkpoint that is still running frees journal segments, which could end the shortage.
+    // Fill the disk further, because a running checkpoint may free enough WAL segments for writes to resume.
     host.fill((host.free_bytes() >> 20).saturating_sub(LOW_FREE_MIB));
     host.wait_for_disk_warning();
     assert_intact(&mut connection, &acknowledged).await;

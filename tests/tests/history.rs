@@ -1,4 +1,4 @@
-//! `kactor history`, `get --at`, `diff --since` and `undo`. The loss of a leader is in `control_hosts/history.rs`.
+//! `kactor history`, `get --at`, `diff --since` and `undo`. Leader failover is tested in `control_hosts/history.rs`.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
@@ -177,7 +177,7 @@ fn check_updates(kubectl: &Kubectl, admin: &Client) {
     assert_eq!(admin.answer("undo cm/settings", "mode: fast", "y\n"), 0);
     assert_eq!(kubectl.field("cm/settings", ".data.mode"), "fast");
 
-    // The controller's writes after a rollout are not what the user wants to undo.
+    // `undo` must revert the user's image change, not the Deployment controller's later writes.
     kubectl.ok(&words("set image deploy/web web=web:2"));
     kubectl.ok(&words("rollout status deploy/web"));
     admin.prints("undo deploy/web --yes", &["(kubectl-set)", "restored 1 object"]);
@@ -229,12 +229,12 @@ fn check_deleted_namespace(kubectl: &Kubectl, admin: &Client, reader: &Client) {
     let owner_uid = kubectl.field("cm/settings", ".metadata.uid");
     let owner =
         json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": "settings", "uid": owner_uid });
-    let applied = |mode: &str| {
+    let apply_config_map = |mode: &str| {
         let metadata = json!({ "name": "applied" });
         let object = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "mode": mode } });
         kubectl.ok_with_stdin(&words("apply --server-side -f -"), &object.to_string());
     };
-    applied("first");
+    apply_config_map("first");
     let patch = json!({ "metadata": { "ownerReferences": [owner] } }).to_string();
     kubectl.ok(&["patch", "cm/applied", "-p", &patch]);
     kubectl.ok(&words("delete namespace test"));
@@ -249,15 +249,15 @@ fn check_deleted_namespace(kubectl: &Kubectl, admin: &Client, reader: &Client) {
     assert_eq!(kubectl.field("widgets", ".items[*].size"), "1 2");
     let new_owner_uid = kubectl.field("cm/applied", ".metadata.ownerReferences[0].uid");
     assert_eq!(new_owner_uid, kubectl.field("cm/settings", ".metadata.uid"));
-    applied("without a conflict");
+    apply_config_map("without a conflict");
     admin.prints("undo namespace/test --yes", &["nothing to do"]);
-    // A permission in a namespace does not cover an earlier namespace of that name.
+    // RBAC permissions in a recreated namespace give no access to the history from before its deletion.
     assert_eq!(reader.column("cm/settings", "operation"), ["create"]);
     assert_eq!(admin.column("cm/settings", "operation")[..2], ["create", "delete"]);
 }
 
 #[test]
-fn history_survives_restarts_and_its_damage_is_harmless() {
+fn history_survives_restarts_and_tolerates_corrupt_files() {
     let mut cluster = TestCluster::start(NodeRuntime::None);
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     kubectl.ok(&words("create configmap settings --from-literal mode=0"));
@@ -286,7 +286,7 @@ fn history_survives_restarts_and_its_damage_is_harmless() {
         |mode: &str| output.stdout.replace(['"', '\''], "").contains(&format!("+  mode: {mode}"));
     assert!(has_change("0") && !has_change("1") && has_change("3"), "{}", output.stdout);
 
-    // The recorder may create a file in the directory meanwhile.
+    // Retry, because kactor may create a new history file while the directory is being removed.
     wait_until("the history is removed", || {
         fs::remove_dir_all(cluster.data_dir().join("history")).map_err(|it| it.to_string())
     });

@@ -1,4 +1,4 @@
-//! Inspection of a running kactor: REPL scripts, and that no secret is exposed.
+//! Tests of the diagnostic commands (`kactor repl`, `why`, `whatif`), including that they never expose secrets.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

@@ -50,6 +50,7 @@ fn join(
 ) -> (TestCluster, String) {
     let created = run_cluster_command(first, &["token", "create", "-o", "json", "--role", role]);
     let created: Value = serde_json::from_str(&created.stdout).unwrap();
+    // The field `line` holds the join command.
     let args: Vec<&str> = created["line"].as_str().unwrap().split(' ').skip(2).collect();
     let mut host = TestCluster::new_stopped(runtime).with_node_name(name);
     host.spawn_with(&[&args[..], &["--verbose"]].concat());
@@ -110,8 +111,8 @@ fn cluster_can_be_monitored_and_diagnosed_with_and_without_quorum() {
     }
 }
 
-/// Each attempt creates a new Deployment, because a controller that has only just started finds the first ones by
-/// listing, which starts a new trace.
+/// Each attempt creates a new Deployment, because a controller that is still starting may find a Deployment in its
+/// initial list, and then starts a new trace instead of continuing the request's.
 fn check_traces(kubectl: &Kubectl, collector: &Collector) {
     let mut n_attempts = 0;
     wait_until("one trace follows a request through its controller", || {

@@ -1,5 +1,5 @@
-//! The official Python client, from the venv that `tests/run` creates, against a hollow kactor. The scenarios are in
-//! `tests/python/client.py`; each runs in its own cluster.
+//! The official Python client, from the venv that `tests/run` creates, against a kactor cluster with a hollow
+//! (simulated) node. The scenarios are in `tests/python/client.py`; each runs in its own cluster.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,7 +13,7 @@ fn python() -> Option<PathBuf> {
     let configured = std::env::var_os("KACTOR_PYTHON").map(PathBuf::from);
     let interpreter = configured.unwrap_or_else(|| root().join("target/python/bin/python"));
     let mut probe = Command::new(&interpreter);
-    // The probe must leave bytecode behind, or each scenario would compile the whole client again.
+    // Let this import write `.pyc` files. Otherwise each scenario would compile the whole client again.
     probe.env_remove("PYTHONDONTWRITEBYTECODE");
     let has_client =
         interpreter.is_file() && probe.args(["-c", "import kubernetes"]).status().ok()?.success();

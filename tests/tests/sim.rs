@@ -97,6 +97,7 @@ fn reports_results_as_json() {
         lines.lines().map(|it| serde_json::from_str(it).unwrap()).collect();
     runs.sort_by_key(|it| it["seed"].as_u64());
     assert_eq!(runs.len(), 2);
+    // The JSON key `again` holds the command that replays the run, and `figures` holds the run's metrics.
     let replay_command = &runs[0]["again"];
     assert_eq!(replay_command, "kactor sim run scenario.yaml --hosts 1+1 --seed 4");
     let failure = runs[0]["failures"][0].as_str().unwrap();
@@ -232,6 +233,7 @@ fn run_with_files(first: &str, second: &str, steps: &str) -> (bool, String) {
     for (name, content) in [("first.yaml", first), ("second.yaml", second), ("s.yaml", &scenario)] {
         std::fs::write(dir.path().join(name), content).unwrap();
     }
+    // `--model-log` replaces Raft with a simplified model.
     let output = sim(dir.path(), &["run", "s.yaml", "--model-log"]);
     (output.status.success(), text(&output))
 }
@@ -277,6 +279,7 @@ fn pod_that_stays_pending_fails_the_run_unless_expected() {
     let (passed, output) = run_with_files(&too_large, "", "");
     assert!(!passed && output.contains("stayed Pending: 0/1 nodes are available"), "{output}");
     assert!(output.contains("add to `expect`: deployment/web stays Pending"), "{output}");
+    // `programs` sets the behavior of simulated containers, and `absent` makes their image pulls fail.
     let missing_image =
         "programs: [{image: web, absent: true}]\nexpect: [deployment/web stays Pending]";
     let (passed, output) = run_with_files(&too_large, "", missing_image);

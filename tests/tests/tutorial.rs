@@ -56,7 +56,7 @@ fn line_matches(expected: &str, actual: &str) -> bool {
 }
 
 impl TutorialStep {
-    /// Checks that each line on the page matches a line of its own in the output.
+    /// Checks that each expected line matches a distinct line of the output.
     fn check_output(&self, output: &str) -> Result<(), String> {
         let mut unmatched: Vec<&str> = output.lines().collect();
         // The `verdict` line of `kactor status` also mentions a slow disk, which depends on the machine's load.

@@ -33,7 +33,8 @@ fn status(host: &TestCluster) -> Value {
     serde_json::from_str(&result.stdout).unwrap_or_else(|_| panic!("{}", result.combined()))
 }
 
-/// Waits until a command succeeds and prints `text`. A stalled host loses its connections for a moment.
+/// Waits until a command succeeds and prints `text`. It retries, because a host on an overloaded machine may briefly
+/// lose its connections.
 #[track_caller]
 fn wait_for_output(host: &TestCluster, args: &[&str], text: &str) {
     wait_until(&format!("{args:?} prints {text:?}"), || match host.kactor(args) {

@@ -143,10 +143,10 @@ impl Api {
         Ok(Self::assemble(store, env, config, options, codec, None))
     }
 
-    /// Returns an API over a private in-memory copy of the store. Unlike a dry run, a write to it is visible to the
-    /// next request. It authorizes and admits as this API does, and leaves no audit or activity records. It calls the
-    /// admission webhooks that existed when the copy was made, always as a dry run. It calls only the original API's
-    /// conversion webhooks, and never an extension API server.
+    /// Returns an API over a private in-memory copy of the store. Unlike a dry run, a write to this sandbox is visible
+    /// to its next request. The sandbox runs the same authorization and admission, but writes no audit or activity
+    /// records. It calls the admission webhooks that existed when the copy was made, always as a dry run. It calls only
+    /// the original API's conversion webhooks, and never an extension API server.
     pub fn sandbox(&self) -> Self {
         let (activity, audit) = (Arc::new(NullSink), Arc::new(NullSink));
         let config = ApiConfig { activity, audit, ..self.config().clone() };

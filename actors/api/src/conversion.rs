@@ -86,7 +86,7 @@ impl Converter {
         Ok(Cow::Owned(result))
     }
 
-    /// Converts both sides of a change to the requested version.
+    /// Converts the old and the new object of a change to the requested version.
     pub async fn convert_change(
         &self,
         kind: &Kind,

@@ -32,7 +32,8 @@ impl FieldMask {
         self.deserialize(&mut serde_json::Deserializer::from_str(text))
     }
 
-    /// Returns the body with the masked fields replaced by those in `edited`. The result is canonical if the body was.
+    /// Returns the body with the selected fields replaced by those in `edited`. The result is canonical JSON (sorted
+    /// keys, no whitespace) if the body was.
     pub fn replace(self, body: &[u8], edited: &Value) -> serde_json::Result<Vec<u8>> {
         let out = serde_json::to_vec(&self.merge(serde_json::from_slice(body)?, edited)?)?;
         Ok(out.as_slice().to_vec()) // The store keeps this buffer, so it gets the exact size.

@@ -353,7 +353,7 @@ impl ParsedPatch {
 }
 
 /// Returns the 422 for a patch whose result is not a valid object of the kind. Unlike kube-apiserver's, the message
-/// omits the object, which may be a Secret, because `kactor why` shows rejections.
+/// omits the object: it may be a Secret, and the diagnostic command `kactor why` displays these errors.
 fn invalid_patch_result(cause: &str) -> Status {
     invalid_field("", "patch", &format!("Invalid value: {cause}"))
 }

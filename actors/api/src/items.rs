@@ -1,7 +1,7 @@
 //! Splits a list response back into items, for encoding it in a format other than JSON.
 //!
-//! `read.rs` ends chunks only between items, so each item is parsed separately and a chunk is freed after its last
-//! item.
+//! A response body consists of chunks, and `read.rs` never splits an item across two of them. So each item is parsed
+//! separately, and a chunk is freed after its last item.
 
 use std::vec::IntoIter;
 

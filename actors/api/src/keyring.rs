@@ -1,4 +1,4 @@
-//! The current keys for Secrets and service account tokens.
+//! The current keys for encrypting Secrets at rest and for signing service account tokens.
 //!
 //! Until the first rotation they are the keys in `ApiConfig`. From then on they are in one record in the store,
 //! encrypted with a wrapping key that is derived from the CA key and is not in the store. A replica therefore has a key

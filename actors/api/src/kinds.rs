@@ -37,7 +37,7 @@ const TERMINATING_VERBS: &[Verb] = &[
 /// A cache of the served kinds.
 pub(crate) struct KindCache {
     store: StoreReader,
-    /// For a sandbox, the state of the cluster that it copies.
+    /// For a sandbox, the real cluster's kinds at the time of the copy.
     original: Option<Arc<KindSnapshot>>,
     inner: Mutex<KindCacheState>,
 }

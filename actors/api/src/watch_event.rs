@@ -38,7 +38,7 @@ pub struct WatchEvent {
     pub revision: Revision,
     /// The key and UID of the stored object. `None` for bookmarks and errors.
     pub object_id: Option<(Key, Uid)>,
-    /// The number of watchers that have taken this event so far, including this one.
+    /// The number of watchers that have received this event so far, including this one.
     pub n_watchers: u32,
     /// `object` is a slice of this buffer.
     line: Bytes,

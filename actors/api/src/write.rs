@@ -107,7 +107,7 @@ impl<'a> WriteContext<'a> {
             custom.prune_as(storage.api_version, object);
         }
         let mut stored = Cow::Borrowed(&*object);
-        if !self.is_as_stored(storage, object) {
+        if !self.is_in_storage_version(storage, object) {
             let api_version = match conversion_webhook(self.kind) {
                 Some(_) => self.kind.api_version(),
                 None => storage.api_version.to_owned(),
@@ -127,7 +127,7 @@ impl<'a> WriteContext<'a> {
     }
 
     /// Whether the object needs no conversion to its storage version.
-    fn is_as_stored(&self, storage: &StorageInfo, object: &Value) -> bool {
+    fn is_in_storage_version(&self, storage: &StorageInfo, object: &Value) -> bool {
         storage.api_version == self.kind.api_version()
             && (meta::api_version(object), meta::kind(object))
                 == (storage.api_version, storage.kind)
@@ -140,7 +140,7 @@ impl<'a> WriteContext<'a> {
             && self
                 .kind
                 .storage_info()
-                .is_some_and(|it| !is_encrypted(it) && self.is_as_stored(it, &object));
+                .is_some_and(|it| !is_encrypted(it) && self.is_in_storage_version(it, &object));
         match write {
             Write::Put { value, .. } if is_verbatim => PlannedBody::Stored {
                 body: value.body.clone(),

@@ -1,5 +1,5 @@
-//! Golden files (`formats/NAME.FORMAT.json`) for every released format of the records, requests and responses. All of
-//! them must stay readable, and current output must match one of them.
+//! Golden files (`formats/NAME.FORMAT.json`) for every released format of the cluster membership records and of join
+//! requests and responses. All of them must stay readable, and current output must match one of them.
 //!
 //! The format 1 records were extracted from a kactor 0.1.0 store. Two files are named after their store keys:
 //! `level-bar` is the minimum feature level for joining, and `began` is the record of the last restore or recovery. A

@@ -1,4 +1,5 @@
-//! Keeps this host's record up to date and notifies the host when any host record changes.
+//! Keeps this host's membership record (`HostRecord`) in the store up to date, and runs a callback when any host's
+//! record changes.
 //!
 //! A control host writes its own record; a worker sends `AnnounceHost` to a control host, which writes it. An
 //! announcement carries the address and version, never the role or key, which were fixed at join time.

@@ -1,4 +1,4 @@
-//! Reads host and token records from the store and runs the transactions that change them.
+//! Reads host and join token records from the store and runs the transactions that change them.
 //!
 //! Every write is conditional on the revisions that it was based on, so two join handlers never assign the same replica
 //! ID and a single-use token never admits two hosts. Conflicts are retried a bounded number of times. A record in a
@@ -180,8 +180,8 @@ impl ClusterRecords {
         min_level.map_or(0, |it| it.record.level)
     }
 
-    /// Sets the minimum feature level for joining, as the leader of `epoch`. Writes of host records are conditional on
-    /// the level that they read, so a host below the new level is either written before this or not at all.
+    /// Sets the minimum feature level for joining. `epoch` is the leader's fencing token. Writes of host records are
+    /// conditional on this level, so no host below the new level can be added once this commits.
     pub async fn set_min_host_level(
         &self,
         level: u32,
@@ -436,7 +436,7 @@ impl ClusterRecords {
         self.update_host(host, |it| it.leaving = true, None, deadline).await.map(drop)
     }
 
-    /// Deletes the record of a host that left, as the leader of `epoch`.
+    /// Deletes the record of a host that left. `epoch` is the leader's fencing token.
     pub async fn delete_host(
         &self,
         host: &HostId,

@@ -1,5 +1,5 @@
-//! Decides whether a control host gets a new replica: either it belongs to the cluster from before a restore or
-//! recovery, or its disk was rolled back. This module does no IO.
+//! Decides whether a control host may rejoin with a new Raft replica. A host needs one if it missed a restore or
+//! recovery of the cluster, or if its disk was rolled back. This module does no IO.
 //!
 //! The restore epoch is a number that increases when the cluster is restored from a backup or recovered from a lost
 //! quorum. Only an administrator's command on a stopped host starts a new restore epoch, so a host that is merely
@@ -73,7 +73,8 @@ fn check_sender(host: &HostId, from: &HostId) -> Result<(), RejoinError> {
     Err(RejoinError::Rejected { reason: format!("{from} may not send requests for {host}") })
 }
 
-/// Checks that the requester is recorded as a control host and supports the cluster's feature level.
+/// Checks that the requester is recorded as a control host and supports the cluster's feature level (the version that
+/// determines which commands the Raft log may contain).
 fn check_record(from: &HostId, level: u32, state: ResponderState<'_>) -> Result<(), RejoinError> {
     let Some(record) = state.record.filter(|it| !it.leaving) else {
         return Err(RejoinError::Unknown);

@@ -54,7 +54,7 @@ pub struct ControlPlane {
     pub streams: SessionStreams,
     pub endpoints: ApiEndpoints,
     pub settings: ControlPlaneSettings,
-    /// Shares the controllers' cache.
+    /// Serves metrics and `kactor whatif` queries, using the controllers' cache.
     pub observer: ControlPlaneObserver,
 }
 

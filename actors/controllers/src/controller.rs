@@ -1,5 +1,5 @@
 //! The `Controller` trait: a name, the watched resources, a mapping from changes to keys, and a pure reconcile
-//! function.
+//! function. That function returns a `Plan`, which lists the API requests to send.
 
 use std::fmt::Debug;
 

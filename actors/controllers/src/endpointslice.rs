@@ -2,8 +2,9 @@
 //!
 //! Follows Kubernetes' pkg/controller/endpointslice. Existing endpoints stay in their slice, so that a pod change
 //! touches one slice. New endpoints fill existing slices first, then new ones. There are separate slices per address
-//! family and per set of resolved ports, since a named target port can differ between pods. A reconcile computes only
-//! the endpoints of slices that are out of sync (`synced.rs`).
+//! family and per set of resolved ports, since a named target port can differ between pods. A reconcile skips synced
+//! slices: those that an earlier reconcile found correct and whose contents and pods have not changed since
+//! (`synced.rs`).
 
 mod desired;
 mod synced;

@@ -2,8 +2,8 @@
 //!
 //! Follows Kubernetes' pkg/controller/podautoscaler. Every 15 s it queries the scale and the metrics (`sources.rs`),
 //! computes a recommendation per metric (`metrics.rs`, `replicas.rs`), takes the largest, applies the scaling behavior
-//! (`behavior.rs`) and updates the scale. The next reconcile reports the result in the status (`status.rs`). Metrics
-//! reach a reconcile as query results.
+//! (`behavior.rs`) and updates the scale. The next reconcile reports the result in the status (`status.rs`). A
+//! reconcile does no I/O: it returns a `Plan` of API requests and queries, and a later reconcile gets their results.
 
 mod behavior;
 mod metrics;
@@ -47,7 +47,7 @@ pub struct HpaState {
     /// The time of the next sync, unless the spec changes first.
     next_sync: Option<Timestamp>,
     generation: i64,
-    /// The scale update that the last plan requested.
+    /// The scale update that the previous reconcile requested.
     rescale: Option<PendingRescale>,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The node creates the directory when a pod mounts it. The PV has a finalizer that the node removes after deleting the
 //! data (in `kactor-agent`), so cleanup survives restarts. This controller removes the finalizer only if the node no
-//! longer exists. It also expands a PV when its PVC grows; the node then raises the quota and updates the PVC.
+//! longer exists. It also expands a PV when its PVC grows; the node then raises the disk quota and updates the PVC.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Zone health, and the resulting node eviction rate of each zone.
 //!
 //! Follows Kubernetes' pkg/controller/nodelifecycle. When many nodes of a zone fail at once, a network partition is the
-//! more likely cause, and replacement pods would run twice.
+//! more likely cause, and evicted pods would keep running next to their replacements.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,7 @@
 //! Runs controllers without actors or timers, one request at a time, so that a caller can run a change until it
 //! converges. `kactor whatif` uses it on a sandbox API, which writes to a private copy of the cluster.
+//!
+//! Reconciling an object's key returns a plan: the API requests that the controller wants to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +16,7 @@ use crate::controller_actor::{ControllerEntry, WhatIfStage};
 use crate::plan::{ObjectEvent, Observations, Plan, RequestVerb};
 use crate::table;
 
-/// A controller's index and one of its keys.
+/// An index into `controllers`, and the key of the object to reconcile.
 type WorkItem = (usize, Key);
 
 pub struct ControllerStepper {
@@ -24,7 +26,7 @@ pub struct ControllerStepper {
     in_flight: Option<PlanInFlight>,
     /// The first error of each key whose last plan failed.
     failures: BTreeMap<WorkItem, String>,
-    /// The keys that were already requeued with the results of their live reads. A key is requeued this way only once
+    /// The keys that were already requeued with their plan's GET results. A key is requeued this way only once
     /// per change, so that it cannot loop forever.
     observed: BTreeSet<WorkItem>,
 }
@@ -128,7 +130,7 @@ impl ControllerStepper {
         self.failures.remove(&item);
         let now = self.api.env().wall();
         let ctx = ReconcileContext { cache, key: &item.1, observations: &observations, now };
-        // A key's state holds backoffs and throttles, which would only delay the result.
+        // Start from fresh per-object state: its backoffs and throttles would only delay the result.
         let controller = &self.controllers[item.0].controller;
         let plan = controller.reconcile(&ctx, &mut controller.new_state());
         self.in_flight =

@@ -1,4 +1,7 @@
 //! The list of all controllers. A new controller needs one entry here.
+//!
+//! `in_what_if` marks a controller that also runs in `kactor whatif`, which previews the effects of a change, and names
+//! the stage in which it runs.
 
 use std::sync::Arc;
 

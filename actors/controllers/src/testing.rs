@@ -1,4 +1,4 @@
-//! Test helpers that run a controller on a fixture cluster.
+//! Test helpers that run a controller on a fixture cluster. A plan holds the API requests that a reconcile returns.
 //!
 //! `FakeCluster` applies plans as the API would (create, merge patch, delete), so that a rollout can be followed to the
 //! end without a store. It honors finalizers. Tests simulate the kubelet's part of graceful deletion themselves.

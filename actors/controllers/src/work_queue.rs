@@ -1,6 +1,8 @@
 //! A controller's work queue: deduplicated keys, oldest first, with per-key backoff after failures.
 //!
-//! The caller passes in the time. A key that is added while its plan is in flight is reconciled again afterward, behind
+//! A plan is the set of API requests that one reconcile produces. The caller passes in the current time.
+//!
+//! A key that is added while its plan is in flight is reconciled again afterward, behind
 //! the keys that are already waiting. Backoff follows client-go's rate limiter: 5 ms, doubling up to 1000 s, and reset
 //! on success. A key is throttled after a slow reconcile, so that a Job of 10,000 pods is not recounted for each pod
 //! change.

@@ -22,8 +22,8 @@ pub(crate) struct WriteThrottle {
 }
 
 impl WriteThrottle {
-    /// During a pause, returns a plan that only requeues the key. A failed plan is retried regardless, because a
-    /// reconcile without requests would reset its backoff and lose its outcome.
+    /// During a pause, returns a plan that only requeues the key. Returns `None` if the last write failed, because
+    /// an empty plan would reset the key's retry backoff and discard the error.
     pub fn postponed_plan(&self, ctx: &ReconcileContext<'_>) -> Option<Plan> {
         let has_failed = ctx.observations.outcomes.iter().any(|it| it.result.is_err());
         let pause = self.pause.as_ref().filter(|it| it.contains(&ctx.now) && !has_failed)?;

@@ -43,7 +43,7 @@ pub struct ApiServerConfig {
     pub advertised_address: String,
 }
 
-/// When the Nodes were listed, and the node that serves each imported image.
+/// A cache for the embedded image registry: the time of its last refresh, and the node that serves each imported image.
 type ImageSources = (Duration, BTreeMap<String, String>);
 
 /// The API server's HTTP layer. It authenticates, limits and routes requests, and passes them to [`Api`].

@@ -55,9 +55,13 @@ impl OptionsVerb {
     }
 }
 
-/// Parses the options of `verb`. `form` comes from content negotiation.
-pub fn parse(query: &Query, verb: OptionsVerb, form: ResponseFormat) -> Result<Options, Status> {
-    let mut options = Options { format: form, ..Options::default() };
+/// Parses the options of `verb`. `response_format` comes from content negotiation.
+pub fn parse(
+    query: &Query,
+    verb: OptionsVerb,
+    response_format: ResponseFormat,
+) -> Result<Options, Status> {
+    let mut options = Options { format: response_format, ..Options::default() };
     if matches!(verb, OptionsVerb::Get) || verb.has_selectors() {
         options.resource_version = query.get_non_empty("resourceVersion");
     }

@@ -48,8 +48,8 @@ use crate::user_limiter::{LimitedResource, SMALL_BODY_BYTES, UserReservation};
 /// The default and maximum timeout of a request that is not a stream.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Handlers stop at the deadline and produce the best error themselves. After this much longer the request is aborted
-/// regardless.
+/// Extra time after the deadline in which a handler can return its own, more specific error. After that, the request
+/// is aborted.
 const DEADLINE_GRACE: Duration = Duration::from_secs(2);
 
 /// The minimum size that is reserved for a response: its task, headers and buffers.
@@ -126,8 +126,8 @@ impl ApiServer {
         reply
     }
 
-    /// Returns the response's send limit and the resources that it holds: its memory until it is sent and, for a large
-    /// response, also its seats.
+    /// Returns the time limit for sending the response, and what it holds until it is sent: its memory reservation
+    /// and, for a large response, its APF seats.
     fn send_policy(&self, body: &ReplyBody, acquired: RequestResources) -> SendPolicy {
         // Requests that failed to authenticate count as one user.
         let reservation = acquired
@@ -229,7 +229,7 @@ impl ApiServer {
             trace: TraceId(self.env.random_u64()),
             leader_epoch: None,
         };
-        // The query is left out, because that of an exec request contains the command.
+        // The query string is not logged, because for exec requests it contains the command.
         let span = tracing::debug_span!(
             "http_request",
             verb = class.labels.verb,

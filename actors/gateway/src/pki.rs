@@ -231,7 +231,7 @@ impl Pki {
     }
 
     /// The key that encrypts rotated keys in the store. It is derived from the CA key, so that a leaked key for Secrets
-    /// or tokens does not reveal its successor.
+    /// or tokens cannot decrypt the key that replaces it.
     pub fn keyring_key(&self) -> [u8; 32] {
         derived::derive_keyring_key(self.ca.key())
     }

@@ -181,7 +181,8 @@ pub(crate) async fn forward(
     let is_upgrade = http_request.headers.contains_key(UPGRADE);
     let body =
         http_request.body.take().map_or_else(|| Either::Right(Empty::<Bytes>::new()), Either::Left);
-    let (mut client, held) = (http_request.http, (http_request.audit, http_request.reservation));
+    let (mut client, request_guards) =
+        (http_request.http, (http_request.audit, http_request.reservation));
     let mut request = Request::new(body);
     *request.method_mut() = http_request.method;
     *request.uri_mut() = uri;
@@ -201,7 +202,7 @@ pub(crate) async fn forward(
                 (TokioIo::new(client_io), TokioIo::new(backend_io));
             // The tunnel ends when either side closes; there is no one to report an error to.
             let _ = tokio::io::copy_bidirectional(&mut client_io, &mut backend_io).await;
-            drop(held); // This records the end of the request in the audit log.
+            drop(request_guards); // This records the end of the request in the audit log.
         });
         let (parts, _) = response.into_parts();
         return Ok(Response::from_parts(parts, ReplyBody::empty()));

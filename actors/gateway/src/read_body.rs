@@ -22,7 +22,7 @@ impl HttpRequest {
         self.headers.get(http::header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
     }
 
-    /// The memory to reserve for a body of known length. An oversized one is never read.
+    /// The memory to reserve for a body of known length. Zero for an oversized body, which is never read.
     pub(crate) fn body_memory(&self) -> usize {
         match self.content_length() {
             Some(len @ 0..=SMALL_BODY_BYTES) => len,

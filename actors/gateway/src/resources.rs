@@ -214,7 +214,7 @@ enum ResponseContent {
     List,
 }
 
-/// Only built-in kinds can be reviews, which are not stored.
+/// A built-in kind without the `get` verb is a review (such as TokenReview), which is not stored.
 fn response_shape(resource: &Resource) -> ResponseShape {
     let kind = registry().by_resource(&resource.group, &resource.version, &resource.resource);
     match kind {

@@ -1,7 +1,7 @@
 //! Parses a request path into an API resource, a discovery document, or a non-resource endpoint.
 //!
-//! There is no route table: the grammar of Kubernetes paths is small, and the kinds are data (k8s.io/apiserver
-//! pkg/endpoints/request/requestinfo.go). Whether a kind exists is up to the API.
+//! There is no route table: the grammar of Kubernetes paths is small, and kinds are dynamic (k8s.io/apiserver
+//! pkg/endpoints/request/requestinfo.go). The API layer checks later whether the kind exists.
 
 use kactor_api::Resource;
 
@@ -78,9 +78,9 @@ pub enum SystemEndpoint {
     },
     /// `/kactor/v1/insight`: inspection queries about actors.
     Inspect,
-    /// `/kactor/v1/whatif`
+    /// `/kactor/v1/whatif`: simulates a change on a copy of the cluster state.
     WhatIf,
-    /// `/kactor/v1/history`, or the endpoint of this name below it.
+    /// `/kactor/v1/history[/NAME]`: the change history of objects.
     History(Option<String>),
     /// `/kactor/v1/status`
     Status,

@@ -23,7 +23,7 @@ const JOIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 const METRICS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A what-if query holds all objects of a set of manifests.
+/// Maximum body size of a what-if query (`kactor whatif`, which simulates a change). It may contain many manifests.
 const WHAT_IF_BYTES_MAX: usize = 8 << 20;
 
 /// The (group, resource) pairs that a what-if result can reveal.
@@ -80,7 +80,7 @@ impl ApiServer {
                 result.map(|it| reply::json(200, &it)).map_err(Status::bad_request)
             }
             // POST even though it only reads: a client that may GET all paths, such as a monitor, must not get the
-            // keys.
+            // cluster's private keys, which a snapshot contains.
             (SystemEndpoint::Snapshot, "POST") => {
                 tracing::warn!(user = %request.caller.user.name, "sending a snapshot that contains the cluster's keys");
                 let stream = self.admin_backend.snapshot().await;

@@ -51,8 +51,8 @@ pub enum ClientIdentity {
     },
     /// The certificate is from another CA, expired, or not for client authentication. Requests get a 401.
     Rejected(String),
-    /// The client connected to [`HOST_SERVER_NAME`], as hosts do to fetch rotated CAs, and holds the key with this
-    /// SHA-256. The API grants it nothing.
+    /// The client sent [`HOST_SERVER_NAME`] as its SNI, as hosts do to fetch rotated CAs. It is identified only by the
+    /// SHA-256 of its public key, and has no API permissions.
     HostKey {
         key_hash: [u8; 32],
         /// Whether its certificate is also valid.
@@ -105,7 +105,7 @@ impl ClientCertChecker {
         let chain = chain.filter(|_| is_trusted).map(<[_]>::to_vec);
         let (checker, env) = (self.clone(), env.clone());
         let revoked = async move {
-            // The channel stays open, because `checker` is a sender.
+            // The channel stays open, because `checker` holds a clone of its sender.
             while changes.changed().await.is_ok() {
                 if matches!(checker.verify(chain.as_deref(), &env), ClientIdentity::Rejected(_)) {
                     return;

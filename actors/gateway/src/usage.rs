@@ -32,7 +32,8 @@ use sample::ResourceSample;
 const CACHE_TTL: Duration = Duration::from_secs(15);
 /// Maximum age of the previous scrape from which CPU usage is computed.
 const WINDOW_MAX: Duration = Duration::from_secs(60);
-/// The delay between two scrapes of a node that has no recent one. The kubelet's own data is up to half this old.
+/// The delay between the two scrapes of a node that was not scraped recently. The kubelet caches its metrics for 500
+/// ms.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 /// How long one node may take to respond.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);

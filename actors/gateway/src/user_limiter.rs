@@ -54,7 +54,7 @@ impl PerUserLimiter {
         *delay = (*delay * 2).min(RETRY_MAX);
     }
 
-    /// Adds the gauge to a metrics page.
+    /// Adds the reserved memory gauge to a metrics page.
     pub fn render(&self, page: &mut MetricsPage) {
         let help = "Memory reserved for request and response bodies.";
         let n_bytes = self.lock_accounts().total_bytes() as f64;

@@ -1,5 +1,6 @@
 //! Computes the status addresses of Ingresses and Gateways. Each control host adds its own address and those of the
-//! workers that poll it, and the leader adds IPv6 addresses and removes dead hosts. Pure.
+//! workers that poll it for their proxy configuration. The leader adds IPv6 addresses and removes dead hosts. This
+//! module does no IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -26,11 +27,11 @@ pub(crate) struct StatusAddresses {
 pub(crate) struct NodeAddresses {
     /// The workers that poll this host, and whether each is listening.
     workers: BTreeMap<IpAddr, bool>,
-    /// The ready nodes that are allowed to serve. They keep serving while their kactor restarts.
+    /// The ready nodes that may run the ingress proxy. The proxy keeps running while kactor restarts on its node.
     ready: BTreeSet<IpAddr>,
     /// The IPv6 address of each of those nodes, by its first address.
     ipv6: BTreeMap<IpAddr, IpAddr>,
-    /// The shared load balancer addresses. If not empty, they replace the hosts' addresses.
+    /// The ingress proxy's virtual IPs. If not empty, they replace the hosts' addresses.
     shared: BTreeSet<IpAddr>,
 }
 

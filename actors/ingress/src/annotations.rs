@@ -1,8 +1,8 @@
 //! Translates the annotations of an Ingress, mostly those of ingress-nginx, into the parts of its routes. Pure.
 //!
 //! No annotation of an ingress controller is silently ignored. One that is invalid or not implemented becomes an
-//! `AnnotationProblem`, which blocks the Ingress if the annotation may restrict access. Values are parsed into types and
-//! never copied into configuration text, so none can add a header or a rule.
+//! `AnnotationProblem`, which blocks the Ingress (it fails closed) if the annotation may restrict access. Values are
+//! parsed into types and never copied into configuration text, so none can add a header or a rule.
 
 use std::collections::BTreeMap;
 

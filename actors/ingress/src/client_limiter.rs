@@ -1,4 +1,4 @@
-//! Limits the connections of each client to one listener, so that no client can use all of them.
+//! A per-client connection limit for an Ingress listener, so that one client cannot exhaust the listener's connections.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -9,7 +9,7 @@ use crate::config::ProxySettings;
 use crate::route_table::{client_key, is_in_networks};
 use crate::sync::locked;
 
-/// A quarter of a listener's connections, because many people may share one address.
+/// A quarter of the listener's limit. It is this high because many users behind a NAT may share one IP address.
 const CONNECTIONS_PER_CLIENT_DEFAULT: u32 = 2_500;
 
 /// Only connected clients have an entry, so the listener's connection limit bounds the map's size.

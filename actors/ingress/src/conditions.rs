@@ -1,4 +1,4 @@
-//! Builds status conditions. `lastTransitionTime` only changes when the status does. Pure.
+//! Builds status conditions. `lastTransitionTime` only changes when the status does. Performs no I/O.
 
 use kactor_protocol::Timestamp;
 use kactor_view::json;

@@ -1,7 +1,7 @@
 //! `ProxyConfig`: everything that the proxy needs to serve, as one plain value that can be stored or sent.
 //!
 //! It holds private keys and password hashes, so only root may read a stored copy. Unknown fields are rejected, so that
-//! an older proxy never serves a route without a restriction that it does not know.
+//! an older proxy never silently ignores a restriction that a newer version added to a route.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -61,8 +61,8 @@ pub struct ProxySettings {
     pub service_addresses: ServiceAddresses,
 }
 
-/// The addresses that the host translates to a Service's endpoints, which may be the host itself. The proxy does not
-/// connect to them.
+/// Service addresses, which the host DNATs to endpoints. The proxy does not connect to these addresses, because an
+/// endpoint may be the host itself.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ServiceAddresses {

@@ -1,12 +1,12 @@
 //! Translates the objects of the Gateway API (gateway.networking.k8s.io/v1) into routes, certificates, status and
-//! Events. Pure.
+//! Events. This module performs no I/O.
 //!
 //! ```text
 //! GatewayClass ──► gateways ──► listeners ◄── attachment ◄── rules ◄── filters, backends ◄── backend_tls
 //! ```
 //!
-//! Gateways share the host's two ports, so their listeners are distinguished by hostname only. The exceptions are those
-//! with their own load balancer address (`dedicated`).
+//! Gateways share the host's HTTP and HTTPS ports, so their listeners are distinguished by hostname only. The
+//! exceptions are Gateways with their own load balancer address (`dedicated`).
 
 pub(crate) use self::dedicated::{AddressRequest, SERVICE_PREFIX, has_dedicated_addresses};
 pub(crate) use self::gateways::requested_addresses;

@@ -14,8 +14,8 @@ use crate::gateway_api::{AddressRequest, SERVICE_PREFIX};
 use crate::routes::GATEWAY_GROUP;
 use crate::shared_address::{NAMESPACE, ObjectWrite, SERVICES};
 
-/// `listed` has the objects from which `requests` was computed. The cache may already have newer Gateways, whose
-/// Services must be kept.
+/// Returns the Service writes for the address `requests` of the Gateways. `listed` has the objects from which
+/// `requests` was computed. The cache may already have newer Gateways, whose Services must be kept.
 pub(crate) fn plan(
     cache: &ClusterCache,
     requests: &BTreeMap<Key, Option<AddressRequest>>,
@@ -60,7 +60,7 @@ pub(crate) fn plan(
     writes
 }
 
-/// An annotation that must be absent is null.
+/// Builds a Gateway's Service. An unwanted annotation is set to null, so that a merge patch removes it.
 fn build_service(gateway: &Key, request: &AddressRequest) -> Value {
     let addresses: Vec<String> = request.addresses.iter().map(ToString::to_string).collect();
     let annotations = json!({

@@ -1,6 +1,6 @@
-//! Finds LoadBalancer Services that take the ingress's ports on the nodes' addresses. Pure.
+//! Finds LoadBalancer Services that conflict with the built-in Ingress proxy's ports on node addresses.
 //!
-//! The Service's DNAT rule wins over the listening socket, so the ingress gets no error and no traffic.
+//! The Service's DNAT rule takes precedence over the listening socket, so the proxy silently receives no traffic.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use kactor_protocol::store::Key;
 use kactor_view::events::{EventSeverity, ObjectEvent};
 use kactor_view::{ClusterCache, Service};
 
-/// Whether this is the Service that gives the ingress itself a load balancer address.
+/// Whether this is the Service that gives the Ingress proxy itself a load balancer address.
 pub(crate) fn is_ingress_service(service: &Service) -> bool {
     (service.meta.namespace(), service.meta.name()) == ("kube-system", "kactor-ingress")
         && service.selector.is_none()

@@ -46,7 +46,7 @@ pub struct PassthroughRoute {
     pub source: String,
     pub created: Timestamp,
     pub host: HostMatch,
-    /// If not empty, a connection to any other address of this host is closed.
+    /// If not empty, a connection to any other local IP address is closed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_addresses: BTreeSet<IpAddr>,
     /// Only weights and endpoints apply. The connection is closed if the chosen backend has no endpoints.
@@ -65,7 +65,7 @@ pub struct Route {
     /// set this. The Gateway API requires it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_host_fallback: bool,
-    /// If not empty, a request to any other address of this host gets a 404.
+    /// If not empty, a request to any other local IP address gets a 404.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_addresses: BTreeSet<IpAddr>,
     pub path: PathMatch,
@@ -79,8 +79,8 @@ pub struct Route {
     /// Answers every request with this status, for a route that fails closed.
     #[serde(with = "encoding")]
     pub fixed_status: Option<StatusCode>,
-    /// The TLS handshake for a host uses the validation of the oldest route of that host that has one. A request only
-    /// reaches this route over a connection that was validated in the same way.
+    /// Client certificate validation (mTLS). A host's TLS handshake uses the settings of its oldest route that has any.
+    /// A request only reaches this route over a connection that was validated in the same way.
     pub client_validation: Option<ClientValidation>,
     pub redirect: Option<Redirect>,
     /// The `Host` header to send to the backend.

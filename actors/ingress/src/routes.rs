@@ -1,7 +1,8 @@
-//! Builds the routing table and the desired status of each object from the cluster's objects. Pure.
+//! Builds the routing table and the desired status of each object from the cluster's objects. Performs no I/O.
 //!
 //! Services, endpoints and namespaces come from the host's cache; objects for which the cache only holds metadata are
-//! read from the API. The referenced data and the open listeners are inputs: when they change, one rebuild converges.
+//! read from the API. Referenced Secrets and ConfigMaps and the open listeners are inputs too, so one more rebuild is
+//! enough after they change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -142,7 +143,7 @@ pub struct Routing {
     pub services: BTreeSet<Key>,
     /// The Secrets and ConfigMaps that the routes depend on, whether or not they exist.
     pub data_keys: BTreeSet<Key>,
-    /// The Gateways that are not served at the shared addresses, with the Service that each needs, if it can have one.
+    /// The Gateways that request a dedicated IP, each with its LoadBalancer Service (`None` if none can be created).
     pub(crate) dedicated_gateways: BTreeMap<Key, Option<AddressRequest>>,
     pub statuses: Vec<DesiredStatus>,
     /// Problems, for Events and `kactor why`.
@@ -185,7 +186,7 @@ impl Routing {
     }
 
     /// Uses the Secret's certificate for the host, unless an older object has set one. The objects of each kind must
-    /// be added from the oldest to the youngest.
+    /// be added from the oldest to the newest.
     fn add_certificate(
         &mut self,
         inputs: &RoutingInputs<'_>,

@@ -1,9 +1,10 @@
-//! One address for all serving nodes: the load balancer address of the Service `kube-system/kactor-ingress`.
+//! A virtual IP for all nodes that run the ingress proxy (serving nodes). It is the load balancer address of the
+//! Service `kube-system/kactor-ingress`.
 //!
 //! An administrator creates that Service without a selector, and the controllers keep one EndpointSlice for each
 //! serving node and IP family. The load balancer controller then chooses the node that announces the address, as for
 //! any Service. Each control host writes the slices of its own node and of the workers that poll it, and the leader
-//! deletes those of nodes that are lost. The Services of Gateways with their own address get the same slices.
+//! deletes those of unready nodes. The Services of Gateways with their own address get the same slices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -34,7 +35,8 @@ pub(crate) fn is_service(key: &Key) -> bool {
         && (key.name() == SERVICE || key.name().starts_with(SERVICE_PREFIX))
 }
 
-/// A Service with a selector belongs to something else.
+/// Returns the Services whose EndpointSlices this module manages. A Service with a selector is skipped, because the
+/// EndpointSlice controller manages its slices.
 pub(crate) fn services(cache: &ClusterCache) -> Vec<&Service> {
     let is_usable = |it: &&Service| {
         is_service(&it.meta.key)
@@ -148,9 +150,9 @@ fn build_slice(
     })
 }
 
-/// Writes as the API server, like the endpoints of the `kubernetes` Service. RBAC could not limit the controller's
-/// service account to these objects, because it cannot restrict the name of a new object.
-/// Returns whether the write succeeded.
+/// Sends the write with the API server's identity, as is done for the endpoints of the `kubernetes` Service.
+/// RBAC could not limit the controller's service account to these objects, because it cannot restrict the name of a new
+/// object. Returns whether the write succeeded.
 pub(crate) async fn write(
     api: &Api,
     trace: TraceId,

@@ -1,4 +1,4 @@
-//! Decides which status updates are needed and in which order to write them. Pure.
+//! Decides which status updates are needed and in which order to write them. Does no I/O.
 
 use std::collections::BTreeMap;
 

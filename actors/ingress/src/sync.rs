@@ -1,4 +1,4 @@
-//! Locking for state that stays consistent even if a holder panics.
+//! Locks a mutex, ignoring poisoning. Use it only for state that stays consistent if a thread panics.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -1,7 +1,7 @@
 //! The pool of connections to backends. Each executor has its own, so nothing crosses threads.
 //!
-//! An HTTP/1 connection has no task. The request that uses it polls it, first for the response's head and then for its
-//! body, which saves two task switches per request.
+//! An HTTP/1 connection has no background task. It is polled by its current request, first for the response head and
+//! then for the body, which saves two task switches per request.
 
 use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
@@ -33,7 +33,7 @@ mod http1_connection;
 mod http1_stream;
 
 /// Shorter than the idle timeout of common servers (Node.js: 5 s), because a request that races with the server's close
-/// is lost unless it may be repeated.
+/// fails unless it is safe to retry.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum idle connections per endpoint and executor.
@@ -235,7 +235,7 @@ impl Upstreams {
                 let mut state = locked(&pool.state);
                 state.idle.values_mut().for_each(|idle| idle.retain(|it| now < it.0));
                 state.idle.retain(|_, it| !it.is_empty());
-                // Open streams outlive the sender.
+                // Dropping an HTTP/2 sender does not close its open streams.
                 state.http2.retain(|_, it| now < it.0 && !it.1.is_closed());
                 if state.idle.is_empty() && state.http2.is_empty() {
                     state.has_sweeper = false;
@@ -246,7 +246,8 @@ impl Upstreams {
     }
 }
 
-/// Returns the method and raw target, and the length of what hyper writes in their place.
+/// For `RawTarget`, returns the start of the request line (`METHOD TARGET`) to send, and the number of bytes of hyper's
+/// request line that it replaces.
 fn request_start(
     request: &Request<RequestBody>,
     choice: ConnectionChoice<'_>,

@@ -1,4 +1,4 @@
-//! URLs in annotations, in which nginx's variables such as `$host` stand for parts of the request. Pure.
+//! Expands nginx variables such as `$host` in the URLs of Ingress annotations.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -84,7 +84,7 @@ pub(crate) enum HostSource {
     Literal,
     /// The host is exactly that of the request.
     Request,
-    /// The client could choose another server.
+    /// The host uses variables in any other way, such as `auth.$host`, so the client could select another server.
     Mixed,
 }
 

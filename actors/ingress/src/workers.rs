@@ -1,4 +1,4 @@
-//! Lets workers serve Ingresses. A worker polls the control host that it has its session with for the proxy's
+//! Lets worker nodes serve Ingresses. A worker long-polls its current control host for the Ingress proxy's
 //! configuration, and reports its listeners in the same request.
 //!
 //! The configuration contains private keys, so only a worker whose Node has `INGRESS_NODE_LABEL` gets it. The
@@ -21,7 +21,7 @@ use crate::config::ProxyConfig;
 use crate::listeners::ListenerStatus;
 use crate::routes::IngressPorts;
 
-/// Makes a worker serve Ingresses, whatever its value.
+/// A worker whose Node has this label serves Ingresses. The label's value is ignored.
 pub const INGRESS_NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
 /// How long a poll waits for a change.
 pub const WORKER_POLL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -66,7 +66,7 @@ pub enum WorkerReply<C> {
 struct WorkerEntry {
     report: WorkerReport,
     polled_at: Duration,
-    /// Random, so that versions from different control hosts differ. It is 0 until the first build.
+    /// Random, so that versions from different control hosts differ. It is 0 until a configuration is published.
     version: u64,
     proxy: Option<Arc<ProxyConfig>>,
 }

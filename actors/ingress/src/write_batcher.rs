@@ -1,9 +1,10 @@
 //! Sends the small writes of an executor's connections together, after its ready tasks have run.
 //!
-//! A write runs the kernel's TCP stack and may wake a local pod, which then takes the core. If each request wrote at
-//! once, the next one would start with cold CPU caches. No timer is involved, so an idle proxy adds no delay.
+//! A write runs the kernel's TCP stack and may wake a local pod, which then preempts the proxy. If each request wrote
+//! immediately, the next request would start with cold CPU caches. No timer is involved, so an idle proxy adds no
+//! delay.
 //!
-//! To its owner, a socket's queued write looks like a part of the kernel's send buffer: a flush does not wait for it.
+//! A queued write behaves like data in the kernel's send buffer: a flush does not wait until it is sent.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::AsRawFd;
@@ -22,7 +23,7 @@ use crate::sync::locked;
 
 /// A larger write is not worth copying, and is sent at once.
 const WRITE_BYTES_MAX: usize = 4096;
-/// Further writes are sent at once.
+/// Maximum number of writes in a batch. When the batch is full, writes are sent immediately.
 const BATCH_WRITES_MAX: usize = 256;
 
 #[derive(Clone)]
@@ -72,7 +73,7 @@ impl SocketWriter {
     async fn send_when_writable(self: Arc<Self>) {
         while let Err(error) = self.try_send_queued() {
             if error.kind() != ErrorKind::WouldBlock || self.socket.writable().await.is_err() {
-                // The owner may be waiting for a response to what was never sent.
+                // Shut down the socket, or its reader could keep waiting for a response to the unsent data.
                 return self.shut_down(Shutdown::Both);
             }
         }

@@ -2,7 +2,8 @@
 //!
 //! A local message is moved into the mailbox; a remote one is encoded once and sent through the transport. Delivery is
 //! at most once, and ordered per sender and receiver. All sends are bounded: if the mailbox is full, the sender waits
-//! or gets `Overloaded`.
+//! or gets `Overloaded`. The message table in `kactor_protocol` lists the messages that may cross hosts and who may
+//! send them.
 
 use std::marker::PhantomData;
 use std::sync::Arc;

@@ -42,7 +42,7 @@ pub trait Inspect: Actor<Context = Context<Self>> {
 /// Number of messages delivered before yielding to other tasks on the executor.
 const MESSAGES_PER_POLL: usize = 32;
 
-/// Delivers an encoded message from another host. For tells the reply is empty.
+/// Delivers an encoded message from another host. For a one-way message (`Tell`), the reply is empty.
 pub(crate) type RemoteRoute =
     Arc<dyn Fn(Bytes, TraceContext, Deadline) -> BoxFuture<Result<Bytes, Rejection>> + Send + Sync>;
 
@@ -335,7 +335,8 @@ impl ActorCell {
             cause: trace_context.message_id,
             actor: actor_name,
         };
-        take_annotation(); // Discard any annotation that a timer left behind, because it does not belong to this message.
+        // An annotation is a note that a handler adds to the message history. Discard any that a timer left behind.
+        take_annotation();
         {
             let _scope = ScopeGuard::enter(scope);
             payload.deliver(trace_context, actor, ctx);

@@ -153,8 +153,8 @@ thread_local! {
 /// Maximum length of an annotation; the rest is truncated.
 const ANNOTATION_BYTES_MAX: usize = 200;
 
-/// Attaches a description to the current message in the recorder ("2 writes to //pods/default/web"). Must not contain
-/// object bodies or secrets.
+/// Attaches a description to the current message ("2 writes to //pods/default/web"), which `kactor tap` and
+/// `kactor trace` show. Must not contain object bodies or secrets.
 pub fn annotate(text: impl fmt::Display) {
     let text = truncate_utf8(text.to_string(), ANNOTATION_BYTES_MAX);
     ANNOTATION.with(|it| *it.borrow_mut() = text);

@@ -181,7 +181,8 @@ impl ActorSystem {
         let entry = self.entry(&to.name).ok_or_else(|| no_such_actor(&to))?;
         let incarnation = entry.info.address.incarnation;
         if to.incarnation != Incarnation::default() && to.incarnation != incarnation {
-            return Err(no_such_actor(&to)); // The addressed incarnation is gone, and its successor must not receive its messages.
+            // The message is for another instance (incarnation) of this actor, which no longer exists.
+            return Err(no_such_actor(&to));
         }
         let not_accepted =
             || Rejection::NotHandled { name: to.name.to_string(), message: descriptor.name.into() };

@@ -94,7 +94,7 @@ impl DeviceCache {
         self.claims.get(key)
     }
 
-    /// The claim generated for the pod's `spec.resourceClaims` entry of this name.
+    /// The claim generated for the pod's `spec.resourceClaims` entry whose `name` is `alias`.
     pub fn generated_claim(
         &self,
         pod: &Uid,

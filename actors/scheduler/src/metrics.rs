@@ -32,7 +32,7 @@ pub enum AttemptResult {
     Error,
 }
 
-/// The scheduler's metrics. Clones share the counters, which persist across leader epochs.
+/// The scheduler's metrics. Clones share the counters, which persist across leader changes.
 #[derive(Debug, Clone, Default)]
 pub struct SchedulerMetrics(Arc<Mutex<MetricValues>>);
 

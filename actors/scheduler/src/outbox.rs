@@ -1,6 +1,6 @@
 //! A request queue that limits the number of requests in flight and sends only the newest request per key.
 //!
-//! The API handles the requests of nodes on the same executor. Without the limit, node requests would time out behind
+//! Scheduler and node requests share one executor in the API. Without the limit, node requests would time out behind
 //! thousands of scheduler requests, the nodes would be marked unreachable, and more pods would become unschedulable.
 
 use std::collections::BTreeMap;

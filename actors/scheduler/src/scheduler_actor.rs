@@ -183,6 +183,7 @@ impl SchedulerActor {
             return self.wake_at(Some(self.paused_until), ctx);
         }
         let cache = self.context.cache.snapshot();
+        // Pods whose processing has crashed this process before are quarantined: they are skipped and get an Event.
         let quarantine = self.context.system.env().quarantine.clone();
         let skipped = RefCell::new(Vec::new());
         let step = self.scheduler.step_with_wrapper(&cache, now, &|pod, attempt| {

@@ -1,4 +1,5 @@
-//! Pauses the scheduler after a slow step, because node sessions and controllers share its executor.
+//! Pauses the scheduler after a slow step (one batch of scheduling cycles), because node sessions and controllers share
+//! its executor.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Renews the Leases of all nodes with recent heartbeats. The leader does this in one proposal every ten seconds.
+//! Renews the Leases of all nodes with recent heartbeats. The leader does this in one Raft proposal every ten seconds.
 //!
-//! Each Lease is written through the API as its own node; only the proposal is shared. A node's first heartbeat creates
-//! its Lease immediately, because tools look for it. Failures are retried in the next round. Liveness itself is tracked
-//! in `heartbeats` and never waits for a disk.
+//! Each Lease is written through the API with its node's identity, and the writes are batched. A node's first heartbeat
+//! creates its Lease immediately, because tools look for it. Failures are retried in the next round. Liveness itself is
+//! tracked in `heartbeats` and never waits for a disk.
 
 use std::time::Duration;
 

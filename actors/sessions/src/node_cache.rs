@@ -4,6 +4,9 @@
 //! watch per node, every status update would be read N times. Instead, each node gets its own object in full, and only
 //! a summary of each other Node, sent when a field of that summary changes. Revisions come from the store, so a node
 //! can resume at another control host.
+//!
+//! A session is the actor that serves one node's requests. A restore epoch identifies one continuous history of the
+//! store, and changes when a snapshot is restored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -338,6 +341,7 @@ fn summarize_node(node: &[u8]) -> Bytes {
         },
         "status": {"addresses": internal.collect::<Vec<_>>()},
     });
+    // The node's public key for encrypting pod traffic.
     if let Some(key) = meta["annotations"].get(POD_KEY_ANNOTATION) {
         summary["metadata"]["annotations"] = json!({POD_KEY_ANNOTATION: key});
     }

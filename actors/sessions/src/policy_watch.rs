@@ -1,5 +1,6 @@
 //! The NetworkPolicy watch of each node. One snapshot, shared by all sessions of a control host, tracks pods,
-//! namespaces and policies, and each node receives the difference from what it was last sent.
+//! namespaces and policies, and each node receives the difference from what it was last sent. The data is sent as
+//! named pieces (chunks), which the watch treats as its objects.
 //!
 //! A node that moves from another control host gets a full list, and keeps its current rules until that is complete.
 

@@ -3,7 +3,7 @@
 //! Each stream has its own copy tasks. Bytes to the node wait for flow control credit from the node, and bytes from the
 //! node are forwarded before new credit is granted. Either side can end the stream for both: a client that drops its
 //! side cancels the stream on the node, and a node that ends the stream (or goes down) ends the client's side. Any
-//! control host can reach a node on another host, with or without a session.
+//! control host can reach a node on another host, not only the control host to which the node reports its status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -38,7 +38,7 @@ pub const STREAMS_LEN_MAX: usize = 1024;
 /// stream.
 pub const STREAMS_MAILBOX_CAPACITY: u32 = (STREAMS_LEN_MAX * (3 * CHUNKS_MAX + 2)) as u32;
 
-/// The recipients of one node's streams actor.
+/// Handles for sending each type of stream message to one node's `node-streams` actor.
 #[derive(Clone)]
 pub struct NodeRecipients {
     pub open: RequestSender<OpenStream>,

@@ -1,4 +1,5 @@
-//! Receives the messages that nodes send for open streams and delivers them to each stream's copy task.
+//! Receives the messages that nodes send for open exec, attach, port-forward and log streams, and delivers each to the
+//! task that forwards that stream to its client.
 
 use kactor_protocol::node::{StreamCredit, StreamData, StreamEnded};
 use kactor_runtime::PeerDown;

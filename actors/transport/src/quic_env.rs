@@ -1,4 +1,5 @@
-//! Adapts the host's `Env` to QUIC: one executor for its tasks, and the host's clock.
+//! Adapts the host's `Env` to QUIC: its tasks run on the executor for peer connections (`Executor::Links`) and use the
+//! host's clock.
 
 use std::time::Duration;
 

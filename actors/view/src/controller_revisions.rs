@@ -1,4 +1,4 @@
-//! ControllerRevision projection: one version of the pod template of a StatefulSet or DaemonSet.
+//! The cached fields of a ControllerRevision, which is one version of the pod template of a StatefulSet or DaemonSet.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! FlowSchema projection.
+//! The FlowSchema fields that the informer cache keeps.
 
 use std::sync::Arc;
 

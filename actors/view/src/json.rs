@@ -1,7 +1,7 @@
 //! Reads fields of JSON values by RFC 6901 pointer. As in Kubernetes, a missing field has its zero value.
 //!
-//! Projections never fail: a field of the wrong type is treated as missing. The API validates what it stores, and an
-//! object stored by an older or newer version must not stop a controller.
+//! These functions never fail: a field of the wrong type is treated as missing. The API validates what it stores, and
+//! an object stored by an older or newer version must not stop a controller.
 
 use serde_json::Value;
 

@@ -5,6 +5,8 @@
 //!                                                        ^------ outcomes ------'
 //! ```
 //!
+//! `requests/NAME` is the actor's request actor, a helper that makes its API calls.
+//!
 //! Every sender waits until its last messages have been handled before it sends more, and collects what happens in the
 //! meantime into the next batch. So batches grow with the load, and a mailbox never fills up.
 //!

@@ -1,4 +1,4 @@
-//! Node projection, for the scheduler and the node controllers.
+//! The Node fields that the informer cache keeps for the scheduler and the node controllers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

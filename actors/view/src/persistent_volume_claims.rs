@@ -1,4 +1,4 @@
-//! PersistentVolumeClaim (PVC) projection.
+//! The cached fields of a PersistentVolumeClaim (PVC).
 
 use std::sync::Arc;
 

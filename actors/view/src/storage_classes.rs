@@ -1,4 +1,4 @@
-//! StorageClass projection.
+//! The cached fields of a StorageClass.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Starts a copy of a cluster: an in-memory store, new keys, the API, controllers, the scheduler and hollow nodes.
 //!
-//! Only these parts exist. A copy has no Raft replica, no connections to hosts, no ingress proxy, no scheduled
-//! snapshots and no exporter, so there is nothing to switch off.
+//! Such a copy is called a fork. It never starts the components that could affect the real cluster: a Raft replica,
+//! connections to other hosts, the ingress proxy, scheduled snapshots or a telemetry exporter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -106,7 +106,7 @@ impl ClusterCopy {
 /// A fork's Raft membership: always this one host.
 struct SingleMember(HostId);
 
-fn fixed_membership() -> Result<(), MembershipError> {
+fn reject_membership_change() -> Result<(), MembershipError> {
     Err(MembershipError::Rejected { reason: "a fork has no other hosts".to_owned() })
 }
 
@@ -122,18 +122,18 @@ impl MembershipControl for SingleMember {
     }
 
     async fn add_learner(&self, _: ReplicaId, _: &HostId) -> Result<(), MembershipError> {
-        fixed_membership()
+        reject_membership_change()
     }
 
     async fn set_voters(&self, _: BTreeSet<ReplicaId>) -> Result<(), MembershipError> {
-        fixed_membership()
+        reject_membership_change()
     }
 
     async fn remove_learner(&self, _: ReplicaId) -> Result<(), MembershipError> {
-        fixed_membership()
+        reject_membership_change()
     }
 
     async fn transfer_leader(&self, _: ReplicaId) -> Result<(), MembershipError> {
-        fixed_membership()
+        reject_membership_change()
     }
 }

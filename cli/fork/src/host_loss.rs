@@ -42,7 +42,7 @@ pub struct HostLossSimulation<'a> {
 }
 
 impl<'a> HostLossSimulation<'a> {
-    /// Each loss is followed for at most `time_limit` of simulated time.
+    /// Each host failure is simulated for at most `time_limit` of virtual time.
     pub fn new(source: &'a SourceCluster, seed: u64, time_limit: Duration) -> anyhow::Result<Self> {
         Ok(Self { source, quorum: Quorum::new(source, seed)?, seed, time_limit })
     }

@@ -1,7 +1,7 @@
 //! Runs an isolated copy of a cluster in memory, with simulated nodes.
 //!
-//! `kactor fork` serves the copy over HTTPS. `kactor sim run --from-snapshot` runs it on virtual time, once for each
-//! host that is lost.
+//! `kactor fork` serves the copy over HTTPS. `kactor sim run --from-snapshot` runs it on virtual time to simulate the
+//! loss of hosts, with one run per host.
 
 mod admin;
 mod cluster_copy;

@@ -1,4 +1,5 @@
-//! Runs a hollow node in place of a real one. The Node object keeps the real node's labels, addresses and capacity.
+//! Runs a hollow node in place of a real one in a fork (an in-memory copy of a cluster). The Node object keeps the real
+//! node's labels, addresses and capacity.
 
 use std::sync::Arc;
 

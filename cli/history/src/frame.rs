@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A search reads only the indexes. Each body has its own checksum, and is exactly what the store held, so Secrets are
-//! encrypted. The structs here never change (`testdata/frame-v1.bin`).
+//! encrypted. The serialized structs must never change (`testdata/frame-v1.bin`).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -120,7 +120,7 @@ impl FrameBuilder {
     }
 }
 
-/// Returns each intact frame's index and the offset of its bodies. Skips whatever lies between them.
+/// Returns each intact frame's index and the offset of its bodies. Corrupt data between frames is skipped.
 pub(crate) fn read_frames(file: &File) -> impl Iterator<Item = (FrameIndex, u64)> + Send {
     let file_len = file.metadata().map_or(0, |it| it.len());
     let mut offset = 0;

@@ -20,7 +20,7 @@ use crate::target::{authorize, display_name};
 
 /// Maximum number of changes that one search holds in memory.
 pub(crate) const MATCHES_MAX: usize = 50_000;
-/// Maximum size of the versions that one response compares. Further diffs are omitted.
+/// Maximum total size of the object versions that are diffed for one response. Further diffs are omitted.
 const COMPARED_BYTES_MAX: usize = 8 << 20;
 const OBJECTS_MAX: usize = 5000;
 const USERS_PER_OBJECT_MAX: usize = 8;
@@ -81,7 +81,7 @@ impl History {
         }
     }
 
-    /// Compares the version before `first` with that after `last`. A failure becomes a comment in the diff.
+    /// Compares the version before `first` with the version after `last`. A failure becomes a comment in the diff.
     fn diff_between(
         &self,
         first: &SegmentEntry,
@@ -160,7 +160,7 @@ impl History {
             let key = entries[0].change.key.clone();
             if let Ok(visible_from) = authorize(&self.api, caller, &key, deadline).await {
                 entries.retain(|it| it.change.revision >= visible_from);
-                objects.extend(self.sum_changes(&entries, &mut budget));
+                objects.extend(self.summarize_changes(&entries, &mut budget));
             }
             // Yield, because the node's mount operations also run on this thread.
             tokio::task::yield_now().await;
@@ -174,7 +174,11 @@ impl History {
         }
     }
 
-    fn sum_changes(&self, entries: &[&SegmentEntry], budget: &mut usize) -> Option<ChangedObject> {
+    fn summarize_changes(
+        &self,
+        entries: &[&SegmentEntry],
+        budget: &mut usize,
+    ) -> Option<ChangedObject> {
         let (first, last) = (entries.first()?, entries.last()?);
         let diff = self.diff_between(first, last, budget);
         let mut users = Vec::new();

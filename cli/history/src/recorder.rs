@@ -22,7 +22,7 @@ const UNWRITTEN_REVISIONS_MAX: u64 = 1000;
 const CATCH_UP_PAGE_LEN: usize = 256;
 /// The store records the time of a revision only at this interval.
 const TIME_SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The controllers of Endpoints and EndpointSlices, whose updates only mirror the status of pods.
+/// The user name prefix of the Endpoints and EndpointSlice controllers, whose updates only mirror pod status.
 const ENDPOINT_CONTROLLERS: &str = "system:serviceaccount:kube-system:endpoint";
 
 pub(crate) struct Recorder {
@@ -68,7 +68,7 @@ impl Recorder {
         }
     }
 
-    /// Saves how far the history is complete, and applies the age limit.
+    /// Persists the last processed position, and deletes history that exceeds the age limit.
     pub fn checkpoint(&mut self) {
         let now = self.api.env().wall();
         self.log.prune(0, now);
@@ -208,7 +208,7 @@ impl ChangeFilter {
 }
 
 struct SignificantFields<'a> {
-    /// The names and values of all fields but the status and the server's bookkeeping.
+    /// The names and values of all fields except `status`, `metadata.managedFields` and `metadata.generation`.
     texts: Vec<[&'a [u8]; 2]>,
     is_terminating: bool,
 }

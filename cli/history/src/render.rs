@@ -17,7 +17,7 @@ pub fn to_yaml(object: &Value) -> String {
     serde_saphyr::to_string(object).unwrap_or_else(|_| format!("{object:#}\n"))
 }
 
-/// Removes the fields whose changes are not recorded.
+/// Removes the fields that the object change history does not track.
 pub(crate) fn without_unrecorded_fields(mut object: Value) -> Value {
     for path in ["status", "metadata.managedFields", "metadata.generation"] {
         json::remove(&mut object, path);

@@ -14,7 +14,7 @@ pub enum HistoryOperation {
     None,
 }
 
-/// The time that this host's history covers.
+/// The time range for which this host has recorded object changes.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Coverage {
@@ -101,7 +101,8 @@ pub struct UndoStep {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UndoResponse {
-    /// Identifies the plan. Sending it back applies the plan, if it is still the same.
+    /// Identifies the planned `steps`. A client repeats the request with this value to apply them, which succeeds only
+    /// if they have not changed since.
     pub plan: String,
     pub applied: bool,
     /// The change that is undone, without its diff.

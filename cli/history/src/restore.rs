@@ -37,7 +37,7 @@ pub(crate) fn prepare(key: &Key, old: &Value, volume: Option<&Value>) -> (Value,
         }
         ("", "pods") => {
             let mut managers = json::list(old, "metadata.managedFields").iter();
-            // No manager owns a node name that the scheduler set.
+            // If no field manager owns `nodeName`, the scheduler set it, so let the pod be scheduled again.
             if !managers.any(|it| it["fieldsV1"]["f:spec"].get("f:nodeName").is_some()) {
                 json::remove(&mut object, "spec.nodeName");
             }

@@ -2,7 +2,7 @@
 //! limits, and searches.
 //!
 //! A segment is named `v1-CLUSTER-START`, with a checksum of the cluster's ID and its start time in milliseconds. Files
-//! are never synced: after a power loss the recorder reads the missing changes from the store, or leaves a gap.
+//! are never fsynced: after a power loss the missing changes are reread from the store, or the history has a gap.
 
 use std::collections::VecDeque;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -22,7 +22,7 @@ const SEGMENTS_MAX: usize = 1024;
 /// The size and age limits are divided by this to get the limits of one segment. History is removed one segment at a
 /// time.
 const SEGMENTS_PER_LIMIT: u32 = 24;
-/// A search yields after this many frames, because Raft's checkpoints and the node share its thread.
+/// A search yields after this many frames, because it shares its thread with Raft checkpoints and the node agent.
 const FRAMES_PER_YIELD: usize = 32;
 
 /// How much history a host keeps.
@@ -185,7 +185,7 @@ impl SegmentLog {
     }
 }
 
-/// A change and the location of its bodies.
+/// A change, and the file and offset where its object bodies are stored.
 #[derive(Clone)]
 pub(crate) struct SegmentEntry {
     pub change: ChangeRecord,

@@ -36,7 +36,7 @@ pub async fn serve(
         Status::new(StatusReason::NotFound, message)
     })?;
     let (api, env) = (history.api.clone(), history.api.env().clone());
-    // Ages are relative to the arrival of the request.
+    // Relative times in parameters are counted back from the arrival of the request.
     let now = env.wall();
     let _ = api.store().read_index(Deadline::after(env.monotonic(), READ_INDEX_TIMEOUT)).await;
     if endpoint.as_deref() == Some("diff") {

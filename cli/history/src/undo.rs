@@ -1,4 +1,5 @@
-//! Applies an undo plan through the API's normal pipeline, as the caller: with authorization, admission and audit.
+//! Applies the writes that `kactor undo` has planned in order to restore an object's earlier state. They are normal API
+//! requests made as the caller, with authorization, admission and audit.
 //!
 //! It runs on the server, so that the values of Secrets are never sent to the client. The server keeps no plan: it
 //! plans again, and applies the result only if it is the plan that the user confirmed.

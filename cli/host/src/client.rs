@@ -416,7 +416,7 @@ impl ApiResponse {
     }
 }
 
-/// Sends a cluster request to the running kactor.
+/// Sends a cluster administration request to the running kactor.
 pub async fn send_cluster_request(
     client: &ApiClient,
     request: &ClusterRequest,

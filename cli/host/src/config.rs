@@ -36,7 +36,7 @@ pub struct HostConfig {
     pub kubelet_dir: PathBuf,
     pub node_name: String,
     pub node_ip: Option<NodeIp>,
-    /// The cluster domain and the API's additional names.
+    /// The cluster domain and the extra SANs of the API server's certificate.
     pub saved: SavedSettings,
     /// The directory of manifests to apply.
     pub manifests_dir: Option<PathBuf>,
@@ -57,7 +57,7 @@ pub struct HostConfig {
     pub load_balancer_pool: Option<String>,
     /// Where Ingresses and Gateways are served; `None` leaves them to another controller.
     pub ingress: Option<kactor_ingress::IngressPorts>,
-    /// The classes of other controllers whose Ingresses the built-in one serves too.
+    /// Other controllers' IngressClasses that the built-in Ingress controller also serves.
     pub ingress_classes: Vec<String>,
     /// Authentication, authorization and audit.
     pub access: AccessConfig,

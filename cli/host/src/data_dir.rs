@@ -54,7 +54,7 @@ pub struct LockHolder {
 struct LockFileContent {
     #[serde(flatten)]
     holder: LockHolder,
-    /// False for a kactor that serves DNS and Ingresses itself, and does not know of a dataplane process.
+    /// False for older versions, which serve DNS and Ingresses in-process instead of in a separate dataplane process.
     #[serde(default)]
     supports_dataplane: bool,
 }
@@ -341,7 +341,8 @@ impl DataDir {
         Ok(self.read_lock_file()?.map(|it| it.holder))
     }
 
-    /// Whether the directory is in use by a `kactor up` that needs the dataplane's ports, as after a rollback.
+    /// Whether an older `kactor up`, which binds the DNS and Ingress ports itself, is using the directory. This can
+    /// happen after an upgrade is rolled back.
     pub fn is_running_kactor_without_dataplane(&self) -> bool {
         let content = self.read_lock_file().ok().flatten();
         content.is_some_and(|it| !it.supports_dataplane && it.holder.listen.port() != 0)

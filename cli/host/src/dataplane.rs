@@ -5,8 +5,8 @@
 //! ingress controller ──routes──►  (kactor up)                 DNS server, ingress proxy
 //! ```
 //!
-//! Only a host with real containers has the process. Otherwise nothing would be left to serve once `kactor up` has
-//! stopped, so the proxy runs inside `kactor up`, and no process is left behind.
+//! The dataplane is a separate process only on a host that runs real containers. On other hosts no pod outlives `kactor
+//! up`, so the proxy runs inside `kactor up`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;

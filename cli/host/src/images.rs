@@ -40,7 +40,7 @@ impl ImageOptions {
     pub fn validate(&self, runtime: RuntimeKind) -> anyhow::Result<()> {
         let hosts = self.read_registries()?;
         self.read_providers()?;
-        let other = match runtime {
+        let runtime_name = match runtime {
             RuntimeKind::Docker => "Docker",
             RuntimeKind::Cri => "the CRI runtime",
             RuntimeKind::Embedded | RuntimeKind::Hollow | RuntimeKind::None => return Ok(()),
@@ -48,7 +48,7 @@ impl ImageOptions {
         ensure!(!self.uses_embedded_registry, "--embedded-registry requires --runtime embedded");
         ensure!(
             hosts.mirrors.is_empty() && hosts.settings.values().all(|it| it.tls.is_none()),
-            "--registries: {} has mirrors or TLS settings, but {other} pulls the images; configure them there, \
+            "--registries: {} has mirrors or TLS settings, but {runtime_name} pulls the images; configure them there, \
                  and keep only `auth` in this file",
             self.registries_path().display()
         );

@@ -2,8 +2,9 @@
 //!
 //! First the cluster's CA is fetched over an unverified connection and compared with the hash in the token. Only then
 //! are the token and a CSR sent, over a connection that trusts only this CA. The response is saved before anything
-//! starts. A marker file exists in the meantime: a start that finds it must join again, so a half-written directory
-//! never becomes a separate cluster. For an older control host, the request falls back to a format that it supports.
+//! starts. A marker file exists until the join completes. A host that finds it at startup must join again, so a
+//! half-written data directory never becomes a separate cluster. For an older control host, the request falls back to
+//! a format that it supports.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;

@@ -44,7 +44,7 @@ pub fn init(filter: EnvFilter, format: LogFormat, exports_traces: bool) {
     tracing_subscriber::registry().with(log).with(exports_traces.then(otlp::layer)).init();
 }
 
-/// Makes a panic one JSON line if that is the log's format. Call this after any other panic hook is installed.
+/// If the log format is JSON, logs each panic as one line. Call this after any other panic hook is installed.
 pub fn format_panics() {
     if is_json() {
         std::panic::set_hook(Box::new(|panic| print_error(&panic.to_string())));
@@ -79,7 +79,7 @@ pub fn print_error(text: &str) {
     write_json_event(json::message_line(Level::ERROR, text));
 }
 
-/// Writes the line at once, so that lines of different threads do not mix. A closed pipe must not stop the cluster.
+/// Uses a single write, so that lines of different threads do not interleave. A closed pipe must not stop the cluster.
 fn write_line(mut out: impl Write, line: &str) {
     let _ = out.write_all(format!("{line}\n").as_bytes()).and_then(|()| out.flush());
 }

@@ -1,4 +1,6 @@
 //! This release's feature level and certificate lifetime. Tests can override them in builds with debug assertions.
+//!
+//! A feature level is a version number for the contents of the Raft log, like etcd's cluster version.
 
 use std::time::Duration;
 

@@ -12,7 +12,8 @@ use kactor_runtime::watch;
 use crate::data_dir::ca_file::CaFile;
 use crate::data_dir::{DataDir, stored_file};
 
-/// Earlier keys are kept, because they decrypt the rotated keys in a restored store.
+/// Maximum number of CA private keys kept. Old ones are needed after a snapshot restore, because the rotated Secret
+/// encryption and token signing keys in the store are encrypted with a key derived from a CA key.
 const KEYS_MAX: usize = 32;
 
 type ChangeCallback = Box<dyn Fn(&Pki) -> anyhow::Result<()> + Send>;

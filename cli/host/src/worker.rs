@@ -445,8 +445,8 @@ impl WorkerMembership {
     }
 }
 
-/// The kubelet server's identity: its own certificate, or the host certificate on hosts that joined before there were
-/// two.
+/// The kubelet server's identity: its own certificate, or the host certificate on hosts that joined before kubelets had
+/// their own.
 fn kubelet_identity(dir: &DataDir, pems: &PemCredentials) -> TlsIdentity {
     let kubelet_cert = std::fs::read_to_string(dir.host_dir().join(KUBELET_CERTIFICATE)).ok();
     let kubelet_cert = kubelet_cert.filter(|it| pki::key_hash(it) == pki::key_hash(&pems.cert));

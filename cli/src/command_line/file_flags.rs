@@ -1,4 +1,5 @@
-//! Converts the entries of the configuration files to flags, and checks each with clap so that an error has a line.
+//! Converts the entries of the configuration files to flags. clap validates each flag separately, so that an error can
+//! include the line number.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ const K3S_HINTS: [(&str, &str); 4] = [
     ("kubelet-arg", "set kubelet flags as top-level keys, such as `max-pods: 200`"),
 ];
 
-/// What the files say about one flag.
+/// The value that the configuration files set for one flag.
 pub struct FileSetting {
     pub name: String,
     /// The arguments that set it, such as `--tls-san=a` and `--tls-san=b`.

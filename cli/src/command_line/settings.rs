@@ -1,4 +1,4 @@
-//! Describes every flag of `up` with its value and source.
+//! Describes every flag of `kactor up` with its value and source.
 //!
 //! Two properties are derived from a flag's definition. It is a credential if its name ends with a word such as `token`
 //! or `key`. It must be equal on all control hosts if its help or its heading says so.
@@ -63,15 +63,15 @@ fn is_shared(flag: &Arg) -> bool {
     SHARED_SETTING_MARKERS.iter().any(|it| heading.contains(it) || help.contains(it))
 }
 
-/// Paths may differ between hosts. An input file is compared by its content, except for a kubeconfig, which may hold
-/// credentials of its host.
+/// Returns the value to compare between control hosts. Paths may differ, so an input file is compared by its hash.
+/// A kubeconfig is not hashed, because it may hold host-specific credentials.
 fn comparable_value(flag: &Arg, value: Option<&str>) -> String {
     let Some(value) = value else { return "not set".to_owned() };
     let kind = value_name(flag);
     if !["FILE", "DIR", "PATH"].iter().any(|it| kind.contains(it)) {
         return value.to_owned();
     }
-    // Reading a pipe here would take its content from the flag's real reader.
+    // Only read regular files: reading a pipe would consume its content before the code that uses the flag runs.
     let is_input =
         kind == "FILE" && !help_text(flag).starts_with("Kubeconfig") && Path::new(value).is_file();
     let text = is_input.then(|| text_file::read(Path::new(value)).ok()).flatten();

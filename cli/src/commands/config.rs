@@ -43,7 +43,7 @@ pub fn run(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Parses the files as `up` would, with those of its checks that do not depend on a data directory.
+/// Parses and validates the configuration files as `kactor up` would, but skips checks that need a data directory.
 fn settings_from_files(args: &ConfigArgs) -> anyhow::Result<Vec<Setting>> {
     let mut argv: Vec<OsString> = vec!["kactor".into(), "up".into()];
     argv.extend(args.config.iter().flat_map(|it| ["--config".into(), it.into()]));

@@ -56,7 +56,7 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
         i32::try_from(holder.pid).context("invalid PID in the lock file")?,
     );
     match nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM) {
-        // The process has just exited. A child that it forked may hold the lock until it calls exec.
+        // ESRCH: the process has just exited. A child that it forked may hold the lock until it calls exec.
         Ok(()) | Err(nix::errno::Errno::ESRCH) => {}
         Err(error) => {
             return Err(error)

@@ -96,7 +96,7 @@ fn response_json(response: &ApiResponse) -> anyhow::Result<Value> {
     response.json()
 }
 
-/// Prints users' text, which may span lines.
+/// Prints untrusted multi-line text with control characters escaped.
 fn print_text(text: &str) {
     print!("{}", escape_lines(text));
 }
@@ -126,7 +126,7 @@ fn describe_change(entry: &HistoryEntry) -> String {
     if !impersonator.is_empty() {
         text += &format!(", impersonated by {impersonator}");
     }
-    // A controller's client has the name of its service account.
+    // Omit the client name if it repeats the user name, as it does for a controller's service account.
     if !user.ends_with(client.as_str()) && client != "unknown" {
         text += &format!(" ({client})");
     }
@@ -219,7 +219,7 @@ fn undo(args: &UndoArgs) -> anyhow::Result<ExitCode> {
         print_plan(&response);
     }
     let has_failed = |it: &UndoResponse| it.steps.iter().any(|it| it.error.is_some());
-    // The other objects may still be restored, unless their namespace or CRD is rejected.
+    // If one object is rejected, the others can still be restored, unless it is their namespace or CRD.
     let is_parent = |object: &str| {
         object.starts_with("namespaces/")
             || object.starts_with("customresourcedefinitions.apiextensions.k8s.io/")

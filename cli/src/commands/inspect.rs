@@ -1,6 +1,9 @@
 //! The inspection commands: send a query to the running kactor and print the reply as a table or JSON.
 //!
 //! The REPL and the subcommands share `execute`. This module only prints what the actors recorded.
+//!
+//! `links` is the command, and the actor, for connections between hosts. `tap` streams the messages that an actor
+//! handles, and `dead` lists dead letters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;

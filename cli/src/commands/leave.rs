@@ -41,9 +41,9 @@ const PODS_MAX: usize = 1000;
 
 pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
-    let holder = dir.require_running()?;
-    let name = args.host.clone().unwrap_or_else(|| holder.node.clone());
-    let is_local = name == holder.node;
+    let running_kactor = dir.require_running()?;
+    let name = args.host.clone().unwrap_or_else(|| running_kactor.node.clone());
+    let is_local = name == running_kactor.node;
     if HostIdentity::read(&dir)?.is_some_and(|it| it.role == HostRole::Worker) {
         bail!(
             "this host is a worker; to remove a host, run `kactor leave --host {name}` on a control host"
@@ -75,12 +75,12 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     println!("{name} has been removed from the cluster");
     if is_local {
         write_private(&dir.left_marker(), b"")?;
-        down::stop(&dir, &holder)?;
+        down::stop(&dir, &running_kactor)?;
         kactor_host::dataplane::purge(&dir)?;
         println!(
             "stopped kactor with pid {}; run `kactor down --purge` to remove its remaining data, \
                  including the cluster's keys",
-            holder.pid
+            running_kactor.pid
         );
     } else {
         println!(

@@ -1,4 +1,7 @@
 //! `kactor raft`: renders the status of this host's Raft replica and store.
+//!
+//! The journal is the WAL. The leader epoch is a fencing token that each new leader increments, the restore epoch
+//! increases with each restore or recovery, and the feature level is like etcd's cluster version.
 
 use kactor_host::format::{format_bytes, format_duration, format_micros};
 use kactor_host::terminal::escape;

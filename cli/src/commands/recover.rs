@@ -120,8 +120,8 @@ async fn recover(
         finish(dir, &plan)?;
         return Ok(Some(plan));
     }
-    // Hosts that still have a quorum join a restored cluster, because a restore is the administrator's explicit choice,
-    // but they do not join a recovered one.
+    // With `--keep-this-cluster`, record the recovery as a restore. Other hosts then rejoin this cluster even if they
+    // still have a quorum, which they do not do after an ordinary recovery.
     let origin_kind =
         if args.keep_this_cluster { OriginKind::Restored } else { OriginKind::Recovered };
     if origin_kind == OriginKind::Recovered {

@@ -1,4 +1,5 @@
-//! Completes the reply to `kactor trace OBJECT` with the rows of hosts that never saw the object.
+//! Completes the reply to `kactor trace OBJECT` with messages and trace events from hosts that have no trace event for
+//! the object.
 //!
 //! A host finds an object's traces through its own trace events. A worker has none about a Deployment, although it
 //! handles the rollout's messages, so the traces are queried again by ID.

@@ -1,7 +1,7 @@
 //! `kactor support-bundle`: writes one archive with the state and the recent log of every host.
 //!
 //! The command is needed most when the cluster is broken, so whatever cannot be collected is listed in `errors.txt`
-//! and stops nothing else. It never reads Secrets, ConfigMaps, container logs or keys, and `redact` filters the rest.
+//! and collection continues. It never reads Secrets, ConfigMaps, container logs or keys, and `redact` filters the rest.
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -46,7 +46,7 @@ const RESOURCES: &[(&str, &[&str])] = &[
     ("/apis/policy/v1", &["poddisruptionbudgets"]),
     ("/apis/apiregistration.k8s.io/v1", &["apiservices"]),
 ];
-/// The actors whose state is collected on each host that has them.
+/// The actors whose state is collected on each host that has them. `links` reports the peer connections.
 const ACTORS: &[&str] = &["log", "links", "store", "host-certificate", "agent", "scheduler"];
 /// The file names and paths of what is collected from each node's kubelet API.
 const KUBELET_PAGES: &[(&str, &str)] = &[
@@ -68,7 +68,7 @@ pub fn run(args: &SupportBundleArgs) -> anyhow::Result<ExitCode> {
     let mut archive = BundleArchive::create(&path, now)?;
     let result = block_on(collect(&client, &mut archive)).and_then(|()| archive.finish());
     if result.is_err() {
-        let _ = std::fs::remove_file(&path); // The error that is returned matters more.
+        let _ = std::fs::remove_file(&path); // Best-effort cleanup; the original error is returned.
     }
     let errors = result.with_context(|| format!("failed to write {}", path.display()))?;
     for error in &errors {
@@ -171,7 +171,7 @@ async fn get_text(client: &ApiClient, path: &str) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&response.body).into_owned())
 }
 
-/// Inspection travels over the connections between hosts, so it needs no quorum.
+/// Collects the state of a host's actors. These queries do not go through Raft, so they need no quorum.
 async fn inspect_host(client: &ApiClient, host: &str) -> Vec<BundleFile> {
     let path = |name: &str| format!("hosts/{host}/{name}.json");
     let all_actors = InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX };

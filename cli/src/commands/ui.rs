@@ -46,7 +46,7 @@ pub fn run(args: &UiArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A browser must not be started as root, or by a script.
+/// Whether a browser may be opened: only in a graphical session, from a terminal, and not as root.
 fn has_desktop() -> bool {
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|it| !it.is_empty());
     ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(is_set)

@@ -148,7 +148,8 @@ fn wait_for_inherited_lock(dir: &DataDir) {
 /// What the process does after the host has stopped.
 enum ExitAction {
     Exit(ExitCode),
-    /// Restart, either to rejoin the cluster or to skip a rejected log entry.
+    /// Restart, either to rejoin the cluster or to skip a Raft log entry that failed to apply and that an administrator
+    /// has rejected.
     Restart,
     Upgrade(UpgradeRestart),
 }

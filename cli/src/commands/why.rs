@@ -30,7 +30,7 @@ impl ApiReader for ClientReader<'_> {
     }
 }
 
-/// Replaces the object of `why` or `trace` with its store key, if discovery lists its kind.
+/// Replaces the object argument of `kactor why` or `kactor trace` with its store key, if discovery lists its kind.
 pub async fn resolve_object(client: &ApiClient, command: &InspectCommand) -> InspectCommand {
     let mut command = command.clone();
     if let InspectCommand::Why { object, .. } | InspectCommand::Trace { target: object, .. } =
@@ -80,7 +80,7 @@ fn last_rejection(history: &[TraceEventRow]) -> Option<&str> {
     (!["404", "409"].contains(&code)).then_some(message)
 }
 
-/// Runs `kactor why POD --to DESTINATION`. Exits with 1 unless it can connect.
+/// Runs `kactor why POD --to DESTINATION`. Exits with 1 unless the pod can reach the destination.
 pub async fn check_traffic(
     client: &ApiClient,
     key: &str,

@@ -23,7 +23,7 @@ const CA_FIELD: &str = "certificate-authority-data";
 const CERTIFICATE_FIELD: &str = "client-certificate-data";
 const KEY_FIELD: &str = "client-key-data";
 
-/// Writes the credentials of `admin_config` to every file that the context was merged into. Returns the errors.
+/// Writes the credentials of `admin_config` to every kubeconfig that kactor added its context to. Returns the errors.
 pub fn renew(
     dir: &DataDir,
     admin_config: &Value,

@@ -24,7 +24,7 @@ const EXPECTED_FALSE: [&str; 6] =
     ["Failed", "Error", "Denied", "Stalled", "Degraded", "Conflicted"];
 
 pub(crate) fn explain(object: &Value) -> Finding {
-    let this = title(object);
+    let object_title = title(object);
     if let Some(finding) = explain_failed_condition(object) {
         return finding;
     }
@@ -32,7 +32,7 @@ pub(crate) fn explain(object: &Value) -> Finding {
         && observed < meta::generation(object)
     {
         return Finding::waiting(format!(
-            "The controller of {this} has not processed its latest change."
+            "The controller of {object_title} has not processed its latest change."
         ))
         .with_fix("If this persists, check that the controller is running, and read its log.");
     }
@@ -41,23 +41,24 @@ pub(crate) fn explain(object: &Value) -> Finding {
         .map(|it| format!("{}={}", json::text(it, "type"), json::text(it, "status")))
         .collect();
     match (states.is_empty(), json::opt_text(object, "status.phase")) {
-        (true, None) => Finding::healthy(format!("{this} exists and has no conditions.")),
+        (true, None) => Finding::healthy(format!("{object_title} exists and has no conditions.")),
         (true, Some(phase @ ("Failed" | "Error"))) => Finding::problem_without_fix(format!(
-            "{this} is in the phase {phase}: {}.",
+            "{object_title} is in the phase {phase}: {}.",
             message(&object["status"])
         )),
-        (true, Some(phase)) => Finding::healthy(format!("{this} is in the phase {phase}.")),
-        (false, _) => {
-            Finding::healthy(format!("{this} has the conditions {}.", join_truncated(states)))
-        }
+        (true, Some(phase)) => Finding::healthy(format!("{object_title} is in the phase {phase}.")),
+        (false, _) => Finding::healthy(format!(
+            "{object_title} has the conditions {}.",
+            join_truncated(states)
+        )),
     }
 }
 
 /// Looks at the object's conditions, and those of a route's parents and a Gateway's listeners.
 pub(crate) fn explain_failed_condition(object: &Value) -> Option<Finding> {
     let nested = ["status.parents", "status.listeners", "status.ancestors"].into_iter();
-    let holders = nested.flat_map(|it| json::list(object, it)).chain([&object["status"]]);
-    let conditions: Vec<&Value> = holders.flat_map(|it| json::list(it, "conditions")).collect();
+    let statuses = nested.flat_map(|it| json::list(object, it)).chain([&object["status"]]);
+    let conditions: Vec<&Value> = statuses.flat_map(|it| json::list(it, "conditions")).collect();
     let bad_states = (EXPECTED_FALSE.iter().map(|it| (*it, "True")))
         .chain(EXPECTED_TRUE.iter().map(|it| (*it, "False")))
         .chain([("Ready", "Unknown")]);
@@ -93,9 +94,9 @@ pub(crate) fn explain_finalizer(object: &Value) -> Finding {
 }
 
 pub(crate) fn explain_autoscaler(autoscaler: &Value) -> Finding {
-    let this = title(autoscaler);
+    let object_title = title(autoscaler);
     if let Some(it) = condition(autoscaler, "AbleToScale", "False") {
-        let cause = format!("{this} cannot scale its target: {}.", message(it));
+        let cause = format!("{object_title} cannot scale its target: {}.", message(it));
         return Finding::problem(cause, "Check the kind and name in spec.scaleTargetRef.");
     }
     if let Some(it) = condition(autoscaler, "ScalingActive", "False") {
@@ -108,23 +109,25 @@ pub(crate) fn explain_autoscaler(autoscaler: &Value) -> Finding {
                 "Check that the target's pods are ready, and that a custom or external metric has an adapter."
             }
         };
-        return Finding::problem(format!("{this} is not scaling: {}.", message(it)), fix);
+        return Finding::problem(format!("{object_title} is not scaling: {}.", message(it)), fix);
     }
     let limited = condition(autoscaler, "ScalingLimited", "True");
     if let Some(it) = limited.filter(|it| it["reason"] == "TooManyReplicas") {
-        let cause = format!("{this} is at its limit: {}.", message(it));
+        let cause = format!("{object_title} is at its limit: {}.", message(it));
         return Finding::problem(cause, "Raise spec.maxReplicas.");
     }
     let able_to_scale = condition(autoscaler, "AbleToScale", "True");
     if let Some(it) = able_to_scale.filter(|it| json::text(it, "reason").ends_with("Stabilized")) {
         return Finding::waiting(format!(
-            "{this} is in its stabilization window: {}.",
+            "{object_title} is in its stabilization window: {}.",
             message(it)
         ));
     }
     let desired = json::integer(autoscaler, "status.desiredReplicas").unwrap_or_default();
     match able_to_scale {
-        Some(_) => Finding::healthy(format!("{this} is active and asks for {desired} replicas.")),
-        None => Finding::waiting(format!("{this} has not been evaluated yet.")),
+        Some(_) => {
+            Finding::healthy(format!("{object_title} is active and asks for {desired} replicas."))
+        }
+        None => Finding::waiting(format!("{object_title} has not been evaluated yet.")),
     }
 }

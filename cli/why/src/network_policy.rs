@@ -56,7 +56,7 @@ pub(crate) fn isolating<'a>(
     policies.iter().filter(applies).collect()
 }
 
-/// Returns the policies that isolate one end of the connection, or none if one of them allows the connection.
+/// Returns the policies that block the connection in this direction: all that isolate the pod, unless one allows it.
 pub(crate) fn blocking<'a>(
     policies: &'a [Value],
     connection: &Connection<'_>,

@@ -100,7 +100,7 @@ fn eviction_time(pod: &Value, taint: &Value) -> Option<Timestamp> {
     // As in Kubernetes, the first matching toleration applies.
     let toleration = json::list(pod, "spec.tolerations").iter().find(|it| tolerates(it, taint));
     let seconds = toleration.map_or(Some(0), |it| it["tolerationSeconds"].as_i64())?;
-    // Cap the value so that the timestamp remains printable.
+    // A value above `u32::MAX` counts as forever, so that the timestamp remains printable.
     let seconds = u32::try_from(seconds.max(0)).ok()?;
     Some(added.plus(Duration::from_secs(seconds.into())))
 }

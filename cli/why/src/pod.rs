@@ -1,4 +1,6 @@
-//! Explains a pod, in lifecycle order: scheduling, node, volumes, containers, readiness.
+//! Diagnoses a pod for `kactor why`, in lifecycle order: scheduling, node, volumes, containers, readiness.
+//!
+//! `Finding::with_link` adds an object and its state to the chain of objects that leads to the root cause.
 
 use std::cmp::Reverse;
 
@@ -50,7 +52,7 @@ pub(crate) async fn explain_worst(cluster: &Cluster<'_>, pods: &[Value]) -> Opti
 }
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
-    let this = title(pod);
+    let subject = title(pod);
     let node_name = json::text(pod, "spec.nodeName");
     if !node_name.is_empty()
         && !has_finished(pod)
@@ -63,7 +65,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     }
     let phase = json::opt_text(pod, "status.phase").unwrap_or("Pending");
     let finding = match phase {
-        "Succeeded" => Finding::healthy(format!("{this} has completed successfully.")),
+        "Succeeded" => Finding::healthy(format!("{subject} has completed successfully.")),
         "Failed" => explain_failed(cluster, pod).await,
         _ if node_name.is_empty() => scheduling::explain(cluster, pod).await,
         _ if is_ready(pod) => explain_ready(pod),
@@ -111,25 +113,25 @@ fn explain_terminating(pod: &Value) -> Finding {
 }
 
 async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
-    let (this, status) = (title(pod), &pod["status"]);
+    let (subject, status) = (title(pod), &pod["status"]);
     let node = json::text(pod, "spec.nodeName");
     match json::text(status, "reason") {
         "Evicted" => Finding::problem(
-            format!("Node {node} evicted {this}: {}.", message(status)),
+            format!("Node {node} evicted {subject}: {}.", message(status)),
             format!(
                 "Set the pod's requests and limits to what it uses, or free resources; see `kactor why node/{node}`."
             ),
         ),
         "DeadlineExceeded" => Finding::problem(
-            format!("{this} was stopped because it ran longer than its activeDeadlineSeconds."),
+            format!("{subject} was stopped because it ran longer than its activeDeadlineSeconds."),
             "Raise spec.activeDeadlineSeconds.",
         ),
         "" => containers::explain_failure(cluster, pod).await.unwrap_or_else(|| {
             let disruption = condition(pod, "DisruptionTarget", "True").unwrap_or(status);
-            Finding::problem_without_fix(format!("{this} has failed: {}.", message(disruption)))
+            Finding::problem_without_fix(format!("{subject} has failed: {}.", message(disruption)))
         }),
         reason => Finding::problem(
-            format!("Node {node} rejected or stopped {this} ({reason}): {}.", message(status)),
+            format!("Node {node} rejected or stopped {subject} ({reason}): {}.", message(status)),
             format!(
                 "Fix the reported problem, then run `kubectl delete pod {}` and create it again.",
                 kubectl_name(pod)
@@ -139,23 +141,23 @@ async fn explain_failed(cluster: &Cluster<'_>, pod: &Value) -> Finding {
 }
 
 fn explain_ready(pod: &Value) -> Finding {
-    let this = title(pod);
+    let subject = title(pod);
     if let Some(resize) = condition(pod, "PodResizePending", "True") {
         return Finding::problem(
-            format!("{this} is ready, but its resize is pending: {}.", message(resize)),
+            format!("{subject} is ready, but its resize is pending: {}.", message(resize)),
             "Request less, or free resources on its node.",
         );
     }
     let node = json::text(pod, "spec.nodeName");
     let restart = containers::describe_last_restart(pod).map(|it| format!(" {it}"));
     Finding::healthy(format!(
-        "{this} is running and ready on the node {node}.{}",
+        "{subject} is running and ready on the node {node}.{}",
         restart.unwrap_or_default()
     ))
 }
 
 async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
-    let this = title(pod);
+    let subject = title(pod);
     if containers::is_any_unstarted(pod)
         && let Some(finding) = references::explain_missing_configuration(cluster, pod).await
     {
@@ -174,16 +176,16 @@ async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     let mut gates = gates.map(|it| json::text(it, "conditionType"));
     match gates.find(|it| condition(pod, it, "True").is_none()) {
         Some(gate) => Finding::problem(
-            format!("{this} is not ready because its readiness gate {gate} is not True."),
+            format!("{subject} is not ready because its readiness gate {gate} is not True."),
             "Check the controller that sets this condition.",
         ),
-        None => Finding::waiting(format!("{this} is about to become ready.")),
+        None => Finding::waiting(format!("{subject} is about to become ready.")),
     }
 }
 
 /// Explains a pod whose volumes or sandbox may not be set up yet.
 async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
-    let this = title(pod);
+    let subject = title(pod);
     if let Some(finding) = references::explain_claim_problem(cluster, pod).await {
         return finding;
     }
@@ -196,13 +198,15 @@ async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     ];
     let Some(event) = cluster.last_event(pod, &reasons).await else {
         let node = json::text(pod, "spec.nodeName");
-        return Finding::waiting(format!("{this} is starting on the node {node}."));
+        return Finding::waiting(format!("{subject} is starting on the node {node}."));
     };
     let fix = match json::text(&event, "reason") {
-        "Pulling" => return Finding::waiting(format!("{this} is starting: {}.", message(&event))),
+        "Pulling" => {
+            return Finding::waiting(format!("{subject} is starting: {}.", message(&event)));
+        }
         "FailedCreatePodSandBox" => "Fix the reported problem; `kactor doctor` checks the host.",
         "FailedPrepareDynamicResources" => "Check the device driver on the pod's node.",
         _ => "Correct the volume named in the error, or check its CSI driver on the pod's node.",
     };
-    Finding::problem(format!("{this} cannot start: {}.", message(&event)), fix)
+    Finding::problem(format!("{subject} cannot start: {}.", message(&event)), fix)
 }

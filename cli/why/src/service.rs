@@ -1,4 +1,4 @@
-//! Explains a Service, and the objects that depend on one.
+//! `kactor why` for a Service, and for the objects that depend on one: diagnoses why it receives no traffic.
 
 use std::collections::BTreeSet;
 
@@ -20,20 +20,20 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, service: &Value) -> Finding {
     {
         return finding;
     }
-    let this = title(service);
+    let subject = title(service);
     let finding = match cluster.last_warning(service).await {
         Some(event) => Finding::problem(
-            format!("{this} has no external address: {}.", message(&event)),
+            format!("{subject} has no external address: {}.", message(&event)),
             "Fix the reported problem, or add addresses to the load balancer pool.",
         ),
         None => match json::opt_text(service, "spec.loadBalancerClass") {
             Some(class) => Finding::problem(
                 format!(
-                    "{this} has no external address, because no controller of the class {class} gave it one."
+                    "{subject} has no external address, because no controller of the class {class} gave it one."
                 ),
                 "Start that controller, or recreate the Service without spec.loadBalancerClass.",
             ),
-            None => Finding::waiting(format!("{this} is waiting for an external address.")),
+            None => Finding::waiting(format!("{subject} is waiting for an external address.")),
         },
     };
     finding.with_link(service, "has no external address")
@@ -90,16 +90,16 @@ pub(crate) fn ready_endpoints(slice: &Value) -> impl Iterator<Item = &Value> {
 }
 
 pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) -> Finding {
-    let (this, namespace) = (title(service), meta::namespace(service));
+    let (subject, namespace) = (title(service), meta::namespace(service));
     if let Some(name) = json::opt_text(service, "spec.externalName") {
-        return Finding::healthy(format!("{this} is a DNS alias for {name}."));
+        return Finding::healthy(format!("{subject} is a DNS alias for {name}."));
     }
     let selector = LabelSelector::from_map(&service["spec"]["selector"]);
     if selector.is_everything() {
         return explain_without_selector(cluster, service).await;
     }
     let Some(mut pods) = cluster.select(ApiResourceType::PODS, namespace, &selector).await else {
-        return Finding::unknown(format!("Failed to list the pods of {this}."));
+        return Finding::unknown(format!("Failed to list the pods of {subject}."));
     };
     pods.retain(|it| !pod::has_finished(it));
     if pods.is_empty() {
@@ -120,22 +120,22 @@ pub(crate) async fn explain_endpoints(cluster: &Cluster<'_>, service: &Value) ->
         }
         hint = hint.or_else(|| describe_undeclared_port(port, &ready));
     }
-    let cause = format!("{this} has {} of {} pods ready.", ready.len(), pods.len());
+    let cause = format!("{subject} has {} of {} pods ready.", ready.len(), pods.len());
     Finding { fix: hint, ..Finding::healthy(cause) }
 }
 
 async fn explain_without_selector(cluster: &Cluster<'_>, service: &Value) -> Finding {
-    let this = title(service);
+    let subject = title(service);
     let Some(slices) = endpoint_slices(cluster, service).await else {
-        return Finding::unknown(format!("Failed to list the EndpointSlices of {this}."));
+        return Finding::unknown(format!("Failed to list the EndpointSlices of {subject}."));
     };
     match slices.iter().flat_map(ready_endpoints).count() {
         0 => Finding::problem(
-            format!("{this} has no selector, and no EndpointSlice gives it a ready endpoint."),
+            format!("{subject} has no selector, and no EndpointSlice gives it a ready endpoint."),
             "Add spec.selector, or create an EndpointSlice with the label kubernetes.io/service-name.",
         )
         .with_link(service, "has no endpoints"),
-        count => Finding::healthy(format!("{this} has {count} ready endpoints.")),
+        count => Finding::healthy(format!("{subject} has {count} ready endpoints.")),
     }
 }
 
@@ -175,7 +175,7 @@ fn explain_port(
     ready: &[&Value],
     policies: &[Value],
 ) -> Option<Finding> {
-    let (this, protocol) = (title(service), protocol_of(port));
+    let (subject, protocol) = (title(service), protocol_of(port));
     let target_of = |pod: &Value| match &port["targetPort"] {
         Value::String(name) => named_port(pod, name, protocol),
         number => number.as_i64().or(port["port"].as_i64()),
@@ -184,8 +184,9 @@ fn explain_port(
         ready.iter().filter_map(|it| Some((*it, target_of(it)?))).collect();
     let Some((first, number)) = targets.first() else {
         let name = json::text(port, "targetPort");
-        let cause =
-            format!("{this} has the targetPort {name}, but its pods have no port with that name.");
+        let cause = format!(
+            "{subject} has the targetPort {name}, but its pods have no port with that name."
+        );
         let fix = "Name the container's port accordingly, or use its number as targetPort.";
         return Some(Finding::problem(cause, fix).with_link(service, "has an unknown targetPort"));
     };
@@ -201,7 +202,7 @@ fn explain_port(
     let isolating = network_policy::isolating(policies, first, Direction::Ingress);
     let finding = Finding::problem(
         format!(
-            "NetworkPolicy {} isolates the pods of {this}, and no rule allows ingress on port {number}/{protocol}.",
+            "NetworkPolicy {} isolates the pods of {subject}, and no rule allows ingress on port {number}/{protocol}.",
             join_truncated(isolating.iter().map(|it| meta::name(it)))
         ),
         "Add an ingress rule for that port and its clients.",

@@ -1,5 +1,5 @@
-//! Tests against objects in memory, for states that are slow or awkward to produce in a cluster. The black-box tests in
-//! `tests/tests/inspection/why.rs` cover the other failures with real controllers and containers.
+//! Tests of `kactor why` against a fake API, for states that are slow or awkward to produce in a cluster. The black-box
+//! tests in `tests/tests/inspection/why.rs` cover the other failures with real controllers and containers.
 
 use futures::executor::block_on;
 use kactor_model::labels::LabelSelector;

@@ -176,18 +176,18 @@ impl TrafficCheck<'_> {
             )));
         }
         let endpoints = self.endpoints(&service, port).await?;
-        let (mut blocked, mut first_block) = (0, None);
+        let (mut blocked, mut first_blocked_finding) = (0, None);
         for (endpoint, target_port) in &endpoints {
             let destination = self.endpoint_peer(namespace, endpoint).await?;
             if let Err(finding) =
                 self.check_policies(&destination, *target_port, self.protocol).await
             {
                 blocked += 1;
-                first_block = first_block.or(Some(finding));
+                first_blocked_finding = first_blocked_finding.or(Some(finding));
             }
         }
         let total = endpoints.len();
-        match first_block {
+        match first_blocked_finding {
             Some(finding) => Err(finding.with_link(
                 &service,
                 format!("{blocked} of {total} endpoints checked are blocked"),
@@ -200,7 +200,7 @@ impl TrafficCheck<'_> {
 
     /// Returns the ready endpoints that the source may be sent to, each with its target port.
     async fn endpoints(&self, service: &Value, port: i64) -> CheckResult<Vec<(Value, i64)>> {
-        let this = title(service);
+        let service_title = title(service);
         let ports = json::list(service, "spec.ports");
         let service_port =
             ports.iter().find(|it| it["port"] == port && protocol_of(it) == self.protocol);
@@ -213,7 +213,9 @@ impl TrafficCheck<'_> {
             ));
         }
         let Some(slices) = service::endpoint_slices(self.cluster, service).await else {
-            return Err(Finding::unknown(format!("Failed to list the EndpointSlices of {this}.")));
+            return Err(Finding::unknown(format!(
+                "Failed to list the EndpointSlices of {service_title}."
+            )));
         };
         let mut endpoints = Vec::new();
         for slice in &slices {
@@ -231,7 +233,8 @@ impl TrafficCheck<'_> {
         }
         if endpoints.is_empty() {
             let finding = service::explain_endpoints(self.cluster, service).await;
-            let cause = format!("{this} has no ready endpoint for port {port}. {}", finding.cause);
+            let cause =
+                format!("{service_title} has no ready endpoint for port {port}. {}", finding.cause);
             return Err(Finding {
                 fix: finding.fix,
                 chain: finding.chain,
@@ -243,7 +246,7 @@ impl TrafficCheck<'_> {
             endpoints.retain(|(it, _)| it["nodeName"] == node);
             if endpoints.is_empty() {
                 let cause = format!(
-                    "{this} has internalTrafficPolicy: Local and no ready endpoint on the node {node}."
+                    "{service_title} has internalTrafficPolicy: Local and no ready endpoint on the node {node}."
                 );
                 let fix = "Run one of its pods on that node, or set the policy to Cluster.";
                 return Err(
@@ -323,7 +326,7 @@ impl TrafficCheck<'_> {
             true => join_truncated(destination.addresses.iter().map(IpAddr::to_string)),
             false => title(to),
         };
-        for (direction, subject, word) in
+        for (direction, subject, policy_type) in
             [(Direction::Egress, from, "egress"), (Direction::Ingress, to, "ingress")]
         {
             if subject.is_null() {
@@ -340,15 +343,16 @@ impl TrafficCheck<'_> {
             let blocking = network_policy::blocking(&policies, &connection, direction);
             if let Some(first) = blocking.first() {
                 let cause = format!(
-                    "NetworkPolicy {} blocks the traffic: no {word} rule allows {} to reach {target} on port {port}/{protocol}.",
+                    "NetworkPolicy {} blocks the traffic: no {policy_type} rule allows {} \
+                     to reach {target} on port {port}/{protocol}.",
                     join_truncated(blocking.iter().map(|it| meta::name(it))),
                     title(from)
                 );
                 let fix = format!(
-                    "Add such an {word} rule to a NetworkPolicy in the namespace {namespace}."
+                    "Add such an {policy_type} rule to a NetworkPolicy in the namespace {namespace}."
                 );
                 return Err(Finding::problem(cause, fix)
-                    .with_link(first, format!("has no matching {word} rule")));
+                    .with_link(first, format!("has no matching {policy_type} rule")));
             }
         }
         Ok(())

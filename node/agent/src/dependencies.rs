@@ -47,7 +47,7 @@ pub struct AgentDependencies {
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub pod_network: Arc<dyn PodNetworkBackend>,
     pub volumes: Arc<dyn VolumeBackend>,
-    /// `None` with simulated pods.
+    /// `None` if pods are simulated.
     pub devices: Option<Arc<NodeDevices>>,
     pub device_cleanup: Arc<DeviceCleanup>,
     pub cpu_manager: Arc<CpuManager>,
@@ -65,12 +65,12 @@ pub struct AgentDependencies {
     /// Used to record trace events for `kactor why`. Set once the node has started.
     pub system: Option<ActorSystem>,
     pub pull_records: Arc<PullRecords>,
-    /// `None` with simulated pods.
+    /// `None` if pods are simulated.
     pub node_credentials: Option<Arc<dyn NodeCredentials>>,
-    /// `None` with simulated pods.
+    /// `None` if pods are simulated.
     pub stats_provider: Option<Arc<dyn HostStatsProvider>>,
     pub kubelet_config: Arc<KubeletConfig>,
-    /// `None` with simulated pods.
+    /// `None` if pods are simulated.
     pub qos_cgroups: Option<Arc<crate::resources::qos_cgroups::QosCgroups>>,
     /// The source of static pods, if a manifest directory is configured.
     pub static_pod_source: Option<Arc<dyn StaticPodSource>>,

@@ -189,7 +189,8 @@ impl CsiManager {
         self.refresh_volumes_in_use();
     }
 
-    /// Notifies subscribers even if nothing changed, because the published values may have been lost.
+    /// Notifies subscribers even if nothing changed, because the API server may no longer have the state that the node
+    /// reported.
     pub fn republish_state(&self) {
         self.node_state.send_if_modified(|_| true);
     }
@@ -281,7 +282,7 @@ impl CsiManager {
         self.run_fs_op("remove a volume's directory", move || remove_empty(&path, &base_dir)).await
     }
 
-    /// Returns the pod's volume if it is known to be published.
+    /// Returns the pod's volume if it is published. `is_certain` means that the driver confirmed the mount.
     pub fn find_published(&self, mount: &CsiMountRequest) -> Option<PublishedVolume> {
         let target_path = self.target_path(mount);
         let name = volume_id(mount).name();

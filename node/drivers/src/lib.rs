@@ -1,4 +1,4 @@
-//! The `Driver` trait for container runtimes, its conformance suite, and the hollow driver.
+//! The `Driver` trait for container runtimes, its conformance suite, and the hollow (simulated) driver.
 //!
 //! A runtime driver runs containers on this host and knows nothing about Pod objects, volumes or networks. The node
 //! agent passes it fully resolved specs (`spec`), sets up the sandbox's network namespace itself, and reads back

@@ -40,8 +40,8 @@ pub fn create(pod: &PodLayout) -> io::Result<()> {
     mount(&pod.namespace("net"), &entry, libc::MS_BIND)
 }
 
-/// Makes the directory a shared mount, as `ip netns` and containerd do. If one of them did it later, it would hide
-/// kactor's entries under copies, and the originals could no longer be removed.
+/// Makes the directory a shared mount, as `ip netns` and containerd do. If one of them did so later, its recursive bind
+/// mount would cover kactor's existing mounts, which could then no longer be unmounted.
 fn make_dir_shared() -> io::Result<()> {
     let dir = Path::new(NETNS_DIR);
     fs::create_dir_all(dir)?;

@@ -50,7 +50,7 @@ const CLIENTS_MAX: usize = 64;
 /// How long containers get after their stop signal at host shutdown. Without a limit, systemd waits 90 s for an init
 /// process that ignores the signal, and starts warning after 10 s.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(8);
-/// How often the shim wakes up while a record is unsaved or the host is shutting down.
+/// How often the shim wakes up while a container's state still has to be saved, or the host is shutting down.
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the hidden command `kactor shim`: the guard (which keeps the binary from being overwritten), the launcher

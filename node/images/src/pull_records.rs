@@ -5,8 +5,8 @@
 //! own credentials the registry accepts. The intent to pull is recorded first, so that an image pulled just before a
 //! crash is not mistaken for a preloaded one.
 //!
-//! The records are one atomically replaced file next to the images, which contains only hashes of credentials. Calls
-//! block.
+//! The records are stored in one file next to the images, which is replaced atomically. Credentials are stored only as
+//! hashes. The methods do blocking I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};

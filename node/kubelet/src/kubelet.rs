@@ -251,6 +251,7 @@ impl Kubelet {
                 let query = Query::parse(request.uri().query().unwrap_or_default());
                 let dir = state.backends.host_log_dir.clone();
                 let dir = dir.unwrap_or_else(|| node_logs::DEFAULT_LOG_DIR.into());
+                // A hollow node, whose driver is ephemeral, does not serve the host's log files.
                 let root = (!state.backends.driver.is_ephemeral()).then_some(dir);
                 node_logs::serve(&state.backends.env, root, path, &query).await?
             }

@@ -201,7 +201,7 @@ async fn copy_log(
     mut sender: mpsc::Sender<Result<Bytes, StreamError>>,
 ) {
     loop {
-        // Detect a disconnected follower even if nothing is logged: closing the channel wakes a waiting sender.
+        // Detect a disconnected client even if nothing is logged: closing the channel wakes a waiting sender.
         let disconnected = futures::future::poll_fn(|cx| match sender.poll_ready(cx) {
             Poll::Ready(Err(_)) => Poll::Ready(()),
             _ => Poll::Pending,

@@ -1,5 +1,5 @@
-//! Usage of CSI volumes and of local PVs with quotas: `kubelet_volume_stats_*` in `/metrics`, and a pod's `volume` in
-//! the summary.
+//! Usage of CSI volumes and of local PVs with quotas: `kubelet_volume_stats_*` in `/metrics`, and a pod's `volume`
+//! field in `/stats/summary`.
 //!
 //! Names and labels follow kubernetes pkg/kubelet/metrics/collectors/volume_stats.go.
 
@@ -10,7 +10,7 @@ use kactor_ports::{PodVolumeStats, VolumeStats};
 use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
-/// One value: its metric name, its help text, its field in the summary, and its getter.
+/// A volume statistic: its metric name, its help text, its field in the summary, and its getter.
 type VolumeMetric = (&'static str, &'static str, &'static str, fn(&VolumeStats) -> Option<u64>);
 
 const VOLUME_METRICS: [VolumeMetric; 6] = [

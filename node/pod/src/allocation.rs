@@ -9,7 +9,7 @@ use crate::admission::insufficient_resource;
 use crate::requests::{ResourceAmounts, pod_requests};
 use crate::spec::{Container, PendingResize, Pod, ResourceRequirements};
 
-/// Returns `desired` with its own resources if they fit, otherwise with the resources of `current`. `others` are the
+/// Returns `desired` unchanged if it fits on the node, otherwise with the resources of `current`. `others` are the
 /// node's other pods.
 pub fn allocate(
     desired: &Pod,

@@ -247,8 +247,7 @@ pub struct PodSecurityContext {
     pub se_linux_options: Option<SeLinuxOptions>,
     pub sysctls: Vec<Sysctl>,
     pub supplemental_groups_policy: SupplementalGroupsPolicy,
-    /// Specifies how volumes are relabeled. It is ignored, because it has no effect here beyond that of
-    /// `seLinuxOptions`.
+    /// Specifies how volumes are relabeled. Ignored: kactor only uses `seLinuxOptions`.
     #[serde(rename = "seLinuxChangePolicy")]
     _se_linux_change: IgnoredField,
     /// Only for Windows nodes, but allowed so that a manifest can serve both systems.

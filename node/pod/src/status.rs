@@ -486,7 +486,7 @@ struct ConditionUpdate {
     reason_and_message: Option<(&'static str, String)>,
 }
 
-/// Returns the `AllContainersRestarting` condition for a pod that has such a rule.
+/// Returns the `AllContainersRestarting` condition for a pod that has a `RestartAllContainers` restart rule.
 fn restarting_condition(pod: &Pod, observed: &ObservedPod, phase: &str) -> Option<ConditionUpdate> {
     let is_true =
         lifecycle_stage(pod, observed) == LifecycleStage::Active && is_restarting(pod, observed);

@@ -14,13 +14,13 @@ pub const TERMINATED_REASON: &str = "Terminated";
 
 pub const NODE_SHUTDOWN_REASON: &str = "NodeShutdown";
 
-/// The reason of a pod that is terminated by a node shutdown.
+/// Returns the status reason and message for a pod that is terminated by a node shutdown.
 pub fn shutdown_termination() -> TerminationReason {
     let message = "Pod was terminated in response to imminent node shutdown.";
     TerminationReason { reason: TERMINATED_REASON.to_owned(), message: message.to_owned() }
 }
 
-/// The reason of a pod that is rejected during a node shutdown.
+/// Returns the status reason and message for a pod that is rejected during a node shutdown.
 pub fn shutdown_rejection() -> TerminationReason {
     let message = "Pod was rejected: Pod was rejected as the node is shutting down.";
     TerminationReason { reason: NODE_SHUTDOWN_REASON.to_owned(), message: message.to_owned() }

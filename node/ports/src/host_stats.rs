@@ -1,4 +1,4 @@
-//! The host's resources, as eviction measures them.
+//! Host resource statistics for node-pressure eviction.
 
 /// The capacity of a host resource and the available amount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -25,7 +25,7 @@ pub struct TerminationCounts {
 }
 
 impl TerminationCounts {
-    /// Counts the attempts that are terminated in `after` and were not in `before`.
+    /// Counts the container runs (attempts) that terminated between `before` and `after`.
     pub fn count_new(&self, pod: &Pod, before: &ObservedPod, after: &ObservedPod) {
         for (container_type, containers) in [
             ("init_container", &pod.spec.init_containers),

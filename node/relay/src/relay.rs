@@ -1,4 +1,6 @@
 //! The relay's listener: accepts connections up to a limit, connects each to a control host and counts them.
+//!
+//! The relay is the TCP proxy on a worker that forwards API connections to a control host.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,6 @@
 //! Tests the relay with real sockets: forwarding, unreachable hosts and connection limits.
+//!
+//! The relay is the TCP proxy on a worker that forwards API connections to a control host.
 
 #![allow(clippy::disallowed_methods, reason = "threads act as control hosts")]
 #![allow(clippy::unwrap_used, reason = "test helpers may panic too")]

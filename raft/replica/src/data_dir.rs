@@ -179,7 +179,7 @@ pub struct DirLock {
 }
 
 impl DirLock {
-    /// Takes the lock on the real file system. A simulated host has only one process.
+    /// Takes the lock on the real file system. Simulated hosts need no lock, because each has only one process.
     pub fn acquire(dir: &Path) -> Result<Self, DataDirError> {
         std::fs::create_dir_all(dir).map_err(io_error("creating", dir))?;
         let path = dir.join("lock");

@@ -244,7 +244,7 @@ impl WriterTask {
     }
 
     /// Allocates the next segment after completing requests, so that no write waits for it. An error means a full disk
-    /// and is not fatal. A segment recycled by a purge also clears the condition.
+    /// and is not fatal. `is_full` is also cleared when a purge frees a segment for reuse.
     fn prepare_spare(&mut self) {
         let is_full = self.journal.needs_spare() && self.journal.prepare_spare().is_err();
         self.stats.is_full.store(is_full, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The actor that receives Raft RPCs from other replicas, passes them to openraft, and replies.
 //!
-//! It makes no decisions: it validates the addressing, converts messages to openraft's types, and handles requests
+//! It makes no decisions: it validates the RPC header, converts messages to openraft's types, and handles requests
 //! concurrently, so that heartbeats never wait behind entries or a snapshot. It runs on the Raft executor.
 //!
 //! Three messages are not part of standard Raft. `ConfirmBoot` detects a disk rollback at process start,

@@ -5,8 +5,8 @@
 //! is written next to the journal of one stopped replica and synchronized with each peer before the two exchange Raft
 //! messages (`rollback_detector.rs`). A peer that has not applied the entry adopts the rejection durably. If a peer has
 //! already applied the entry, for example with a newer kactor, the two replicas conflict. The host that detects the
-//! conflict permanently excludes its replica from Raft and rejoins with the peer's state. Nothing is committed until a
-//! quorum has agreed, because no replica participates before that.
+//! conflict permanently excludes its replica from Raft and rejoins with the peer's state. No replica participates in
+//! Raft until a quorum agrees on the rejected entries, so nothing is committed before then.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

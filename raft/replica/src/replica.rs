@@ -355,12 +355,13 @@ impl Replica {
     /// Checkpoints the state machine, so that the log before it can be purged.
     pub async fn checkpoint(&self) -> Result<(), ProposeError> {
         let target = self.log.shared_state.read().applied_index();
-        // Do not wait on the metrics: every request changes them, which would cause a busy loop on a slow disk.
+        // Do not wait on openraft's metrics channel: every request updates it, which would cause a busy loop on a slow
+        // disk.
         let mut progress = self.log.raft.watch_snapshot_progress();
         loop {
             // A request is ignored while a checkpoint is in progress, so request again after that checkpoint finishes.
             self.log.raft.trigger().snapshot().await.map_err(|_| ProposeError::Stopped)?;
-            // A checkpoint from before this start appears only in the metrics.
+            // openraft calls a checkpoint a snapshot. One taken before the last restart appears only in its metrics.
             let last_snapshot = self.log.raft.metrics().borrow_watched().snapshot;
             if progress.get().max(last_snapshot).is_some_and(|it| it.index >= target) {
                 return Ok(());

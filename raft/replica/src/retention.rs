@@ -25,6 +25,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
     let mut progress = log.raft.watch_snapshot_progress();
     let mut had_hold = false;
     loop {
+        // A hold keeps entries from being purged while a snapshot transfer needs them.
         let has_hold = log.retention_hold().is_some();
         if had_hold && !has_hold {
             // The retained entries can be purged now, but `purge_when_large` only runs after a checkpoint.

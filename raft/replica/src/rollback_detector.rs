@@ -46,7 +46,7 @@ const PEER_BOOTS_MAX: usize = 64;
 /// Maximum number of announcements waiting to be persisted.
 const QUEUE_LEN: usize = 16;
 
-/// The contents of the `boots` file. A stored format (`tests/golden`).
+/// The contents of the `boots` file. Its encoding is persisted and must stay compatible (`tests/golden`).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BootsRecord {
     /// The number of times that this replica has started.

@@ -58,10 +58,19 @@ enum ReceiverRequest {
 /// The result of receiving a chunk.
 #[derive(Debug)]
 pub(crate) enum ChunkOutcome {
-    Next { offset: u64 },
-    Complete { state: Box<ClusterState>, end: SnapshotEnd },
+    Next {
+        offset: u64,
+    },
+    Complete {
+        state: Box<ClusterState>,
+        end: SnapshotEnd,
+    },
+    /// The chunk was ignored: a later leader's transfer is in progress, or the receiver task has stopped.
     Unknown,
-    Corrupt { error: ReceiveError },
+    Corrupt {
+        error: ReceiveError,
+    },
+    /// The disk is full.
     Full,
 }
 

@@ -109,7 +109,7 @@ impl SnapshotSender<'_> {
             Ok(SnapshotReply::Done { vote }) => return Ok(vote), // The receiver follows a later leader.
             Ok(_) => {}
             Err(error) => {
-                // Do not write a file or hold the state for an unreachable receiver.
+                // Do not write a file or keep the snapshot in memory for an unreachable receiver.
                 drop((snapshot, tracker));
                 self.wait_reachable(transfer).await;
                 return Err(error);

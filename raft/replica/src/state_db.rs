@@ -107,7 +107,8 @@ impl StateDbError {
 /// Format 2 stores the checkpoint record in its own tree and allows garbage rows next to the checkpointed ones.
 pub const STATE_DB_FORMAT: u32 = 2;
 
-/// Ties the stored object versions to a log position. A stored format (`tests/golden`).
+/// Ties the stored object versions to a log position. Its encoding is persisted and must stay compatible
+/// (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointMeta {
     pub format: u32,
@@ -117,8 +118,8 @@ pub struct CheckpointMeta {
     pub state: MetaRecord,
 }
 
-/// The row that commits a checkpoint. All other rows either belong to it or are garbage. A stored format
-/// (`tests/golden`).
+/// The row that commits a checkpoint. All other rows either belong to it or are garbage. Its encoding is persisted and
+/// must stay compatible (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRecord {
     pub meta: CheckpointMeta,

@@ -77,7 +77,8 @@ pub struct StateMachine {
     position: Arc<Mutex<ApplyPosition>>,
     /// Notified when a checkpoint is due.
     pub(crate) checkpoint_due: Arc<Notify>,
-    /// Notified when the entry that this state machine failed to apply is rejected, so that a restart skips the entry.
+    /// Notified when the entry that this state machine failed to apply is rejected by an administrator, so that a
+    /// restart skips the entry.
     pub(crate) failed_entry_rejected: Arc<Notify>,
     pub(crate) progress: Arc<ApplyProgress>,
     pub(crate) checksum_requests: Arc<ChecksumRequests>,

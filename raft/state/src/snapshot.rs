@@ -2,9 +2,9 @@
 //! `snapshot save`.
 //!
 //! Layout, little endian: `KACTSNAP`, format u32, then chunks of {length u32, crc32c of the payload u32, payload}. A
-//! payload is an encoded `Chunk` (a stored format). The last chunk holds the number of versions and a checksum over all
-//! live objects, so a truncated or spliced file is never accepted as complete. Migrations from older formats belong
-//! here and run when a snapshot is read.
+//! payload is an encoded `Chunk` (its encoding must stay compatible). The last chunk holds the number of MVCC object
+//! versions and a checksum over all live objects, so a truncated or spliced file is never accepted as complete.
+//! Migrations from older formats belong here and run when a snapshot is read.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::codec;

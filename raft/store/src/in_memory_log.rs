@@ -40,7 +40,7 @@ impl InMemoryLog {
         log
     }
 
-    /// Continues from `state`, in its leader epoch.
+    /// Continues from `state` without starting a new leader epoch (the fencing token that each new leader increments).
     pub fn from_state(state: ClusterState) -> Self {
         let last_index = Mutex::new(state.applied_index());
         Self { shared_state: SharedState::new(state), last_index }

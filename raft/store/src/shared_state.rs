@@ -1,8 +1,8 @@
 //! The state machine that readers and watchers share, and the only place where commands are applied to it.
 //!
-//! Lock order: `state`, `hub`, `traces`. The locks are held while a change is applied or a page is read, never across
-//! an await. Watchers are woken after all locks are released. When `apply` returns, the change is in every matching
-//! watcher's buffer.
+//! Lock order: `state`, `hub` (the registry of watchers), `traces`. The locks are held while a change is applied or a
+//! page is read, never across an await. Watchers are woken after all locks are released. When `apply` returns, the
+//! change is in every matching watcher's buffer.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};

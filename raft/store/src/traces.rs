@@ -17,7 +17,7 @@ pub(crate) struct RecentTraces(VecDeque<(Revision, TraceId)>);
 impl RecentTraces {
     pub(crate) fn push(&mut self, revision: Revision, trace: TraceId) {
         if self.0.back().is_some_and(|it| it.0 > revision) {
-            self.0.clear(); // An older state was installed.
+            self.0.clear(); // The store was reset to an older revision.
         }
         if self.0.len() == TRACES_MAX {
             self.0.pop_front();

@@ -52,7 +52,7 @@ pub struct Watch {
     backlog: VecDeque<Arc<Change>>,
     /// The last revision scanned while catching up.
     scanned_revision: Revision,
-    /// The value when the watch started. It changes if the store is restored from a backup.
+    /// The store's restore epoch when the watch started. It changes if the store is restored from a backup.
     restore_epoch: u64,
     /// The last revision delivered to the watcher.
     delivered_revision: Revision,

@@ -91,7 +91,7 @@ struct ReplicaLocation {
 }
 
 /// Set when the host must restart as a new replica.
-type PendingRelocation = Arc<Mutex<Option<RejoinAssignment>>>;
+type PendingRejoin = Arc<Mutex<Option<RejoinAssignment>>>;
 
 /// A simulated control host. It persists across crashes.
 pub struct SimControlHost {
@@ -131,7 +131,7 @@ struct RunningProcess {
     /// Set when the disk has failed and the process must exit.
     failed: Arc<AtomicBool>,
     /// Set when the host must restart as a new replica.
-    relocation: PendingRelocation,
+    pending_rejoin: PendingRejoin,
 }
 
 /// A running host's log.
@@ -263,7 +263,7 @@ impl SimControlHost {
     }
 
     async fn start_process(&self, system: ActorSystem) -> Result<RunningProcess, String> {
-        let (failed, relocation) = (Arc::new(AtomicBool::new(false)), PendingRelocation::default());
+        let (failed, pending_rejoin) = (Arc::new(AtomicBool::new(false)), PendingRejoin::default());
         let location = self.location();
         let StartedLog { store, members, replica } = match &self.model_log {
             Some(model) => self.start_model_log(model, &system),
@@ -294,7 +294,7 @@ impl SimControlHost {
         };
         start_hosts(&system, setup).map_err(|it| ErrorChain(&it).to_string())?;
         if let Some(replica) = replica {
-            self.start_rejoin(&system, (&records, replica), &relocation)
+            self.start_rejoin(&system, (&records, replica), &pending_rejoin)
                 .map_err(|it| ErrorChain(&it).to_string())?;
         }
         let control_plane = ControlPlane {
@@ -329,7 +329,7 @@ impl SimControlHost {
             members,
             ready,
             failed,
-            relocation,
+            pending_rejoin,
         })
     }
 
@@ -375,10 +375,10 @@ impl SimControlHost {
         &self,
         system: &ActorSystem,
         (records, replica): (&ClusterRecords, Arc<Replica>),
-        relocation: &PendingRelocation,
+        pending_rejoin: &PendingRejoin,
     ) -> Result<(), ActorStartError> {
-        let (live, host, relocation) =
-            (self.network.live_hosts.clone(), self.id.clone(), relocation.clone());
+        let (live, host, pending_rejoin) =
+            (self.network.live_hosts.clone(), self.id.clone(), pending_rejoin.clone());
         let is_other_control_host =
             move |it: &&HostId| **it != host && it.as_str().starts_with('c');
         let hooks = RejoinCallbacks {
@@ -391,7 +391,7 @@ impl SimControlHost {
             pod_cidr: POD_CIDR.to_owned(),
             service_cidr: SERVICE_CIDR.to_owned(),
             on_assigned: Arc::new(move |_, assignment| {
-                *relocation.lock().unwrap_or_else(PoisonError::into_inner) = Some(assignment);
+                *pending_rejoin.lock().unwrap_or_else(PoisonError::into_inner) = Some(assignment);
             }),
             on_failure: Arc::new(|_| {}),
         };
@@ -557,11 +557,11 @@ impl SimControlHost {
             self.stop_process().await;
             self.next_start_at.set(self.host.env().monotonic() + RESTART_DELAY);
         }
-        let relocation = |it: &RunningProcess| {
-            it.relocation.lock().unwrap_or_else(PoisonError::into_inner).take()
+        let pending_rejoin = |it: &RunningProcess| {
+            it.pending_rejoin.lock().unwrap_or_else(PoisonError::into_inner).take()
         };
-        let relocation = self.process.borrow().as_ref().and_then(relocation);
-        if let Some(RejoinAssignment { cluster, replica, .. }) = relocation {
+        let pending_rejoin = self.process.borrow().as_ref().and_then(pending_rejoin);
+        if let Some(RejoinAssignment { cluster, replica, .. }) = pending_rejoin {
             self.host.trace_event(format_args!("restarts as replica {replica}"));
             self.stop_process().await;
             let (dir, state_db) = (replica_dir(&cluster, replica), InMemoryStateDb::default());

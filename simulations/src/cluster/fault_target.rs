@@ -55,6 +55,7 @@ impl FaultInjectable for SimCluster {
         }
     }
 
+    /// Cuts the power and resets a control host's disk to its state when the host joined.
     async fn roll_back(&self, name: &str) {
         self.lose_power(name).await;
         self.control_host(name).inspect(|it| it.roll_back());

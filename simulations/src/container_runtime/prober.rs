@@ -14,8 +14,8 @@ pub(super) struct SimProber {
 
 #[async_trait]
 impl Prober for SimProber {
-    /// A probe spec used for several probe kinds succeeds only if all of them would, since the container cannot tell
-    /// them apart.
+    /// If the startup, readiness or liveness probes have identical specs, they cannot be told apart here. The probe
+    /// then succeeds only if all of them would.
     async fn probe(
         &self,
         id: &ContainerId,

@@ -303,6 +303,7 @@ mod tests {
             kinds(FaultProfile::Disks),
             set_of(&["slow disk", "fill disk", "fail", "crash"])
         );
+        // `cut` is a one-way partition, `break link` is a connection reset, and `slow` is added latency.
         let network = set_of(&["partition", "isolate", "cut", "break link", "bad network", "slow"]);
         assert_eq!(kinds(FaultProfile::Network), network);
         let containers =

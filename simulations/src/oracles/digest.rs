@@ -1,4 +1,4 @@
-//! A fast hash with which oracles compare log entries and bodies. It does not resist deliberate collisions.
+//! A fast hash with which oracles (invariant checkers) compare Raft log entries and objects. It is not cryptographic.
 //!
 //! Oracles hash every byte that each host applies. `DefaultHasher` is too slow for that in dev builds, where rustc
 //! reuses an unoptimized monomorphization from another crate (share-generics).

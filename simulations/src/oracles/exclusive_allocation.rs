@@ -1,7 +1,7 @@
 //! Controllers never allocate an exclusive resource to two nodes: a pod CIDR, or a single-node volume.
 //!
-//! Only writes by controllers are checked. Users may write anything, and their allocations count as taken once a
-//! controller must have seen them (`DECISION_LAG_MAX`).
+//! Only writes by controllers are checked. An allocation that a user wrote counts as a conflict only after
+//! `DECISION_LAG_MAX`, by which time the controllers must have seen it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

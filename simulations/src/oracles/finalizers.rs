@@ -1,4 +1,4 @@
-//! Finalizers are honored: an object is removed only after it was deleted and its last finalizer was removed.
+//! Checks that an object is removed from the store only after a delete request and the removal of its last finalizer.
 //!
 //! The write that removes a terminating object's last finalizer also removes the object, so the last stored version may
 //! have one finalizer but never two. Finalizers of simulated clients (`CLIENT_FINALIZER_PREFIX`) are tracked exactly:
@@ -18,7 +18,7 @@ use crate::oracle::{Oracle, Violation};
 #[derive(Default)]
 pub struct FinalizersOracle {
     last_revision: Revision,
-    /// The finalizers that clients announced removing. Cleared when the object is removed, since its name may be
+    /// The finalizers from `SimEvent::RemovingFinalizer`. Cleared when the object is removed, since its name may be
     /// reused.
     released: BTreeSet<(Key, String)>,
 }

@@ -1,4 +1,4 @@
-//! Pod readiness as the oracles define it, independently of the controllers that they check.
+//! Pod readiness as the oracles (invariant checkers) define it, independently of the controllers that they check.
 
 use kactor_objects::json;
 use serde_json::Value;

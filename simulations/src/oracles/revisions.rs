@@ -130,7 +130,7 @@ impl RevisionsOracle {
     }
 }
 
-/// Returns whether the entry touches the key, which consumes a revision without changing the body.
+/// Returns whether the entry has a `Write::Touch` for the key, which consumes a revision without changing the body.
 fn touches(entry: &AppliedEntry, key: &Key) -> bool {
     let Some(Command::Transact { proposal, .. }) = &entry.command else { return false };
     proposal.writes.iter().any(|it| matches!(it, Write::Touch { key: touched } if touched == key))
@@ -149,7 +149,7 @@ mod tests {
     use super::super::harness::{OracleHarness, key, put};
     use super::*;
 
-    /// Has `host` apply the first change of `a`, then the second one altered by `modify`.
+    /// Applies two writes of key `a` on h1, then replays the second on `host` after altering it with `modify`.
     fn apply_modified(host: &str, modify: impl FnOnce(&mut Change)) -> Result<(), Violation> {
         let mut harness = OracleHarness::new(RevisionsOracle::default());
         let first = harness.apply_writes(vec![put(&key("a"), "u", "1")]);

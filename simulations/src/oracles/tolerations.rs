@@ -1,6 +1,6 @@
 //! Taints evict a pod only after its tolerations have expired.
 //!
-//! Time is counted from when the taint appeared in the log. The controller counts from when it decided to add the
+//! Time is counted from when the taint appeared in the Raft log. The controller counts from when it decided to add the
 //! taint, up to `DECISION_LAG_MAX` earlier, so shorter tolerations are not checked. Nothing is checked after a clock
 //! fault, because taints use wall-clock time.
 

@@ -1,5 +1,5 @@
-//! The oracle for the expectation "never fewer than N ready". It is checked on every applied change rather than by
-//! polling.
+//! The oracle (invariant checker) for the scenario expectation "never fewer than N ready". It runs on every applied
+//! change rather than by polling.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,7 @@
 //! Finds mistakes in a scenario's manifests before it runs, by applying them to a cluster without workers or faults.
 //!
-//! Only rejections that would occur in every run count. A quota or a webhook may decide otherwise during the run.
+//! It reports only errors that would occur in every run. Rejections by a quota or a webhook are ignored, because they
+//! depend on the cluster's state during the run.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::cluster::{Consensus, SimCluster, SimClusterSpec};
 use crate::world::SimWorld;
 
 const MANIFEST_ERRORS_MAX: usize = 20;
-/// Long enough for the CRD controller in a cluster without faults.
+/// How long to wait for a CRD to become established in a cluster without faults.
 const CRD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How server-side apply reports an unknown field. Its status is 500, as in Kubernetes.
 const UNKNOWN_FIELD_MESSAGE: &str = "failed to create typed patch object";

@@ -1,4 +1,4 @@
-//! Renders a run as a self-contained web page: JSON data plus the style and script that draw it.
+//! Renders a simulation run as a self-contained web page: JSON data plus the style and script that draw it.
 //!
 //! The data is stored as numeric columns that index tables of names, so 100,000 messages take a few megabytes. Trace
 //! content appears only in the JSON, with `<` escaped, and the script inserts it as text.

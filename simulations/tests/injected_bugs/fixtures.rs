@@ -1,4 +1,5 @@
-//! Scenario fragments for the controller bugs. They are added to the Deployment `web` that all these scenarios have.
+//! Scenario fragments for the tests that inject controller bugs. Each is appended to a base scenario that has the
+//! Deployment `web`.
 //!
 //! In scenario YAML, `lasts` is the minimum duration of the run, `programs` sets the behavior of containers, and `ends`
 //! makes a container exit.

@@ -1,4 +1,4 @@
-//! Bugs injected around the store: in the log's results, the API's writes, and watch events.
+//! Bugs injected around the store: in the Raft log's reads and writes, the API's writes, and watch events.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// Longer than a leadership transfer takes.
 const PROPOSAL_DELAY: Duration = Duration::from_secs(3);
 
-/// A bug in the log's results.
+/// A bug in how the Raft log handles reads and writes.
 #[derive(Clone, Copy, PartialEq)]
 pub enum LogBug {
     None,
@@ -21,7 +21,7 @@ pub enum LogBug {
     StaleReads,
     /// Some writes are not committed, and return the result of the previous write.
     DropWrites,
-    /// Proposals of a leader's actors are delayed, and their leader epoch is removed.
+    /// Proposals from leader-only actors are delayed, and their fencing token (the leader epoch) is removed.
     IgnoreLeaderEpoch,
 }
 

@@ -1,4 +1,4 @@
-//! Failed container restarts and shortened stops: how often a node retries, and how long it waits.
+//! Failed container restarts and shortened grace periods: how often a node retries, and how long it waits.
 
 use std::sync::Arc;
 use std::time::Duration;

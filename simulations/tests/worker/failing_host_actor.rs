@@ -11,7 +11,7 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use serde_json::Value;
 
-/// Acts as both the `sessions` actor and a node's session.
+/// A fake for two actors: `sessions`, which opens sessions, and `session/NODE`, which handles one node's requests.
 struct FailingHostActor {
     session: Incarnation,
 }

@@ -128,8 +128,8 @@ impl FaultyDisk {
         self.lock().faults.failing_syncs = n;
     }
 
-    /// Sets a crash point: the `nth` change from now and all later ones fail, and the host must then be stopped
-    /// (`take_crash`).
+    /// Sets a crash point: the `nth` mutating file operation from now and all later ones fail, and the host must then
+    /// be stopped (`take_crash`).
     pub fn crash_at_write(&self, nth: u64, kind: CrashKind) {
         self.lock().faults.crash_point = CrashPoint::Before { nth, kind };
     }
@@ -151,8 +151,8 @@ impl FaultyDisk {
         Some(kind)
     }
 
-    /// Counts one change toward the crash point. Also used by simulated storage that keeps its data elsewhere, such as
-    /// the state machine database.
+    /// Counts one file operation toward the crash point. Also used by simulated storage that keeps its data elsewhere,
+    /// such as the state machine database.
     ///
     /// # Errors
     /// Fails if the crash point has been reached.

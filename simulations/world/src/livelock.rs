@@ -18,10 +18,10 @@ use crate::trace::Trace;
 
 /// Maximum number of polls at one instant. Starting a cluster of ten hosts takes thousands of polls.
 pub(crate) const POLLS_MAX: u64 = 20_000_000;
-/// The clock is checked once per this many polls, since that costs more than counting. This many polls before the limit
-/// are also counted per host, for the report.
+/// Number of polls between two reads of the clock, which is too slow to read on every poll. In the last such interval
+/// before the limit, polls are also counted per host, for the error message.
 const CHECK_EVERY_POLLS: u64 = 4096;
-/// Maximum number of hosts named in the report.
+/// Maximum number of hosts named in the error message.
 const HOSTS_REPORTED_MAX: usize = 3;
 
 /// Counts the task polls of a simulation.
@@ -105,12 +105,12 @@ impl LivelockDetector {
             self.is_near_limit.store(false, Ordering::Relaxed);
             return true;
         }
-        let n_within = nth - instant.first_poll;
-        if n_within + CHECK_EVERY_POLLS >= self.polls_max {
+        let n_polls_at_instant = nth - instant.first_poll;
+        if n_polls_at_instant + CHECK_EVERY_POLLS >= self.polls_max {
             self.is_near_limit.store(true, Ordering::Relaxed);
             *instant.hosts.entry(host.to_owned()).or_default() += 1;
         }
-        if n_within >= self.polls_max {
+        if n_polls_at_instant >= self.polls_max {
             instant.is_detected = true;
             self.detected.notify_one();
         }

@@ -56,7 +56,7 @@ impl SimNetwork {
 
     // Hosts.
 
-    /// Makes the system reachable, replacing any previous system of the same host.
+    /// Makes an actor system reachable, replacing any previous one of the same host.
     pub fn attach(&self, system: &ActorSystem, roles: &[PeerRole]) {
         self.modify(|it| it.attach(system, roles));
     }

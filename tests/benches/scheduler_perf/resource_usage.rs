@@ -1,4 +1,4 @@
-//! Breaks down a measured step: CPU time per executor, syncs and their batching, and memory.
+//! Reports the resource usage of a benchmark step: CPU time per thread, fsyncs, transactions per fsync, and memory.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -182,7 +182,7 @@ impl WorkloadRun {
             .request(core_resource("namespaces"), Operation::Create, Some(namespace))
             .await;
         result.map_err(|it| anyhow::anyhow!("namespace {name}: {}", it.message))?;
-        // Upstream runs without controllers here; kactor's may already have created the account.
+        // Unlike upstream's benchmark, this one runs controllers, which may already have created the ServiceAccount.
         let account = json!({"metadata": {"name": "default"}});
         let accounts = core_resource("serviceaccounts").in_namespace(name);
         match self.target.request(accounts, Operation::Create, Some(account)).await {

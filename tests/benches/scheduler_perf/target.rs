@@ -139,7 +139,7 @@ impl BenchTarget {
         self.in_process().map(|it| it.api.store().clone())
     }
 
-    /// Does nothing for upstream, which runs no node lifecycle controller here.
+    /// Keeps the nodes from being marked unreachable. Not needed for upstream, which runs no node lifecycle controller.
     pub fn keep_alive(&self, nodes: &[String]) {
         if let Some(plane) = self.in_process() {
             plane.keep_alive(nodes);

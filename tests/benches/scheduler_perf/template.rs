@@ -49,7 +49,7 @@ impl Template {
         pod
     }
 
-    /// Renders a Node with the labels that its agent and the operation would set.
+    /// Renders a Node with the labels that its kubelet and the workload's `createNodes` operation `op` would set.
     pub fn node(&self, index: usize, op: &Value) -> Value {
         let mut node = self.render(index);
         let name = match text(&node["metadata"], "name") {

@@ -16,7 +16,7 @@ const PODS_LISTED: usize = 10_000;
 const WATCHERS: usize = 1_000;
 const CHANGES_WATCHED: usize = 200;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// The name, `Accept` header and goal of each list format.
+/// The name, `Accept` header and target speedup over kube-apiserver for each list format.
 const FORMATS: [(&str, &str, f64); 3] = [
     ("as a Table", "application/json;as=Table;v=v1;g=meta.k8s.io", 3.0),
     ("in protobuf", PROTOBUF, 3.0),

@@ -14,7 +14,8 @@ const CRDS: usize = 2_000;
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 pub async fn measure() -> Vec<Metric> {
-    let mut metrics = start_and_write("no CRDs", &mut TestCluster::start(NodeRuntime::None)).await;
+    let mut metrics =
+        measure_restart_and_writes("no CRDs", &mut TestCluster::start(NodeRuntime::None)).await;
     let mut cluster = TestCluster::start(NodeRuntime::None);
     let (access, n_crds, start) = (ClientAccess::admin(&cluster), scaled(CRDS), Instant::now());
     load::send_all(&access, n_crds, |nth| RestRequest::post(PATH, &crd(nth))).await;
@@ -23,16 +24,16 @@ pub async fn measure() -> Vec<Metric> {
     }
     let name = format!("{n_crds} CRDs");
     metrics.push(Metric::duration(format!("{name}: created and served"), start.elapsed()));
-    metrics.extend(start_and_write(&name, &mut cluster).await);
+    metrics.extend(measure_restart_and_writes(&name, &mut cluster).await);
     metrics
 }
 
-async fn start_and_write(name: &str, cluster: &mut TestCluster) -> Vec<Metric> {
-    let start = restart(cluster, &[]).await;
+async fn measure_restart_and_writes(name: &str, cluster: &mut TestCluster) -> Vec<Metric> {
+    let restart_time = restart(cluster, &[]).await;
     let memory = usage::resident_mb(&[cluster.pid()]);
     let rate = load::measure(&ClientAccess::admin(cluster), 64, create_configmap).await;
     vec![
-        Metric::duration(format!("{name}: restart"), start),
+        Metric::duration(format!("{name}: restart"), restart_time),
         Metric::new(format!("{name}: memory"), memory, Unit::Megabytes),
         Metric::new(format!("{name}: ConfigMap creates, 64 clients"), rate, Unit::PerSecond),
     ]

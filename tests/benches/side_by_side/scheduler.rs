@@ -1,4 +1,4 @@
-//! Runs two workloads of the `scheduler_perf` benchmark, whose program is named by `SCHEDULER_PERF`.
+//! Runs two workloads of the `scheduler_perf` benchmark, whose binary is at the path in `$SCHEDULER_PERF`.
 
 use std::process::Command;
 
@@ -19,7 +19,8 @@ pub fn measure() -> Vec<Metric> {
     let run = |(workload, goal): (&str, f64)| {
         let mut command = Command::new(&program);
         command.args([workload, "--exact", "--stored", "--shrink", &crate::shrink().to_string()]);
-        // kube-scheduler cannot be paused until all pods are stored, so its rate would not be comparable.
+        // Unset `KUBERNETES` to measure only kactor. `--stored` pauses the scheduler until all pods exist, which is not
+        // possible with kube-scheduler, so its rate would not be comparable.
         let output = command.env_remove("KUBERNETES").output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let text = String::from_utf8_lossy(&output.stdout);

@@ -26,7 +26,7 @@ pub async fn measure(n_hosts: usize) -> Vec<Metric> {
         metrics = compare(metrics, &measure_server(&kubernetes.access, n_hosts).await.0);
     }
     let Some(members) = start_etcd(n_hosts).await else { return metrics };
-    let follower = &members[(leader_of(&members).await + 1) % n_hosts];
+    let follower = &members[(etcd_leader(&members).await + 1) % n_hosts];
     let access = ClientAccess::plaintext(&follower.address);
     let puts = load::measure(&access, 64, etcd::put_request).await;
     // A create includes the API server's work, so this ratio is a lower bound for the store alone.
@@ -40,7 +40,7 @@ fn cluster_name(n_hosts: usize) -> String {
     if n_hosts == 1 { "1 host".to_owned() } else { format!("{n_hosts} hosts") }
 }
 
-/// Also returns the rate of creates with 64 clients.
+/// Measures creates and gets. Returns the metrics, and separately the create rate with 64 clients.
 async fn measure_server(access: &ClientAccess, n_hosts: usize) -> (Vec<Metric>, f64) {
     let metric = |what: &str, rate, goal| {
         Metric::new(format!("{}: {what}", cluster_name(n_hosts)), rate, Unit::PerSecond)
@@ -72,7 +72,7 @@ pub async fn measure_failover() -> Vec<Metric> {
     let metrics = failover_metrics(std::mem::take(&mut durations));
     let Some(mut members) = start_etcd(3).await else { return metrics };
     for round in 0..n_kills {
-        let leader = leader_of(&members).await;
+        let leader = etcd_leader(&members).await;
         members[leader].kill();
         let other = ClientAccess::plaintext(&members[(leader + 1) % 3].address);
         durations.push(time_next_write(&other, |nth| etcd::put_request(round, nth)).await);
@@ -109,7 +109,7 @@ async fn is_leader(member: &Etcd) -> bool {
     status["leader"].is_string() && status["leader"] == status["header"]["member_id"]
 }
 
-async fn leader_of(members: &[Etcd]) -> usize {
+async fn etcd_leader(members: &[Etcd]) -> usize {
     loop {
         for (nth, member) in members.iter().enumerate() {
             if is_leader(member).await {

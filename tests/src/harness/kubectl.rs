@@ -19,7 +19,7 @@ use super::skip::skip;
 use super::terminal::Terminal;
 use super::wait::wait_until;
 
-/// kubectl is short-lived, so collecting its garbage only near a limit saves CPU time.
+/// Makes Go's GC run only near a memory limit, which saves CPU time in the short-lived kubectl processes.
 pub const LAZY_GC: [(&str, &str); 2] = [("GOGC", "off"), ("GOMEMLIMIT", "256MiB")];
 
 /// Returns the kubectl binaries to test with. In order of preference: the oldest and newest in the directory `KUBECTLS`

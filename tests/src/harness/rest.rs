@@ -210,7 +210,7 @@ impl RestResponse {
     /// If the body is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
-        // Unlike the generic `from_slice`, `FromStr` is compiled in serde_json, which is optimized.
+        // `parse` is faster than the generic `from_slice` here, because it is part of serde_json's optimized build.
         let value = str::from_utf8(&self.body).ok().and_then(|it| it.parse().ok());
         value.unwrap_or_else(|| panic!("not JSON: {}", self.text()))
     }

@@ -129,7 +129,8 @@ fn renews_all_certificates_repeatedly_under_load() {
             }
         }
     }
-    // With this lifetime a renewal counts as overdue after less than three seconds, and one may be in progress.
+    // With 30-second certificates, a renewal counts as overdue after less than three seconds, and one may be in
+    // progress.
     for index in 0..hosts.len() {
         wait_until("the status reports no problem", || check_healthy(&hosts.status(index)?));
     }

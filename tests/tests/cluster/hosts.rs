@@ -112,7 +112,8 @@ fn clock_jump_affects_only_that_host() {
 
 /// Datagrams per burst. With their duplicates, they fit into a device queue and a socket's receive buffer.
 const BURST_SIZE: u16 = 100;
-/// How long to listen for datagrams beyond those that the relay has counted. Longer than any delay of a burst.
+/// How long to listen for unexpected extra datagrams. It exceeds any delay that the relay (the harness's network
+/// emulator) adds to a burst.
 const SURPLUS_TIMEOUT: Duration = Duration::from_millis(200);
 
 fn socket(hosts: &TestHosts, index: usize) -> UdpSocket {
@@ -193,7 +194,8 @@ fn relay_delays_reorders_drops_and_duplicates_per_direction() {
     assert_eq!(&next(), b"slow");
     assert!(too_early.is_expired(), "the datagram is delayed");
 
-    // A datagram on a slow link does not hold up a later one on another link. No stall is as long as this delay.
+    // A datagram on a slow link does not hold up a later one on another link. The delay is long enough that the order
+    // holds even if the test machine stalls.
     hosts.set_link_profile(
         0,
         2,

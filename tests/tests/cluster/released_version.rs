@@ -10,7 +10,7 @@ use crate::cluster::upgrade_command::{install, installed_binary, upgrade, write_
 use crate::cluster::workload::Workload;
 
 const N_HOSTS: usize = 3;
-/// Each container serves a value that is new with every start, so a restart shows even if the status hides it.
+/// Each container serves a UUID generated at startup, which reveals a restart even if the pod status does not.
 const WORKLOAD: &str = "
 apiVersion: apps/v1
 kind: DaemonSet
@@ -94,7 +94,7 @@ fn loses_no_write_and_restarts_no_container() {
         }
     }
 
-    // The next upgrade uses the command.
+    // All hosts now support `kactor upgrade`, so the second upgrade uses it.
     let result = upgrade(&hosts.all()[0], &next, &["--min-ready", "3"]);
     assert!(result.stdout.contains("upgraded 3 host(s)"), "{}", result.combined());
     print!("{}", result.stdout);

@@ -49,7 +49,7 @@ fn slow_lossy_network_keeps_leader_and_loses_no_write() {
     let Some(mut hosts) = TestHosts::cluster(3) else { return };
     hosts.set_link_profiles(SLOW_LOSSY_LINK);
     let load = Workload::start(&hosts, CLIENTS);
-    // A loaded machine can stall the leader for longer than the election timeout, so each election restarts the count.
+    // One leader must last for `n_writes` writes. CPU load alone can cause an election, so start over after each one.
     let timeout = PollTimeout::new(3 * WAIT_TIMEOUT);
     let n_writes = 100 * repetitions(3, 20);
     let (mut epoch, mut count_from) = (leader_epoch(&hosts), load.acknowledged());

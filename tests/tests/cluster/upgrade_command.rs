@@ -93,7 +93,7 @@ fn feature_level(hosts: &TestHosts) -> u64 {
 }
 
 /// While this file exists, a new binary crashes on host-2.
-fn crash_switch(host: &TestHost) -> PathBuf {
+fn crash_trigger_file(host: &TestHost) -> PathBuf {
     host.dir().join("crash")
 }
 
@@ -113,7 +113,7 @@ fn start_cluster(binary: &Path) -> Option<TestHosts> {
         }
         if index == 1 {
             let library = host.dir().join("crash.so");
-            fake_kactor::compile_trial_crash(&library, &crash_switch(host));
+            fake_kactor::compile_trial_crash(&library, &crash_trigger_file(host));
             host.set_env("LD_PRELOAD", library.to_str().unwrap());
         }
         host.spawn_with(&args);
@@ -156,7 +156,7 @@ fn check_bad_binaries(control: &TestHost, fake: &Path) {
     write_checksums(fake);
     rejected(&["--host", "host-9"], "the cluster's hosts are host-1, host-2, host-3");
     assert_output(&upgrade(control, fake, &["--dry-run"]), 0, &["2 host(s)", NOTHING_RESTARTED]);
-    // The ELF machine becomes RISC-V.
+    // Set the ELF header's `e_machine` to RISC-V.
     fs::File::options().write(true).open(fake).unwrap().write_all_at(&[243], 18).unwrap();
     write_checksums(fake);
     rejected(&[], "host host-1 needs a binary for");
@@ -199,7 +199,7 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
 
     // The second host fails, so the first one is rolled back too.
     create_new_version(&old, &new);
-    fs::write(crash_switch(&hosts.all()[1]), "").unwrap();
+    fs::write(crash_trigger_file(&hosts.all()[1]), "").unwrap();
     let result = upgrade(&hosts.all()[0], &new, &[]);
     // The leader restarted before its first Raft snapshot, so it replayed its whole log. It must not raise the feature
     // level during the replay, because that would prevent the rollback.
@@ -207,7 +207,7 @@ fn upgrades_hosts_and_rolls_back_after_failures() {
     assert_output(&result, 1, &steps);
     assert_installed(&hosts, &old);
 
-    fs::remove_file(crash_switch(&hosts.all()[1])).unwrap();
+    fs::remove_file(crash_trigger_file(&hosts.all()[1])).unwrap();
     let result = upgrade(&hosts.all()[0], &new, &["--host", "host-2"]);
     assert_output(&result, 0, &["upgraded 1 host(s)"]);
 

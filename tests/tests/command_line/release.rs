@@ -42,7 +42,7 @@ fn install_script_installs_only_a_verified_tarball() {
     };
     let tarball = artifact(&release, ".tar.gz");
     let content = fs::read(&tarball).unwrap();
-    // tar would accept this file.
+    // Append zeros: tar would still accept the file, but its checksum changes.
     fs::write(&tarball, [&content[..], &[0; 512]].concat()).unwrap();
     for (args, error) in [
         (&[][..], "checksum mismatch"),

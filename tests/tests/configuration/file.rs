@@ -1,4 +1,4 @@
-//! A host that is configured by its file alone, and files that are wrong or saved in unusual encodings.
+//! Tests of the configuration file: running a host from it, invalid files, and unusual encodings.
 
 use std::fs;
 

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use super::services::{WEB, collect_three_responders, get, pod_names};
 use super::{container_cluster, pod_manifest, wait_node_started, wait_pod_field, wait_pod_ready};
 
-/// The rounds in which a container exits while kactor is down.
+/// The iterations of the kill-and-restart loop in which a container exits while kactor is down.
 const EXIT_ROUNDS: [usize; 4] = [2, 4, 6, 11];
 
 /// Returns the fields that must not change: container start times, restart counts, IPs and Ready transition times.

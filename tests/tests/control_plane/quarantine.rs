@@ -1,4 +1,4 @@
-//! An object that crashes kactor on every start is quarantined, and everything else keeps working.
+//! An object that crashes kactor on every start is quarantined (no longer processed), and all else keeps working.
 
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 use kactor_tests::harness::{NodeRuntime, TestCluster, wait_until};

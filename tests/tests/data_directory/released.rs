@@ -200,7 +200,8 @@ fn keeps_acknowledged_writes(release: &Release) {
 
 fn three_hosts_reconnect(release: &Release) {
     let mut hosts = ["c1", "c2", "c3"].map(|it| host(release.three, it, NodeRuntime::None));
-    // The original ports may be in use here, so each host gets another's new address, as after moving all hosts.
+    // The original ports may be in use here, so all hosts use new ones. Each learns the new address of one other host
+    // from `--peer`.
     let peer_addresses = [1, 2, 0].map(|next| format!("127.0.0.1:{}", hosts[next].port()));
     for (host, peer) in hosts.iter_mut().zip(&peer_addresses) {
         host.spawn_with(&[&CIDR_FLAGS[..], &["--peer", peer]].concat());

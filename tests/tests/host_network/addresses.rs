@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use super::*;
 
 #[track_caller]
-fn wait_for_objects(kubectl: &Kubectl, address: &str) {
+fn wait_for_node_and_endpoint_address(kubectl: &Kubectl, address: &str) {
     for (object, path) in [
         ("node/host-1", ".status.addresses[0].address"),
         ("endpointslice/kubernetes", ".endpoints[*].addresses[*]"),
@@ -20,7 +20,7 @@ fn wait_for_objects(kubectl: &Kubectl, address: &str) {
 
 #[track_caller]
 fn wait_for_address(kubectl: &Kubectl, address: &str) {
-    wait_for_objects(kubectl, address);
+    wait_for_node_and_endpoint_address(kubectl, address);
     wait_for_success(kubectl, "a pod reaches the API", CONNECT_TO_API);
 }
 
@@ -81,7 +81,7 @@ fn host_started_without_address_publishes_it_later() {
     shell(&hosts, "ip address add 10.203.0.1/24 dev eth0");
     let host = &hosts.all()[0];
     let kubectl = Kubectl::for_host(kubectl::kubectl_binaries().pop().unwrap(), host, "default");
-    wait_for_objects(&kubectl.with_server(&host.server()), "10.203.0.1");
+    wait_for_node_and_endpoint_address(&kubectl.with_server(&host.server()), "10.203.0.1");
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn tap_shows_changes_requests_and_outcomes_of_a_rollout() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     roll_out(&cluster, "first"); // The first rollout starts the `requests/*` actors, which are created on demand.
     // The actor `view` is the informer cache. A `requests/*` actor sends API requests for a controller or the
-    // scheduler.
+    // scheduler. A plan is the list of API requests that one reconcile produces.
     let expected: [(&str, &[&str]); 3] = [
         (
             "controller/replicaset",

@@ -76,7 +76,7 @@ fn prepare(cluster: &TestCluster) {
             false => Err(node.to_string()),
         }
     });
-    // The ingress creates its class asynchronously, and the scripts count objects by kind.
+    // The Ingress controller creates its IngressClass asynchronously, and the scripts count objects by kind.
     wait_until("the default IngressClass exists", || {
         let classes = send(cluster, &RestRequest::get("/apis/networking.k8s.io/v1/ingressclasses"));
         match classes["items"][0].is_object() {
@@ -149,8 +149,8 @@ fn run_script(cluster: &TestCluster, script: &str, names: &[(String, String)]) -
     normalize(&output, names)
 }
 
-/// Sorts table rows and drops Leases and write conflicts. The order of concurrent trace events, which kind has the most
-/// bytes, whether the node's Lease exists yet, and whether a controller has to retry a write are nondeterministic.
+/// Sorts table rows and drops Leases and write conflicts. These vary between runs: the order of concurrent trace
+/// events, the largest kind, whether the node's Lease exists yet, and whether a controller has to retry a write.
 fn sort_rows(output: &str) -> String {
     let is_stable =
         |it: &&str| !it.contains("leases.") && !it.contains("the object has been modified");

@@ -1,5 +1,5 @@
-//! `kactor whatif` on a running cluster: it predicts without changing anything, and only for users who may list
-//! everything.
+//! `kactor whatif` predicts the effect of a change without modifying the cluster, and requires permission to list all
+//! resources. In its JSON output, `held` lists the pods that a drain cannot evict, and `why` is the reason.
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::{ClientAccess, NodeRuntime, RestConnection, RestRequest, TestCluster};

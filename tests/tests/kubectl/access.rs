@@ -94,16 +94,16 @@ fn secret_is_never_in_plaintext_on_disk_in_inspection_or_logs() {
     assert!(cluster.stop_with(nix::sys::signal::Signal::SIGTERM).success());
     let encodings =
         [SECRET_VALUE.to_owned(), base64::engine::general_purpose::STANDARD.encode(SECRET_VALUE)];
-    for word in &encodings {
-        assert!(!output.contains(word.as_str()), "inspection exposes {word}:\n{output}");
-        assert!(!cluster.output().contains(word.as_str()), "the log exposes {word}");
+    for needle in &encodings {
+        assert!(!output.contains(needle.as_str()), "inspection exposes {needle}:\n{output}");
+        assert!(!cluster.output().contains(needle.as_str()), "the log exposes {needle}");
     }
     let mut plain_seen = false;
-    visit(&cluster.data_dir(), &mut |path, bytes| {
-        let contains = |word: &str| bytes.windows(word.len()).any(|it| it == word.as_bytes());
+    visit_files(&cluster.data_dir(), &mut |path, bytes| {
+        let contains = |needle: &str| bytes.windows(needle.len()).any(|it| it == needle.as_bytes());
         encodings
             .iter()
-            .for_each(|word| assert!(!contains(word), "{} holds {word}", path.display()));
+            .for_each(|needle| assert!(!contains(needle), "{} holds {needle}", path.display()));
         plain_seen |= contains("in-clear-on-disk");
     });
     assert!(plain_seen, "the disk search did not even find the plaintext ConfigMap");
@@ -135,11 +135,11 @@ fn inspection_output(cluster: &TestCluster) -> String {
     output
 }
 
-fn visit(dir: &std::path::Path, visitor: &mut impl FnMut(&std::path::Path, &[u8])) {
+fn visit_files(dir: &std::path::Path, visitor: &mut impl FnMut(&std::path::Path, &[u8])) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
-            true => visit(&path, visitor),
+            true => visit_files(&path, visitor),
             false => {
                 if let Ok(bytes) = std::fs::read(&path) {
                     visitor(&path, &bytes);

@@ -106,7 +106,7 @@ fn allocates_both_families_also_after_restart_without_flags() {
     assert!(kubectl.fails(&["get", &second]).contains("NotFound"));
     assert_eq!(kubectl.field("service/plain", ".spec.ipFamilies[*]"), "IPv4");
 
-    // An empty data directory does not know the CIDRs of the snapshot that is restored into it.
+    // After a restore into an empty data directory, starting without the CIDR flags fails.
     let file = cluster.dir().join("a.snapshot").display().to_string();
     assert!(cluster.kactor(&["snapshot", "save", &file]).is_ok());
     cluster.stop_with(Signal::SIGTERM);

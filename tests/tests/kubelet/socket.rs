@@ -17,7 +17,7 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// Returns admin access to the API server or to the node's own port.
+/// Returns admin access to the API server or to the kubelet API.
 fn access(cluster: &TestCluster, address: &str) -> ClientAccess {
     let api_address = format!("127.0.0.1:{}", cluster.port());
     let name = if address == api_address { "kubernetes" } else { NODE };
@@ -105,16 +105,16 @@ pub fn spdy(cluster: &TestCluster, address: &str, path: &str) -> BTreeMap<&'stat
         let mut output: BTreeMap<&'static str, String> = BTreeMap::new();
         let mut open = names.len();
         while open > 0 {
-            let first = stream.read_u32().await.unwrap();
-            let second = stream.read_u32().await.unwrap();
-            let mut payload = vec![0; (second & 0xff_ffff) as usize];
+            let stream_id = stream.read_u32().await.unwrap();
+            let flags_and_len = stream.read_u32().await.unwrap();
+            let mut payload = vec![0; (flags_and_len & 0xff_ffff) as usize];
             stream.read_exact(&mut payload).await.unwrap();
-            if first >> 31 == 0 {
+            if stream_id >> 31 == 0 {
                 output
-                    .entry(names[&first])
+                    .entry(names[&stream_id])
                     .or_default()
                     .push_str(&String::from_utf8_lossy(&payload));
-                open -= usize::from(second >> 24 & 1 == 1);
+                open -= usize::from(flags_and_len >> 24 & 1 == 1);
             }
         }
         output

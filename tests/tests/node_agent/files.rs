@@ -39,27 +39,27 @@ fn other_host_users_cannot_read_pod_data() {
         .find(|it| it.starts_with("/run"))
         .unwrap();
     let dirs = [cluster.data_dir(), kubelet_dir(&cluster), PathBuf::from(&run_dir)];
-    let found_by = |user: u32| {
+    let grep_secret_as = |user: u32| {
         let mut grep = Command::new("grep");
         grep.args(["-rls", "--exclude-dir=rootfs", "--exclude-dir=ns", "only-for-pods"]);
         process::run(grep.args(&dirs).uid(user).gid(user), "").stdout
     };
-    let as_root = found_by(0);
+    let as_root = grep_secret_as(0);
     assert!(as_root.contains("0.log") && as_root.contains("shm/copy"), "{as_root}");
-    assert_eq!(found_by(NOBODY), "");
+    assert_eq!(grep_secret_as(NOBODY), "");
 
-    // Recreate the modes that earlier versions used.
+    // Restore the world-readable directory permissions that earlier versions used.
     cluster.stop_with(Signal::SIGTERM);
     make_world_readable(&cluster.data_dir());
     make_world_readable(&kubelet_dir(&cluster).join("pods"));
     for pod in fs::read_dir(Path::new(&run_dir).join("pods")).unwrap() {
         make_world_readable(&pod.unwrap().path());
     }
-    assert_ne!(found_by(NOBODY), "");
+    assert_ne!(grep_secret_as(NOBODY), "");
     cluster.restart();
     // The node starts after the API is ready. A successful exec proves that it has adopted the pod.
     kubectl.wait_for(&["exec", "app", "--", "cat", "/work/copy"], |it| it == "only-for-pods");
-    assert_eq!(found_by(NOBODY), "");
+    assert_eq!(grep_secret_as(NOBODY), "");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! A host with pods rejects another runtime or pod network, and its advice keeps the cluster's data.
+//! A host that has run pods refuses to start with a different container runtime or pod network. Running the commands
+//! that the error message suggests must not lose the cluster's data.
 
 use kactor_tests::harness::busybox;
 

@@ -1,4 +1,4 @@
-//! A damaged store is rebuilt from the other control hosts, or restored where there are none.
+//! A damaged store is rebuilt from the other control hosts. A single host restores it from a snapshot.
 
 use std::fs;
 use std::path::{Path, PathBuf};

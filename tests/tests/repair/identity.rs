@@ -1,7 +1,8 @@
 //! Control hosts that have lost track of their cluster: a damaged `hosts.json`, different keys, and two restores that
 //! start the same restore epoch.
 //!
-//! A restore epoch identifies one continuous history of the store. Every restore starts a new one.
+//! A restore epoch identifies one continuous history of the store. Every restore starts a new one. `follow_advice` runs
+//! the commands that kactor's error messages suggest.
 
 use std::fs;
 
@@ -9,7 +10,7 @@ use kactor_tests::harness::hosts::FakeClock;
 
 use super::*;
 
-/// Follows advice to remove `host` from the cluster, purge it and join again.
+/// Purges `host` and removes it from the cluster with the commands in the error message `advice`, then rejoins it.
 #[track_caller]
 fn replace_host(control: &mut TestCluster, host: &mut TestCluster, advice: &str) {
     follow_advice(host, suggested_command(advice, "kactor down --purge"));

@@ -1,4 +1,5 @@
-//! `kactor leave` never waits for something that cannot happen.
+//! Tests that `kactor leave`, which drains a host and removes it from the cluster, does not hang on a dead host or on
+//! pods that cannot be evicted.
 
 use super::*;
 
@@ -72,8 +73,8 @@ fn leave_honors_pdbs_and_keeps_daemon_set_pods_until_done() {
     });
     let before = daemon(&a);
 
-    // The command tries every eviction once before it checks the timeout. A short timeout also ends it before a stalled
-    // worker could count as unreachable.
+    // The command tries every eviction once before it checks the timeout. A short timeout also makes the command exit
+    // before a stalled worker could count as unreachable.
     let blocked = a.kactor(&["leave", "--host", "host-w", "--yes", "--timeout", "2"]);
     assert!(
         !blocked.is_ok() && blocked.stderr.contains("default/protected"),

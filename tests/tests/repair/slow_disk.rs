@@ -1,4 +1,5 @@
-//! `kactor status` reports a slow disk, and the `kactor doctor` that it suggests confirms it and gives the remedy.
+//! `kactor status` reports a slow disk, and suggests `kactor doctor`, which confirms the problem and says how to fix
+//! it.
 
 use std::fs;
 use std::process::Stdio;
@@ -39,7 +40,7 @@ fn slow_disk_is_reported_and_confirmed_by_doctor() {
         if problem.contains("the disk is slow: the last") { Ok(problem) } else { Err(problem) }
     });
 
-    // Keep the other checks away from the container runtimes of the machine that runs the tests.
+    // Use a nonexistent socket, so that `kactor doctor` does not contact the test machine's container runtimes.
     let (data, no_socket) = (host.data_dir(), host.dir().join("none.sock").display().to_string());
     fs::create_dir(data.join("cri")).unwrap();
     fs::write(data.join("cri/socket"), &no_socket).unwrap();

@@ -67,7 +67,7 @@ fn no_host_is_ready_without_quorum_and_advice_restores_it() {
         let survivor = hosts.iter().position(|it| (leader == it.node()) == keeps_leader).unwrap();
         let killed = [(survivor + 1) % 3, (survivor + 2) % 3];
         killed.iter().for_each(|it| hosts[*it].kill());
-        // Wait for the advice first: before it appears, "not serving" may be the brief result of an election.
+        // Wait for the suggested fix first: before it appears, "not serving" may only mean that an election is running.
         let problem = wait_problem(&hosts[survivor], "start the other control hosts");
         assert_not_serving(&hosts[survivor]);
         assert!(

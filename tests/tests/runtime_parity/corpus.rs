@@ -1,5 +1,5 @@
-//! Runs the pods of `corpus.yaml` under the embedded runtime and under containerd. Each prints `report.sh`, and the two
-//! reports must be equal except for the differences that `normalize` explains.
+//! Runs the pods of `corpus.yaml` under the embedded runtime and under containerd. Each pod runs `report.sh` to print a
+//! report on its environment, and the two reports must be equal except for the differences that `normalize` explains.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

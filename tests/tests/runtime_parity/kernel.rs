@@ -1,4 +1,4 @@
-//! Tests that need cgroup v2 or AppArmor, under each runtime. They run in the VM.
+//! Tests that need cgroup v2 or AppArmor, under each runtime. They are skipped if the kernel lacks the feature.
 
 use std::path::Path;
 use std::process::Command;

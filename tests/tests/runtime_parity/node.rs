@@ -15,7 +15,7 @@ use crate::cri::containerd::{Containerd, PAUSE_IMAGE};
 pub struct RuntimeNode {
     pub kubectl: Kubectl,
     pub cluster: TestCluster,
-    /// Dropped after the cluster, because the purge needs containerd.
+    /// Dropped after the cluster, because removing the cluster's containers needs containerd.
     _containerd: Option<Containerd>,
 }
 

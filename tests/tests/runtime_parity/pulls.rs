@@ -18,7 +18,7 @@ pub(super) const REGISTRY: &str = "/usr/bin/docker-registry";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 /// The first download of the layer is interrupted after this many bytes of the response.
-const BREAK_AFTER_BYTES: u64 = 500_000;
+const INTERRUPT_AFTER_BYTES: u64 = 500_000;
 
 pub(super) fn start_registry(
     dir: &Path,
@@ -115,7 +115,7 @@ fn forward(
     };
     let mut registry = TcpStream::connect(("127.0.0.1", port))?;
     write!(registry, "{head}Connection: close\r\n\r\n")?;
-    let limit = if is_first_download { BREAK_AFTER_BYTES } else { u64::MAX };
+    let limit = if is_first_download { INTERRUPT_AFTER_BYTES } else { u64::MAX };
     io::copy(&mut registry.take(limit), &mut client).map(drop)
 }
 

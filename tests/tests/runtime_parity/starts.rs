@@ -1,5 +1,5 @@
-//! Container starts under the embedded runtime, where comparing reports is not enough: effects on the host, rejections
-//! and error messages.
+//! Tests of container startup under the embedded runtime that the comparison with containerd does not cover: effects on
+//! the host, rejections and error messages.
 
 use std::os::unix::fs::FileTypeExt;
 use std::process::Command;
@@ -183,7 +183,7 @@ fn check_unconfined_selinux_options(node: &RuntimeNode) {
     assert!(state(&pods["level"]).to_string().contains("seLinuxOptions"), "{}", pods["level"]);
 }
 
-/// containerd 1 has no user namespaces, so the corpus cannot have this case.
+/// containerd 1 has no user namespaces, so this case cannot be compared between the two runtimes.
 fn check_user_namespace_streams_and_volumes(node: &RuntimeNode) {
     let layer = Layer::empty()
         .dir("data", 0o700, 101)

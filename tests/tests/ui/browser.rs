@@ -20,9 +20,11 @@ const START: &str = r#"exec chromium --headless --no-sandbox --disable-gpu --dis
     --no-proxy-server --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.0.0.1' --ignore-certificate-errors \
     --window-size=1280,800 --remote-debugging-pipe --user-data-dir="$HOME" about:blank 3<&0 4>&1 </dev/null >&2"#;
 
-/// Moves this thread and its future children into a network namespace. Chromium aborts its requests whenever an address
-/// of the machine changes, which the container tests cause. Without the privilege to create a namespace, those tests do
-/// not run either. Reports a skip and returns false if `ip` is needed and not installed.
+/// Moves this thread and its future children into a network namespace. Chromium aborts its requests whenever the host's
+/// IP addresses change, and container tests that run in parallel change them. An unprivileged user cannot create the
+/// namespace, but does not need it, because container tests need root too.
+///
+/// Marks the test as skipped and returns false if `ip` is needed and not installed.
 pub fn isolate_network() -> bool {
     if unshare(CloneFlags::CLONE_NEWNET).is_ok() {
         let Ok(status) = Command::new("ip").args(["link", "set", "lo", "up"]).status() else {
@@ -44,7 +46,7 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Reports a skip if Chromium is not installed.
+    /// Marks the test as skipped and returns `None` if Chromium is not installed.
     pub fn start(dir: &Path) -> Option<Self> {
         if Command::new("chromium").arg("--version").output().is_err() {
             skip("there is no chromium in PATH");
@@ -118,7 +120,7 @@ impl Browser {
         self.wait_for(expected);
     }
 
-    /// Goes to another view of the same document.
+    /// Navigates to a client-side route without reloading the page.
     #[track_caller]
     pub fn show(&mut self, route: &str, expected: &[&str]) {
         self.evaluate(&format!("location.hash = '#/{route}'"));

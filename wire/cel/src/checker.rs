@@ -28,13 +28,10 @@ pub(crate) struct TypeCheckResult {
 }
 
 /// Type-checks the syntax tree, and rewrites it for evaluation at the same time.
-pub(crate) fn check(
-    node: &mut AstNode,
-    declaration: &CelEnv,
-) -> Result<TypeCheckResult, Vec<SourceError>> {
-    let root = declaration.find("self").or_else(|| declaration.find("device"));
+pub(crate) fn check(node: &mut AstNode, env: &CelEnv) -> Result<TypeCheckResult, Vec<SourceError>> {
+    let root = env.find("self").or_else(|| env.find("device"));
     let mut checker = TypeChecker {
-        declaration,
+        env,
         locals: Vec::new(),
         errors: Vec::new(),
         nonstandard_errors: Vec::new(),
@@ -75,7 +72,7 @@ const TYPE_NAMES: &[&str] = &[
 ];
 
 struct TypeChecker<'t> {
-    declaration: &'t CelEnv,
+    env: &'t CelEnv,
     /// The variables bound by macros, innermost last.
     locals: Vec<(Arc<str>, CheckedExpr<'t>)>,
     errors: Vec<SourceError>,
@@ -164,7 +161,7 @@ impl<'t> TypeChecker<'t> {
             Expression::Message { name, fields } => self.check_message(offset, name, fields),
             Expression::Comprehension(comprehension) => self.check_comprehension(comprehension),
             Expression::Bind { name, value, body } => {
-                if !self.declaration.has_bind() {
+                if !self.env.has_bind() {
                     self.record_incompatibility(
                         offset,
                         "undeclared reference to 'bind' (in container '')",
@@ -190,8 +187,8 @@ impl<'t> TypeChecker<'t> {
             let estimate = local.estimate.with_cost(1);
             return (path == root).then(|| CheckedExpr { ty: local.ty.clone(), estimate });
         }
-        let declaration: &'t CelEnv = self.declaration;
-        if let Some(ty) = declaration.find(&path) {
+        let env: &'t CelEnv = self.env;
+        if let Some(ty) = env.find(&path) {
             node.expression = Expression::Identifier(Arc::from(path));
             return Some(CheckedExpr {
                 ty: CheckedType::from_declared(ty),
@@ -208,7 +205,7 @@ impl<'t> TypeChecker<'t> {
         let path = format!("{}.{field}", parser::dotted_name(operand)?);
         let root = path.split('.').next().unwrap_or_default();
         let is_local = self.locals.iter().any(|(name, _)| **name == *root);
-        let is_declared = !is_local && self.declaration.find(&path).is_some();
+        let is_declared = !is_local && self.env.find(&path).is_some();
         is_declared.then(|| Arc::from(path))
     }
 
@@ -394,7 +391,7 @@ impl<'t> TypeChecker<'t> {
             self.unwrap_element(field.value.offset, field.is_optional, value.ty);
             estimates.push(value.estimate);
         }
-        let is_known = self.declaration.has_message(name);
+        let is_known = self.env.has_message(name);
         let ty = if is_known { CheckedType::Dyn } else { self.undeclared_error(offset, name) };
         CheckedExpr {
             ty,

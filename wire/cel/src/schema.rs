@@ -18,7 +18,7 @@ impl Type {
     /// The type that a schema describes, named `name`. Returns `None` if expressions cannot access it: the schema has
     /// no type, or only preserves unknown fields.
     ///
-    /// The root of a resource always has `apiVersion`, `kind` and the names in `metadata`.
+    /// The root of a resource always has `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
     pub fn from_schema(schema: &Json, name: &str) -> Option<Type> {
         convert_schema(schema, name, false).map(|it| it.ty)
     }

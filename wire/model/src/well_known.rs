@@ -53,8 +53,9 @@ pub const GATEWAY_ANNOTATION: &str = "kactor.dev/gateway";
 // Pod network and DNS.
 /// On a Node that encrypts pod traffic: its public key. The other nodes get it from their Node watch.
 pub const POD_KEY_ANNOTATION: &str = "kactor.dev/pod-key";
-/// On the Service `kube-system/kube-dns`; `node/network/src/dns/zone/custom_records.rs` describes the format. It is
-/// separate from the nameservers' annotation because older nodes reject unknown entries there.
+/// On the Service `kube-system/kube-dns`: custom DNS records. `node/network/src/dns/zone/custom_records.rs` describes
+/// the format. It is separate from the annotation that configures upstream nameservers, because older nodes reject
+/// unknown entries there.
 pub const DNS_RECORDS_ANNOTATION: &str = "kactor.dev/dns-records";
 
 // Storage.

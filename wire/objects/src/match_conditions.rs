@@ -40,10 +40,10 @@ impl MatchConditions {
         if conditions.is_empty() {
             return Self::default();
         }
-        let declaration = admission_cel::declare_variables(params);
+        let cel_env = admission_cel::declare_variables(params);
         let parse = |it: &Value| {
             let text = json::text(it, "expression").trim().to_owned();
-            MatchCondition { program: compile(&text, &declaration), text }
+            MatchCondition { program: compile(&text, &cel_env), text }
         };
         Self { conditions: conditions.iter().map(parse).collect() }
     }
@@ -93,9 +93,9 @@ impl MatchCondition {
     }
 }
 
-fn compile(text: &str, declaration: &CelEnv) -> Result<Program, String> {
+fn compile(text: &str, cel_env: &CelEnv) -> Result<Program, String> {
     let program =
-        Program::compile(text, declaration).map_err(|it| format!("compilation failed: {it}"))?;
+        Program::compile(text, cel_env).map_err(|it| format!("compilation failed: {it}"))?;
     match program.result_type().unwrapped() {
         Type::Bool | Type::Dyn => Ok(program),
         _ => Err("must evaluate to bool".to_owned()),
@@ -105,7 +105,7 @@ fn compile(text: &str, declaration: &CelEnv) -> Result<Program, String> {
 /// Validates a list of conditions.
 pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let declaration = admission_cel::declare_variables(params);
+    let cel_env = admission_cel::declare_variables(params);
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path.clone(), conditions.len(), CONDITIONS_MAX));
         return errors;
@@ -118,7 +118,7 @@ pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) 
             "" => errors.push(FieldError::required(expression_path, "")),
             text => {
                 // `check_compatibility` rejects expressions that kactor can compile but Kubernetes cannot.
-                let compile_error = match compile(text, &declaration) {
+                let compile_error = match compile(text, &cel_env) {
                     Ok(it) => it
                         .check_compatibility()
                         .err()

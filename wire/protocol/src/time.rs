@@ -172,7 +172,7 @@ fn parse_offset(zone: &[u8]) -> Option<i64> {
 
 /// A deadline in milliseconds on this host's monotonic clock (`Env::monotonic`).
 ///
-/// It is meaningless on another host, so frames carry the remaining time instead.
+/// It is meaningless on another host, so network messages carry the remaining time instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Deadline(pub u64);
 

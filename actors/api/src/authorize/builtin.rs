@@ -1,4 +1,5 @@
-//! The Node and RBAC authorizers, with the caches of the store that they read.
+//! The Node and RBAC authorizers, and their object caches. A `MirrorWatch` is a store watch that keeps a cache up to
+//! date, like an informer.
 
 use std::sync::{Mutex, PoisonError};
 

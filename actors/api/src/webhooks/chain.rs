@@ -143,7 +143,8 @@ impl AdmissionAttributes<'_> {
         self.invoke_webhook(matched, 0, (versioned.as_deref(), versioned_old.as_deref())).await
     }
 
-    /// Runs both phases for requests that built-in plugins do not mutate: deletions, actions and streams.
+    /// Runs both phases for requests that built-in plugins do not mutate: deletions, action subresources such as
+    /// `eviction`, and streams such as `exec`.
     pub async fn admit(
         &self,
         configs: &AdmissionConfigCache,
@@ -264,7 +265,7 @@ impl AdmissionAttributes<'_> {
         }
     }
 
-    /// Whether the body is the object itself, and not a Scale or an action.
+    /// Whether the body is the object itself, and not another kind such as Scale or Eviction.
     pub(super) fn is_object_body(&self) -> bool {
         self.subresource.is_none_or(|it| matches!(it.access, SubresourceAccess::Object(_)))
     }

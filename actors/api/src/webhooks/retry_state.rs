@@ -37,7 +37,7 @@ pub(crate) struct RetryState {
     pub name_suffix: OnceLock<String>,
     /// The suffix for `generateName`, reused while that name is free.
     pub generate_name_suffix: OnceLock<String>,
-    /// The decisions on the permission checks of admission.
+    /// The results of the authorization checks made during admission.
     pub permissions: PermissionChecks,
     /// Call results, by webhook and request digest.
     outcomes: Mutex<BTreeMap<Vec<u8>, Arc<CallResult>>>,

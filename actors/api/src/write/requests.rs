@@ -1,5 +1,5 @@
-//! The create, update and patch handlers. The body is decoded once and planned against the current state on each
-//! attempt.
+//! The create, update and patch handlers. The body is decoded once. Each attempt to commit then computes the store
+//! writes (`WritePlan`) from the current state.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -1,10 +1,10 @@
 //! Table-driven tests of membership decisions.
 //!
 //! Each line is a member or host: `1 a voter`, `2 b learner lag=900 silent=5s` (`silent` is the time since its last
-//! response; `silent=ever` means that it never responded), or `- c control replica=3` (a record without a member). The
-//! first line is the leader. Attributes: `leaving`; `no-record` (no host record for this replica); `level=N` (its
-//! feature level); `cluster=ID`; `min-level=N` (the minimum feature level for joining); `unreadable` (a newer kactor
-//! wrote the record).
+//! response; `silent=ever` means that it never responded), or `- c control replica=3` (a registered host that is not a
+//! Raft member). The first line is the leader. Attributes: `leaving`; `no-record` (no host record for this replica);
+//! `level=N` (its feature level); `cluster=ID`; `min-level=N` (the minimum feature level for joining); `unreadable` (a
+//! newer kactor wrote the record).
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,10 @@
-//! Tests for the records on an in-memory store, including concurrent writers.
+//! Tests for the host and join token records on an in-memory store, including concurrent writers.
 
 use kactor_runtime::env::Env;
 
 use super::*;
 
-/// Higher than the feature level of any log in these tests.
+/// Higher than the feature level (the version of the Raft log commands) of any cluster in these tests.
 const LEVEL: u32 = 100;
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -46,7 +46,7 @@ enum Interruption {
 
 pub(super) struct Simulation {
     cluster: Api,
-    /// Writes to the sandbox on behalf of nodes and administrators.
+    /// Writes to the copy of the cluster (the sandbox) on behalf of nodes and administrators.
     client: Client,
     cache: ClusterCache,
     decode: DecodeFn,

@@ -1,7 +1,7 @@
 //! Remembers which of a Service's slices are in sync, so that a reconcile recomputes only the other endpoints.
 //!
 //! A slice is in sync if a reconcile found it correct, and neither it nor any of its pods has changed since. Every
-//! desired endpoint is either in such a slice or belongs to a pending pod.
+//! desired endpoint is either in such a slice or belongs to a pod that is pending recomputation (`pending_pods`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

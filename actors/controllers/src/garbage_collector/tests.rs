@@ -1,6 +1,7 @@
 //! Table tests of owner classification and cascading deletion.
 //!
 //! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! In the expected output, a `note` line is an explanation recorded for `kactor why`.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::{Timestamp, Uid};

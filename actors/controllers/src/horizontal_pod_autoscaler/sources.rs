@@ -88,8 +88,8 @@ pub(super) fn metric_query(
         "Object" => {
             let object = described_object(source);
             let (key, _) = cache.owner_key(&object, namespace)?;
-            let group = if key.group().is_empty() { "" } else { "." };
-            let resource = format!("{}{group}{}", key.resource(), key.group());
+            let separator = if key.group().is_empty() { "" } else { "." };
+            let resource = format!("{}{separator}{}", key.resource(), key.group());
             PlanQuery {
                 name: object.name,
                 subresource: name,

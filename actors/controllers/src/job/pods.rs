@@ -42,7 +42,7 @@ impl JobPodCounts {
         self.ready -= i64::from(pod.is_ready());
     }
 
-    /// Deletes the active pods of a Job that has succeeded or failed. They are counted later.
+    /// Deletes the active pods of a Job that has succeeded or failed. A later reconcile counts their outcomes.
     pub fn delete_active_pods(&mut self, plan: &mut Plan, snapshot: &JobSnapshot<'_>) {
         for pod in snapshot.active().take(PODS_PER_RECONCILE_MAX) {
             delete(plan, snapshot, pod);
@@ -87,9 +87,9 @@ fn desired_active(snapshot: &JobSnapshot<'_>, n_active: i64) -> i64 {
 /// Selects the pods to delete: at least `min_count`, all that already lost their finalizer, and duplicates of an index.
 fn surplus_pods(snapshot: &JobSnapshot<'_>, min_count: usize) -> Vec<Arc<Pod>> {
     // A pod without the tracking finalizer would never be counted, so it is deleted even if the Job needs a pod again.
-    let is_released =
+    let is_untracked =
         |it: &Pod| !has_tracking_finalizer(it) && it.meta.is_controlled_by(&snapshot.job.meta.uid);
-    if min_count == 0 && !snapshot.job.is_indexed && !snapshot.active().any(|it| is_released(it)) {
+    if min_count == 0 && !snapshot.job.is_indexed && !snapshot.active().any(|it| is_untracked(it)) {
         return Vec::new();
     }
     let active: Vec<Arc<Pod>> = snapshot.active().cloned().collect();
@@ -99,7 +99,7 @@ fn surplus_pods(snapshot: &JobSnapshot<'_>, min_count: usize) -> Vec<Arc<Pod>> {
     for pod in order.into_iter().rev() {
         let mut is_first_of_index =
             || snapshot.index_of(pod).is_some_and(|it| seen_indexes.insert(it));
-        if !is_released(pod) && (!snapshot.job.is_indexed || is_first_of_index()) {
+        if !is_untracked(pod) && (!snapshot.job.is_indexed || is_first_of_index()) {
             kept.push(pod.clone());
         } else {
             surplus.push(pod.clone());

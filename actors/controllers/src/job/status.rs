@@ -15,7 +15,7 @@ use super::{has_tracking_finalizer, new_event};
 use crate::conditions::{self, WholeSeconds};
 use crate::plan::{EventSeverity, ObjectEvent, Plan};
 
-/// `status` must already have its counters.
+/// Plans the status patch. The succeeded and failed counts in `status` must already be up to date.
 pub(super) fn plan_status(
     plan: &mut Plan,
     snapshot: &JobSnapshot<'_>,

@@ -1,5 +1,5 @@
 //! Tests of the controllers that follow pod changes: they must produce the same plans with and without their in-memory
-//! state, and they must limit their writes for large sets.
+//! state, and they must rate-limit their writes for objects with many pods.
 //!
 //! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
 
@@ -25,7 +25,7 @@ enum Step {
     /// Someone else copies an endpoint from one slice to another.
     CopyEndpoint(Index, Index),
     /// Someone else deletes a slice or the Endpoints.
-    DeleteOutput(Index),
+    DeleteSliceOrEndpoints(Index),
     /// Only the requests whose bit is set succeed.
     Reconcile(u8),
 }
@@ -64,7 +64,7 @@ fn any_steps() -> impl Strategy<Value = Vec<Step>> {
         3 => index().prop_map(Step::DeletePod),
         2 => select(OTHER_OBJECTS).prop_map(Step::Put),
         1 => (index(), index()).prop_map(|(from, to)| Step::CopyEndpoint(from, to)),
-        1 => index().prop_map(Step::DeleteOutput),
+        1 => index().prop_map(Step::DeleteSliceOrEndpoints),
         8 => Just(Step::Reconcile(u8::MAX)),
         3 => any::<u8>().prop_map(Step::Reconcile),
     ];
@@ -119,10 +119,12 @@ fn assert_same_plans_without_state<C: Controller>(
                 let endpoints = copied.chain(&target.endpoints).cloned().collect();
                 fake.set_field(&target.meta.key, "/endpoints", endpoints);
             }
-            Step::DeleteOutput(_) if slices.is_empty() => {
+            Step::DeleteSliceOrEndpoints(_) if slices.is_empty() => {
                 _ = fake.fixture.delete(&key_of("ep/web"))
             }
-            Step::DeleteOutput(slice) => _ = fake.fixture.delete(&slice.get(&slices).meta.key),
+            Step::DeleteSliceOrEndpoints(slice) => {
+                _ = fake.fixture.delete(&slice.get(&slices).meta.key)
+            }
             Step::Reconcile(successes) => {
                 fake.now += 2; // Longer than any write interval.
                 let (now, observations) =

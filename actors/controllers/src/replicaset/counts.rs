@@ -1,4 +1,4 @@
-//! Counts a ReplicaSet's pods: from a list of them, or for a large ReplicaSet from the pods that changed.
+//! Counts a ReplicaSet's pods, either by scanning all of them or, for a large ReplicaSet, incrementally.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl PodCounter {
 
     fn update(&mut self, replica_set: &Arc<ReplicaSet>, ctx: &ReconcileContext<'_>) {
         let previous = self.replica_set.replace(replica_set.clone());
-        if !previous.is_some_and(|it| classifies_alike(&it, replica_set)) {
+        if !previous.is_some_and(|it| has_same_classification_inputs(&it, replica_set)) {
             self.pods.invalidate();
         }
         let (meta, pods) = (&replica_set.meta, ctx.cache.pods());
@@ -146,7 +146,7 @@ impl PodCounter {
 }
 
 /// Whether the fields that `PodClass::of` reads are equal.
-fn classifies_alike(a: &ReplicaSet, b: &ReplicaSet) -> bool {
+fn has_same_classification_inputs(a: &ReplicaSet, b: &ReplicaSet) -> bool {
     (&a.meta.uid, &a.selector, &a.template.labels, a.min_ready_seconds)
         == (&b.meta.uid, &b.selector, &b.template.labels, b.min_ready_seconds)
 }

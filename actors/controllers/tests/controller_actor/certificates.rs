@@ -56,7 +56,8 @@ fn signs_auto_approved_and_manually_approved_csrs() {
     });
 }
 
-/// Signing runs in the request actor, so this panic loses the outcome of a plan that is in flight.
+/// The signer runs in the actor that sends the controller's API requests. If it panics, the controller never gets the
+/// result of those requests and must retry the key.
 #[test]
 fn key_is_retried_after_request_actor_fails() {
     block_on(async |cluster| {

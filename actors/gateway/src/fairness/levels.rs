@@ -1,5 +1,5 @@
-//! Seat accounting for the priority levels of API Priority and Fairness: each has its share, lends what it can spare,
-//! and borrows what others lend.
+//! Seat accounting for the priority levels of API Priority and Fairness: each level has a nominal share of the seats,
+//! and can lend unused seats or borrow seats from other levels.
 //!
 //! This module does no IO or waiting: it assigns seats to queued requests and returns their wakers (`W`). Kubernetes
 //! reallocates seats between levels every ten seconds, based on demand. Here a seat is lent on demand, and the level
@@ -51,7 +51,7 @@ struct LevelState<W> {
     in_use: u32,
     queues: QueueSet<W>,
     counts: SchemaCounts,
-    /// Its configuration was deleted; the level is removed after its last request.
+    /// Whether the level's configuration was deleted. If so, the level is removed when its last request finishes.
     is_deleted: bool,
 }
 

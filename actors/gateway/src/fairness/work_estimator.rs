@@ -1,5 +1,5 @@
-//! Estimates how many API Priority and Fairness seats a request needs: one, or for a list one per 100 kB of its
-//! previous response.
+//! Estimates how many API Priority and Fairness seats a request needs. A list needs one seat per 100 kB of its previous
+//! response; other requests need one seat.
 //!
 //! Kubernetes estimates lists from the number of stored objects. Remembering the last size is cheaper than counting,
 //! and measures bytes.

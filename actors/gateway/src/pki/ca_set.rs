@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The old CA cross-signs the new one, and servers send that certificate. A client that trusts only the old CA, such as
-//! a pod that read `ca.crt` once, therefore keeps working. It gives the old key no access: client certificates must
-//! chain to a trusted CA.
+//! a pod that read `ca.crt` once, therefore keeps working. Cross-signing grants no access to the old CA's clients:
+//! client certificates must chain to a trusted CA.
 
 use std::sync::Arc;
 
@@ -44,7 +44,8 @@ pub struct CaSet {
     pub cross_certificates: Vec<String>,
     /// The CAs that are no longer trusted, newest first.
     pub revoked: Vec<String>,
-    /// The hosts that were offline at the revocation, and may still fetch this state with an untrusted certificate.
+    /// The hosts that were offline when the old CA was revoked. They may still fetch this `CaSet` with a certificate
+    /// that is no longer trusted.
     pub offline_hosts: Vec<String>,
 }
 
@@ -115,8 +116,8 @@ impl CaSet {
 impl Pki {
     /// Returns this PKI with other CAs. `keys` must include the private key of each trusted one.
     pub fn with_ca_set(&self, ca_set: &CaSet, keys: &[String]) -> Result<Self, PkiError> {
-        // The kubelet and front proxy CAs, which are derived from the cluster CA, switch only at the revocation, which
-        // gives their verifiers the most time to get the new ones.
+        // The kubelet and front proxy CAs, which are derived from the cluster CA, switch only when the old CA is
+        // revoked. That gives clients as much time as possible to trust the new ones.
         let mut oldest_first = ca_set.trusted();
         if matches!(ca_set.phase, CaPhase::Switched { .. }) {
             oldest_first.reverse();

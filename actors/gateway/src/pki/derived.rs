@@ -1,5 +1,5 @@
-//! CAs in addition to the cluster CA, which the API does not accept for clients: the CA of workers' kubelets, trusted
-//! by kubelet scrapers, and the front proxy CA, trusted by aggregated API servers.
+//! Two additional CAs: the kubelet CA, trusted by clients that scrape workers' kubelets, and the front proxy CA,
+//! trusted by aggregated API servers. The API server does not accept client certificates from either.
 //!
 //! Their keys are derived from the cluster CA's key (HKDF, RFC 5869). So every control host has the same ones, a
 //! snapshot includes them, and there is no additional secret to store. Their certificates are identical wherever they

@@ -1,7 +1,7 @@
 //! Reads and atomically writes PKI files, which only their owner can read.
 //!
-//! The mode is set on the empty file, before the key is written. A simulated disk has no modes; there the call finds no
-//! such file, which is ignored.
+//! The mode is set on the empty file, before the key is written. With a simulated disk, `chmod` fails with `NotFound`,
+//! which is ignored.
 
 use std::fs::Permissions;
 use std::io::ErrorKind;

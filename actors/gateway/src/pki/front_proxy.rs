@@ -1,4 +1,4 @@
-//! The front proxy client certificate, by which aggregated API servers trust the user identity that this API forwards.
+//! The front proxy client certificate. Aggregated API servers verify it before they trust a forwarded user identity.
 //!
 //! The certificate is issued on demand and replaced long before it expires. It is never written to a file and needs no
 //! separate renewal.

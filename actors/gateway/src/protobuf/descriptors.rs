@@ -120,7 +120,7 @@ fn position_table(fields: &[FieldDescriptor]) -> Vec<Option<u8>> {
     table
 }
 
-/// The length and two letters tell most fields of a message apart.
+/// Hashes only the length and the first and last bytes, which distinguish most of a message's field names.
 fn name_hash(name: &[u8]) -> usize {
     match *name {
         [first, .., last] => 7 * name.len() + 13 * usize::from(first) + usize::from(last),

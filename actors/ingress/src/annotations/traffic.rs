@@ -1,4 +1,6 @@
 //! The annotations that shape traffic: timeouts, the backend's protocol, session affinity and CORS.
+//!
+//! An invalid value is a warning with `read_or_warn`; with `read_or_block`, it prevents the Ingress from being served.
 
 use std::time::Duration;
 
@@ -39,12 +41,12 @@ pub(super) fn backend_protocol(
             "GRPCS" => Ok((BackendProtocol::Http2, true)),
             _ => Err(ExpectedFormat("HTTP, HTTPS, GRPC or GRPCS")),
         });
-    let switch = |it: &str| match it {
+    let parse_on_off = |it: &str| match it {
         "on" | "off" => Ok(it == "on"),
         _ => Err(ExpectedFormat("on or off")),
     };
-    let verifies = reader.read_or_block("proxy-ssl-verify", switch) == Some(true);
-    reader.read_or_warn("proxy-ssl-server-name", switch); // Only validated: it does not turn SNI off.
+    let verifies = reader.read_or_block("proxy-ssl-verify", parse_on_off) == Some(true);
+    reader.read_or_warn("proxy-ssl-server-name", parse_on_off); // Only validated; it does not disable SNI.
     let mut tls = BackendTls::new(
         reader.read_or_block("proxy-ssl-name", values::host).unwrap_or_default(),
         BackendTrust::Unverified,

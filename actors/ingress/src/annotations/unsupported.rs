@@ -1,7 +1,7 @@
 //! Classifies the annotations that kactor does not implement: which are meant for an ingress controller, and which of
 //! those may restrict access.
 //!
-//! The second question is answered from the words in the name, so that it also covers annotations that are not known
+//! Access restrictions are detected by keywords in the name, which also covers annotations that are not known
 //! here. A false positive blocks an Ingress with an explanation; a false negative would expose what its author meant to
 //! protect.
 
@@ -101,7 +101,7 @@ const ALREADY_SATISFIED: &[(&str, &str)] = &[
     ("session-cookie-change-on-failure", "true"),
 ];
 
-/// Keeps a message within the size of an Event.
+/// Maximum number of annotation names in one message, so that it fits in an Event.
 const NAMES_PER_PROBLEM_MAX: usize = 8;
 
 pub(crate) fn is_controller_annotation(name: &str) -> bool {

@@ -24,7 +24,7 @@ pub(super) struct BackendResolver<'r, 'a> {
     pub unresolved: Option<DesiredCondition>,
 }
 
-/// The status for requests to something that is misconfigured. gRPC clients take a 503 as UNAVAILABLE.
+/// The HTTP status for requests to a misconfigured route or backend. gRPC clients map a 503 to UNAVAILABLE.
 pub(super) fn error_status(kind: RouteKind) -> StatusCode {
     match kind {
         RouteKind::Grpc => StatusCode::SERVICE_UNAVAILABLE,

@@ -1,7 +1,7 @@
 //! Gateways with their own address, which a GatewayClass asks for with an annotation.
 //!
-//! The address is that of a LoadBalancer Service whose endpoints are the serving nodes. The Service is in `kube-system`,
-//! because whoever can change it decides whose connections reach the Gateway.
+//! The address comes from a LoadBalancer Service whose endpoints are the nodes that run the ingress proxy. The Service
+//! is in `kube-system`, because anyone who can edit it controls which traffic reaches the Gateway.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -99,7 +99,8 @@ fn pool(cache: &ClusterCache) -> Option<&str> {
     namespace.meta.annotation(LOAD_BALANCER_POOL_ANNOTATION).filter(|it| !it.is_empty())
 }
 
-/// Leaves out the addresses of nodes, which a Service can have for a moment when the pool is added or removed.
+/// Returns the Service's load balancer IPs, except node IPs, which it can have briefly when the load balancer pool is
+/// added or removed.
 fn assigned_addresses(cache: &ClusterCache, service: &str) -> BTreeSet<IpAddr> {
     let key = Key::new("", "services", "kube-system", service).ok();
     let service = key.and_then(|it| cache.services().get(&it));

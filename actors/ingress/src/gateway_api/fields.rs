@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::translation::{ApiObject, Translation};
 
-/// The implemented fields of the objects at a dotted path, separated by spaces. A path passes through lists.
+/// A dotted path, and the space-separated names of the fields that are implemented at that path. If a path segment is a
+/// list, the rest of the path applies to each item.
 type KnownFields = (&'static str, &'static str);
 
 pub(super) struct FieldTable {

@@ -31,6 +31,7 @@ pub(super) struct GatewayListener<'a> {
 }
 
 impl<'a> GatewayListener<'a> {
+    /// `is_dedicated` means that the Gateway has its own load balancer address.
     pub fn build(
         translation: &mut Translation<'a>,
         gateway: &ApiObject<'a>,
@@ -254,17 +255,17 @@ impl<'a> GatewayListener<'a> {
     }
 }
 
-/// Whether a listener of a Gateway in the namespace `own` allows routes from `namespace`.
+/// Whether a listener of a Gateway in `gateway_namespace` allows routes from `namespace`.
 pub(crate) fn allows_namespace(
     cache: &ClusterCache,
     listener: &Value,
-    own: &str,
+    gateway_namespace: &str,
     namespace: &str,
 ) -> bool {
     let allowed = &listener["allowedRoutes"]["namespaces"];
     match json::opt_text(allowed, "/from").unwrap_or("Same") {
         "All" => true,
-        "Same" => own == namespace,
+        "Same" => gateway_namespace == namespace,
         "Selector" => {
             let selector = Selector::parse(allowed.get("selector"));
             let key = Key::new("", "namespaces", "", namespace).ok();

@@ -23,8 +23,8 @@ pub(super) enum ReferenceError {
 }
 
 impl ReferenceError {
-    /// Returns the ResolvedRefs condition. Each field of the API has its own reasons for a wrong kind and for an
-    /// unusable object.
+    /// Returns the ResolvedRefs condition. `kind` and `unusable` are the condition reasons for a wrong kind and for an
+    /// unusable object; they depend on the Gateway API field that holds the reference.
     pub fn condition(&self, kind: &'static str, unusable: &'static str) -> DesiredCondition {
         let reason = match self {
             Self::Kind { .. } => kind,

@@ -51,7 +51,7 @@ fn route(name: &str, fields: &str) -> (&'static str, Value) {
 }
 
 /// Translates the objects, which are listed oldest first, and the GatewayClass `c`. Every Service whose name is one
-/// letter exists, and has one endpoint whose port is that letter's code.
+/// letter exists, and has one endpoint whose port is that letter's ASCII code.
 fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
     let class = object("gatewayclasses", "c", &format!("controllerName: {CONTROLLER}"));
     let mut by_resource: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -96,9 +96,9 @@ fn status<'a>(output: &'a GatewayOutput, name: &str) -> &'a Value {
 }
 
 /// Formats the conditions that report a problem, such as `Accepted=False/NoMatchingParent`.
-fn problems(holder: &Value) -> String {
-    let conditions = holder["conditions"].as_array().unwrap();
-    assert!(conditions.iter().all(|it| it["observedGeneration"] == 7), "{holder}");
+fn problems(object_status: &Value) -> String {
+    let conditions = object_status["conditions"].as_array().unwrap();
+    assert!(conditions.iter().all(|it| it["observedGeneration"] == 7), "{object_status}");
     let problems = conditions.iter().filter(|it| it["reason"] != it["type"]).map(|it| {
         let [kind, status, reason] =
             ["type", "status", "reason"].map(|field| json::text(it, field));
@@ -131,7 +131,7 @@ fn find(output: &GatewayOutput, request: &str) -> Option<Route> {
 }
 
 /// Returns the Service that gets the request, or else the status code.
-fn answer(output: &GatewayOutput, request: &str) -> String {
+fn route_request(output: &GatewayOutput, request: &str) -> String {
     let Some(route) = find(output, request) else { return "404".to_owned() };
     let status = route.fixed_status.or_else(|| {
         route.backends[0].endpoints.is_empty().then_some(route.backends[0].empty_status)

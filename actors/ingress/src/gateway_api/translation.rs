@@ -69,7 +69,7 @@ pub(crate) struct GatewayOutput {
 }
 
 impl GatewayOutput {
-    /// Returns the routes of a Gateway with its own addresses, or else those of the shared addresses.
+    /// Returns the route lists of `gateway` if it is in `dedicated`, otherwise the lists that all other Gateways share.
     pub(super) fn routes_of(
         &mut self,
         gateway: Option<&Key>,

@@ -1,4 +1,4 @@
-//! What precedes HTTP on a new connection: a PROXY protocol header, and TLS, which is terminated or passed through.
+//! Sets up a new connection: reads the PROXY protocol header, then terminates TLS or passes it through.
 
 use std::io;
 use std::net::IpAddr;
@@ -150,7 +150,7 @@ async fn read_proxy_header(
     }
 }
 
-/// `buffer` keeps all bytes, for a backend to which the connection may be passed.
+/// `buffer` keeps all bytes read, so that they can be forwarded to a TLS passthrough backend.
 async fn read_client_hello(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<Accepted> {
     let (mut acceptor, mut n_consumed) = (Acceptor::default(), 0);
     loop {

@@ -74,7 +74,7 @@ pub(crate) struct ActiveConfig {
     pub(super) metrics: Vec<Arc<RouteMetrics>>,
 }
 
-/// What is served at an address.
+/// The routes and TLS configuration for one destination IP address.
 pub(crate) struct RouteSet {
     pub(super) table: RouteTable<ActiveRoute>,
     passthrough: HostMap<ActivePassthrough>,
@@ -104,7 +104,7 @@ pub(crate) enum TlsDecision<'a> {
 }
 
 impl ActiveConfig {
-    /// Returns what is served to a client that connected to this address.
+    /// Returns the routes for a client that connected to this address.
     pub fn routes_at(&self, destination: IpAddr) -> &RouteSet {
         self.dedicated.get(&destination).map_or(&self.shared, Arc::as_ref)
     }
@@ -179,7 +179,7 @@ impl<K: Ord + Clone, V: Clone> ReloadCache<K, V> {
     }
 }
 
-/// Compiles configurations. Keys are not parsed again, and metrics, rate limits and TLS sessions are preserved.
+/// Compiles configurations. Parsed TLS keys, metrics, rate limiters and TLS sessions are reused across reloads.
 pub(super) struct Compiler {
     shared_server: TlsServer,
     gateway_servers: ReloadCache<String, TlsServer>,
@@ -358,8 +358,9 @@ impl Compiler {
                 BackendConnector::new(self.n_connectors, it)
             })
         });
-        let pinnable = backend.endpoints.iter().filter(|_| route.policies.affinity.is_some());
-        let cookie_values = pinnable.map(|it| cookie_value(&route.source, *it)).collect();
+        let affinity_endpoints =
+            backend.endpoints.iter().filter(|_| route.policies.affinity.is_some());
+        let cookie_values = affinity_endpoints.map(|it| cookie_value(&route.source, *it)).collect();
         Ok(BackendState {
             counter: RoundRobinCounter::starting_at(self.seed),
             tls: tls.transpose()?,

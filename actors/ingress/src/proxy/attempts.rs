@@ -1,8 +1,8 @@
-//! Sends a request to a backend, and repeats it where that is safe (RFC 9112, 9.3.1).
+//! Sends a request to a backend, and retries it where that is safe (RFC 9112, 9.3.1).
 //!
-//! A request that was not sent goes to the next endpoint. One that may have been received is only repeated if its
+//! A request that was not sent goes to the next endpoint. One that may have been received is only retried if its
 //! method is idempotent and its body is buffered. If it was lost on a pooled connection, the backend probably closed
-//! that connection as it was being reused, so the same endpoint gets it again on a new one.
+//! that connection as it was being reused, so the request is retried on a new connection to the same endpoint.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -46,7 +46,7 @@ impl OutboundHead {
             if let Some(query) = self.target.query() {
                 target = format!("{target}{}{query}", if target.contains('?') { '&' } else { '?' });
             }
-            // A pattern's group can make a dot segment: `/files(.*)` takes `..` from `/files../secret`.
+            // A capture group can produce a dot segment: `/files(.*)` captures `../secret` from `/files../secret`.
             let target = PathAndQuery::try_from(target).ok().filter(|it| is_safe_path(it.path()));
             (self.target, self.raw_target) = (target.ok_or(StatusCode::BAD_REQUEST)?, None);
         }

@@ -25,7 +25,7 @@ impl RoundRobinCounter {
     }
 }
 
-/// What the proxy keeps for a `Backend`.
+/// The proxy's runtime state for a `Backend`.
 pub(super) struct BackendState {
     pub counter: RoundRobinCounter,
     pub tls: Option<Arc<BackendConnector>>,
@@ -33,7 +33,8 @@ pub(super) struct BackendState {
     pub cookie_values: Vec<String>,
 }
 
-/// The value is the same on every host, so affinity works whichever host the client connects to.
+/// Returns an endpoint's affinity cookie value. It is the same on every host, so affinity works whichever host the
+/// client connects to.
 pub(super) fn cookie_value(source: &str, endpoint: SocketAddr) -> String {
     let hash = digest(&SHA256, format!("{source} {endpoint}").as_bytes());
     hash.as_ref()[..12].iter().map(|it| format!("{it:02x}")).collect()
@@ -91,7 +92,7 @@ impl Balancer {
                 pin.and_then(|pin| state.cookie_values.iter().position(|it| it.as_bytes() == pin));
             Destination { backend, state, pinned }
         };
-        // All executors write to the counter, so it is used only if there is a choice.
+        // The counter is shared between threads. To avoid contention, skip it if there is only one backend.
         let has_choice = route.backends.len() > 1 || self.canary.is_some();
         let sequence = if has_choice { self.counter.next() } else { 0 };
         let index = choose_by_weight(&route.backends, sequence)?;

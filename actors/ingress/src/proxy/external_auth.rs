@@ -58,8 +58,8 @@ pub(super) struct AuthCheck<'a> {
 }
 
 impl AuthCheck<'_> {
-    /// Returns the response for a request that is refused. An admitted request gets the configured headers of the
-    /// server's response. The server's cookies are added to `cookies` in both cases.
+    /// Returns the response to send if the request is denied. Otherwise copies the configured headers from the auth
+    /// server's response into `request`. The auth server's cookies are added to `cookies` in both cases.
     pub async fn denial_response(
         &self,
         request: &mut ProxyRequest,
@@ -69,17 +69,17 @@ impl AuthCheck<'_> {
             tracing::debug!(route = self.source, error = %ErrorChain(&error), "request to the auth-url server failed");
             Some(status_response(StatusCode::INTERNAL_SERVER_ERROR))
         };
-        let (answer, body) = match self.send_subrequest(request).await {
-            Ok(answer) => answer.response.into_parts(),
+        let (auth_response, body) = match self.send_subrequest(request).await {
+            Ok(auth_response) => auth_response.response.into_parts(),
             Err(error) => return failure(error),
         };
         select(Box::pin(body.discard()), self.upstreams.env.sleep(BODY_TIMEOUT)).await;
-        cookies.extend(answer.headers.get_all(SET_COOKIE).iter().cloned());
-        match (answer.status, &self.auth.signin_url) {
+        cookies.extend(auth_response.headers.get_all(SET_COOKIE).iter().cloned());
+        match (auth_response.status, &self.auth.signin_url) {
             (status, _) if status.is_success() => {
                 for name in &self.auth.response_headers {
                     request.headers.remove(name);
-                    for value in answer.headers.get_all(name) {
+                    for value in auth_response.headers.get_all(name) {
                         request.headers.append(name, value.clone());
                     }
                 }
@@ -92,7 +92,7 @@ impl AuthCheck<'_> {
             ),
             (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _) => {
                 let mut response = status_response(status);
-                let challenges = answer.headers.get_all(WWW_AUTHENTICATE).iter();
+                let challenges = auth_response.headers.get_all(WWW_AUTHENTICATE).iter();
                 response.headers_mut().extend(challenges.map(|it| (WWW_AUTHENTICATE, it.clone())));
                 Some(response)
             }
@@ -111,7 +111,7 @@ impl AuthCheck<'_> {
         };
         let destination = match self.auth.service.as_ref().or(resolved.as_ref()) {
             Some(backend) => Destination::new(backend, &self.server.backend),
-            None => self.own_route(request, &url, &mut head).ok_or(AuthError::NoRoute)?,
+            None => self.route_locally(request, &url, &mut head).ok_or(AuthError::NoRoute)?,
         };
         let attempts = Attempts::limited(self.upstreams, destination, TIMEOUT);
         attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Status)
@@ -174,7 +174,7 @@ impl AuthCheck<'_> {
     }
 
     /// Finds the backend to which this ingress would send the request, and applies that route's filters.
-    fn own_route(
+    fn route_locally(
         &self,
         request: &ProxyRequest,
         url: &Uri,
@@ -212,7 +212,7 @@ fn remote_backend(
     Ok(Backend::new(1, endpoints, BackendProtocol::Http1))
 }
 
-/// A blocking DNS lookup. Like an endpoint, an auth server must not be a service on this host.
+/// A blocking DNS lookup. Addresses that are not allowed as backends, such as loopback, are dropped.
 fn look_up(host: &str, port: u16) -> AuthAddresses {
     let addresses =
         (host, port).to_socket_addrs().into_iter().flatten().map(|it| it.ip().to_canonical());

@@ -58,7 +58,8 @@ fn parse_address(hop: &[u8]) -> Option<IpAddr> {
     address.ok().map(|it: IpAddr| it.to_canonical())
 }
 
-/// Sets the headers. Those that are still present came from a trusted proxy, and are kept.
+/// Sets `X-Real-IP` and `X-Forwarded-*`. An existing `X-Forwarded-Host` or `X-Forwarded-Port` is kept; at this point it
+/// can only have come from a trusted proxy.
 pub(super) fn set_headers(
     headers: &mut HeaderMap,
     origin: &Origin,

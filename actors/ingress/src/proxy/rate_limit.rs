@@ -10,14 +10,14 @@ use http::StatusCode;
 use crate::route_table::{RateLimit, client_key, is_in_networks};
 use crate::sync::locked;
 
-/// Maximum clients that one limiter tracks. Further clients share one allowance.
+/// Maximum clients that one limiter tracks. Further clients are limited together, under `OVERFLOW_KEY`.
 const CLIENTS_MAX: usize = 10_000;
 const OVERFLOW_KEY: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct Usage {
-    /// For each of the two rates, the time at which the client's whole allowance is restored.
+    /// When the client has its full burst available again, for the per-second and the per-minute limit.
     restored_at: [Duration; 2],
     n_active: u32,
 }

@@ -68,7 +68,8 @@ impl RequestRecord {
         }
     }
 
-    /// Notes whether the request waits for its backend, or has made progress and now waits for the client.
+    /// A request is busy while it waits for its backend. Passing `false` means that it now waits for the client, and
+    /// updates the connection's last activity time.
     pub fn set_busy(&mut self, is_busy: bool) {
         let activity = &self.client.activity;
         let was_busy = std::mem::replace(&mut self.is_busy, is_busy);

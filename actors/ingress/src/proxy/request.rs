@@ -29,7 +29,7 @@ pub(super) struct ProxyRequest {
     pub host_header: HeaderValue,
     /// Without hop-by-hop headers, and with the proxy's `X-Forwarded-*` headers.
     pub headers: HeaderMap,
-    /// The protocol that the client asks for, and its connection after the switch.
+    /// The protocol in the `Upgrade` header, and a future for the upgraded client connection.
     pub upgrade: Option<(HeaderValue, OnUpgrade)>,
 }
 

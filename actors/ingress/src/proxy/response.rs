@@ -1,4 +1,4 @@
-//! The response to a client: the proxy's own, or a backend's, which is streamed within the route's time limits.
+//! Responses to clients. The proxy either generates one itself, or streams a backend's within the route's timeouts.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::upstreams::UpstreamBody;
 
 pub(crate) type ProxyResponse = Response<ResponseBody>;
 
-/// The time limits of one attempt. Without limits it costs nothing.
+/// Enforces the timeouts of one request to a backend. Without timeouts, it allocates nothing.
 #[derive(Default)]
 pub(super) struct AttemptTimer(Option<Box<TimerState>>);
 
@@ -98,7 +98,7 @@ enum Content {
 
 pub(crate) struct ResponseBody {
     content: Content,
-    /// Completed when the body is dropped.
+    /// The request's access log and metrics data, which is recorded when the body is dropped.
     pub(super) record: Option<Box<RequestRecord>>,
 }
 

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 /// Certificate authorities fetch ACME challenges over plain HTTP, before the host has a certificate.
 pub const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
-/// Whether the byte stands for itself in a canonical path.
+/// Whether the byte needs no percent-encoding in a canonical path.
 fn is_literal(byte: u8) -> bool {
     matches!(byte, b'!' | b'$' | b'&'..=b';' | b'=' | b'@'..=b'[' | b']' | b'_' | b'a'..=b'z' | b'~')
 }

@@ -1,4 +1,4 @@
-//! The parts of a route that only the annotations of an Ingress set: access control, redirects, affinity and canaries.
+//! Route settings that come only from Ingress annotations: access control, redirects, affinity and canaries.
 //!
 //! A URL here is a template, in which variables such as `$host` stand for parts of the request.
 
@@ -105,11 +105,11 @@ pub struct CookieAffinity {
     pub is_always_secure: bool,
 }
 
-/// A second backend, which gets the requests that a header, a cookie or the weight selects, in this order.
+/// A canary backend. Requests are routed to it by header, by cookie or by weight, in that order of precedence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Canary {
-    /// Its weight is its share of `weight_total`.
+    /// The canary's share of requests is this backend's weight divided by `weight_total`.
     pub backend: Backend,
     pub weight_total: u32,
     #[serde(with = "encoding")]

@@ -29,8 +29,8 @@ pub(super) fn managed<'a>(objects: &'a RoutingObjects, classes: &[&Value]) -> Ve
     objects.non_terminating("gateways").filter(is_ours).collect()
 }
 
-/// Adds to `claims` the Gateway listeners that are served at the same addresses as the Ingresses. `namespaces` are the
-/// namespaces of those Ingresses.
+/// Records in `claims` the hostnames of the Gateway listeners that share their addresses with Ingresses, so that
+/// conflicts can be resolved. `namespaces` are the namespaces of those Ingresses.
 pub(super) fn claim_hostnames(
     inputs: &RoutingInputs<'_>,
     namespaces: &BTreeSet<&str>,

@@ -108,7 +108,7 @@ fn enforces_basic_auth_source_ranges_and_rate_limits() {
             &[("traefik.ingress.kubernetes.io/router.entrypoints", "websecure")],
         );
         let site = cluster.serve(&env);
-        let inside = "x-forwarded-for: 192.0.2.7";
+        let from_office = "x-forwarded-for: 192.0.2.7";
         let cases: &[(&str, &[&str], u16)] = &[
             ("a.test/admin", &[], 401),
             ("a.test/admin", &[LOGIN], 200),
@@ -119,19 +119,19 @@ fn enforces_basic_auth_source_ranges_and_rate_limits() {
             ("a.test/x/../admin", &[], 400),
             ("a.test/x/private", &[], 503),
             ("office.test/", &[], 403),
-            ("office.test/", &[inside], 200),
+            ("office.test/", &[from_office], 200),
             ("office.test/", &["x-forwarded-for: 192.0.2.66"], 403),
             ("office.test/", &["x-forwarded-for: 192.0.2.7, 203.0.113.9"], 403),
             ("all.test/", &[LOGIN], 403),
-            ("all.test/", &[inside], 401),
-            ("all.test/", &[inside, LOGIN], 200),
+            ("all.test/", &[from_office], 401),
+            ("all.test/", &[from_office, LOGIN], 200),
             ("any.test/", &[], 401),
-            ("any.test/", &[inside], 200),
+            ("any.test/", &[from_office], 200),
             ("any.test/", &[LOGIN], 200),
             ("rate.test/", &[], 200),
             ("rate.test/", &[], 200),
             ("rate.test/", &[], 429),
-            ("rate.test/", &[inside], 200),
+            ("rate.test/", &[from_office], 200),
             ("secure.test/", &[], 404),
         ];
         for (url, headers, status) in cases {
@@ -145,7 +145,7 @@ fn enforces_basic_auth_source_ranges_and_rate_limits() {
         cluster.secret("users", &[("auth", "ada:{PLAIN}test2")]);
         site.proxy.set_config(cluster.config());
         assert_eq!(
-            site.get("office.test/", &[inside]).await.status(),
+            site.get("office.test/", &[from_office]).await.status(),
             403,
             "the peer is not trusted"
         );
@@ -185,13 +185,13 @@ fn external_auth_is_enforced_and_fails_closed() {
             "web",
             &[service, ("auth-response-headers", "X-User, Authorization")],
         );
-        let own = [
+        let same_host_auth = [
             ("auth-url", "https://$host/oauth2/auth"),
             ("auth-signin", "https://$host/oauth2/start"),
         ];
-        cluster.ingress("b", "b.test/", "web", &own);
+        cluster.ingress("b", "b.test/", "web", &same_host_auth);
         cluster.ingress("b-auth", "b.test/oauth2", "auth", &[]);
-        cluster.ingress("circular", "circular.test/", "web", &own);
+        cluster.ingress("circular", "circular.test/", "web", &same_host_auth);
         cluster.ingress("gone", "gone.test/", "web", &[("auth-url", "http://gone.default.svc/")]);
         cluster.ingress(
             "local",

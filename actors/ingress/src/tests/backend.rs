@@ -1,4 +1,4 @@
-//! An HTTP/1 backend that reports the bytes that it received, and whose behavior a request can script.
+//! An HTTP/1 backend that echoes each request. Request headers can override its behavior.
 //!
 //! By default it answers with its name, the request's head and the request's body. These headers change that:
 //! - `x-reply`: a raw response in base64, to be sent instead.
@@ -53,7 +53,7 @@ impl Message {
         Ok(message)
     }
 
-    /// A response without a length ends with the connection.
+    /// A response body with neither Content-Length nor chunked encoding is read until EOF.
     pub async fn read_body(&mut self, stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<()> {
         let mut body = Vec::new();
         if self.header("transfer-encoding").is_some() {
@@ -103,7 +103,7 @@ impl Message {
         self.body.lines().next().unwrap_or_default()
     }
 
-    /// Whether the backend's report has this line.
+    /// Whether the body (by default, the echoed request) has this line.
     pub fn has_line(&self, line: &str) -> bool {
         self.body.lines().any(|it| it == line)
     }
@@ -127,7 +127,7 @@ impl MockBackend {
         Self::start_with(env, name, None, |_| None).await
     }
 
-    /// `script` may give a raw response.
+    /// `script` can return a raw HTTP response to send instead of the echo.
     pub async fn start_with(
         env: &Env,
         name: &'static str,
@@ -172,7 +172,9 @@ impl MockBackend {
             let response = scripted.or_else(|| (self.script)(&request));
             if response.is_some() || request.header("x-then") != Some("hang") {
                 stream
-                    .write_all(&to_latin1(&response.unwrap_or_else(|| self.report(&request))))
+                    .write_all(&to_latin1(
+                        &response.unwrap_or_else(|| self.echo_response(&request)),
+                    ))
                     .await?;
                 stream.flush().await?;
             }
@@ -186,7 +188,7 @@ impl MockBackend {
         }
     }
 
-    fn report(&self, request: &Message) -> String {
+    fn echo_response(&self, request: &Message) -> String {
         let headers: String =
             request.headers.iter().map(|(name, value)| format!("{name}: {value}\n")).collect();
         let body = format!("{}\n{}\n{headers}\n{}", self.name, request.first_line, request.body);

@@ -16,7 +16,7 @@ fn oversized_headers_and_bodies_are_refused() {
         cluster.service("web", &[backend.port]);
         cluster.ingress("default", "a.test/", "web", &[]);
         cluster.ingress("small", "small.test/", "web", &[("proxy-body-size", "1k")]);
-        let site = cluster.serve(&env);
+        let proxy = cluster.serve(&env);
         let long = format!("x-long: {}", "a".repeat(200_000));
         let chunks = format!("400\r\n{}\r\n", "a".repeat(1024)).repeat(100);
         for (sent, status) in [
@@ -28,11 +28,11 @@ fn oversized_headers_and_bodies_are_refused() {
             (request("POST", "a.test/", &["transfer-encoding: chunked"], "") + "zz\r\n", 400),
             ("CONNECT a.test:443 HTTP/1.1\r\nhost: a.test\r\n\r\n".to_owned(), 405),
         ] {
-            assert_eq!(site.send(&sent).await.status(), status, "{:.80}", sent);
+            assert_eq!(proxy.send(&sent).await.status(), status, "{:.80}", sent);
         }
         assert!(backend.take_requests().is_empty(), "no truncated request looks complete");
         assert_eq!(
-            site.send(&request("POST", "small.test/", &[], &"a".repeat(1024))).await.status(),
+            proxy.send(&request("POST", "small.test/", &[], &"a".repeat(1024))).await.status(),
             200
         );
     });
@@ -45,22 +45,22 @@ fn slow_clients_are_disconnected() {
         cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
         cluster.ingress("web", "a.test/", "web", &[]);
         cluster.settings(&[("client-timeout", "1")]);
-        let site = cluster.serve(&env);
+        let proxy = cluster.serve(&env);
         let send_and_read_to_close = async |sent: &str| {
-            let (mut client, mut received) = (site.connect().await, Vec::new());
+            let (mut client, mut received) = (proxy.connect().await, Vec::new());
             client.write_all(sent.as_bytes()).await.unwrap();
             let _ = client.read_to_end(&mut received).await;
             String::from_utf8_lossy(&received).into_owned()
         };
         let trickle = async {
-            let mut client = site.connect().await;
+            let mut client = proxy.connect().await;
             client.write_all(b"GET / HTTP/1.1\r\nx: ").await.unwrap();
             while client.write_all(b"a").await.is_ok() {
                 env.sleep(Duration::from_millis(100)).await;
             }
         };
         let silent_tls = async {
-            let mut client = tokio::net::TcpStream::connect(site.https.address()).await.unwrap();
+            let mut client = tokio::net::TcpStream::connect(proxy.https.address()).await.unwrap();
             assert!(client.read_u8().await.is_err());
         };
         let (stalled, complete) = (
@@ -95,11 +95,11 @@ fn slow_backends_time_out() {
         ] {
             let mut config = cluster.config();
             config.routes[0].1.timeouts = timeouts;
-            let site = TestProxy::start(&env, config);
-            assert_eq!(site.get("a.test/", &["x-then: hang"]).await.status(), 504);
+            let proxy = TestProxy::start(&env, config);
+            assert_eq!(proxy.get("a.test/", &["x-then: hang"]).await.status(), 504);
             let unfinished =
                 reply("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n");
-            let mut client = site.connect().await;
+            let mut client = proxy.connect().await;
             client
                 .write_all(request("GET", "a.test/", &[&unfinished, "x-then: hang"], "").as_bytes())
                 .await
@@ -119,8 +119,8 @@ fn a_lingering_listener_answers_open_connections_once_more() {
         let mut cluster = Cluster::default();
         cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
         cluster.ingress("web", "a.test/", "web", &[]);
-        let site = cluster.serve(&env);
-        let (mut client, get) = (site.connect().await, request("GET", "a.test/", &[], ""));
+        let proxy = cluster.serve(&env);
+        let (mut client, get) = (proxy.connect().await, request("GET", "a.test/", &[], ""));
         assert_eq!(exchange(&mut client, &get).await.header("connection"), None);
         let requests = async {
             loop {
@@ -131,7 +131,8 @@ fn a_lingering_listener_answers_open_connections_once_more() {
                 }
             }
         };
-        futures::join!(site.http.linger(Duration::from_secs(3600)), requests);
+        // `linger` stops accepting connections, and waits for clients to move to new ones.
+        futures::join!(proxy.http.linger(Duration::from_secs(3600)), requests);
     });
 }
 
@@ -141,13 +142,13 @@ fn a_client_with_too_many_connections_is_disconnected() {
         let mut cluster = Cluster::default();
         cluster.ingress("web", "a.test/", "web", &[]);
         cluster.settings(&[("connections-per-client", "1"), ("proxy-protocol-peers", "127.0.0.1")]);
-        let site = cluster.serve(&env);
+        let proxy = cluster.serve(&env);
         let mut open = Vec::new();
         for (address, is_served) in [("192.0.2.1", true), ("192.0.2.1", false), ("192.0.2.2", true)]
         {
             let header = format!("PROXY TCP4 {address} 192.0.2.9 1 80\r\n");
             let sent = header + &request("GET", "a.test/", &[], "");
-            let mut client = site.connect().await;
+            let mut client = proxy.connect().await;
             client.write_all(sent.as_bytes()).await.unwrap();
             assert_eq!(client.read_u8().await.is_ok(), is_served, "{address}");
             open.push(client);

@@ -110,6 +110,7 @@ fn an_adopted_class_is_served_with_the_defaults_of_ingress_nginx() {
             .collect()
     };
     assert!(redirected(&cluster).is_empty());
+    // An adopted class is another controller's IngressClass that kactor also serves (`--ingress-class`).
     cluster.adopted_classes = vec!["nginx".to_owned()];
     assert_eq!(
         (cluster.warnings("nginx"), redirected(&cluster)),

@@ -18,7 +18,7 @@ const SPIFFE_ID: &str = "spiffe://example.test/web";
 
 pub struct Authority(CertifiedIssuer<'static, rcgen::KeyPair>);
 
-fn named(mut params: CertificateParams, name: &str) -> CertificateParams {
+fn with_common_name(mut params: CertificateParams, name: &str) -> CertificateParams {
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params
@@ -26,13 +26,13 @@ fn named(mut params: CertificateParams, name: &str) -> CertificateParams {
 
 impl Authority {
     pub fn new() -> Self {
-        let mut params = named(CertificateParams::default(), "Test CA");
+        let mut params = with_common_name(CertificateParams::default(), "Test CA");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         Self(CertifiedIssuer::self_signed(params, rcgen::KeyPair::generate().unwrap()).unwrap())
     }
 
     pub fn issue(&self, name: &str) -> KeyPair {
-        let mut params = named(CertificateParams::new([name.to_owned()]).unwrap(), name);
+        let mut params = with_common_name(CertificateParams::new([name.to_owned()]).unwrap(), name);
         params.subject_alt_names.push(SanType::URI(SPIFFE_ID.try_into().unwrap()));
         let key = rcgen::KeyPair::generate().unwrap();
         KeyPair { chain: params.signed_by(&key, &self.0).unwrap().pem(), key: key.serialize_pem() }

@@ -28,7 +28,7 @@ static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 });
 
 pub(crate) struct BackendConnector {
-    /// Separates pooled connections, so that none is reused by a route that would not have trusted it. Never 0.
+    /// Part of the connection pool key, so a route never reuses a connection made with other TLS settings. Never 0.
     pub id: u64,
     server_name: Option<ServerName<'static>>,
     http1: TlsConnector,
@@ -116,7 +116,7 @@ impl ServerCertVerifier for BackendVerifier {
             self.algorithms.all,
         )?;
         let has_name = |name: &SubjectAltName| match name {
-            // A wildcard is matched by a certificate that is valid for any label in its place.
+            // To verify a wildcard name, replace the `*` with an arbitrary DNS label.
             SubjectAltName::Dns(name) => {
                 ServerName::try_from(name.replacen('*', "wildcard-label", 1))
                     .is_ok_and(|it| verify_server_name(&parsed, &it).is_ok())

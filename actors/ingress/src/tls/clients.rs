@@ -41,7 +41,7 @@ impl ClientValidator {
         Ok(Arc::new(Self { config: server_config(certificates, verifier.clone())?, verifier }))
     }
 
-    /// Describes the client of a finished handshake.
+    /// Extracts the client's identity from its certificate chain after the handshake.
     pub fn identify(
         self: &Arc<Self>,
         chain: &[CertificateDer<'_>],
@@ -83,7 +83,7 @@ impl ClientCertVerifier for ClientVerifier {
         self.mode == ClientValidationMode::Required
     }
 
-    /// Clients withhold a certificate whose issuer is not among the hints, unless there are none.
+    /// Clients only send a certificate issued by one of these CAs. An empty list lets them send any certificate.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         match self.mode {
             ClientValidationMode::AllowInvalid => &[],

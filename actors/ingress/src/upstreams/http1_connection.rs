@@ -1,8 +1,8 @@
 //! An HTTP/1 connection to a backend, polled by the current request's task instead of a separate task.
 //!
-//! hyper passes the request, the response and each chunk through channels, and each of those wakes its other end. Here
-//! both ends are in one task, which would be polled again for work that it has already done. So hyper gets the
-//! connection's own waker, and that wakes the task only while the task waits for this connection.
+//! hyper passes the request, the response and each chunk through channels, and every send wakes the receiver. Here the
+//! sender and the receiver are in the same task, so those wakeups would be spurious. hyper therefore gets a separate
+//! waker (`WakeRelay`), which wakes the task only while the task is waiting for this connection.
 
 use std::io;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl Wake for WakeRelay {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // `AtomicWaker` orders this before the check that follows a registration.
+        // `AtomicWaker` orders this store before the load that follows `register` in `poll_output`.
         self.is_woken.store(true, Ordering::Relaxed);
         self.waiting_task.wake();
     }
@@ -56,7 +56,7 @@ impl Http1Connection {
         Ok(Self { sender, driver: Some(Box::pin(connection.with_upgrades())), relay, waker })
     }
 
-    /// Reads and writes as far as possible. An error reaches the request or its response body.
+    /// Reads and writes as far as possible. Errors are reported through the response future or the response body.
     fn drive(&mut self) {
         self.relay.is_woken.store(false, Ordering::Relaxed);
         let mut context = Context::from_waker(&self.waker);
@@ -108,9 +108,9 @@ mod tests {
 
     /// Returns a connection that has finished one exchange, and the backend's end of it.
     async fn used_connection() -> (Http1Connection, DuplexStream) {
-        let (near, mut backend) = tokio::io::duplex(1024);
+        let (proxy_end, mut backend) = tokio::io::duplex(1024);
         let mut connection =
-            Http1Connection::handshake(Http1Stream::new(Box::new(near))).await.unwrap();
+            Http1Connection::handshake(Http1Stream::new(Box::new(proxy_end))).await.unwrap();
         backend.write_all(RESPONSE).await.unwrap();
         let mut response = pin!(connection.sender.send_request(Request::new(RequestBody::empty())));
         poll_fn(|context| connection.poll_output(context, |it| response.poll_unpin(it)))

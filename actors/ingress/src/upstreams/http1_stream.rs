@@ -2,7 +2,7 @@
 //!
 //! - A backend may respond before it has read the request. hyper would reject that response, so nothing is read until
 //!   the request has begun.
-//! - A request target that hyper cannot represent is sent in place of the one that hyper writes.
+//! - hyper cannot represent every request target. `replace_start` sends the original target instead of hyper's.
 
 use std::io;
 use std::pin::Pin;
@@ -23,7 +23,7 @@ impl Http1Stream {
         Self { stream, has_written: false, n_to_skip: 0 }
     }
 
-    /// Writes `start` in place of the first `n_replaced` bytes that are written afterwards.
+    /// Replaces the start of the request: writes `start` now, and discards the next `n_replaced` bytes from hyper.
     pub async fn replace_start(&mut self, start: &[u8], n_replaced: usize) -> io::Result<()> {
         self.n_to_skip = n_replaced;
         self.stream.write_all(start).await
@@ -83,12 +83,12 @@ mod tests {
     #[test]
     fn response_that_arrives_before_the_request_is_accepted() {
         run(|_| async {
-            let (near, mut backend) = tokio::io::duplex(1024);
+            let (proxy_end, mut backend) = tokio::io::duplex(1024);
             backend
                 .write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
                 .await
                 .unwrap();
-            let stream = TokioIo::new(Http1Stream::new(Box::new(near)));
+            let stream = TokioIo::new(Http1Stream::new(Box::new(proxy_end)));
             let (mut sender, connection) = http1::handshake(stream).await.unwrap();
             let response = sender.send_request(http::Request::new(RequestBody::empty()));
             assert_eq!(join(response, connection).await.0.unwrap().status(), 204);

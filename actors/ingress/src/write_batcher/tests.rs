@@ -31,7 +31,7 @@ where
     });
 }
 
-/// Writes until the batcher has failed to send a write, and returns the number of bytes.
+/// Writes until the send buffer is full and data stays queued. Returns the number of bytes written.
 async fn fill(socket: &mut BatchedSocket) -> usize {
     let mut n_written = 0;
     while locked(&socket.writer.queued).is_empty() {
@@ -59,7 +59,7 @@ fn small_and_large_writes_arrive_in_order_before_the_shutdown() {
 }
 
 #[test]
-fn blocked_write_is_sent_without_its_owner() {
+fn blocked_write_is_flushed_in_the_background() {
     with_sockets(|_, mut socket, mut peer| async move {
         let mut received = vec![0; fill(&mut socket).await];
         peer.read_exact(&mut received).await.unwrap();

@@ -1,4 +1,5 @@
-//! Counts the crashes during which each object was being handled, and decides which objects are quarantined.
+//! Counts the crashes during which each object was being handled, and decides which objects are quarantined
+//! (no longer processed, to break a crash loop).
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// can hit the same object by chance, because each start resumes the same work. The first crash of a loop is not
 /// recorded, so the quarantine starts after the fifth.
 const CRASHES_MAX: u32 = 4;
-/// Crashes further apart than this are not a loop.
+/// Crashes further apart than this do not count as a crash loop.
 const CRASH_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// Maximum number of entries; beyond it the oldest are dropped.
 const ENTRIES_MAX: usize = 256;

@@ -1,4 +1,6 @@
-//! Quarantine tests. A crash is simulated by restoring the `in-progress` file as it was in the middle of the work.
+//! Tests that an object is quarantined if processing it repeatedly crashes the host.
+//!
+//! A crash is simulated by restoring the `in-progress` file as it was while the object was being processed.
 
 use super::*;
 use crate::env::HostRuntime;

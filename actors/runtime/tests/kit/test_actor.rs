@@ -145,7 +145,7 @@ impl Inspect for TestActor {
     }
 }
 
-macro_rules! writes {
+macro_rules! impl_log_handlers {
     ($($message:ident),*) => {$(
         impl Handler<Tell<$message>> for TestActor {
             type Result = ();
@@ -158,7 +158,7 @@ macro_rules! writes {
     )*};
 }
 
-writes!(Log, LogOrShed, LogCoalesced);
+impl_log_handlers!(Log, LogOrShed, LogCoalesced);
 
 impl Handler<Tell<Block>> for TestActor {
     type Result = ();
@@ -225,7 +225,7 @@ impl Handler<Tell<kactor_runtime::PeerDown>> for TestActor {
     }
 }
 
-/// `Propose` is in the message table, so it can cross hosts.
+/// Unlike the test messages above, `Propose` is a registered wire message, so it can be sent to other hosts.
 impl Handler<Ask<Propose>> for TestActor {
     type Result = ();
 

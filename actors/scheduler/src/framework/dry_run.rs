@@ -37,7 +37,8 @@ impl PreemptionContext<'_> {
         NodeDryRun::begin(self.profile, self.pod, self.nodes, node)
     }
 
-    /// Builds a candidate that identifies the node by name and the victims by UID, so that it stays valid across steps.
+    /// Builds a candidate that identifies the node by name and the victims by UID, so that it stays valid in later
+    /// scheduling cycles.
     pub fn candidate(
         &self,
         node: usize,

@@ -231,7 +231,7 @@ impl Profile {
         for (plugin, _) in self.plugins.values().flatten() {
             if !applied.contains(&plugin.name()) {
                 applied.push(plugin.name());
-                plugin.complete(pod);
+                plugin.complete(pod); // `complete` is the plugin API's hook for applying defaults.
             }
         }
     }

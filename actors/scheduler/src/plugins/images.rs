@@ -23,6 +23,7 @@ impl Plugin for ImageLocality {
 }
 
 impl Score for ImageLocality {
+    /// A node's score is not normalized against the scores of other nodes.
     fn is_absolute(&self) -> bool {
         true
     }

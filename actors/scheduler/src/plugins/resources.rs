@@ -1,4 +1,5 @@
 //! The NodeResourcesFit plugin (scoring strategies are in `scoring.rs`) and the NodeResourcesBalancedAllocation plugin.
+//! `PerClassFilter` and `PerClassScore` results can be reused for all nodes of an equivalence class.
 
 mod scoring;
 

@@ -2,6 +2,9 @@
 //!
 //! Follows Kubernetes' plugins/podtopologyspread. A pod without constraints gets soft constraints over hostnames and
 //! zones, which count the pods selected by its Services and owner (system defaulting).
+//!
+//! For speed, pods are counted per pod group (pods with the same namespace, labels and inter-pod affinity), and nodes
+//! are evaluated per equivalence class where possible.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -46,6 +46,7 @@ impl Scheduler {
             pod: &pending_pod,
             nodes,
             view: cache,
+            // Why each node was filtered out.
             refusals: &fit_error,
         };
         lines.extend(explain_preemption(&mut context));

@@ -24,7 +24,7 @@ use crate::profile::Profile;
 
 /// Maximum number of pods with extender calls in flight. Each request may contain hundreds of Node objects.
 const IN_FLIGHT_MAX: usize = 16;
-/// Maximum number of deferred pods retried in one step.
+/// Maximum number of deferred pods retried in one step (one iteration of the scheduling loop).
 const RETRIES_PER_STEP_MAX: usize = 64;
 
 /// The filter and prioritize calls for one pod. The pod is not retried before they complete.

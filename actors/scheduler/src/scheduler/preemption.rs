@@ -53,6 +53,7 @@ impl Scheduler {
             return;
         }
         let nodes = &mut self.nodes;
+        // The plugin API calls the cache `view` and the filter failures `refusals`.
         let mut context = PreemptionContext {
             profile,
             pod: pending_pod,

@@ -41,7 +41,8 @@ pub(super) fn subject(snapshot: &PolicySnapshot, cache: &ClusterCache) -> Option
     })
 }
 
-/// Returns the group's chunk for cluster DNS, if cluster DNS is a member of the group.
+/// If `group` (the peers or named port of a policy rule) matches cluster DNS, returns the `PolicyChunk` that tells
+/// nodes to add the DNS address to that group.
 pub(super) fn membership(
     name: &str,
     group: &AddressGroup,

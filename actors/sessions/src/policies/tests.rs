@@ -1,4 +1,5 @@
-//! Tests of which chunks each node receives, using text fixtures of clusters.
+//! Tests of the NetworkPolicy data that each node receives. It is sent in chunks (`PolicyChunk`): a policy, a set of
+//! peer addresses, or the node's own pods ("subjects") with the policies that select them.
 
 use kactor_view::fixture;
 

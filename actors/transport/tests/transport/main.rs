@@ -1,5 +1,5 @@
 //! Tests two hosts' actors over real QUIC on loopback: ordering, requests, deadlines, roles, connection loss and peer
-//! authorization.
+//! authorization. A host's `directory` is its list of known peers and their roles.
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod echo_actor;
@@ -224,7 +224,7 @@ fn rejects_credentials_of_another_host() {
 }
 
 #[test]
-fn control_host_renews_due_certificate_without_disconnect() {
+fn control_host_renews_expiring_certificate_without_disconnect() {
     let runtime = HostRuntime::start();
     runtime
         .block_on(async {

@@ -1,4 +1,6 @@
 //! Tests that the cache's indexes agree with a full scan, for any order of changes.
+//!
+//! Test clusters use the text format of `crate::fixture`, with one object per line.
 
 use super::*;
 use crate::fixture::{self, key_of};

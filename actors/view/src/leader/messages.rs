@@ -15,7 +15,7 @@ use crate::cluster_cache::{ClusterCache, ObjectChange};
 use crate::reflector::{ChangeBatch, SharedCache};
 use crate::watches::Watches;
 
-/// The sender of these messages, as the inspection commands show it: the name of the actor that updates the cache.
+/// The name of the actor that updates the cache. Traces show it as the sender of these messages.
 const SENDER: &str = "view";
 
 /// This host gained or lost leadership. The actor must discard all its pending work; on the leader, `Resync` follows.
@@ -30,7 +30,7 @@ impl ActorMessage for LeadershipChanged {
 }
 
 impl LeadershipChanged {
-    /// Returns this host's leader epoch, and adds it as an annotation to the message that is being handled.
+    /// Returns this host's leader epoch, and records it in the trace of the current message.
     pub fn into_epoch(self) -> Option<LeaderEpoch> {
         match self.epoch {
             Some(epoch) => annotate(format_args!("leader in epoch {}", epoch.0)),

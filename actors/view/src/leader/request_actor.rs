@@ -1,8 +1,8 @@
 //! The actor that sends the API requests of one controller or of the scheduler, concurrently, and returns their
 //! outcomes.
 //!
-//! It is a child of that actor (its owner) and is never restarted alone. If it fails, its owner restarts and resyncs,
-//! so it never waits for an outcome that was lost. If the owner fails, its requests are canceled. A write that was
+//! The controller or scheduler is its parent actor, or owner. If the request actor fails, the owner restarts too and
+//! resyncs, so that it never waits for a lost outcome. If the owner fails, its requests are canceled. A write that was
 //! already proposed may still commit; the restarted owner deletes any surplus objects when it sees that write.
 
 use std::cell::Cell;

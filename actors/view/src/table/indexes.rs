@@ -1,4 +1,4 @@
-//! The indexes of a `Table`.
+//! The indexes of a `Table`, which holds the cached objects of one resource.
 //!
 //! They hold the positions of objects instead of the objects. A status change therefore updates no index, and this
 //! code is compiled once instead of once for each kind.
@@ -29,6 +29,7 @@ pub(super) struct IndexedFields<'a> {
     pub meta: &'a Meta,
     pub indexes_labels: bool,
     pub node: Option<&'a str>,
+    /// The names or UIDs of the objects that this object refers to, such as an EndpointSlice's Service.
     pub referents: Vec<&'a str>,
     pub is_terminal: bool,
 }
@@ -101,7 +102,7 @@ impl TableIndexes {
         self.by_node.keys().map(AsRef::as_ref)
     }
 
-    /// The objects that have the least common of the labels that the selector requires.
+    /// Returns candidates for the selector, by looking up whichever required label matches the fewest objects.
     pub fn with_rarest_label(&self, namespace: &str, selector: &Selector) -> Slots<'_> {
         let labels = selector.equalities().iter();
         let with_label =

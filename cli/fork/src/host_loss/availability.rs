@@ -1,6 +1,7 @@
 //! Counts the ready pods of each workload and Service after a host is lost, and records when they recover.
 //!
-//! The host's pods count as gone at once, although the API shows them as ready until their node is marked unreachable.
+//! The host's pods count as unavailable immediately, although the API shows them as ready until their node is marked
+//! unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +88,7 @@ impl<'a> Availability<'a> {
             }
         }
         availability.groups.values_mut().for_each(|it| it.n_ready_min = it.ready.len());
-        // During a rollout, a Deployment has more pods than it will replace.
+        // During a rollout, a Deployment may have surge pods. It only has to recover `spec.replicas` pods.
         for deployment in source.list("/apps/deployments/") {
             let desired = json::integer(&deployment, "spec.replicas").unwrap_or(1);
             if let Some(group) = availability.groups.get_mut(&name_of(&deployment)) {
@@ -122,7 +123,7 @@ impl<'a> Availability<'a> {
             return;
         }
         let is_preempted = condition(pod, "DisruptionTarget")["reason"] == "PreemptionByScheduler";
-        // A Job's new pod finishes at once, which also makes up for the lost one.
+        // In the simulation, a Job's replacement pod succeeds immediately. That also counts as a recovery.
         let has_finished = pod["status"]["phase"] == "Succeeded" && !meta::is_terminating(pod);
         for name in self.groups_of(pod) {
             let Some(group) = self.groups.get_mut(&name) else { continue };

@@ -1,4 +1,4 @@
-//! One row of the report about a lost host.
+//! An outage caused by a simulated host failure: one row in the output of `kactor sim run --from-snapshot`.
 
 use serde::Serialize;
 

@@ -1,5 +1,7 @@
 //! The response of `/kactor/v1/status`. Missing fields take their defaults, so that older versions can be read. The
 //! `serde(rename)` attributes keep the JSON keys of earlier releases.
+//!
+//! The feature level is a version number that determines which commands the cluster may write to its Raft log.
 
 use std::fmt;
 
@@ -234,7 +236,7 @@ mod tests {
             let prefix = format!("status --data-dir {dir}: ");
             let fields =
                 released.lines().filter_map(|it| it.strip_prefix(&prefix)?.split(' ').next());
-            // The command adds the PID.
+            // `kactor status` adds the PID on the client side.
             let fields: Vec<&str> = fields.filter(|it| *it != "pid").collect();
             assert!(fields.len() > 20, "{fields:?}");
             for field in fields {

@@ -1,7 +1,7 @@
 //! The response of `/kactor/v1/upgrade?host=NAME`.
 //!
-//! The request body is an `UpgradeRequest` in JSON. For a write, the query also has `id` and `offset`, and the body is
-//! the data itself.
+//! The request body is an `UpgradeRequest` in JSON. The exception is `UpgradeRequest::Write`, which uploads a chunk of
+//! the new binary: `id` and `offset` are query parameters, and the body is the raw chunk.
 
 use kactor_protocol::upgrade::{UpgradeError, UpgradeReply};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ pub const UPGRADE_PATH: &str = "/kactor/v1/upgrade";
 pub enum UpgradeResponse {
     Reply(UpgradeReply),
     Rejected(UpgradeError),
-    /// The host's kactor version is older than `kactor upgrade`.
+    /// The host's kactor version predates the `kactor upgrade` command.
     Unsupported,
     /// The host did not reply, so the request may or may not have taken effect. Holds the reason.
     Unreachable(String),

@@ -125,7 +125,7 @@ impl Decryptor {
     /// Returns the next bytes of authenticated plaintext. The file is complete only once `finish` has succeeded.
     pub fn push(&mut self, ciphertext: &[u8]) -> anyhow::Result<Vec<u8>> {
         self.input.borrow_mut().bytes.extend(ciphertext);
-        // Reading the header cannot be resumed, so it starts only when all of it must have arrived.
+        // Header parsing cannot resume after `WouldBlock`, so first buffer enough for the largest allowed header.
         if self.payload.is_none() && self.input.borrow().bytes.len() < HEADER_BYTES_MAX {
             return Ok(Vec::new());
         }

@@ -55,7 +55,7 @@ pub fn list_dir(dir: &Path) -> anyhow::Result<Vec<FileEntry>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.with_context(|| format!("failed to list {}", dir.display()))?,
     };
-    // Retention may delete a file between the listing and the call for its metadata.
+    // An old snapshot may be pruned between `read_dir` and `metadata`, so errors are ignored.
     let describe = |entry: std::fs::DirEntry| {
         let metadata = entry.metadata().ok().filter(|it| it.is_file())?;
         let modified = metadata.modified().ok()?.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Saves a control host's scheduled snapshots, and reports on them in `kactor status` and `/metrics`.
 //!
 //! Each control host saves its own snapshots, so that losing a host loses only its copies. Old snapshots are deleted
-//! only after a new one is durable in the same place.
+//! only after a new one is durable in the same directory or S3 bucket.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ impl SnapshotScheduler {
         let saved_at = match self.find_reusable(&files) {
             Some(saved_at) => saved_at,
             None => {
-                // Lowering the retention must free space even while the disk is too full to save.
+                // Prune before saving, so that lowering the retention frees space even if the disk is full.
                 let names = files.iter().map(|it| it.name.as_str());
                 let excess =
                     self.series.expired(names, "", self.config.retention.saturating_add(1));
@@ -208,7 +208,7 @@ impl SnapshotScheduler {
                 self.dir.display()
             );
             writer.write(&chunk)?;
-            tokio::task::yield_now().await; // The node's mounts share this thread.
+            tokio::task::yield_now().await; // The node agent mounts volumes on this thread too.
         }
         writer.finish()?;
         Ok(saved_at)

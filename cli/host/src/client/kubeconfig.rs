@@ -47,6 +47,7 @@ impl<'a> Kubeconfig<'a> {
             .with_context(|| format!("cannot use the kubeconfig {}", self.path.display()))
     }
 
+    /// Reuses the parser for webhook configurations, which are kubeconfig files too.
     fn build_client(&self) -> anyhow::Result<ApiClient> {
         let endpoint =
             WebhookEndpoint::parse(&self.document.to_string(), self.path, &text_file::read)?;

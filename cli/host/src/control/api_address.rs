@@ -48,6 +48,7 @@ impl ApiAddress {
             let own_ipv6 = if has_ipv6 { node_ipv6(store, &self.node_name) } else { None };
             self.ipv6_listener.set_address(own_ipv6);
             if let Some(service) =
+                // `local_epoch` is set only on the leader.
                 service.filter(|_| store.leadership().current().local_epoch.is_some())
             {
                 self.copy_endpoints(&service, has_ipv6).await;

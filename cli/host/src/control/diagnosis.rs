@@ -36,6 +36,7 @@ impl ControlAdminBackend {
         let rejoin_failure =
             rejoin_failure.map(|it| format!("this host cannot rejoin its cluster: {it}"));
         problems.push(ProblemKind::Hosts, rejoin_failure);
+        // While its store is being rebuilt, a host runs on a placeholder store until it has rejoined the cluster.
         if self.replica_id == rebuild::PLACEHOLDER_REPLICA {
             let message =
                 format!("{}{}", rebuild::WAITING_MESSAGE, describe_disconnected(&self.connections));

@@ -55,10 +55,10 @@ impl Ipv6Listener {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Listens on this address, or on none. Call it periodically, so that a failure is retried.
+    /// Listens on `address`; `None` closes the listener. Call it periodically, so that a failure is retried.
     pub fn set_address(&self, address: Option<IpAddr>) {
         let mut state = self.state();
-        // `--listen` with a loopback address keeps the API on this host.
+        // If `--listen` is a loopback address, the API must not be reachable from other hosts.
         let may_open = self.main_address.is_ipv4() && !self.main_address.ip().is_loopback();
         let address = address.filter(|_| may_open && !state.is_shutting_down);
         if let Some(unused) = state.open.take_if(|it| Some(it.address().ip()) != address) {
@@ -82,7 +82,7 @@ impl Ipv6Listener {
     fn listen(&self, address: SocketAddr) -> anyhow::Result<Listener> {
         let socket = TcpListener::bind(address).context("failed to bind the address")?;
         let tls = self.tls.clone();
-        // The main listener's limit assumes that it has most of the file descriptors.
+        // Use a quarter of the main listener's limit, because that listener may already use most file descriptors.
         let connections_max = open_files::connections_max().div_ceil(4);
         Ok(Listener::serve_on(&self.env, socket, tls, self.api_server.clone(), connections_max)?)
     }

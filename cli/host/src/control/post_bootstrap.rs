@@ -1,4 +1,4 @@
-//! Starts the components that need durable bootstrap objects: controllers, scheduler, ingress and the node.
+//! Starts the controllers, scheduler, ingress and node, once the cluster's default objects are stored.
 
 use std::net::IpAddr;
 use std::sync::Arc;

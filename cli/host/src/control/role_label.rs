@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::internal_client::InternalClient;
 
 const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
-/// The Node is checked often while it is about to register, and rarely afterwards.
+/// The poll interval starts short, because the Node registers soon after startup, and then grows exponentially.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
@@ -25,7 +25,7 @@ pub(super) async fn keep_labeled(api: Api, node: String) {
         let stored = client.api.store().get(&key);
         if let Some(stored) = stored.filter(|it| Some(it.created) != labeled_creation_revision) {
             let object: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
-            // The value is that of k3s. Selectors usually test only whether the label exists.
+            // The value is "true", as in k3s. Selectors usually test only whether the label exists.
             let patch = json!({ "metadata": { "labels": { ROLE_LABEL: "true" } } });
             let resource = Resource::new("", "v1", "nodes").named(&node);
             let result = match meta::label(&object, ROLE_LABEL) {

@@ -127,13 +127,11 @@ impl ApiServingCert {
         let host_addresses = Arc::<Mutex<BTreeSet<IpAddr>>>::default();
         let (issuer_env, issuer, addresses) = (env.clone(), pki.clone(), host_addresses.clone());
         let load_balancer_addresses = Arc::<Mutex<BTreeSet<IpAddr>>>::default();
-        let shared_addresses = load_balancer_addresses.clone();
+        let lb_addresses = load_balancer_addresses.clone();
         let issue: IssueServingCertFn = Arc::new(move || {
             let mut names = names.clone();
             names.addresses.extend(&*addresses.lock().unwrap_or_else(PoisonError::into_inner));
-            names
-                .addresses
-                .extend(&*shared_addresses.lock().unwrap_or_else(PoisonError::into_inner));
+            names.addresses.extend(&*lb_addresses.lock().unwrap_or_else(PoisonError::into_inner));
             issuer.current().issue_serving_with_names(&issuer_env, &names, &extra_dns_names)
         });
         let first = issue()?;

@@ -1,7 +1,7 @@
 //! What a host saves about its cluster outside the store: its own identity and the last known addresses of the other
 //! hosts.
 //!
-//! A start needs this before the store or any connection is available. It is written when the host joins and whenever
+//! Startup needs this before the store or any connection is available. It is written when the host joins and whenever
 //! the other hosts change. Losing it prevents a control host from finding the others, but never loses data.
 
 use std::net::SocketAddr;

@@ -40,7 +40,7 @@ pub fn finish(dir: &DataDir, plan: &RecoveryPlan) -> anyhow::Result<()> {
     }
     write_private(&dir.cluster_name_file(), format!("{}\n", plan.cluster).as_bytes())?;
     store_swap::reset_to_single_host(dir)?;
-    // Remove the plan first: without it the directory is ignored.
+    // Remove the plan first: without it, the staging directory is ignored.
     let plan = dir.recovery_plan();
     std::fs::remove_file(&plan).with_context(|| format!("failed to remove {}", plan.display()))?;
     std::fs::remove_dir_all(&staging_dir)

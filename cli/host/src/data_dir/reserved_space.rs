@@ -1,6 +1,6 @@
 //! A file (`ballast`) that reserves disk space so that kactor can start on a full disk.
 //!
-//! A start writes a few small files: the lock, certificates, kubeconfigs, the boot counter and sled's page table. When
+//! Startup writes a few small files: the lock, certificates, kubeconfigs, the boot counter and sled's page table. When
 //! the disk is full, each start shrinks the file by `STEP_BYTES` to make space for them. The file grows back once there
 //! is free space again.
 
@@ -18,8 +18,8 @@ use super::DataDir;
 
 pub const FILE_NAME: &str = "ballast";
 const RESERVED_BYTES: u64 = 16 << 20;
-/// How much one start releases: several times what a start writes. The rest remains reserved for later starts, in case
-/// the disk fills again.
+/// The space freed at each startup on a full disk, several times more than startup needs. The rest stays reserved in
+/// case the disk fills again.
 const STEP_BYTES: u64 = 4 << 20;
 /// The store rejects writes when less than 128 MiB is free. Reserving the space again must not cause that.
 const FREE_BYTES_MIN_TO_RESERVE: u64 = (128 << 20) + 2 * RESERVED_BYTES;
@@ -32,7 +32,7 @@ fn path(dir: &DataDir) -> PathBuf {
 /// Frees space for this start if the disk is full. If that fails, the write that needs the space reports the error.
 pub fn release_if_disk_is_full(env: &Env, dir: &DataDir) {
     let Ok(free_bytes) = env.disk.free_bytes(dir.root()) else { return };
-    // Compare with half a step, so that a restart directly after a release does not release another step.
+    // The threshold is half of `STEP_BYTES`, so that an immediate restart does not shrink the file again.
     if free_bytes >= STEP_BYTES / 2 || !dir.is_owned_by_kactor() {
         return;
     }

@@ -8,6 +8,8 @@
 //!
 //! Both processes share the same sockets, so the kernel never refuses a connection or drops a queued one. If the new
 //! process fails before it sends `Drain`, nothing has changed.
+//!
+//! The dataplane process serves cluster DNS and runs the ingress proxy.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -22,7 +24,7 @@ use super::protocol::{ControlConnection, DataplaneRequest};
 /// The kernel's limit for one message (`SCM_MAX_FD`).
 const SOCKETS_MAX: usize = 253;
 
-/// The state in the format of `state_files`.
+/// The DNS zone and the ingress configuration, in the format of `state_files`.
 #[derive(Serialize, Deserialize)]
 pub struct HandoverState {
     pub zone: Option<Box<RawValue>>,

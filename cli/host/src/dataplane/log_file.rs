@@ -1,4 +1,4 @@
-//! The log of the dataplane process, which has no terminal and cannot rely on the output of `kactor up`.
+//! The log file of the dataplane process, a daemon that serves DNS and Ingress and can outlive `kactor up`.
 //!
 //! The file is the process's stdout and stderr, so it also gets panic messages.
 
@@ -9,8 +9,8 @@ use std::path::Path;
 /// A larger log is renamed to `NAME.1`, which replaces the previous one.
 const LOG_BYTES_MAX: u64 = 10 << 20;
 
-/// Opens the file, or a new one if it is too large or was removed. Call it periodically. Errors are ignored, because
-/// they cannot be logged and must not stop the process.
+/// Redirects stdout and stderr to the file, which is rotated if too large and recreated if removed. Call it
+/// periodically. Errors are ignored, because they cannot be logged and must not stop the process.
 pub fn redirect_stderr(path: &Path) {
     let stderr_inode = nix::sys::stat::fstat(std::io::stderr()).map(|it| it.st_ino);
     match std::fs::metadata(path) {

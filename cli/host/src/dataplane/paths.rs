@@ -51,7 +51,7 @@ impl DataplanePaths {
         self.run_dir.join("control.sock")
     }
 
-    /// Locked by a process until it has started, so that processes take over from each other one at a time.
+    /// A dataplane process holds this lock during startup, so that only one takeover happens at a time.
     pub fn start_lock(&self) -> PathBuf {
         self.run_dir.join("start.lock")
     }

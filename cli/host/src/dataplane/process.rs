@@ -56,11 +56,12 @@ const SAVE_BYTES_PER_SECOND: f64 = 200_000.0;
 pub fn run(dir: &DataDir, trim_heap: fn()) -> anyhow::Result<()> {
     let paths = DataplanePaths::new(dir);
     log_file::redirect_stderr(&paths.log_file());
-    open_files::connections_max(); // Raises the limit.
+    open_files::connections_max(); // Raises RLIMIT_NOFILE as a side effect.
     let data_dir_inode = paths
         .data_dir_inode()
         .with_context(|| format!("{} is not a kactor data directory", paths.data_dir.display()))?;
     let executable = executable_id().context("failed to identify the executable")?;
+    // The standby is a sleeping fork that replaces this process if it dies while `kactor up` is stopped.
     let Some(standby) = standby::start(dir, &paths)? else { return Ok(()) };
     // Without this, `ps` would show the name of /proc/self/exe, or that of the standby.
     let _ = nix::sys::prctl::set_name(c"kactor-dataplane");
@@ -111,7 +112,7 @@ enum DataplaneExit {
     Terminated,
     /// The data directory or the run directory was deleted.
     Removed,
-    /// A kactor that serves DNS and Ingresses itself has started.
+    /// An older kactor version, which serves DNS and Ingresses in its main process, has started.
     RolledBack,
     Unused,
 }
@@ -303,7 +304,7 @@ impl DataplaneProcess {
         connection.send(&ProcessStatus { identity, dns_error, listeners }).await
     }
 
-    /// Retries failed listeners and rotates the log, until the process has no reason to run.
+    /// Retries failed listeners and rotates the log, until the process should exit.
     async fn maintain(&self) -> DataplaneExit {
         loop {
             self.env.sleep(MAINTENANCE_INTERVAL).await;
@@ -338,7 +339,7 @@ impl DataplaneProcess {
         }
     }
 
-    /// Other errors, such as those of a failing disk, are no reason to stop serving.
+    /// Whether the data directory or the PID file was deleted. An I/O error on the data directory does not count.
     fn is_removed(&self) -> bool {
         let is_data_dir_removed = match self.paths.data_dir_inode() {
             Ok(inode) => inode != self.data_dir_inode,
@@ -381,7 +382,7 @@ impl DataplaneProcess {
             StateFile::Zone => paths.zone_file(),
             StateFile::Ingress => paths.ingress_file(),
         };
-        // The blocking executor would start several threads.
+        // Use the journal executor, because the blocking executor would start several threads.
         self.env.run_on(Executor::Journal, async move {
             paths.create_state_dir();
             state_files::write(&path, encoded.as_deref())?;

@@ -1,8 +1,8 @@
 //! The protocol of the Unix socket that controls the dataplane process (cluster DNS and the ingress proxy): one JSON
 //! value per line, and one reply to each request.
 //!
-//! Different kactor versions exchange only `Status`, `Handover` and `Drain`, so those must stay compatible. `kactor up`
-//! replaces a process that runs another executable before it sends anything else.
+//! Different kactor versions exchange only `Status`, `Handover` and `Drain`, so those must stay compatible. If the
+//! dataplane process runs a different executable, `kactor up` replaces it before sending any other request.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;

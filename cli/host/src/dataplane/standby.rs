@@ -2,6 +2,8 @@
 //!
 //! The fork is made before any thread starts and never calls `exec`, so the two processes share nearly all of the
 //! standby's memory. The standby reads from a pipe, which reaches EOF when the dataplane process exits.
+//!
+//! The dataplane process serves cluster DNS and runs the ingress proxy.
 
 use std::fs::File;
 use std::io::{PipeReader, PipeWriter, Read, Write};

@@ -264,7 +264,7 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
             let _ = std::fs::remove_dir(parent); // Fails harmlessly while another kactor process has a directory in it.
         }
         unmount_csi_volumes(&dir.kubelet()).context("failed to unmount CSI volumes")?;
-        // An unreadable record must not stop the rest of the purge.
+        // Continue the purge even if the saved path of the kubelet root directory cannot be read.
         if let Ok(kubelet_root) = kubelet_dir::load(dir) {
             remove_kubelet_bind_mounts(&dir.kubelet(), &kubelet_root).with_context(|| {
                 format!("failed to unmount volumes under {}", kubelet_root.display())

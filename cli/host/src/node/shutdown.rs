@@ -1,9 +1,8 @@
 //! Graceful node shutdown: how kactor distinguishes a host shutdown from a stop of kactor alone.
 //!
-//! The kubelet delays a shutdown with a logind inhibitor lock over D-Bus. kactor needs neither: systemd stops its unit
-//! before the runtimes, network and file systems that it is ordered after, and waits for it. That stop arrives as the
-//! same SIGTERM as an upgrade, so kactor queries systemd's state. Pods are terminated only if that is clearly
-//! "stopping".
+//! The kubelet delays a shutdown with a logind inhibitor lock over D-Bus. kactor relies on unit ordering instead:
+//! systemd waits for kactor to stop before it stops the container runtimes, network and file systems. A shutdown and an
+//! upgrade both send SIGTERM, so pods are terminated only if `systemctl is-system-running` prints "stopping".
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;

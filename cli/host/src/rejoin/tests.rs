@@ -1,4 +1,5 @@
-//! Tests that a pending rejoin completes even if the start is interrupted, and that the old store is preserved.
+//! In a rejoin, a control host moves its outdated store to a backup directory and restarts as a Raft learner. These
+//! tests check that a rejoin completes even if startup is interrupted, and that the old store is preserved.
 
 use kactor_protocol::ids::ReplicaId;
 

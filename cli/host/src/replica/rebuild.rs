@@ -50,7 +50,7 @@ pub fn is_possible(dir: &DataDir) -> bool {
         && dir.cluster_name_file().exists()
 }
 
-/// Appends what to do to an error that reports a damaged store.
+/// Appends recovery instructions to an error that reports a damaged store.
 pub fn with_advice(dir: &DataDir, error: anyhow::Error) -> anyhow::Error {
     if !is_corruption(&error) {
         return error;
@@ -72,7 +72,7 @@ pub fn is_placeholder(env: &Env, dir: &DataDir) -> bool {
 
 /// Replaces the store by the placeholder. Returns its identity, and where the old store is if there was one.
 ///
-/// A crash in between leaves no store, which the next start treats in the same way.
+/// A crash after the old store was moved leaves no store. The next start then installs the placeholder.
 pub async fn install_placeholder(
     env: &Env,
     dir: &DataDir,

@@ -17,7 +17,7 @@ use crate::data_dir::{DataDir, HOST_KEY};
 
 /// The files in `DATA/pki` that are required to use the state.
 const KEY_FILES: [&str; 4] = ["ca.crt", "ca.key", "sa.key", "secrets.key"];
-/// The names under which a snapshot records the saved settings. Older snapshots lack them.
+/// The names under which a snapshot records the cluster domain and the TLS SANs. Older snapshots lack them.
 pub const CLUSTER_DOMAIN_SETTING: &str = "cluster_domain";
 pub const TLS_SAN_SETTING: &str = "tls_san";
 /// A snapshot also records the explicitly set flags that must be equal on all control hosts. Their names have this

@@ -35,7 +35,8 @@ impl InstallPaths {
         self.installed.parent().unwrap_or(Path::new("/"))
     }
 
-    /// A path of the running binary. The installed one is preferred, because it gives the process its name.
+    /// Returns a path for executing the running binary. Prefers the installed path over `/proc/self/exe`, because the
+    /// process name comes from the path.
     pub fn running(&self) -> &Path {
         let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
         let running = Path::new(RUNNING);

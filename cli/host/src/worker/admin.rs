@@ -204,7 +204,8 @@ impl WorkerAdminHandler {
         Err((ProblemKind::NoQuorum, reason))
     }
 
-    /// One message for each quarantined pod that has been neither changed nor deleted.
+    /// Returns a message for each quarantined pod (one that kactor skips because handling it caused crashes), unless
+    /// the pod has since been changed or deleted.
     async fn quarantined_pods(&self) -> Vec<String> {
         let (env, mut messages) = (self.system.env(), Vec::new());
         for object in env.quarantine.objects() {

@@ -26,6 +26,7 @@ pub fn run(dir: &DataDir, yes: bool) -> anyhow::Result<ExitCode> {
     }
     let _lock = dir.lock_for_command("recover")?;
     let runtime = HostRuntime::start();
+    // A placeholder store lets the host start and then rejoin the cluster as a new replica.
     if !is_placeholder(runtime.env(), dir) {
         let result = runtime.block_on(install_placeholder(runtime.env(), dir));
         if let (_, Some(backup)) = result.context("failed to start the async runtime")?? {

@@ -1,8 +1,8 @@
 //! `kactor recover --reject-entry INDEX`: makes all control hosts skip one Raft log entry.
 //!
-//! This is for an entry that no replica can apply. The decision is written on one stopped host. When that host starts,
-//! the other control hosts first adopt the decision and then restart; none of them takes part in Raft until it has
-//! adopted the decision.
+//! This is for an entry that no replica can apply. The command records the rejection on one stopped host. When that
+//! host starts, the other control hosts copy the record and then restart; none of them takes part in Raft until it has
+//! the record.
 
 use std::panic::{self, PanicHookInfo};
 use std::process::ExitCode;

@@ -10,7 +10,7 @@ use super::grammar::Grammar;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NameQuery {
     Actors,
-    /// `kind` is as the user typed it. Without a namespace, that of the REPL applies.
+    /// `kind` is as the user typed it. Without a namespace, the REPL's current namespace is used.
     Objects {
         kind: String,
         namespace: Option<String>,
@@ -36,14 +36,14 @@ impl LineCompleter {
     /// Returns the words that can replace `word`, which follows `before`.
     fn candidates(&mut self, before: &str, word: &str) -> Vec<String> {
         let (mut command, mut n_positionals) = (&self.root, 0);
-        let (mut open_flag, mut namespace) = (None::<&Arg>, None);
+        let (mut flag_awaiting_value, mut namespace) = (None::<&Arg>, None);
         for it in before.split_whitespace() {
-            if let Some(flag) = open_flag.take() {
+            if let Some(flag) = flag_awaiting_value.take() {
                 namespace = Some(it).filter(|_| flag.get_id() == "namespace").or(namespace);
             } else if it.starts_with('-') {
                 let flag =
                     command.get_arguments().find(|arg| flag_names(arg).any(|name| name == it));
-                open_flag = flag.filter(|it| it.get_action().takes_values());
+                flag_awaiting_value = flag.filter(|it| it.get_action().takes_values());
             } else if let Some(subcommand) = command.find_subcommand(it) {
                 command = if it == "help" { command } else { subcommand };
             } else {
@@ -51,7 +51,7 @@ impl LineCompleter {
             }
         }
         let mut names = Names { source: &mut *self.source, namespace };
-        let mut candidates = if let Some(flag) = open_flag {
+        let mut candidates = if let Some(flag) = flag_awaiting_value {
             names.values_of(flag, word)
         } else if word.starts_with('-') {
             let flags = command.get_arguments().filter(|it| !it.is_hide_set());
@@ -64,7 +64,7 @@ impl LineCompleter {
             let commands = commands.map(Command::get_name).chain(quit);
             commands.filter(|_| n_positionals == 0).map(str::to_owned).collect()
         };
-        // Some kinds allow almost any name. One that would need quotes or escapes is not offered.
+        // Some kinds allow almost any name. Names that would need quoting or escaping are not suggested.
         let is_plain = |it: &str| escape(it) == it && !it.contains([' ', '"', '\'']);
         candidates.retain(|it| it.starts_with(word) && is_plain(it));
         candidates.sort();

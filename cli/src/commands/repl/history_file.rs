@@ -36,7 +36,7 @@ impl HistoryFile {
         self.update(Some(line));
     }
 
-    /// The REPL must also work on a full or read-only disk, so an error is only reported, once.
+    /// The REPL must also work on a full or read-only disk, so the first error is printed and disables saving.
     fn update(&mut self, new_line: Option<&str>) -> Vec<String> {
         let Some(path) = &self.path else { return Vec::new() };
         let error = match update_file(path, new_line) {

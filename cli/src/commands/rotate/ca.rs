@@ -1,4 +1,4 @@
-//! `kactor rotate ca`: repeats one request until all connected hosts have completed each phase.
+//! `kactor rotate ca`: resends `RotateCa` until all connected hosts have completed every phase of the CA rotation.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use kactor_runtime::env::Env;
 use super::{POLL_INTERVAL, RotationClient};
 use crate::progress::Progress;
 
-/// How long to wait while the same hosts are behind.
+/// How long to wait for hosts to load the new CAs. The timer restarts when the set of lagging hosts changes.
 const HOSTS_TIMEOUT: Duration = Duration::from_secs(40);
 const RESUME_ADVICE: &str = "stopping here is safe; run the command again to complete the rotation";
 

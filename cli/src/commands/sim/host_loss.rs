@@ -20,7 +20,8 @@ use crate::flags::sim::SimRunArgs;
 use crate::print::table;
 use crate::progress::Progress;
 
-/// Well above the six minutes after which pods are evicted by default.
+/// How long each host stays down, unless `--lasts` sets it. Well above the six minutes after which pods are evicted by
+/// default.
 const TIME_LIMIT_DEFAULT: Duration = Duration::from_secs(15 * 60);
 const TIME_LIMIT_MAX: Duration = Duration::from_secs(6 * 3600);
 

@@ -203,7 +203,7 @@ fn keep_newer_cas(dir: &DataDir, staging_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restores the cluster domain, and the API's additional names unless this host has its own.
+/// Restores the cluster domain, and the API server's extra TLS SANs unless this host has its own.
 fn restore_settings(dir: &DataDir, snapshot: &SnapshotFileInfo) -> anyhow::Result<()> {
     let Some(domain) = saved_setting(snapshot, CLUSTER_DOMAIN_SETTING) else { return Ok(()) };
     let mut settings = SavedSettings::read(dir)?;

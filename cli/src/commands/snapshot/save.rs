@@ -60,7 +60,7 @@ fn save_running(client: &ApiClient, file: &Path) -> anyhow::Result<SnapshotFileI
     writer.finish()
 }
 
-/// Starts the store on its own. It recovers as usual, so the snapshot includes the tail of its journal.
+/// Starts only the store. It replays its journal (WAL) as usual, so the snapshot includes the latest writes.
 fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> {
     ensure!(
         dir.store().exists(),

@@ -20,8 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait after a file could not be updated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Writes a new certificate to the data directory and the user's kubeconfigs before the one in `initial_kubeconfig`
-/// expires, if the clock was set back to before it became valid, or when the cluster has a new CA.
+/// Renews the admin certificate in the data directory and in the user's kubeconfigs. It is renewed when it nears
+/// expiry, when it is not yet valid because the clock was set back, and when the cluster has a new CA.
 pub(super) async fn keep_renewed(
     env: &Env,
     dir: &DataDir,

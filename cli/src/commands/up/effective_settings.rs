@@ -112,6 +112,7 @@ fn report(env: &Env, config: &HostConfig, args: &UpArgs) -> anyhow::Result<Vec<S
     for (name, value, is_saved) in derived {
         let Some(setting) = settings.iter_mut().find(|it| it.name == name) else { continue };
         setting.value = Some(value).filter(|it| !it.is_empty());
+        // Only settings that must be equal on all control hosts have a `shared_value`.
         setting.shared_value = setting.shared_value.take().and(setting.value.clone());
         if is_saved {
             (setting.source, setting.location) = (SettingSource::Saved, None);

@@ -1,4 +1,5 @@
-//! The pure decisions of an upgrade: the order of the hosts, and what the quorum and the feature level allow.
+//! Plans an upgrade without I/O: orders the hosts, and checks the quorum and the feature level (the cluster-wide
+//! version that gates new behavior, like etcd's cluster version).
 
 use anyhow::{bail, ensure};
 use kactor_host::admin_api::status::{ControlStatus, MemberRole};
@@ -35,7 +36,8 @@ pub(super) fn check_quorum(voters: &[&str], unready: &[&str], host: &str) -> any
     Ok(())
 }
 
-/// Fails if the binary is too old for the level that the cluster has, or is about to have because all hosts support it.
+/// Fails if the binary does not support the cluster's feature level. If all hosts support a higher level, that one is
+/// checked, because the cluster is about to move to it.
 pub(super) fn check_feature_level(cluster: &ControlStatus, new: &BinaryInfo) -> anyhow::Result<()> {
     let supported = cluster.hosts.iter().map(|it| it.feature_level_max.unwrap_or(0)).min();
     let level = cluster.feature_level.cluster.max(supported.unwrap_or(0));

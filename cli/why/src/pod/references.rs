@@ -23,17 +23,17 @@ pub(crate) fn claim_names(pod: &Value) -> Vec<String> {
 }
 
 pub(super) async fn explain_claim_problem(cluster: &Cluster<'_>, pod: &Value) -> Option<Finding> {
-    let (this, namespace) = (title(pod), meta::namespace(pod));
+    let (pod_title, namespace) = (title(pod), meta::namespace(pod));
     for name in claim_names(pod).iter().take(REFERENCES_MAX) {
         let finding = match cluster.get(ApiResourceType::CLAIMS, namespace, name).await {
             Lookup::Found(claim) if meta::is_terminating(&claim) => Finding::problem(
-                format!("{this} uses {}, which is being deleted.", title(&claim)),
+                format!("{pod_title} uses {}, which is being deleted.", title(&claim)),
                 "Create the claim again once it is gone.",
             )
             .with_link(&claim, "Terminating"),
             Lookup::Found(claim) => storage::explain_claim(cluster, &claim).await,
             Lookup::Missing => Finding::problem(
-                format!("{this} uses PersistentVolumeClaim {name}, which does not exist."),
+                format!("{pod_title} uses PersistentVolumeClaim {name}, which does not exist."),
                 format!("Create the claim in the namespace {namespace}, or correct claimName."),
             )
             .with_path_link(format!("persistentvolumeclaim/{namespace}/{name}"), "does not exist"),
@@ -57,7 +57,7 @@ pub(super) async fn explain_missing_configuration(
     cluster: &Cluster<'_>,
     pod: &Value,
 ) -> Option<Finding> {
-    let (this, namespace) = (title(pod), meta::namespace(pod));
+    let (pod_title, namespace) = (title(pod), meta::namespace(pod));
     for ((source, name), keys) in required_configuration(pod).into_iter().take(REFERENCES_MAX) {
         let (resource, kind) = match source {
             Source::ConfigMap => (ApiResourceType::CONFIG_MAPS, "ConfigMap"),
@@ -75,7 +75,7 @@ pub(super) async fn explain_missing_configuration(
                             format!("Add the key, or use one of: {}.", join_truncated(&present))
                         }
                     };
-                    let cause = format!("{kind} {name} has no key {key}, which {this} needs.");
+                    let cause = format!("{kind} {name} has no key {key}, which {pod_title} needs.");
                     return Some(
                         Finding::problem(cause, fix)
                             .with_link(&object, format!("has no key {key}")),
@@ -84,7 +84,7 @@ pub(super) async fn explain_missing_configuration(
             }
             Lookup::Missing => {
                 let finding = Finding::problem(
-                    format!("{kind} {name} does not exist, so {this} cannot start."),
+                    format!("{kind} {name} does not exist, so {pod_title} cannot start."),
                     format!(
                         "Create it in the namespace {namespace}, or mark the reference as optional."
                     ),
@@ -102,9 +102,9 @@ pub(super) async fn explain_missing_configuration(
 fn required_configuration(pod: &Value) -> BTreeMap<(Source, &str), BTreeSet<&str>> {
     let mut references: Vec<(Source, &Value)> = Vec::new();
     for volume in json::list(pod, "spec.volumes") {
-        for holder in json::list(volume, "projected.sources").iter().chain([volume]) {
-            references.push((Source::ConfigMap, &holder["configMap"]));
-            references.push((Source::Secret, &holder["secret"]));
+        for volume_source in json::list(volume, "projected.sources").iter().chain([volume]) {
+            references.push((Source::ConfigMap, &volume_source["configMap"]));
+            references.push((Source::Secret, &volume_source["secret"]));
         }
     }
     let containers = ["spec.initContainers", "spec.containers"].map(|it| json::list(pod, it));
@@ -122,8 +122,8 @@ fn required_configuration(pod: &Value) -> BTreeMap<(Source, &str), BTreeSet<&str
     for (source, reference) in references {
         let name = json::opt_text(reference, "name").or(json::opt_text(reference, "secretName"));
         if let Some(name) = name.filter(|_| !json::is_true(reference, "optional")) {
-            let holders = json::list(reference, "items").iter().chain([reference]);
-            let keys = holders.filter_map(|it| json::opt_text(it, "key"));
+            let key_selectors = json::list(reference, "items").iter().chain([reference]);
+            let keys = key_selectors.filter_map(|it| json::opt_text(it, "key"));
             required.entry((source, name)).or_default().extend(keys);
         }
     }

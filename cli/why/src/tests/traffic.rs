@@ -1,4 +1,4 @@
-//! Traffic checks from the pod `client` to the Service `web`, whose port 80 leads to port 8080 of the pod `server`.
+//! Traffic checks from the pod `client` to the Service `web`, whose port 80 targets port 8080 of the pod `server`.
 
 use futures::executor::block_on;
 

@@ -1,4 +1,5 @@
-//! Emits a pod's Events while an action is still running, because a stop may take ten minutes and a pull an hour.
+//! Emits a pod's Events while an action (one step of a pod sync) is still running, because a container stop may take
+//! ten minutes and an image pull an hour.
 
 use futures::channel::mpsc;
 use kactor_pod::event::PodEvent;

@@ -56,7 +56,7 @@ pub struct LogPrinter {
     partial: Vec<u8>,
 }
 
-/// Longer lines are discarded. The shim already splits lines at 16 KiB.
+/// Longer lines are discarded. The container runtime already splits lines at 16 KiB.
 const LINE_BYTES_MAX: usize = 256 * 1024;
 
 impl LogPrinter {

@@ -1,9 +1,9 @@
 //! The location and cleanup of container logs: `ROOT/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`.
 //!
 //! A log outlives its container, so that a terminated pod's logs can still be read, and is removed when the Pod is
-//! deleted. The last two attempts of a restarting container are kept. The writer limits each log's size (the shim: 10
-//! MiB plus four rotated files `.1`, `.2`, …), so a pod's logs are bounded too. Upstream: kubelet kuberuntime
-//! `GetContainerLogPath`, container log manager.
+//! deleted. The last two attempts (runs) of a restarting container are kept. The runtime limits each log's size
+//! (embedded runtime: 10 MiB plus four rotated files `.1`, `.2`, …), so a pod's logs are bounded too.
+//! Upstream: kubelet kuberuntime `GetContainerLogPath`, container log manager.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -87,7 +87,8 @@ impl PodActor {
         ctx.spawn(sent.into_actor(self).map(|_, _, _| ()));
     }
 
-    /// Whether the spec is newer than the observed state. The sync in flight runs the state machine when it finishes.
+    /// Whether a pod sync is in progress and the published status is for an older generation of the spec. The pod is
+    /// reconciled again when that sync finishes.
     pub(super) fn is_syncing_new_spec(&self, pod: &Pod) -> bool {
         self.sync_state != SyncState::Idle
             && !is_for_generation(&self.published_status.to_value(), pod)

@@ -208,7 +208,7 @@ fn open_logs(
         // The container has not started yet, or is already being removed.
         return open_retained_logs(ctx, request, container, options);
     };
-    // A sandbox that is being removed loses its attempts in any order, so the last one left may not be the newest.
+    // Sandbox removal deletes the attempts in any order, so a newer attempt may already be gone.
     if sandbox.state == SandboxState::Lost && request.uid.is_some() && !is_active(&newest.state) {
         let last_logged = ctx.logs.attempts(&pod_metadata(sandbox), container).pop();
         if last_logged.is_some_and(|it| it > newest.id().attempt) {

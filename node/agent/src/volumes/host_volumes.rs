@@ -195,7 +195,7 @@ fn host_names() -> HostNameConfig {
     HostNameConfig { hostname, hosts: read("/etc/hosts") }
 }
 
-/// Returns the same file under `fallback` if it exists only there.
+/// Returns `path` (a file under `primary`), or the same relative path under `fallback` if only that exists.
 fn with_fallback_dir(path: PathBuf, primary: &Path, fallback: &Path) -> PathBuf {
     let alternative = path.strip_prefix(primary).ok().map(|it| fallback.join(it));
     alternative.filter(|it| !path.exists() && it.exists()).unwrap_or(path)

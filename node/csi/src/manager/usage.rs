@@ -43,7 +43,7 @@ pub struct PodVolumeStats {
 
 #[derive(Debug, Default)]
 pub(super) struct UsageCache {
-    /// The unique name and PVC of each volume, by pod UID and the volume's name in the pod.
+    /// Maps a pod UID and a volume's name in that pod to the volume's unique name (`CsiVolumeId::name`) and its PVC.
     pods: BTreeMap<String, BTreeMap<String, (String, Option<String>)>>,
     /// By unique name, so that pods that share a volume share its stats.
     volumes: BTreeMap<String, VolumeStats>,

@@ -60,7 +60,7 @@ fn lists_devices_cpus_and_claims_of_each_container() {
             ActiveContainer { name: text("plain"), ..ActiveContainer::default() },
         ];
         let pod = ActivePod { uid: text("p"), namespace: text("d"), name: text("web"), containers };
-        let (devices, node) = start_server(&env, &root, FixedPods(Ok(vec![pod]))).await;
+        let (devices, client) = start_server(&env, &root, FixedPods(Ok(vec![pod]))).await;
         let plugin = GpuPlugin::start(&env, &root, "a b c").await;
         wait_for_counts(&devices, 3, 3).await;
         devices.device_plugins.allocate("p", &requests(2)).await.unwrap();
@@ -80,7 +80,7 @@ fn lists_devices_cpus_and_claims_of_each_container() {
         }
 
         let response: ListPodResourcesResponse =
-            node.call(LIST, &Empty {}, CALL_TIMEOUT).await.unwrap();
+            client.call(LIST, &Empty {}, CALL_TIMEOUT).await.unwrap();
         let [pod] = response.pod_resources.as_slice() else { panic!("{response:?}") };
         let [main, plain] = pod.containers.as_slice() else { panic!("{pod:?}") };
         assert_eq!((pod.namespace.as_str(), pod.name.as_str()), ("d", "web"));
@@ -98,12 +98,13 @@ fn lists_devices_cpus_and_claims_of_each_container() {
         let get = async |namespace: &str| {
             let request =
                 GetPodResourcesRequest { pod_name: text("web"), pod_namespace: text(namespace) };
-            node.call::<GetPodResourcesResponse>(
-                "/v1.PodResourcesLister/Get",
-                &request,
-                CALL_TIMEOUT,
-            )
-            .await
+            client
+                .call::<GetPodResourcesResponse>(
+                    "/v1.PodResourcesLister/Get",
+                    &request,
+                    CALL_TIMEOUT,
+                )
+                .await
         };
         assert_eq!(get("d").await.unwrap().pod_resources.as_ref(), Some(pod));
         let error = get("other").await.unwrap_err().to_string();
@@ -111,7 +112,7 @@ fn lists_devices_cpus_and_claims_of_each_container() {
 
         let method = "/v1.PodResourcesLister/GetAllocatableResources";
         let allocatable: AllocatableResourcesResponse =
-            node.call(method, &Empty {}, CALL_TIMEOUT).await.unwrap();
+            client.call(method, &Empty {}, CALL_TIMEOUT).await.unwrap();
         assert_eq!(
             (ids(&allocatable.devices), allocatable.cpu_ids),
             (vec![text("b"), text("c")], vec![1, 2, 3])
@@ -122,12 +123,15 @@ fn lists_devices_cpus_and_claims_of_each_container() {
 #[test]
 fn returns_error_when_pods_are_unknown() {
     run(|env, root| async move {
-        let (_, node) = start_server(&env, &root, FixedPods(Err("not yet".to_owned()))).await;
+        let (_, client) = start_server(&env, &root, FixedPods(Err("not yet".to_owned()))).await;
         for (method, cause) in
             [(LIST, "not yet"), ("/v1alpha1.PodResourcesLister/List", "unknown method")]
         {
-            let error =
-                node.call::<Empty>(method, &Empty {}, CALL_TIMEOUT).await.unwrap_err().to_string();
+            let error = client
+                .call::<Empty>(method, &Empty {}, CALL_TIMEOUT)
+                .await
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(cause), "{error}");
         }
     });

@@ -1,4 +1,4 @@
-//! Pulls images from registries and from other hosts, and opens imported images for other hosts.
+//! Pulls images from registries, and shares imported images (`kactor image import`) between the cluster's hosts.
 
 use kactor_drivers::{DriverError, Image, RegistryAuth};
 use kactor_images::error::driver_error;

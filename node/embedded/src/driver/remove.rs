@@ -97,7 +97,7 @@ fn remove_pod(
     }
     unmount(&pod.shm())?;
     remove_dir(&pod.run_dir)?;
-    // Remove the record first, so that a remaining directory is recognized as a leftover.
+    // Remove the sandbox's state file first, so that a remaining directory is recognized as a leftover.
     match fs::remove_file(pod.sandbox_json()) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(DriverError::io(format!("removing pod {id}"), error))

@@ -10,9 +10,9 @@ use crate::protocol::ShimConfig;
 
 /// Restricts access to the run directory. Requires the pod's `shim.json`.
 pub(super) fn restrict(pod: &PodLayout) -> Result<(), DriverError> {
-    let launch: Option<ShimConfig> = read_json(&pod.shim_json());
+    let shim_config: Option<ShimConfig> = read_json(&pod.shim_json());
     // The root user of a pod's user namespace must traverse the directory while it sets up a container.
-    let group = launch.and_then(|it| it.userns_host_id_base);
+    let group = shim_config.and_then(|it| it.userns_host_id_base);
     let mode = if group.is_some() { 0o710 } else { 0o700 };
     chown(&pod.run_dir, None, group)
         .and_then(|()| fs::set_permissions(&pod.run_dir, Permissions::from_mode(mode)))

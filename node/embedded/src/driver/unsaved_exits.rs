@@ -1,7 +1,7 @@
 //! Container exits that a shim reported but could not write to `state.json` because the disk was full.
 //!
-//! These exits override the stale record until the container is removed, and are written as soon as possible. A shim
-//! keeps its exits in memory, so a restarted kactor requests them again. This also works with shims of earlier
+//! These exits override the stale `state.json` until the container is removed, and are written as soon as possible. A
+//! shim keeps its exits in memory, so a restarted kactor requests them again. This also works with shims of earlier
 //! versions.
 
 use std::collections::BTreeMap;

@@ -35,9 +35,9 @@ impl EmbeddedDriverInner {
         let mut used_ranges = BTreeSet::new();
         for entry in fs::read_dir(&pods).map_err(io_error)? {
             let name = entry.map_err(io_error)?.file_name().to_string_lossy().into_owned();
-            let launch: Option<ShimConfig> =
+            let shim_config: Option<ShimConfig> =
                 read_json(&self.layout.pod(&SandboxId(name)).shim_json());
-            used_ranges.extend(launch.and_then(|it| it.userns_host_id_base));
+            used_ranges.extend(shim_config.and_then(|it| it.userns_host_id_base));
         }
         let mut ranges = (FIRST_HOST_ID..u32::MAX - IDS_PER_POD).step_by(IDS_PER_POD as usize);
         ranges
@@ -54,8 +54,8 @@ impl EmbeddedDriverInner {
         if !sandbox.user_namespace {
             return Ok(None);
         }
-        let launch: Option<ShimConfig> = read_json(&pod.shim_json());
-        let host_id_base = launch.and_then(|it| it.userns_host_id_base);
+        let shim_config: Option<ShimConfig> = read_json(&pod.shim_json());
+        let host_id_base = shim_config.and_then(|it| it.userns_host_id_base);
         let host_id_base = host_id_base
             .ok_or_else(|| unsupported("the pod was created without a user namespace"))?;
         let file = pod.namespace("user");
@@ -112,7 +112,7 @@ pub(super) fn bind_idmapped(
     for (index, mount) in spec.mounts.iter_mut().enumerate() {
         let MountSource::Host(source) = &mut mount.source else { continue };
         let (host_path, target) = (source.clone(), mount_point.join(index.to_string()));
-        // Image volumes and declared volumes already have the same owners as the container's root file system.
+        // Image volumes and the image's `VOLUME` directories already have the same owners as the root file system.
         let is_mapped = host_path.starts_with(pod.image_volumes())
             || host_path.starts_with(layout.declared_volumes());
         let bound = create_mount_point(&host_path, &target).and_then(|()| match is_mapped {

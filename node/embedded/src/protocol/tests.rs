@@ -64,9 +64,9 @@ fn golden_exec_with_kill_on_disconnect() {
 }
 
 #[test]
-fn golden_launch_with_user_namespace() {
+fn golden_shim_config_with_user_namespace() {
     const GOLDEN: &str = r#"{"version":1,"run":"/run/p","hostname":"web","network":"pod","ipc":"pod","pid":"container","sysctls":{},"cgroups":[],"first_user":268435456}"#;
-    let launch = ShimConfig {
+    let config = ShimConfig {
         version: 1,
         run_dir: PathBuf::from("/run/p"),
         hostname: "web".to_owned(),
@@ -77,8 +77,8 @@ fn golden_launch_with_user_namespace() {
         cgroups: Vec::new(),
         userns_host_id_base: Some(1 << 28),
     };
-    assert_eq!(serde_json::to_string(&launch).unwrap(), GOLDEN);
-    assert_eq!(serde_json::from_str::<ShimConfig>(GOLDEN).unwrap(), launch);
+    assert_eq!(serde_json::to_string(&config).unwrap(), GOLDEN);
+    assert_eq!(serde_json::from_str::<ShimConfig>(GOLDEN).unwrap(), config);
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub struct ConsoleSocket {
 }
 
 impl ConsoleSocket {
-    /// Binds the socket in the run directory, which must be the working directory.
+    /// Binds the socket in `run_dir`, which must be the working directory.
     pub fn listen(run_dir: &Path, number: u64) -> io::Result<Self> {
         let name = format!("console-{number}.sock");
         let listener = UnixListener::bind(&name)?;

@@ -1,8 +1,10 @@
 //! The last steps before a container's command runs: path lookup, the seccomp filter, and resetting signals.
 //!
+//! The shim is the pod's supervisor process; it creates containers with youki's libcontainer.
+//!
 //! libcontainer is built without the C library libseccomp, so filters are installed here. That needs CAP_SYS_ADMIN
-//! unless no_new_privs is set. `config_json` adds it to the permitted and effective sets but not the bounding set, so
-//! the following execve drops it.
+//! unless no_new_privs is set. `config_json` adds the capability to the permitted and effective sets but not the
+//! bounding set, so the following execve drops it.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

@@ -35,7 +35,7 @@ pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
     if let Err(error) = start(&socket, sealed.into(), pods_dir, cgroup) {
         return report_error(&socket, &error);
     }
-    drop(socket); // The driver must read EOF when the launcher exits.
+    drop(socket); // The main kactor process must read EOF when the launcher exits.
     // SAFETY: a null status pointer is allowed. No signal handler can interrupt the call.
     while unsafe { libc::wait(std::ptr::null_mut()) } > 0 {}
     ExitCode::SUCCESS

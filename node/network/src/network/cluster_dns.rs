@@ -43,6 +43,7 @@ impl NodeNetwork {
         self.follows_resolv_conf.store(true, Ordering::SeqCst);
         let network = self.clone();
         self.env.spawn(Executor::Blocking, async move {
+            // `zone_feed` is set once another process serves DNS instead of `dns_server`.
             while network.zone_feed.get().is_none() {
                 let resolv_conf = dns::read_host_resolv_conf(&*network.env.disk);
                 network.dns_server.set_host_resolvers(&resolv_conf);

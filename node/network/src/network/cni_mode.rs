@@ -26,7 +26,8 @@ impl NodeNetwork {
         cni: &CniRunner,
         (pod_cidr, cidr6): (Cidr, Option<Cidr>),
     ) -> Result<(), NodeNetworkError> {
-        // Hold the lock throughout, so that a pod attached concurrently is either in the records or waits for the lock.
+        // Hold the lock throughout, so that a pod attached concurrently is either listed by `cni.attachments()` or
+        // waits for the lock.
         let mut current = self.ipam();
         if current.is_none() {
             let mut ipam = PodIpam::new(pod_cidr).and_then(|it| it.with_ipv6(cidr6))?;
@@ -72,7 +73,7 @@ impl NodeNetwork {
         };
         let record = self.run_blocking(work).await??;
         if let Some(addresses) = attachment_addresses(&record) {
-            // There is no IPAM state until the node has a pod CIDR. It is then loaded from the records.
+            // There is no IPAM state until the node has a pod CIDR. It is then loaded from the saved CNI results.
             let reserved =
                 self.ipam().as_mut().map(|it| it.reserve(pod_uid, addresses, record.ports));
             reserved.transpose()?;

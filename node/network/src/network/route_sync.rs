@@ -70,8 +70,9 @@ impl NodeNetwork {
     }
 
     /// Blocks unencrypted pod traffic immediately at startup if the kernel has the rules of an earlier run without
-    /// encryption: that run's routes still work, and the API may be unavailable for a long time. Otherwise this does
-    /// nothing, because the pod CIDRs have not yet been checked for overlaps with the host's networks.
+    /// encryption: that run's routes still work, and the API may be unavailable for a long time. Without such rules,
+    /// blocking is left to `enforce_encryption`, because the pod CIDRs have not yet been checked for overlaps with the
+    /// host's networks.
     pub(super) fn block_stale_unencrypted_routes(&self) {
         let Some(encryption) = self.encryption.as_ref().filter(|_| self.cni.is_none()) else {
             return;

@@ -20,7 +20,7 @@ use crate::{links, nft};
 #[derive(Default)]
 struct ServiceSyncState {
     planner: RulePlanner,
-    /// The `after` side of the last change that this process wrote. It covers only the Services that changed.
+    /// The rules that this process last wrote (`RulesetChange::after`). They cover only the Services that changed.
     last_written: Option<Ruleset>,
     /// Whether the kernel accepted all earlier changes.
     is_in_sync: bool,

@@ -272,7 +272,10 @@ fn tear_down(hosts: Vec<TestHost>) {
                 !routes.contains("F40A"),
                 "routes into 10.244.0.0/16 are left on host {name}: {routes}"
             );
-            assert!(!encrypted::has_table(), "the encryption table is left on host {name}");
+            assert!(
+                !encrypted::has_encryption_nft_table(),
+                "the encryption table is left on host {name}"
+            );
             let remaining =
                 kactor_network::nft::forwarding::forward_rule_handles(&format!("kactor_{NODE_ID}"));
             assert_eq!(remaining.unwrap(), Some(vec![]), "rules are left on host {name}");

@@ -63,7 +63,7 @@ fn count_nft_changes(node: &RunningNetwork, change: impl FnOnce()) -> usize {
     loop {
         match socket.recv_from_full() {
             Ok((datagram, _)) => n_messages += message::bodies(&datagram, NFTABLES).count(),
-            // One message only marks the end of the transaction.
+            // Do not count the message that marks the end of the transaction.
             Err(it) if it.kind() == std::io::ErrorKind::WouldBlock => {
                 return n_messages.saturating_sub(1);
             }

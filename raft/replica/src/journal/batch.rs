@@ -12,7 +12,7 @@ pub const FORMAT: u32 = 1;
 pub(super) const HEADER_BYTES: usize = 48;
 const MAGIC: u32 = 0x4a54_434b; // "KCTJ"
 const RECORD_HEADER_BYTES: usize = 4;
-/// Space reserved for each segment's head batch: a header, plus the vote and the last purged log ID.
+/// Space reserved for each segment's first batch (its head batch): a header, plus the vote and the last purged log ID.
 const SEGMENT_HEAD_BYTES: usize = 128;
 
 /// A batch under construction, without its header.
@@ -20,7 +20,7 @@ const SEGMENT_HEAD_BYTES: usize = 128;
 pub(super) struct PendingBatch {
     payload: Vec<u8>,
     pub last_index: Option<u64>,
-    /// The last vote and purge among the records.
+    /// The batch's last Raft vote record and last log purge record.
     pub vote: Option<VoteRecord>,
     pub purged: Option<LogIdRecord>,
 }

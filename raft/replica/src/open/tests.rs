@@ -1,4 +1,5 @@
-//! Tests of when a journal may end before the state machine's last applied entry, and when that means data loss.
+//! Tests of startup with a journal (WAL) that ends before the state machine's last applied entry. That is valid right
+//! after a snapshot was installed, and otherwise means data loss.
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 

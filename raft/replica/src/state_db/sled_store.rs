@@ -1,4 +1,5 @@
-//! The state machine database in sled. It is written off the acknowledgment path and fully synced at each checkpoint.
+//! The state machine database in sled. Client writes are acknowledged without waiting for it. It is fully synced at
+//! each checkpoint.
 //!
 //! On Linux, sled's `flush` uses `sync_file_range` rather than fdatasync, so we fdatasync sled's files afterwards. A
 //! checkpoint has three steps: write and sync the new object versions; write and sync the checkpoint record in its own

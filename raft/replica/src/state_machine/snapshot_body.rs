@@ -12,8 +12,8 @@ use crate::transport::SnapshotChunks;
 pub enum SnapshotBody {
     /// An in-memory copy of the state that shares its bytes with the live state. It is encoded when sent.
     State(Box<ClusterState>),
-    /// The placeholder that a checkpoint returns to openraft, which drops it. If the placeholder is read, it yields the
-    /// live state at that time.
+    /// A placeholder that is returned to openraft after the state has been checkpointed to disk. openraft drops it. If
+    /// the placeholder is read, it yields the live state at that time.
     Live(LiveStateRef),
 }
 

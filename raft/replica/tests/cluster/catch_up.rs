@@ -225,7 +225,7 @@ fn reports_space_needed_to_install_snapshot() {
     });
 }
 
-/// The spool file is an optimization, not a requirement.
+/// The leader normally spools a snapshot to a file before sending it, but must also be able to send without one.
 #[test]
 fn leader_sends_snapshot_without_space_for_spool_file() {
     run(5, |cluster| async move {

@@ -35,7 +35,7 @@ fn recycled_segment_clears_disk_full_state() {
             );
             cluster.host(1).disk().set_free_bytes(Some(0));
             cluster.world.sleep(Duration::from_millis(20)).await;
-            // Deletions are accepted on a full disk until the active segment is half full and a spare is needed.
+            // Deletions are accepted on a full disk until the active segment is half full and a new one is needed.
             for nth in 0.. {
                 if store.propose(deletions(nth), cluster.deadline(1, 5)).await.is_err() {
                     break;

@@ -42,7 +42,8 @@ pub struct ReplicaCluster {
     state_dbs: RefCell<BTreeMap<u64, InMemoryStateDb>>,
     fill_points: RefCell<BTreeMap<u64, FillPoint>>,
     running: RefCell<BTreeMap<u64, RunningHost>>,
-    /// Overrides of the highest supported feature level, applied at a host's next start.
+    /// Overrides of the highest supported feature level (the cluster-wide version that gates new behavior), applied at
+    /// a host's next start.
     feature_levels: RefCell<BTreeMap<u64, u32>>,
     n_starts: RefCell<u64>,
 }

@@ -19,6 +19,7 @@ use super::settled_cluster::{
 };
 use crate::oracles::readiness::is_ready;
 
+/// A `Live` rule applies to each object of its resource that is not being deleted.
 pub(super) const CHECKS: &[LivenessCheck] = &[
     LivenessCheck {
         name: "deployments-have-sets",

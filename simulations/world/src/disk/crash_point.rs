@@ -1,4 +1,4 @@
-//! Crash points: stop a host after a given number of disk changes.
+//! Crash points: stop a host after a given number of mutating disk operations.
 //!
 //! No virtual time passes between two syncs of a simulated host, so a crash scheduled by time never lands between them.
 //! A crash scheduled by operation count does.
@@ -16,14 +16,14 @@ pub enum CrashKind {
 pub(super) enum CrashPoint {
     #[default]
     None,
-    /// Crash before the `nth` change from now.
+    /// Crash before the `nth` operation from now.
     Before { nth: u64, kind: CrashKind },
-    /// The crash point was reached, and all changes fail.
+    /// The crash point was reached, and all further mutating operations fail.
     Reached(CrashKind),
 }
 
 impl CrashPoint {
-    /// Called before each change. Returns whether the change proceeds.
+    /// Called before each mutating operation. Returns whether it may proceed.
     pub fn advance(&mut self) -> CrashCheck {
         match self {
             Self::None => CrashCheck::Proceed,

@@ -1,7 +1,7 @@
-//! The connection between two hosts: each end's state, and the frames in flight.
+//! A simulated QUIC connection between two hosts: the state at each end, and the frames in flight.
 //!
-//! An end goes down after QUIC's idle timeout, when the other end closes the connection, or when a running peer resets
-//! a connection that it no longer knows. Frames of one priority stay in order, so a late frame blocks those behind it.
+//! A host considers the connection down after the idle timeout, when the peer closes it, or on a stateless reset.
+//! Frames of one priority stay in order, so a late frame blocks those behind it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

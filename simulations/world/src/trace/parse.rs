@@ -10,7 +10,7 @@ const INVALID_LINES_MAX: usize = 10;
 pub struct ParsedTrace {
     /// In file order.
     pub lines: Vec<TraceLine>,
-    /// The number of lines that the run omitted.
+    /// The number of lines that the simulation left out of the trace.
     pub n_omitted: u64,
     /// `None` if the trace is truncated.
     pub hash: Option<u64>,

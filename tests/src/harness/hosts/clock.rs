@@ -19,7 +19,7 @@ impl FakeClock {
 
     /// Sets the offset from real time. Takes effect within a second.
     pub fn set_offset(&self, seconds: i64) {
-        // Replaced in one step, because libfaketime falls back to real time if it finds the file empty.
+        // Replace the file atomically, because libfaketime falls back to real time if it finds the file empty.
         let next = self.file.with_extension("next");
         std::fs::write(&next, format!("{seconds:+}\n")).expect("the clock's file is writable");
         std::fs::rename(next, &self.file).expect("the clock's file can be replaced");

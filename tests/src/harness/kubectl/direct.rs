@@ -46,7 +46,7 @@ const KINDS: [(&str, &str, bool); 28] = [
     ("volumeattachment", "apis/storage.k8s.io/v1", false),
 ];
 
-/// A REST client with the server, client certificate and namespace of a kubectl. It connects on first use.
+/// A REST client that uses the same kubeconfig and namespace as the test's kubectl. It connects on first use.
 pub(super) struct DirectClient<'a> {
     kubeconfig: &'a Path,
     namespace: &'a str,

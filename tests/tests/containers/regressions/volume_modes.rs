@@ -26,8 +26,8 @@ fn modes_and_owners_survive_container_and_kactor_restarts() {
 
     cluster.kill();
     cluster.restart();
-    // The container's exit can kill `touch`, which is then repeated in the container's third run. That run ignores the
-    // file.
+    // Creating this file makes the container exit, which can make the exec fail. Retrying is harmless, because the
+    // restarted container ignores the file.
     kubectl.wait_for(&["exec", "volume-mode", "--", "touch", "/data/again"], |_| true);
     wait_pod_field(&kubectl, "volume-mode", restarts, |it| it == "2");
     kubectl.wait_for(&["logs", "volume-mode"], |it| it == "700 999\n700 999\n");

@@ -77,8 +77,8 @@ impl CrashHost {
         copy(&self.cluster.data_dir(), &self.saved_dir());
     }
 
-    /// Returns a function that copies the state that a kill would leave into a new directory, and returns the writes
-    /// acknowledged by then. `None` without a separate disk.
+    /// Returns a function that takes a crash-consistent copy of the data directory and returns the writes acknowledged
+    /// so far. Returns `None` if the host has no disk of its own.
     pub fn data_dir_copier(
         &self,
         acknowledged: impl Fn() -> AcknowledgedWrites + Send + 'static,

@@ -16,7 +16,7 @@ use crate::control_hosts::{block_on, is_stored, start_three_hosts, wait_until, w
 const ENTRIES_FOR_PURGE: usize = 1300;
 
 /// As in a rolling upgrade: a host is down while the others compact the entries that it lacks, then catches up and
-/// restarts. A full run does this with each host in turn.
+/// restarts. With `KACTOR_CLUSTER_FULL=1`, this is repeated for each host.
 #[test]
 fn hosts_restart_after_installing_a_snapshot() {
     let mut hosts = start_three_hosts();

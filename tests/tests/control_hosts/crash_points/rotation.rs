@@ -1,5 +1,5 @@
-//! The crash-point operations for `kactor rotate`: the keys or the CA are rotated, and the commands are repeated after
-//! the crash.
+//! Crash-point tests of `kactor rotate`. A key or CA rotation is interrupted at a file operation, by a kill or a full
+//! disk. Running the commands again must then complete it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ pub struct CaRotation {
 
 impl CaRotation {
     pub fn new() -> Self {
-        // The rotated keys must be encrypted again for the new CA.
+        // Rotate the Secrets key first, so that the CA rotation has to re-encrypt it.
         let keys = KeyRotation::after(&COMMANDS[..1]);
         Self { old_kubeconfig: copy_kubeconfig(&keys.host.cluster), keys }
     }

@@ -106,7 +106,7 @@ impl<'t> TypeChecker<'t> {
                 offset,
                 "found no matching overload for 'sign' applied to 'kubernetes.Quantity.()'",
             ),
-            ("jsonpatch.escapeKey", _) if !self.declaration.has_message("JSONPatch") => {
+            ("jsonpatch.escapeKey", _) if !self.env.has_message("JSONPatch") => {
                 self.record_incompatibility(
                     offset,
                     "undeclared reference to 'jsonpatch' (in container '')",

@@ -16,6 +16,7 @@ use crate::json;
 #[derive(Debug)]
 pub(crate) struct PolicyCompiler {
     params: ParamsVariable,
+    /// The CEL environment, which declares the names and types of all variables.
     declaration: CelEnv,
     /// In declaration order. A variable may refer to earlier ones.
     variables: Vec<PolicyVariable>,

@@ -23,12 +23,13 @@ pub(super) fn add(out: &mut Examples) {
     snapshots(out);
     transfers(out);
     checksums(out);
-    boots(out);
+    confirm_boot(out);
     comparisons(out);
-    rejected(out);
+    agree_on_rejected(out);
 }
 
-fn rejected(out: &mut Examples) {
+/// Replicas agree to skip the log entries that were given to `kactor recover --reject-entry`.
+fn agree_on_rejected(out: &mut Examples) {
     out.request("one", &AgreeOnRejected { header: header(), entries: vec![LAST] });
     for (variant, reply) in [
         ("agreed", Ok(RejectedReply::Agreed { entries: vec![LAST] })),
@@ -62,7 +63,8 @@ fn comparisons(out: &mut Examples) {
     }
 }
 
-fn boots(out: &mut Examples) {
+/// A replica reports each start (boot) to its peers, so that they can detect a rolled-back disk.
+fn confirm_boot(out: &mut Examples) {
     let boot = Boot { number: 300, nonce: 1 << 60 };
     let request = ConfirmBoot { header: header(), boot, vote: Some(VOTE), last: Some(LAST) };
     out.request("begun", &request);

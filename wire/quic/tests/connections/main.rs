@@ -1,6 +1,8 @@
 //! Peer connections over loopback UDP: ordering, connection loss, rejection and credential renewal.
 //!
 //! An ask is a request that expects a reply, and a tell is a one-way message.
+//!
+//! The test hosts echo the body of an ask, but do not reply if the body is `never`.
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod fixture;

@@ -8,7 +8,7 @@ use std::io::Read;
 
 pub(super) const DESCRIPTIONS: &[u8] = include_bytes!("../../data/descriptions.json.deflate");
 
-/// The descriptions and extra keywords of definitions.
+/// The descriptions and additional schema keywords of the OpenAPI definitions.
 pub(super) struct Descriptions {
     /// The description of each definition and of its fields, by definition name.
     texts: BTreeMap<String, (String, BTreeMap<String, String>)>,

@@ -1,7 +1,7 @@
 //! Schemas of custom resources, built from a CRD and Kubernetes' ObjectMeta.
 //!
-//! Each CRD has its own table, which is freed with it. Its scalars accept any JSON value, because the CRD's schema
-//! validates them later, with messages that differ from a decoder's.
+//! Each CRD has its own `SchemaTable`, which is freed with the CRD. Scalar fields accept any JSON value here, because
+//! OpenAPI validation checks their types later and produces the error messages that clients expect.
 
 use super::{
     BUILT_IN, FieldEntry, ListType, NodeEntry, PatchStrategy, Scalar, Schema, SchemaTable,

@@ -1,4 +1,5 @@
-//! A request as admission policies see it: for matching, and as CEL input in the version that a rule matches.
+//! An API request, prepared for matching against admission policies and for evaluating their CEL expressions. Objects
+//! are converted to the API version of the matching rule.
 
 use std::borrow::Cow;
 use std::sync::Arc;

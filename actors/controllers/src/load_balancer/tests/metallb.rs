@@ -1,4 +1,6 @@
-//! Tests of requested and shared addresses.
+//! Tests of MetalLB's annotations for requesting and sharing load balancer IPs.
+//!
+//! `a 192.0.2.75 by n1` means that Service `a` has that IP and node n1 announces it; `a -` means that it has no IP.
 
 use kactor_model::well_known::METALLB_IPS_ANNOTATION as REQUEST;
 

@@ -1,4 +1,7 @@
 //! Tests of how routes attach to listeners, and of references across namespaces.
+//!
+//! `route_request` returns the Service that receives a request, or else the HTTP status code. `TO_A` is a backend
+//! reference to the Service `a`.
 
 use super::*;
 
@@ -62,10 +65,18 @@ fn route_is_served_for_the_intersection_of_hostnames() {
             gateway(&format!("{{name: l, protocol: HTTP, port: 80, hostname: '{listener}'}}"), ""),
             route("r", &format!("hostnames: [{hostnames}], rules: [{{{TO_A}}}]")),
         ]);
-        assert_eq!(answer(&output, &format!("GET http://{not_served}/")), "404", "{hostnames}");
+        assert_eq!(
+            route_request(&output, &format!("GET http://{not_served}/")),
+            "404",
+            "{hostnames}"
+        );
         match served {
             "" => assert!(route_problems(&output, "r").ends_with("NoMatchingListenerHostname")),
-            _ => assert_eq!(answer(&output, &format!("GET http://{served}/")), "a", "{hostnames}"),
+            _ => assert_eq!(
+                route_request(&output, &format!("GET http://{served}/")),
+                "a",
+                "{hostnames}"
+            ),
         }
     }
 }
@@ -88,9 +99,9 @@ fn most_specific_listener_gets_all_requests_for_its_hostname() {
         for (host, expected) in
             [("other.example", "a 404 404"), ("x.test", "404 b 404"), ("c.test", "404 404 c")]
         {
-            let answers =
-                ["a", "b", "c"].map(|it| answer(&output, &format!("GET http://{host}/{it}")));
-            assert_eq!(answers.join(" "), expected, "{host} with {hostnames:?}");
+            let responses = ["a", "b", "c"]
+                .map(|it| route_request(&output, &format!("GET http://{host}/{it}")));
+            assert_eq!(responses.join(" "), expected, "{host} with {hostnames:?}");
         }
     }
 }
@@ -107,8 +118,9 @@ fn invalid_backend_gets_a_500_and_leaves_other_rules_served() {
         );
         let output = run(&[gateway(HTTP, ""), route("r", &rules)]);
         assert_eq!(route_problems(&output, "r"), format!("ResolvedRefs=False/{reason}"));
-        let answers = ["b", "a"].map(|it| answer(&output, &format!("GET http://a.test/{it}")));
-        assert_eq!(answers, ["500", "a"]);
+        let responses =
+            ["b", "a"].map(|it| route_request(&output, &format!("GET http://a.test/{it}")));
+        assert_eq!(responses, ["500", "a"]);
     }
 }
 

@@ -68,7 +68,11 @@ fn listener_reports_why_it_is_not_served() {
         assert_eq!(kinds.collect::<Vec<_>>().join(" "), expected_kinds, "{listener}");
         assert_eq!(status["attachedRoutes"], n_attached, "{listener}");
         let scheme = if listener.contains("443") { "https" } else { "http" };
-        assert_eq!(answer(&output, &format!("GET {scheme}://a.test/")), response, "{listener}");
+        assert_eq!(
+            route_request(&output, &format!("GET {scheme}://a.test/")),
+            response,
+            "{listener}"
+        );
         assert_eq!(has_warning(&output, "listener l"), !expected.is_empty(), "{listener}");
     }
 }
@@ -123,7 +127,7 @@ fn gateway_with_addresses_is_served_only_there() {
     assert_eq!(output.routes[0].1.local_addresses, BTreeSet::from([[192, 0, 2, 1].into()]));
 
     let output = run(&[gateway(HTTP, "addresses: [{value: 192.0.2.70}]"), route("r", &rules)]);
-    assert!(output.routes[0].1.local_addresses.is_empty(), "the proxy never sees a shared address");
+    assert!(output.routes[0].1.local_addresses.is_empty(), "the proxy never sees a virtual IP");
 
     limited.1["status"] = json!({"addresses": [{"value": "192.0.2.1"}]});
     let output = run(&[

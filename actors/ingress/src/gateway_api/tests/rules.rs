@@ -60,7 +60,7 @@ fn most_specific_match_wins_across_rules_and_routes() {
         ("GET http://own.test/shop/cart", "j"),
         ("GET http://own.test/basket", "b"),
     ] {
-        assert_eq!(answer(&output, request), expected, "{request}");
+        assert_eq!(route_request(&output, request), expected, "{request}");
     }
 }
 
@@ -85,7 +85,11 @@ fn grpc_route_matches_service_method_and_metadata() {
         ("shop.Other/Get tier:gold", "e"),
         ("shop.Gone/Get", "503"),
     ] {
-        assert_eq!(answer(&output, &format!("POST http://a.test/{call}")), expected, "{call}");
+        assert_eq!(
+            route_request(&output, &format!("POST http://a.test/{call}")),
+            expected,
+            "{call}"
+        );
     }
     assert_eq!(output.routes[0].1.backends[0].protocol, BackendProtocol::Http2);
 }
@@ -95,7 +99,7 @@ fn rule_without_a_usable_backend_gets_a_500() {
     for rule in ["", "backendRefs: []", "backendRefs: [{name: a, port: 80, weight: 0}]"] {
         let output = run(&[gateway(HTTP, ""), route("r", &format!("rules: [{{{rule}}}]"))]);
         assert_eq!(route_problems(&output, "r"), "");
-        assert_eq!(answer(&output, "GET http://a.test/"), "500", "{rule}");
+        assert_eq!(route_request(&output, "GET http://a.test/"), "500", "{rule}");
     }
 }
 
@@ -149,12 +153,12 @@ fn filters_timeouts_and_weights_reach_the_route() {
 #[test]
 fn unsupported_restriction_fails_closed_and_other_fields_are_named() {
     let admin = "matches: [{path: {value: /admin}}]";
-    let framing =
+    let remove_content_length =
         "{type: RequestHeaderModifier, requestHeaderModifier: {remove: [Content-Length]}}";
     for (fields, warning, response) in [
         (format!("{admin}, {TO_A}, filters: [{{type: ExternalAuth}}]"), "\"ExternalAuth\"", "500"),
         (format!("{admin}, {TO_A}, filters: [{{type: ExtensionRef}}]"), "\"ExtensionRef\"", "500"),
-        (format!("{admin}, {TO_A}, filters: [{framing}]"), "content-length", "500"),
+        (format!("{admin}, {TO_A}, filters: [{remove_content_length}]"), "content-length", "500"),
         (format!("{admin}, {TO_A}, timeouts: {{request: soon}}"), "invalid timeout", "500"),
         (
             format!("{admin}, backendRefs: [{{name: a, port: 80, filters: [{{type: CORS}}]}}]"),
@@ -175,7 +179,7 @@ fn unsupported_restriction_fails_closed_and_other_fields_are_named() {
         ] {
             let output =
                 run(&[gateway(HTTP, ""), route("r", &format!("rules: [{{{fields}}}, {others}]"))]);
-            assert_eq!(answer(&output, "GET http://a.test/admin"), response, "{fields}");
+            assert_eq!(route_request(&output, "GET http://a.test/admin"), response, "{fields}");
             assert_eq!(route_problems(&output, "r"), if response == "500" { problem } else { "" });
             assert!(has_warning(&output, warning), "{:?}", output.problems);
         }

@@ -143,7 +143,7 @@ fn missing_client_certificate_stops_requests_to_tls_backends() {
         policy("p", "", CA),
     ]);
     assert_eq!(problems(status(&output, "g")), "ResolvedRefs=False/InvalidClientCertificateRef");
-    assert_eq!(answer(&output, "GET http://a.test/"), "500");
+    assert_eq!(route_request(&output, "GET http://a.test/"), "500");
 }
 
 #[test]

@@ -32,13 +32,13 @@ fn outcome(cluster: &Cluster, entrypoint: Entrypoint, url: &str) -> String {
     }
 }
 
-fn aged_object(namespace: &str, name: &str, seconds: u64, spec: Value) -> Value {
+fn object_created_at(namespace: &str, name: &str, seconds: u64, spec: Value) -> Value {
     let created = Timestamp::from_seconds(seconds).rfc3339();
     json!({"metadata": {"name": name, "namespace": namespace, "creationTimestamp": created}, "spec": spec})
 }
 
 #[test]
-fn client_rules_cover_plain_http_except_acme_challenges() {
+fn mtls_requirement_covers_plain_http_except_acme_challenges() {
     let mut cluster = cluster_with_ca();
     cluster.ingress("owner", "a.test/", "web", &[CLIENT_CA]);
     cluster.ingress("api", "a.test/api", "web", &[]);
@@ -101,7 +101,7 @@ fn gateway_route_beyond_the_limits_is_refused() {
 }
 
 #[test]
-fn unsupported_expression_fails_closed() {
+fn unsupported_regex_fails_closed() {
     for (pattern, path, expected) in [
         ("/admin(?!/public)", "/admin/users", "guarded 503"),
         ("/admin(?!/public)", "/ADMIN", "guarded 503"),
@@ -143,7 +143,7 @@ slice/web .metadata.labels={"kubernetes.io/service-name":"web"} .ports=[{"port":
 }
 
 #[test]
-fn only_the_namespace_that_owns_a_host_sets_its_client_rules() {
+fn only_the_namespace_that_owns_a_host_configures_its_mtls() {
     for (name, host, secret, owner, younger) in [
         ("younger", "a.test", "ca", "owner mtls", "younger mtls"),
         ("other/younger", "a.test", "ca", "owner", "younger 503"),
@@ -182,15 +182,15 @@ fn certificates_of_other_namespaces_are_not_replaced() {
         let spec =
             json!({"rules": [{"host": rule}], "tls": [{"secretName": "good", "hosts": [listed]}]});
         let ingresses = [
-            aged_object("default", "wildcard", 5, wildcard.clone()),
-            aged_object("shop", "tenant", created, spec),
+            object_created_at("default", "wildcard", 5, wildcard.clone()),
+            object_created_at("shop", "tenant", created, spec),
         ];
         let routing = build_routing(
             &[
                 ("ingressclasses", json!([class("kactor", CONTROLLER, "true")])),
                 ("ingresses", json!(ingresses)),
                 ("gatewayclasses", json!([gateway_class])),
-                ("gateways", json!([aged_object("default", "gate", 5, gateway.clone())])),
+                ("gateways", json!([object_created_at("default", "gate", 5, gateway.clone())])),
             ],
             &["good", "shop/good"],
         );
@@ -237,7 +237,7 @@ fn newer_ingress_cannot_claim_a_listener_hostname() {
     let ingress = |namespace, created: u64, host: &str| {
         let rule =
             json!({"host": host, "http": {"paths": [path("/", "web", json!({"number": 80}))]}});
-        aged_object(namespace, &format!("at-{created}"), created, json!({"rules": [rule]}))
+        object_created_at(namespace, &format!("at-{created}"), created, json!({"rules": [rule]}))
     };
     let validation = json!({"frontend": {"default": {"validation": {"caCertificateRefs": []}}}});
     let (open, none) = (json!({"namespaces": {"from": "All"}}), &Value::Null);
@@ -262,7 +262,7 @@ fn newer_ingress_cannot_claim_a_listener_hostname() {
                 ("ingressclasses", json!([class("kactor", CONTROLLER, "true")])),
                 ("ingresses", created.iter().map(|it| ingress(namespace, *it, host)).collect()),
                 ("gatewayclasses", json!([gateway_class])),
-                ("gateways", json!([aged_object("default", "gate", 5, gateway)])),
+                ("gateways", json!([object_created_at("default", "gate", 5, gateway)])),
             ],
             &[],
         );

@@ -1,4 +1,6 @@
-//! The requests that are sent through both proxies.
+//! Requests that are sent through both nginx and kactor's Ingress proxy, to compare the results.
+//!
+//! `reply(..)` builds a header that sets the mock backend's response, and `x-then: close` makes it disconnect.
 
 use crate::tests::backend::reply;
 use crate::tests::harness::request;
@@ -119,7 +121,7 @@ pub fn raw_cases() -> Vec<Case> {
     same.chain(different.map(|(request, it)| Case { request, difference: Some(it) })).collect()
 }
 
-/// Returns targets and arguments for curl over HTTPS, in both versions of HTTP.
+/// Returns targets and arguments for curl over HTTPS, for HTTP/1.1 and HTTP/2.
 pub fn curl_cases() -> Vec<(&'static str, Vec<String>)> {
     let cookies = reply(
         "HTTP/1.1 200 OK\r\nset-cookie: a=1\r\nset-cookie: b=2\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n",

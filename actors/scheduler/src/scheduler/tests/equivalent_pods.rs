@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Builds 101 nodes, and gives all pods the same label.
+/// Builds 101 nodes, and gives all pods the same label. Equivalent pods share a result only in clusters with more than
+/// 100 nodes.
 fn cluster(pods: &str) -> Harness {
     let pods: String = pods.lines().map(|it| format!("{it} app=web\n")).collect();
     let nodes: String = (0..101).map(|index| format!("node/n{index} cpu=2\n")).collect();

@@ -20,8 +20,8 @@ impl LocalCas for ControlCas {
         (ca_set.version, ca_set.trusted().concat())
     }
 
-    /// Fails until the admin kubeconfig also has the current CA, so that a revocation never leaves this host's operator
-    /// without credentials.
+    /// Fails until the admin kubeconfig also has the current CA, so that revoking the old CA never leaves this host's
+    /// administrator without credentials.
     fn applied_version(&self) -> anyhow::Result<u64> {
         self.pki.apply()?;
         let (ca_set, path) = (self.pki.ca_set(), self.dir.kubeconfig());

@@ -1,4 +1,5 @@
-//! The record in the store that orders the changes of the cluster's CAs. It holds only certificates.
+//! The stored record of the cluster's CAs. It is updated by compare-and-swap, which serializes the steps of a CA
+//! rotation. It holds certificates but no private keys.
 
 use kactor_api::{INTERNAL_GROUP, Status};
 use kactor_gateway::pki::CaSet;

@@ -109,19 +109,19 @@ pub struct ManifestFile {
     pub objects: anyhow::Result<Vec<Value>>,
 }
 
-/// Parses the files that are present. One that would exceed the limits of the whole directory gets an error.
+/// Parses the files that are present. A file gets an error if it takes the total size or object count over the limit.
 pub fn read(root: &Path, listing: &Listing) -> Vec<ManifestFile> {
     let (mut files, mut n_bytes, mut n_objects) = (Vec::new(), 0, 0);
     for (name, state) in listing {
         let EntryState::Present(version) = *state else { continue };
         let path = root.join(name);
         let mut read_within_limits = || {
-            let too_much = |limit: String| {
+            let limit_error = |limit: String| {
                 format!("{}: the manifests exceed {limit} in total", path.display())
             };
             ensure!(
                 n_bytes + version.len <= TOTAL_BYTES_MAX,
-                too_much(format!("{} MiB", TOTAL_BYTES_MAX >> 20))
+                limit_error(format!("{} MiB", TOTAL_BYTES_MAX >> 20))
             );
             // `helm template > FILE` and a full disk both leave an empty file.
             ensure!(
@@ -133,7 +133,7 @@ pub fn read(root: &Path, listing: &Listing) -> Vec<ManifestFile> {
             let objects = read_objects(&path)?;
             ensure!(
                 n_objects + objects.len() <= OBJECTS_MAX,
-                too_much(format!("{OBJECTS_MAX} objects"))
+                limit_error(format!("{OBJECTS_MAX} objects"))
             );
             n_objects += objects.len();
             Ok(objects)

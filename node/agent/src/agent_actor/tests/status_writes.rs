@@ -1,4 +1,4 @@
-//! Tests of which status writes a pod causes, and of the restart of a pod actor after a panic.
+//! Tests when the node agent writes a pod's status, and how a pod actor restarts after a panic.
 
 use super::*;
 

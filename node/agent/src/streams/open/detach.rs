@@ -15,7 +15,8 @@ use kactor_drivers::spec::Stdin;
 use kactor_runtime::env::Env;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// How long output is still forwarded, so that the client gets the response to its last line.
+/// How long output is still forwarded after the client's input ends, so that the client gets the response to its last
+/// line.
 const OUTPUT_GRACE: Duration = Duration::from_secs(1);
 
 /// Whether the session must end when the client's input ends. With `stdinOnce` and no terminal it must not: the end of

@@ -1,4 +1,6 @@
 //! Tests of IPv6 NetworkPolicies, with the built-in network and on a CNI plugin's bridge.
+//!
+//! The first argument of `with_dual_stack_host` is the value of the `bridge-nf-call-*` sysctls.
 
 use kactor_network::cni::CniSettings;
 use kactor_network::policies::{AllowRule, AllowedPeer, AllowedPort, DirectionRules, PolicyRules};

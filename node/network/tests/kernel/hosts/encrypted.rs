@@ -32,7 +32,7 @@ fn device() -> String {
     kactor_network::names::NetworkNames::for_node(NODE_ID).encrypted_tunnel
 }
 
-pub(super) fn has_table() -> bool {
+pub(super) fn has_encryption_nft_table() -> bool {
     kactor_network::nft::exists(&format!("kactor_{NODE_ID}.encrypted")).unwrap()
 }
 
@@ -258,7 +258,7 @@ fn unencrypted_host_is_isolated_and_both_sides_warn() {
     let (api, mut hosts) = start_encrypted_cluster(&router);
     restart(&mut hosts, 1, disable_encryption, |_| ());
     let (a, b) = (&hosts[0], &hosts[1]);
-    assert!(!on_host(b, has_table) && !on_host(b, host_state).0.contains(&device()));
+    assert!(!on_host(b, has_encryption_nft_table) && !on_host(b, host_state).0.contains(&device()));
     api.connect(b, &[]);
     assert_eq!(api.key("b"), Value::Null, "the node removes its key");
     hosts.iter().for_each(|it| api.send_nodes(it));

@@ -1,6 +1,7 @@
-//! Tests that the store reopens with each kind of file that a kill, power loss or full disk may leave while sled opens.
+//! Tests that the store reopens after a kill, power loss or full disk during sled's startup left incomplete files.
 //!
-//! A generation is one sled directory. Each full rewrite of the store creates the next one.
+//! A generation is one sled directory. Each full rewrite of the store creates the next one. `SETTINGS` is the content
+//! of sled's `conf` file.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -31,7 +31,7 @@ pub(super) fn check_proc_mount_unless_user_namespace(
     if pod.has_user_namespace() { None } else { check_proc_mount(pod) }
 }
 
-/// Namespaced sysctls. Each version also allows those of earlier versions.
+/// Namespaced sysctls. Each version of the Pod Security Standards also allows those of earlier versions.
 const SAFE_SYSCTLS: [&str; 5] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",

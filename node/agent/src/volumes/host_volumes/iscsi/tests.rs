@@ -218,6 +218,7 @@ fn failure_reports_cause_without_password_and_cleans_up() {
 
 #[test]
 fn state_file_v1_round_trips() {
+    // `begun` lists the sessions that this node logged in to, and `recorded` those whose node record it created.
     const GOLDEN: &str = r#"{"version":1,"pods":{"u":{"volumes":["pv"],"disks":[[{"portal":"a:3260","iqn":"i","interface":"default"},3]]}},"begun":[{"portal":"a:3260","iqn":"i","interface":"default"}],"recorded":[{"portal":"a:3260","iqn":"i","interface":"default"}]}"#;
     let read: IscsiState =
         kactor_plugins::versioned::parse(Path::new("f"), GOLDEN.as_bytes()).unwrap();
