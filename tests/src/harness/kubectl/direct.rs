@@ -14,8 +14,8 @@ use crate::harness::rest::{ClientAccess, RestConnection, RestRequest, RestRespon
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The API path of each supported kind, and whether it is namespaced.
-const KINDS: [(&str, &str, bool); 28] = [
+/// The API path of each supported kind, whose plural must end in a plain "s", and whether it is namespaced.
+const KINDS: [(&str, &str, bool); 14] = [
     ("configmap", "api/v1", true),
     ("event", "api/v1", true),
     ("namespace", "api/v1", false),
@@ -23,27 +23,13 @@ const KINDS: [(&str, &str, bool); 28] = [
     ("persistentvolume", "api/v1", false),
     ("persistentvolumeclaim", "api/v1", true),
     ("pod", "api/v1", true),
-    ("resourcequota", "api/v1", true),
     ("secret", "api/v1", true),
     ("service", "api/v1", true),
     ("serviceaccount", "api/v1", true),
     ("daemonset", "apis/apps/v1", true),
     ("deployment", "apis/apps/v1", true),
     ("statefulset", "apis/apps/v1", true),
-    ("replicaset", "apis/apps/v1", true),
     ("job", "apis/batch/v1", true),
-    ("endpointslice", "apis/discovery.k8s.io/v1", true),
-    ("ingress", "apis/networking.k8s.io/v1", true),
-    ("ingressclass", "apis/networking.k8s.io/v1", false),
-    ("networkpolicy", "apis/networking.k8s.io/v1", true),
-    ("poddisruptionbudget", "apis/policy/v1", true),
-    ("clusterrole", "apis/rbac.authorization.k8s.io/v1", false),
-    ("clusterrolebinding", "apis/rbac.authorization.k8s.io/v1", false),
-    ("role", "apis/rbac.authorization.k8s.io/v1", true),
-    ("rolebinding", "apis/rbac.authorization.k8s.io/v1", true),
-    ("priorityclass", "apis/scheduling.k8s.io/v1", false),
-    ("storageclass", "apis/storage.k8s.io/v1", false),
-    ("volumeattachment", "apis/storage.k8s.io/v1", false),
 ];
 
 /// A REST client that uses the same kubeconfig and namespace as the test's kubectl. It connects on first use.
@@ -67,14 +53,16 @@ impl<'a> DirectClient<'a> {
         let ["get", target @ .., "-o", format] = args else { return None };
         let path = self.target_path(target)?;
         let template = format.strip_prefix("jsonpath=");
-        if template.is_none() && !matches!(*format, "name" | "json") {
+        // Outside the core group, `-o name` also prints the group.
+        let is_core_name = *format == "name" && path.starts_with("/api/");
+        if template.is_none() && !is_core_name && *format != "json" {
             return None;
         }
         let response = self.send(&RestRequest::get(&path))?;
         let output = match (response.code, template) {
             (404, _) => return Some(Err(response.text())),
             (200, Some(template)) => json_path::render(template, &response.json()),
-            (200, None) if *format == "name" => names(&response.json()),
+            (200, None) if is_core_name => names(&response.json()),
             (200, None) => Some(response.text()),
             _ => None,
         };
@@ -101,11 +89,6 @@ impl<'a> DirectClient<'a> {
     }
 
     fn target_path(&self, target: &[&str]) -> Option<String> {
-        if let [kind, flag @ ("-l" | "--field-selector"), selector] = target {
-            let parameter = if *flag == "-l" { "labelSelector" } else { "fieldSelector" };
-            let escaped: String = selector.bytes().map(|it| format!("%{it:02X}")).collect();
-            return Some(format!("{}?{parameter}={escaped}", self.collection_path(kind)?));
-        }
         let target = target.join("/");
         match target.split('/').collect::<Vec<_>>()[..] {
             [kind] => self.collection_path(kind),
@@ -117,12 +100,11 @@ impl<'a> DirectClient<'a> {
     }
 
     fn collection_path(&self, kind: &str) -> Option<String> {
-        let (kind, api, is_namespaced) =
-            KINDS.iter().find(|it| it.0 == kind || plural(it.0) == kind)?;
-        let resource = plural(kind);
+        let kind = kind.strip_suffix('s').unwrap_or(kind);
+        let (_, api, is_namespaced) = KINDS.iter().find(|it| it.0 == kind)?;
         Some(match is_namespaced {
-            true => format!("/{api}/namespaces/{}/{resource}", self.namespace),
-            false => format!("/{api}/{resource}"),
+            true => format!("/{api}/namespaces/{}/{kind}s", self.namespace),
+            false => format!("/{api}/{kind}s"),
         })
     }
 
@@ -144,14 +126,6 @@ impl<'a> DirectClient<'a> {
     }
 }
 
-fn plural(kind: &str) -> String {
-    match kind.strip_suffix('y') {
-        Some(stem) => format!("{stem}ies"),
-        None if kind.ends_with('s') => format!("{kind}es"),
-        None => format!("{kind}s"),
-    }
-}
-
 fn run_with_timeout<T>(
     runtime: &Runtime,
     work: impl Future<Output = anyhow::Result<T>>,
@@ -161,10 +135,7 @@ fn run_with_timeout<T>(
 
 /// Formats an object or a list like `-o name`.
 fn names(response: &Value) -> Option<String> {
-    let mut kind = response["kind"].as_str()?.trim_end_matches("List").to_lowercase();
-    if let Some((group, _)) = response["apiVersion"].as_str()?.split_once('/') {
-        kind = format!("{kind}.{group}");
-    }
+    let kind = response["kind"].as_str()?.trim_end_matches("List").to_lowercase();
     let objects =
         response["items"].as_array().map_or(std::slice::from_ref(response), Vec::as_slice);
     objects
