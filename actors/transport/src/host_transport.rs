@@ -1,7 +1,8 @@
 //! One host's transport: the peer connections that carry its actors' outgoing and incoming messages.
 //!
-//! Every incoming frame is checked against the current directory. A host that was removed or bound to another key is
-//! disconnected, and any frames that it sends in the meantime are dropped.
+//! Every incoming frame is checked against the host directory: the current list of cluster members, with their roles,
+//! addresses and keys. A host that was removed or bound to another key is disconnected, and any frames that it sends in
+//! the meantime are dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,4 +1,5 @@
-//! Test hosts in one process, each with its own actors, transport and directory, and certificates from one CA.
+//! Test hosts in one process, each with its own actors, transport and directory (list of known peers), and certificates
+//! from one CA.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
