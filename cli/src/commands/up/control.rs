@@ -12,7 +12,6 @@ use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::terminal::escape;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_runtime::env::Env;
-use kactor_store::Store;
 use serde_json::Value;
 
 use super::report::{StartupReporter, print_line, print_stopping};
@@ -63,11 +62,6 @@ pub(super) async fn serve(
     if let Some(text) = pod_network::missing_config_hint(env, &config.dir, config.runtime) {
         reporter.line("network", text);
     }
-    match count_existing_pods(host.api.store()) {
-        0 => {}
-        1 => reporter.line("found", "1 existing pod"),
-        n => reporter.line("found", &format!("{n} existing pods")),
-    }
     let mut upgrade = UpgradeActor::start(&host.system, config, !args.no_remote_upgrade)?;
     let mut terminated_pods = false;
     let action = tokio::select! {
@@ -95,12 +89,6 @@ pub(super) async fn serve(
     print_stopping(terminated_pods);
     host.stop(DRAIN_TIMEOUT).await;
     Ok(action.unless_stopped(&mut signals))
-}
-
-/// Returns the number of pods in the store. The node checks their actual state later.
-fn count_existing_pods(store: &Store) -> u64 {
-    let page = store.range("//pods/", None, 1, None);
-    page.map_or(0, |it| it.items.len() as u64 + it.remaining)
 }
 
 /// Writes the admin kubeconfig to the data directory and merges it into the user's kubeconfig.

@@ -77,6 +77,7 @@ impl StartupReporter<'_> {
         args: &UpArgs,
         merged: &MergeOutcome,
     ) -> Infallible {
+        self.report_existing_pods(host, config).await;
         wait_until_ready(self.env, host, config).await;
         self.line("ready", &format!("{} ({})", ready_message(config), self.elapsed()));
         if let (true, Some(runtime)) = (args.demo, host.container_runtime.clone()) {
@@ -104,6 +105,22 @@ impl StartupReporter<'_> {
             );
         }
         std::future::pending().await
+    }
+
+    /// Prints the number of pods in the store. The node checks their actual state later.
+    async fn report_existing_pods(&self, host: &ControlHost, config: &HostConfig) {
+        let store = host.api.store();
+        // The store may still be replaying its log. Without a leader, the local count is the best available. A host
+        // without a node reports that it is ready at once, so it does not wait here.
+        if config.runtime != RuntimeKind::None {
+            let _ = store.read_index(host.system.deadline(NO_LEADER_WARNING_DELAY)).await;
+        }
+        let page = store.range("//pods/", None, 1, None);
+        match page.map_or(0, |it| it.items.len() as u64 + it.remaining) {
+            0 => {}
+            1 => self.line("found", "1 existing pod"),
+            n => self.line("found", &format!("{n} existing pods")),
+        }
     }
 
     fn print_next_steps(
