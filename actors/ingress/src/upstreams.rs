@@ -246,8 +246,8 @@ impl Upstreams {
     }
 }
 
-/// For `RawTarget`, returns the start of the request line (`METHOD TARGET`) to send, and the number of bytes of hyper's
-/// request line that it replaces.
+/// Returns the `METHOD TARGET` text that `RawTarget` sends at the start of the request line, and how many bytes of
+/// the line written by hyper it replaces.
 fn request_start(
     request: &Request<RequestBody>,
     choice: ConnectionChoice<'_>,

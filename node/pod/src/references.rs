@@ -93,7 +93,7 @@ pub fn required_by_env(container: &Container) -> RequiredObjects {
 
 pub type ObjectData = BTreeMap<String, Vec<u8>>;
 
-/// The fetched objects, tokens and `fileKeyRef` values.
+/// The data that a pod references, once it is fetched: API objects, tokens and `fileKeyRef` values.
 #[derive(Debug, Clone, Default)]
 pub struct FetchedObjects {
     pub config_maps: BTreeMap<String, ObjectData>,

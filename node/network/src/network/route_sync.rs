@@ -69,8 +69,8 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Blocks unencrypted pod traffic immediately at startup if the kernel has the rules of an earlier run without
-    /// encryption: that run's routes still work, and the API may be unavailable for a long time. Without such rules,
+    /// Blocks unencrypted pod traffic at startup if the kernel still has rules from when kactor ran without
+    /// encryption: the old routes still work, and the API may be unavailable for a long time. Without such rules,
     /// blocking is left to `enforce_encryption`, because the pod CIDRs have not yet been checked for overlaps with the
     /// host's networks.
     pub(super) fn block_stale_unencrypted_routes(&self) {
