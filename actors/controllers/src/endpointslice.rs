@@ -10,7 +10,6 @@ mod desired;
 mod synced;
 mod zones;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -167,26 +166,25 @@ fn sync_slices(
 ) {
     let labels = slice_labels(group.service);
     let has_endpoints = !group.endpoints.is_empty() || slices.iter().any(|it| synced.contains(it));
-    let mut unplaced = group.endpoints.clone();
-    // Existing endpoints stay in their slice. A synced slice's list is copied only if endpoints are added to it.
-    let mut retained_slices: Vec<(&Arc<EndpointSlice>, Cow<'_, [Value]>)> = Vec::new();
+    let mut unplaced: BTreeMap<&str, &Value> =
+        group.endpoints.iter().map(|(uid, it)| (uid.as_str(), it)).collect();
+    // Existing endpoints stay in their slice. They are copied only into the requests that need them.
+    let mut retained_slices: Vec<(&Arc<EndpointSlice>, Vec<&Value>)> = Vec::new();
     for slice in slices {
         let retained = if synced.contains(slice) {
-            Cow::Borrowed(&slice.endpoints[..])
+            slice.endpoints.iter().collect()
         } else {
             let desired = slice.endpoints.iter().filter_map(|it| unplaced.remove(pod_uid(it)));
             desired.take(ENDPOINTS_PER_SLICE_MAX).collect()
         };
         retained_slices.push((slice, retained));
     }
-    let mut unplaced: Vec<Value> = unplaced.into_values().collect();
+    let mut unplaced: Vec<&Value> = unplaced.into_values().collect();
     retained_slices
         .sort_by(|a, b| b.1.len().cmp(&a.1.len()).then_with(|| a.0.meta.key.cmp(&b.0.meta.key)));
     for (_, endpoints) in &mut retained_slices {
         let n_free = ENDPOINTS_PER_SLICE_MAX.saturating_sub(endpoints.len()).min(unplaced.len());
-        if n_free > 0 {
-            endpoints.to_mut().extend(unplaced.drain(..n_free));
-        }
+        endpoints.extend(unplaced.drain(..n_free));
     }
     let mut n_slices = 0;
     for (slice, endpoints) in retained_slices {
@@ -195,19 +193,23 @@ fn sync_slices(
             continue;
         }
         n_slices += 1;
-        let Cow::Owned(endpoints) = endpoints else { continue };
-        if slice.endpoints != endpoints || slice.meta.labels != labels {
+        if synced.contains(slice) && endpoints.len() == slice.endpoints.len() {
+            continue;
+        }
+        if slice.endpoints.iter().eq(endpoints.iter().copied()) && slice.meta.labels == labels {
+            synced.insert(slice);
+        } else if plan.is_full() {
+            plan.requeue_at(ctx.now);
+        } else {
             let labels = replace_map_patch(&slice.meta.labels, &labels);
             let patch = json!({"metadata": {"labels": labels}, "endpoints": endpoints});
             warn_on_failure(plan.patch_if_unchanged(&slice.meta, patch), group.service);
-        } else {
-            synced.insert(slice);
         }
     }
     let mut names = Vec::new();
     while (!unplaced.is_empty() || n_slices == 0) && !plan.is_full() {
         let slice_len = unplaced.len().min(ENDPOINTS_PER_SLICE_MAX);
-        let endpoints: Vec<Value> = unplaced.drain(..slice_len).collect();
+        let endpoints: Vec<&Value> = unplaced.drain(..slice_len).collect();
         create_slice(plan, ctx, group, &mut names, endpoints);
         n_slices += 1;
     }
@@ -218,7 +220,7 @@ fn create_slice(
     ctx: &ReconcileContext<'_>,
     group: &SliceGroup<'_>,
     names: &mut Vec<String>,
-    endpoints: Vec<Value>,
+    endpoints: Vec<&Value>,
 ) {
     let meta = &group.service.meta;
     let base = format!("{}-", meta.name());
