@@ -37,6 +37,11 @@ const MANAGER: &str = "endpointslice-controller.k8s.io";
 /// The minimum time between writes for a large Service is one millisecond per endpoint, up to this limit. Every node
 /// receives each write, and the more slices a Service has, the more of them a rollout changes at once.
 const WRITE_INTERVAL_MAX: Duration = Duration::from_secs(1);
+/// Deleting or replacing a Service's pods changes all its slices over and over, so the pause also grows with the number
+/// of slices written. This interval matches kube-controller-manager's default of 20 requests per second.
+const INTERVAL_PER_SLICE: Duration = Duration::from_millis(50);
+/// Limits that pause to two seconds.
+const COUNTED_SLICES_MAX: usize = 40;
 
 pub struct EndpointSliceController;
 
@@ -128,8 +133,9 @@ impl Controller for EndpointSliceController {
         if should_cache_slices {
             state.synced = synced;
         }
-        let interval = Duration::from_millis(n_endpoints as u64).min(WRITE_INTERVAL_MAX);
-        state.throttle.record(&plan, n_endpoints, ctx.now, interval);
+        let by_size = Duration::from_millis(n_endpoints as u64).min(WRITE_INTERVAL_MAX);
+        let by_writes = INTERVAL_PER_SLICE * plan.requests.len().min(COUNTED_SLICES_MAX) as u32;
+        state.throttle.record(&plan, n_endpoints, ctx.now, by_size.max(by_writes));
         plan
     }
 }

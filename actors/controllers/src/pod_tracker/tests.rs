@@ -126,7 +126,7 @@ fn assert_same_plans_without_state<C: Controller>(
                 _ = fake.fixture.delete(&slice.get(&slices).meta.key)
             }
             Step::Reconcile(successes) => {
-                fake.now += 2; // Longer than any write interval.
+                fake.now += 2; // The longest write interval.
                 let (now, observations) =
                     (Timestamp::from_seconds(fake.now), Observations::default());
                 let mut actual = plan(controller, &fake, now, &observations, &mut state);
@@ -227,6 +227,24 @@ fn writes_for_more_than_100_pods_are_rate_limited() {
     assert_limits_writes(&EndpointSliceController, |_| SERVICE.to_owned(), 101);
     assert_limits_writes(&EndpointsController, |_| SERVICE.to_owned(), 1000);
     assert_limits_writes(&ReplicaSetController, |n| format!("rs/web replicas={n} <- subject"), 100);
+}
+
+#[test]
+fn pause_grows_with_the_number_of_slices_written() {
+    for (n_slices, pause_ms) in [(10, 500), (50, 2000)] {
+        let (mut fake, mut state) = (cluster(SERVICE, 101), Default::default());
+        // Pods with different ports need different slices.
+        for nth in 0..101 {
+            put_pod(&mut fake, nth, &format!("app=web ready port=http:{}", 80 + nth % n_slices));
+        }
+        fake.settle(&EndpointSliceController);
+        fake.fixture.apply_line("svc/web port=80:http label=team:a");
+        let (now, observations) = (Timestamp(5000), Observations::default());
+        let first = plan(&EndpointSliceController, &fake, now, &observations, &mut state);
+        assert_eq!(first.requests.len(), n_slices);
+        let next = plan(&EndpointSliceController, &fake, now, &observations, &mut state);
+        assert_eq!(next.requeue_at, Some(Timestamp(now.0 + pause_ms)));
+    }
 }
 
 #[test]
