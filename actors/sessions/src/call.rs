@@ -8,6 +8,8 @@ use kactor_protocol::TraceId;
 use kactor_protocol::node::{ApiReply, ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::time::Deadline;
 
+use crate::write_limiter::WriteLimiter;
+
 /// Returns a node's API identity: `system:node:NAME` in `system:nodes`, with the kubelet's field manager.
 pub fn node_caller(node: &str, trace: TraceId) -> Caller {
     Caller::internal(User::node(node), "kubelet", trace)
@@ -58,10 +60,24 @@ pub fn to_api_request(node: &str, call: CallApi, trace: TraceId, deadline: Deadl
 ///
 /// A node polls for a VolumeAttachment before it exists and keeps waiting on 404. The Node authorizer forbids reading
 /// an attachment that does not belong to the node yet, so that 403 is returned as 404, which reveals nothing more.
-pub(crate) async fn handle(api: &Api, request: Request) -> ApiReply {
+pub(crate) async fn handle(api: &Api, request: Request, limiter: Option<WriteLimiter>) -> ApiReply {
     let awaits_attachment =
         request.operation == Operation::Get && request.resource.resource == "volumeattachments";
-    to_api_reply(match api.handle(request).await {
+    let result = match limiter {
+        None => api.handle(request).await,
+        Some(limiter) => {
+            let deadline = request.deadline;
+            // `Api::handle` allocates a large future, so it is not called while the write is queued.
+            let write = async { api.handle(request).await };
+            limiter.run(&*api.env().clock, deadline, write).await.unwrap_or_else(|| {
+                Err(Status::too_many_requests(
+                    "too many writes from nodes are queued; try again later",
+                    1,
+                ))
+            })
+        }
+    };
+    to_api_reply(match result {
         Err(status) if awaits_attachment && status.code == 403 => Err(Status::path_not_found()),
         result => result,
     })

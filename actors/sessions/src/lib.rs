@@ -5,7 +5,7 @@
 //! a node's pods, and `policy_watch` sends the result. `session_actor` runs these for one node, and `sessions_actor`
 //! opens sessions for nodes on other hosts. `heartbeats` records node heartbeats, `heartbeats_actor` forwards them to
 //! the leader, and `lease_actor` renews the nodes' Leases in batches. `streams` and `streams_actor` carry exec, attach,
-//! logs and port-forward to and from the node.
+//! logs and port-forward to and from the node. `write_limiter` bounds the nodes' concurrent writes.
 
 pub mod call;
 pub mod heartbeats;
@@ -21,3 +21,4 @@ pub mod session_actor;
 pub mod sessions_actor;
 pub mod streams;
 pub mod streams_actor;
+pub mod write_limiter;

@@ -25,6 +25,7 @@ use crate::internal_calls::{INTERNAL_GROUP, InternalCallSlot};
 use crate::node_cache::NodeCache;
 use crate::node_watch::{NodeWatchTask, restore_epoch};
 use crate::policy_watch::PolicyPublisher;
+use crate::write_limiter::{HostWriteLimits, NodeWriteLimiters};
 
 /// Timeout for a node's request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,12 +41,14 @@ pub struct SessionContext {
     pub node_cache: NodeCache,
     pub policies: PolicyPublisher,
     pub internal_calls: InternalCallSlot,
+    pub write_limits: HostWriteLimits,
 }
 
 pub struct SessionActor {
     context: SessionContext,
     node: String,
     agent: AgentSlot,
+    write_limiters: NodeWriteLimiters,
     watches: BTreeMap<NodeWatchKind, SpawnHandle>,
     last_heartbeat: Option<Timestamp>,
     n_calls: u64,
@@ -56,6 +59,7 @@ pub struct SessionActor {
 impl SessionActor {
     pub fn new(context: SessionContext, node: String, agent: AgentSlot) -> Self {
         Self {
+            write_limiters: NodeWriteLimiters::new(&context.write_limits),
             context,
             node,
             agent,
@@ -137,10 +141,12 @@ impl Handler<Ask<CallApi>> for SessionActor {
             return;
         }
         let reply_by = ask.deadline.min(self.call_deadline());
+        let limiter = self.write_limiters.for_call(&ask.body);
         let request = call::to_api_request(&self.node, ask.body, ask.trace_context.trace, reply_by);
         let api = self.context.api.clone();
         let env = api.env().clone();
-        let handled = ask.trace_context.propagate(async move { call::handle(&api, request).await });
+        let handled =
+            ask.trace_context.propagate(async move { call::handle(&api, request, limiter).await });
         let work = async move { env.run_on(Executor::Api, handled).await };
         let responder = ask.reply;
         ctx.spawn(work.into_actor(self).map(move |reply, actor, _| {

@@ -165,6 +165,7 @@ impl WorkerCluster {
                 node_cache,
                 policies,
                 internal_calls: Default::default(),
+                write_limits: Default::default(),
             };
             let system = system.clone();
             move || SessionsActor::new(system.clone(), context.clone())
