@@ -5,10 +5,10 @@
 
 use std::vec::IntoIter;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde_json::{Deserializer, Value};
 
-use crate::json_index::JsonIndex;
+use crate::body_chunk::BodyChunk;
 use crate::request::ApiResponseBody;
 
 /// The `expect` message for parsing a response, which cannot fail.
@@ -19,14 +19,14 @@ pub struct ListItems {
     /// The already parsed items of a single-chunk list.
     parsed: IntoIter<Value>,
     current_chunk: Bytes,
-    chunks: IntoIter<Bytes>,
+    chunks: IntoIter<BodyChunk>,
 }
 
 impl ApiResponseBody {
     /// Returns the list's own fields and its items.
     pub fn into_list(self) -> (Value, ListItems) {
         let mut chunks = self.into_chunks().into_iter();
-        let first = chunks.next().unwrap_or_default();
+        let first = chunks.next().unwrap_or_default().into_bytes();
         // The first of several chunks ends where the items start.
         let text = match chunks.len() {
             0 => first,
@@ -42,27 +42,24 @@ impl ApiResponseBody {
 }
 
 impl ListItems {
-    /// Loads the next item into `index` instead of parsing it. Returns `false` after the last item.
-    pub fn load_next(&mut self, index: &mut JsonIndex) -> bool {
+    /// Returns text that starts with the next item, instead of parsing it. The caller must then call `advance`.
+    pub fn next_text(&mut self) -> Option<&Bytes> {
         if let Some(item) = self.parsed.next() {
-            index.load(Bytes::from(item.to_string())).expect(VALID_JSON);
-            return true;
+            self.current_chunk = Bytes::from(item.to_string());
         }
-        let Some(text) = self.next_text() else { return false };
-        let len = index.load(text.clone()).expect(VALID_JSON);
-        self.current_chunk = text.slice(len..);
-        true
+        loop {
+            self.advance(usize::from(self.current_chunk.starts_with(b",")));
+            if self.current_chunk.starts_with(b"{") {
+                return Some(&self.current_chunk);
+            }
+            // What remains of the current chunk is empty or the closing `]}` of the list.
+            self.current_chunk = self.chunks.next()?.into_bytes();
+        }
     }
 
-    /// Returns the text from the start of the next item to the end of its chunk.
-    fn next_text(&mut self) -> Option<Bytes> {
-        loop {
-            let start = usize::from(self.current_chunk.starts_with(b","));
-            if self.current_chunk.get(start) == Some(&b'{') {
-                return Some(self.current_chunk.slice(start..));
-            }
-            self.current_chunk = self.chunks.next()?; // What remains of the current chunk is empty or the closing `]}` of the list.
-        }
+    /// Moves past an item of this length.
+    pub fn advance(&mut self, len: usize) {
+        self.current_chunk.advance(len);
     }
 }
 
@@ -73,9 +70,8 @@ impl Iterator for ListItems {
         if let Some(item) = self.parsed.next() {
             return Some(item);
         }
-        let text = self.next_text()?;
-        let (item, len) = parse_first(&text);
-        self.current_chunk = text.slice(len..);
+        let (item, len) = parse_first(self.next_text()?);
+        self.advance(len);
         Some(item)
     }
 }
@@ -113,10 +109,12 @@ mod tests {
                 json!([{"a": 1}, {"a": 2}]),
             ),
         ] {
-            let (_, mut items) = ApiResponseBody::from_chunks(object.chunks().to_vec()).into_list();
-            let (mut index, mut loaded) = (JsonIndex::default(), Vec::new());
-            while items.load_next(&mut index) {
-                loaded.push(serde_json::from_slice(index.root().unwrap().text()).unwrap());
+            let (_, mut items) = object.clone().into_list();
+            let mut loaded = Vec::new();
+            while let Some(text) = items.next_text() {
+                let (item, len) = parse_first(text);
+                loaded.push(item);
+                items.advance(len);
             }
             assert_eq!(Value::Array(loaded), expected);
             let (list, items) = object.into_list();

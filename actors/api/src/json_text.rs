@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 /// A position in JSON text.
-pub(crate) struct JsonCursor<'a> {
+pub struct JsonCursor<'a> {
     text: &'a [u8],
     offset: usize,
     /// A value whose end is already known, so that skipping it is free.
@@ -26,11 +26,34 @@ impl<'a> JsonCursor<'a> {
         self.offset
     }
 
+    /// The text from the earlier offset `start` to the cursor.
+    pub fn text_since(&self, start: usize) -> &'a [u8] {
+        &self.text[start..self.offset]
+    }
+
     /// Moves past `byte` if it is next.
     pub fn consume(&mut self, byte: u8) -> bool {
         let is_next = self.text.get(self.offset) == Some(&byte);
         self.offset += usize::from(is_next);
         is_next
+    }
+
+    /// Inside an object or array, moves past `value` if it is next. It must be a complete value or member, or empty.
+    pub fn consume_value(&mut self, value: &[u8]) -> bool {
+        let end = self.offset + value.len();
+        // Without the delimiter, a number would match a longer one.
+        let is_next = !value.is_empty()
+            && matches!(self.text.get(end), Some(b',' | b'}' | b']'))
+            && self.text[self.offset..end] == *value;
+        if is_next {
+            self.offset = end;
+        }
+        is_next
+    }
+
+    /// Moves past text that the caller has read by other means.
+    pub fn advance(&mut self, n_bytes: usize) {
+        self.offset += n_bytes;
     }
 
     /// Inside an object, moves to the value of the next member and returns its name, still escaped. At the end of the

@@ -1,7 +1,7 @@
 //! Get and list.
 //!
 //! All pages of a list are read at one revision: the `continue` token holds it, and later pages read the store's
-//! retained history. Stored bodies are copied into the response, and only the fields that a selector or a Table's cells
+//! retained history. Stored bodies go into the response as text, and only the fields that a selector or a Table's cells
 //! need are parsed. The response is a sequence of chunks, so a list of ten thousand pods is never one buffer.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -15,6 +15,7 @@ use kactor_store::StoredObject;
 use serde_json::{Value, json};
 
 use crate::api::Api;
+use crate::body_chunk::BodyChunk;
 use crate::body_layout::BodyLayout;
 use crate::continue_token::ContinueToken;
 use crate::representation::{storage_of, to_json_bytes};
@@ -28,6 +29,9 @@ use crate::table_rows::RowPrinter;
 const PAGE_LEN: usize = 500;
 /// A response chunk is closed once it reaches this size.
 const CHUNK_BYTES: usize = 64 << 10;
+/// A response refers to a stored body only if it uses all but this many bytes of it. A reference keeps the whole body
+/// alive, but only the response's length counts against the user's memory limit.
+const UNUSED_BYTES_MAX: usize = 128;
 
 impl Api {
     pub(crate) async fn get(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
@@ -219,15 +223,28 @@ struct ListWriter<'a> {
     kind: &'a Kind,
     format: ResponseFormat,
     rows: RowPrinter<'a>,
-    chunks: Vec<Bytes>,
+    chunks: Vec<BodyChunk>,
+    /// The text of the open chunk, and the stored bodies that belong into it.
     buffer: BytesMut,
+    insertions: Vec<(usize, Bytes)>,
+    inserted_bytes: usize,
     n_items: usize,
 }
 
 impl<'a> ListWriter<'a> {
     fn new(api: &'a Api, kind: &'a Kind, format: ResponseFormat) -> Self {
         let rows = RowPrinter::new(kind, api.env().wall());
-        Self { api, kind, format, rows, chunks: Vec::new(), buffer: BytesMut::new(), n_items: 0 }
+        Self {
+            api,
+            kind,
+            format,
+            rows,
+            chunks: Vec::new(),
+            buffer: BytesMut::new(),
+            insertions: Vec::new(),
+            inserted_bytes: 0,
+            n_items: 0,
+        }
     }
 
     /// Adds the object if it is selected, and returns whether it was.
@@ -251,57 +268,72 @@ impl<'a> ListWriter<'a> {
                     json::remove(&mut object, "apiVersion");
                     json::remove(&mut object, "kind");
                 }
-                self.push(|buffer| buffer.put_slice(&to_json_bytes(&object)));
+                self.begin_item().put_slice(&to_json_bytes(&object));
             }
             ResponseFormat::Metadata => {
                 let item =
                     to_json_bytes(&table::partial_object_metadata(&object, "meta.k8s.io/v1"));
-                self.push(|buffer| buffer.put_slice(&item));
+                self.begin_item().put_slice(&item);
             }
             ResponseFormat::Table(include) => {
                 let now = self.api.env().wall();
                 let row = to_json_bytes(&table::row(self.kind, &object, include, now));
-                self.push(|buffer| buffer.put_slice(&row));
+                self.begin_item().put_slice(&row);
             }
         }
         Ok(true)
     }
 
     /// Adds an object by copying its stored text. Adds nothing and returns `None` if the body is malformed.
-    fn add_verbatim(&mut self, stored: &StoredObject, body: &[u8]) -> Option<()> {
+    fn add_verbatim(&mut self, stored: &StoredObject, body: &Bytes) -> Option<()> {
         let revision = stored.modified;
         match self.format {
-            ResponseFormat::Object => self.push(|it| splice::append_item(it, body, revision)),
+            ResponseFormat::Object => {
+                let rest = splice::append_item_head(self.begin_item(), body, revision);
+                if rest <= UNUSED_BYTES_MAX {
+                    self.inserted_bytes += body.len() - rest;
+                    self.insertions.push((self.buffer.len(), body.slice(rest..)));
+                } else {
+                    self.buffer.put_slice(&body[rest..]);
+                }
+            }
             ResponseFormat::Metadata => {
                 let metadata = BodyLayout::of(stored, body)?.metadata(body);
-                self.push(|it| splice::append_partial_metadata(it, metadata, revision));
+                splice::append_partial_metadata(self.begin_item(), metadata, revision);
             }
             ResponseFormat::Table(include) => {
                 let row = self.rows.row(stored, body)?;
-                self.push(|it| row.append_to(it, include));
+                row.append_to(self.begin_item(), include);
             }
         }
         Some(())
     }
 
-    fn push(&mut self, write_item: impl FnOnce(&mut BytesMut)) {
+    /// Returns the buffer to which the next item must be appended.
+    fn begin_item(&mut self) -> &mut BytesMut {
+        if self.buffer.len() + self.inserted_bytes >= CHUNK_BYTES {
+            self.close_chunk();
+        }
         if self.n_items > 0 {
             self.buffer.put_u8(b',');
         }
         self.n_items += 1;
-        write_item(&mut self.buffer);
-        if self.buffer.len() >= CHUNK_BYTES {
-            // A copy has no spare capacity, and the buffer need not grow again for the next chunk.
-            self.chunks.push(Bytes::copy_from_slice(&self.buffer));
-            self.buffer.clear();
-        }
+        &mut self.buffer
+    }
+
+    fn close_chunk(&mut self) {
+        // A copy has no spare capacity, and the buffer need not grow again for the next chunk.
+        let text = Bytes::copy_from_slice(&self.buffer);
+        self.chunks.push(BodyChunk::new(text, std::mem::take(&mut self.insertions)));
+        self.buffer.clear();
+        self.inserted_bytes = 0;
     }
 
     fn finish(mut self, metadata: Value) -> ApiResponseBody {
-        self.chunks.insert(0, Bytes::from(self.list_prefix(metadata)));
+        self.chunks.insert(0, Bytes::from(self.list_prefix(metadata)).into());
         self.buffer.put_slice(b"]}");
-        self.chunks.push(self.buffer.freeze());
-        ApiResponseBody::from_chunks(self.chunks)
+        self.close_chunk();
+        ApiResponseBody::new(self.chunks)
     }
 
     /// Returns the JSON that precedes the first item or row.

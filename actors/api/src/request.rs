@@ -17,6 +17,7 @@ use kactor_schema::managed::manager_of_user_agent;
 use serde_json::Value;
 
 use crate::audit::origin::HttpOrigin;
+use crate::body_chunk::BodyChunk;
 
 /// The group that bypasses authorization.
 pub const GROUP_MASTERS: &str = "system:masters";
@@ -395,37 +396,43 @@ impl Response {
 /// A JSON response body in chunks, so that a list is never copied into one buffer.
 #[derive(Debug, Clone, Default)]
 pub struct ApiResponseBody {
-    chunks: Vec<Bytes>,
+    chunks: Vec<BodyChunk>,
 }
 
 impl ApiResponseBody {
-    pub fn from_chunks(chunks: Vec<Bytes>) -> Self {
+    pub(crate) fn new(chunks: Vec<BodyChunk>) -> Self {
         Self { chunks }
+    }
+
+    pub fn from_chunks(chunks: Vec<Bytes>) -> Self {
+        Self::new(chunks.into_iter().map(BodyChunk::from).collect())
     }
 
     pub fn from_json(value: &Value) -> Self {
         let bytes = serde_json::to_vec(value).expect("serializing a JSON value cannot fail");
-        Self { chunks: vec![Bytes::from(bytes)] }
+        Self::from(Bytes::from(bytes))
     }
 
-    pub fn chunks(&self) -> &[Bytes] {
+    pub fn chunks(&self) -> &[BodyChunk] {
         &self.chunks
     }
 
-    pub fn into_chunks(self) -> Vec<Bytes> {
+    pub fn into_chunks(self) -> Vec<BodyChunk> {
         self.chunks
     }
 
     pub fn bytes_len(&self) -> usize {
-        self.chunks.iter().map(Bytes::len).sum()
+        self.chunks.iter().map(BodyChunk::bytes_len).sum()
     }
 
     /// Returns the body as one buffer. This does not copy if there is a single chunk.
     pub fn to_bytes(&self) -> Bytes {
-        match self.chunks.as_slice() {
-            [chunk] => chunk.clone(),
-            chunks => Bytes::from(chunks.concat()),
+        if let [chunk] = self.chunks.as_slice() {
+            return chunk.clone().into_bytes();
         }
+        let mut out = Vec::with_capacity(self.bytes_len());
+        self.chunks.iter().for_each(|it| it.append_to(&mut out));
+        Bytes::from(out)
     }
 
     pub fn to_json(&self) -> Value {
@@ -436,6 +443,6 @@ impl ApiResponseBody {
 
 impl From<Bytes> for ApiResponseBody {
     fn from(bytes: Bytes) -> Self {
-        Self { chunks: vec![bytes] }
+        Self { chunks: vec![bytes.into()] }
     }
 }

@@ -43,41 +43,44 @@ fn end_of_members_before_revision(body: &[u8]) -> Option<usize> {
 
 /// Appends the body with its revision inserted.
 pub fn append_object(out: &mut BytesMut, body: &[u8], revision: Revision) {
-    append(out, body, 0, revision);
+    let rest = append_head(out, body, 0, revision);
+    out.put_slice(&body[rest..]);
 }
 
-/// Appends the body, starting at the top-level member at `start`, with its revision inserted. A body without `metadata`
-/// is appended unchanged.
-fn append(out: &mut BytesMut, body: &[u8], start: usize, revision: Revision) {
+/// Appends the body from the top-level member at `start` up to and including the inserted revision, and returns the
+/// offset of the rest. Appends nothing for a body without `metadata`.
+fn append_head(out: &mut BytesMut, body: &[u8], start: usize, revision: Revision) -> usize {
     const KEY: &[u8] = b"\"metadata\":{";
     let Some(offset) = member_start(body, start, KEY).map(|it| it + KEY.len()) else {
-        out.put_slice(&body[start..]);
-        return;
+        return start;
     };
     out.put_slice(&body[start..offset]);
     append_revision(out, revision, &body[offset..]);
+    offset
 }
 
 /// Appends the `PartialObjectMetadata` of an object, given the text of its `metadata`.
 pub fn append_partial_metadata(out: &mut BytesMut, metadata: &[u8], revision: Revision) {
     out.put_slice(br#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":{"#);
     append_revision(out, revision, &metadata[1..]);
+    out.put_slice(&metadata[1..]);
     out.put_u8(b'}');
 }
 
-/// Appends the revision as the first member of `metadata`, and `rest`, which follows the opening brace.
+/// Appends the revision as the first member of `metadata`. `rest` is the text that follows the opening brace.
 fn append_revision(out: &mut BytesMut, revision: Revision, rest: &[u8]) {
     write!(out, "\"resourceVersion\":\"{revision}\"").expect("the buffer grows as needed");
     if rest.first() != Some(&b'}') {
         out.put_u8(b',');
     }
-    out.put_slice(rest);
 }
 
 /// Appends the body as a list item, with its revision and without `apiVersion` and `kind`. Kubernetes omits them there,
 /// and typed clients compare items with objects that they read individually. Each search continues where the last one
 /// ended, so the body is scanned once.
-pub fn append_item(out: &mut BytesMut, body: &[u8], revision: Revision) {
+///
+/// Stops after the revision, and returns the offset from which the body must follow unchanged.
+pub fn append_item_head(out: &mut BytesMut, body: &[u8], revision: Revision) -> usize {
     let mut start = 0;
     for key in [&b"\"apiVersion\":\""[..], &b"\"kind\":\""[..]] {
         let Some(offset) = member_start(body, start, key) else { continue };
@@ -88,7 +91,7 @@ pub fn append_item(out: &mut BytesMut, body: &[u8], revision: Revision) {
             start = end + 1;
         }
     }
-    append(out, body, start, revision);
+    append_head(out, body, start, revision)
 }
 
 /// Returns the offset of the top-level member that starts with `key`: the quoted name, the colon and the start of the
@@ -123,6 +126,11 @@ mod tests {
 
     use super::*;
     use crate::json_text::tests::any_json;
+
+    fn append_item(out: &mut BytesMut, body: &[u8], revision: Revision) {
+        let rest = append_item_head(out, body, revision);
+        out.put_slice(&body[rest..]);
+    }
 
     fn spliced(object: &Value) -> Value {
         let body = Bytes::from(serde_json::to_vec(object).unwrap());

@@ -4,7 +4,7 @@
 //! is valid for both media types.
 
 use bytes::Bytes;
-use kactor_api::ApiResponseBody;
+use kactor_api::{ApiResponseBody, BodyChunk};
 use serde::Serialize;
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -14,7 +14,7 @@ const GROWTH_BYTES_MAX: usize = 64 << 20;
 
 pub(crate) fn json(object: ApiResponseBody) -> Vec<Bytes> {
     if grows_too_much(&object) {
-        return object.into_chunks();
+        return compact_chunks(&object).collect();
     }
     let (mut chunks, mut buffer) = (Vec::new(), Vec::new());
     indent(&object, |byte, n_times| {
@@ -31,7 +31,7 @@ pub(crate) fn json(object: ApiResponseBody) -> Vec<Bytes> {
 
 pub(crate) fn yaml(object: ApiResponseBody) -> Vec<Bytes> {
     if grows_too_much(&object) {
-        return object.into_chunks();
+        return compact_chunks(&object).collect();
     }
     // Only lists come in several chunks.
     if object.chunks().len() == 1 || object.bytes_len() < CHUNK_BYTES {
@@ -44,6 +44,10 @@ pub(crate) fn yaml(object: ApiResponseBody) -> Vec<Bytes> {
     }
     let header_chunks = [to_yaml(&list), Bytes::from(format!("{field}:\n"))];
     header_chunks.into_iter().chain(items.map(|it| to_yaml(&vec![it]))).collect()
+}
+
+fn compact_chunks(object: &ApiResponseBody) -> impl Iterator<Item = Bytes> {
+    object.chunks().iter().cloned().map(BodyChunk::into_bytes)
 }
 
 fn to_yaml(value: &impl Serialize) -> Bytes {
@@ -60,7 +64,7 @@ fn grows_too_much(object: &ApiResponseBody) -> bool {
 fn indent(object: &ApiResponseBody, mut put: impl FnMut(u8, usize)) {
     let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
     let mut previous = 0;
-    for &byte in object.chunks().iter().flat_map(|it| it.iter()) {
+    for byte in compact_chunks(object).flat_map(Vec::from) {
         if in_string {
             in_string = is_escaped || byte != b'"';
             is_escaped = !is_escaped && byte == b'\\';
@@ -122,6 +126,9 @@ mod tests {
     fn deeply_nested_object_stays_compact() {
         let deep = (0..100).fold(json!(vec![0; 10_000]), |inner, _| json!([inner]));
         let object = ApiResponseBody::from_json(&deep);
-        assert!(json(object.clone()) == object.chunks() && yaml(object.clone()) == object.chunks());
+        assert!(
+            json(object.clone()) == [object.to_bytes()]
+                && yaml(object.clone()) == [object.to_bytes()]
+        );
     }
 }

@@ -9,6 +9,7 @@ mod decode;
 mod descriptors;
 mod encode;
 mod envelope;
+mod list_encoder;
 mod wire;
 
 pub use descriptors::supports;

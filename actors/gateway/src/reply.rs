@@ -20,6 +20,7 @@ use http::header::{
 };
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
+use kactor_api::{ApiResponseBody, BodyChunk};
 use kactor_objects::status::Status;
 use serde_json::Value;
 
@@ -42,7 +43,7 @@ pub type Reply = Response<ReplyBody>;
 
 /// The body of a response.
 pub enum ReplyBody {
-    Chunks(VecDeque<Bytes>),
+    Chunks(VecDeque<BodyChunk>),
     Gzip(Box<GzipStream>),
     /// A watch, a log or a proxied response. An error aborts the client's connection, so that a truncated stream never
     /// looks complete.
@@ -51,7 +52,7 @@ pub enum ReplyBody {
 
 /// Chunks that are compressed as they are sent.
 pub struct GzipStream {
-    chunks: VecDeque<Bytes>,
+    chunks: VecDeque<BodyChunk>,
     encoder: Option<GzEncoder<Vec<u8>>>,
 }
 
@@ -59,11 +60,11 @@ impl GzipStream {
     fn next(&mut self) -> Option<Bytes> {
         loop {
             let encoder = self.encoder.as_mut()?;
-            let compressed = match self.chunks.pop_front() {
+            let compressed = match self.chunks.pop_front().map(BodyChunk::into_bytes) {
                 Some(mut chunk) => {
                     let step = chunk.split_to(chunk.len().min(GZIP_STEP_BYTES));
                     if !chunk.is_empty() {
-                        self.chunks.push_front(chunk);
+                        self.chunks.push_front(chunk.into());
                     }
                     encoder.write_all(&step).expect("writing into memory does not fail");
                     std::mem::take(encoder.get_mut())
@@ -86,7 +87,12 @@ impl ReplyBody {
     }
 
     pub fn from_chunks(chunks: impl IntoIterator<Item = Bytes>) -> Self {
-        Self::Chunks(chunks.into_iter().filter(|it| !it.is_empty()).collect())
+        Self::Chunks(chunks.into_iter().filter(|it| !it.is_empty()).map(BodyChunk::from).collect())
+    }
+
+    /// Each chunk is assembled only when the connection polls for it.
+    pub(crate) fn from_api(body: ApiResponseBody) -> Self {
+        Self::Chunks(body.into_chunks().into_iter().filter(|it| it.bytes_len() > 0).collect())
     }
 
     pub fn stream(stream: impl Stream<Item = Bytes> + Send + 'static) -> Self {
@@ -128,7 +134,7 @@ impl ReplyBody {
     /// The uncompressed length; 0 for a stream.
     pub(crate) fn bytes_len(&self) -> usize {
         match self {
-            Self::Chunks(chunks) => chunks.iter().map(Bytes::len).sum(),
+            Self::Chunks(chunks) => chunks.iter().map(BodyChunk::bytes_len).sum(),
             _ => 0,
         }
     }
@@ -143,7 +149,9 @@ impl Body for ReplyBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let next = match self.get_mut() {
-            Self::Chunks(chunks) => Poll::Ready(chunks.pop_front().map(Ok)),
+            Self::Chunks(chunks) => {
+                Poll::Ready(chunks.pop_front().map(BodyChunk::into_bytes).map(Ok))
+            }
             Self::Gzip(gzip) => Poll::Ready(gzip.next().map(Ok)),
             Self::Stream(stream) => stream.as_mut().poll_next(cx),
         };

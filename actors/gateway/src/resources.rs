@@ -245,7 +245,7 @@ async fn object_reply(
 ) -> Result<Reply, Status> {
     let Response { code, object, warnings, .. } = response;
     let body = match encoding {
-        Encoding::Json => ReplyBody::from_chunks(object.into_chunks()),
+        Encoding::Json => ReplyBody::from_api(object),
         Encoding::PrettyJson => ReplyBody::from_chunks(pretty::json(object)),
         Encoding::Yaml => ReplyBody::from_chunks(pretty::yaml(object)),
         Encoding::Protobuf => {

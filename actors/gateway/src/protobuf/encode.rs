@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_api::{JsonNode, JsonType};
+use kactor_api::{JsonIndex, JsonNode, JsonType};
 use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -46,12 +46,37 @@ impl EncodeError {
 type FieldValue<'a> = Option<JsonNode<'a>>;
 
 /// Writes the members of an object as the fields of a message.
-pub(super) fn put_message(
+fn put_message(
     out: &mut Vec<u8>,
     message_type: &ProtoDescriptor,
     object: JsonNode<'_>,
 ) -> Result<(), EncodeError> {
     Encoder { out, field_values: Vec::with_capacity(128) }.put_message(message_type, Some(object))
+}
+
+/// Writes the object in `index` as the field `number`.
+pub(super) fn put_indexed(
+    out: &mut Vec<u8>,
+    number: u32,
+    message_type: &ProtoDescriptor,
+    index: &JsonIndex,
+) -> Result<(), EncodeError> {
+    let start = wire::begin_message(out, number);
+    put_message(out, message_type, index.root().ok_or_else(EncodeError::type_mismatch)?)?;
+    wire::end_message(out, start);
+    Ok(())
+}
+
+/// Writes one field that is not inlined. `value` is `None` if the object lacks the field.
+pub(super) fn put_field(
+    out: &mut Vec<u8>,
+    field: &FieldDescriptor,
+    value: Option<JsonNode<'_>>,
+) -> Result<(), EncodeError> {
+    match value.and_then(non_null) {
+        None if field.pointer => Ok(()),
+        value => Encoder { out, field_values: Vec::new() }.put_field(field, value),
+    }
 }
 
 struct Encoder<'a, 'o> {

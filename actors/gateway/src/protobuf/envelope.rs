@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::decode::{Decoder, ProtobufError};
 use super::descriptors::{ProtoDescriptor, list_meta, type_of};
-use super::encode::{EncodeError, put_message};
+use super::encode::{EncodeError, put_indexed};
+use super::list_encoder::ListEncoder;
 use super::wire::{self, WireValue};
 
 const MAGIC: &[u8] = b"k8s\0";
@@ -108,8 +109,10 @@ pub async fn encode_list(json: ApiResponseBody) -> Result<Vec<Bytes>, EncodeErro
     let (mut buffer, mut index) = (Vec::new(), JsonIndex::default());
     index.load(Bytes::from(list["metadata"].to_string()));
     put_indexed(&mut buffer, 1, list_meta(), &index)?;
-    while items.load_next(&mut index) {
-        put_indexed(&mut buffer, 2, message_type, &index)?;
+    let mut encoder = ListEncoder::new(message_type);
+    while let Some(text) = items.next_text() {
+        let len = encoder.put_item(&mut buffer, 2, text)?;
+        items.advance(len);
         if buffer.len() >= CHUNK_BYTES {
             chunks.push(Bytes::copy_from_slice(&buffer));
             buffer.clear();
@@ -122,19 +125,6 @@ pub async fn encode_list(json: ApiResponseBody) -> Result<Vec<Bytes>, EncodeErro
     chunks[0] = Bytes::from(header);
     chunks.push(Bytes::from_static(TRAILER));
     Ok(chunks)
-}
-
-/// Writes the object in `index` as the field `number`.
-fn put_indexed(
-    out: &mut Vec<u8>,
-    number: u32,
-    message_type: &ProtoDescriptor,
-    index: &JsonIndex,
-) -> Result<(), EncodeError> {
-    let start = wire::begin_message(out, number);
-    put_message(out, message_type, index.root().ok_or_else(EncodeError::type_mismatch)?)?;
-    wire::end_message(out, start);
-    Ok(())
 }
 
 /// Encodes one watch event: a four-byte length, then a `WatchEvent`. The event has no envelope, but its object does.

@@ -13,7 +13,8 @@ use proptest::sample::Index;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::super::descriptors::type_of;
+use super::super::descriptors::{TYPES, type_of};
+use super::super::list_encoder::ListEncoder;
 use super::super::{decode, encode, encode_list, encode_watch_frame};
 use super::*;
 
@@ -47,6 +48,56 @@ fn replace(value: &mut Value, path: &[Index], replacement: Value) {
     }
 }
 
+fn assert_list_equals_single_items(message_type: &'static ProtoDescriptor, items: &[&Value]) {
+    let (mut encoder, mut index) = (ListEncoder::new(message_type), JsonIndex::default());
+    for item in items {
+        let text = Bytes::from(format!("{item},{{}}]"));
+        let len = index.load(text.clone()).unwrap();
+        let (mut actual, mut expected) = (Vec::new(), Vec::new());
+        assert_eq!(
+            encoder.put_item(&mut actual, 2, &text).map(|len| (len, actual)),
+            put_indexed(&mut expected, 2, message_type, &index).map(|()| (len, expected)),
+            "{item}"
+        );
+    }
+}
+
+#[test]
+fn list_item_keeps_nothing_of_earlier_items() {
+    for Sample { json, .. } in samples().values() {
+        let text = |field: &str| json[field].as_str().unwrap();
+        let message_type = type_of(text("apiVersion"), text("kind")).unwrap();
+        assert_list_equals_single_items(message_type, &[json, &json!({"spec": {}}), json]);
+    }
+    let pod = |n: usize| {
+        let volume = |nth: usize| match nth % 3 {
+            0 => json!({"name": n.to_string(), "configMap": {"name": nth.to_string()}}),
+            _ => json!({"emptyDir": {}}),
+        };
+        json!({"spec": {"priority": n, "volumes": (0..n).map(volume).collect::<Value>()}})
+    };
+    let pods = [1, 12, 1, 0, 11].map(pod);
+    assert_list_equals_single_items(type_of("v1", "Pod").unwrap(), &pods.each_ref());
+}
+
+/// `ListEncoder` relies on this.
+#[test]
+fn inlined_fields_are_messages_that_repeat_no_name() {
+    fn names(message_type: &'static ProtoDescriptor) -> Vec<&'static str> {
+        let names_of = |field: &'static FieldDescriptor| match (field.inline, field.field_type) {
+            (false, _) => vec![field.json_name.as_str()],
+            (true, FieldType::Message(it)) => names(it.get()),
+            (true, _) => panic!("{} inlines {field:?}", message_type.name),
+        };
+        message_type.fields.iter().flat_map(names_of).collect()
+    }
+    for message_type in TYPES.iter().filter(|it| it.fields.iter().any(|field| field.inline)) {
+        let mut names = names(message_type);
+        names.sort_unstable();
+        assert!(names.is_sorted_by(|a, b| a < b), "{}: {names:?}", message_type.name);
+    }
+}
+
 #[test]
 fn text_encoder_equals_reference_on_mutated_samples() {
     let samples: Vec<Value> = samples().into_values().map(|it| it.json).collect();
@@ -74,6 +125,7 @@ fn text_encoder_equals_reference_on_mutated_samples() {
         for (path, replacement) in edits {
             replace(&mut object, &path, replacement);
         }
+        assert_list_equals_single_items(message_type, &[&object, sample.get(&samples), &object]);
         let mut index = JsonIndex::default();
         index.load(Bytes::from(object.to_string())).unwrap();
         let (mut actual, mut expected) = (Vec::new(), Vec::new());
