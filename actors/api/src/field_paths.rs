@@ -61,6 +61,133 @@ impl FieldPaths {
     }
 }
 
+/// Reads the same paths from one object after another, and parses only what differs from the previous object.
+pub(crate) struct IncrementalReader {
+    paths: FieldPaths,
+    value: Value,
+    source: SourceText,
+}
+
+/// The text that a value was read from.
+#[derive(Default)]
+struct SourceText {
+    /// Empty unless the value is a member of an object.
+    text: Vec<u8>,
+    /// One for each item of an array. For an object, one for each child of its `FieldPaths`.
+    children: Vec<SourceText>,
+    /// The members that no path names. Comparing them is faster than finding their ends.
+    skipped: Vec<Vec<u8>>,
+    /// Set while the parent object is read.
+    is_present: bool,
+}
+
+impl IncrementalReader {
+    pub fn new(paths: FieldPaths) -> Self {
+        Self { paths, value: Value::Null, source: SourceText::default() }
+    }
+
+    /// Returns the same as `FieldPaths::read`.
+    pub fn read(&mut self, mut cursor: JsonCursor<'_>) -> Option<&Value> {
+        if self.source.update(&self.paths, &mut self.value, &mut cursor).is_none() {
+            (self.value, self.source) = Default::default();
+            return None;
+        }
+        Some(&self.value)
+    }
+}
+
+impl SourceText {
+    /// Changes `value`, which was read from this text, to the value at the cursor.
+    fn update(
+        &mut self,
+        paths: &FieldPaths,
+        value: &mut Value,
+        cursor: &mut JsonCursor<'_>,
+    ) -> Option<()> {
+        if !paths.is_leaf && cursor.consume(b'{') {
+            if !value.is_object() {
+                (*self, *value) = (Self::default(), Value::Object(Map::new()));
+            }
+            self.update_members(paths, value.as_object_mut()?, cursor)?;
+        } else if !paths.is_leaf && cursor.consume(b'[') {
+            if !value.is_array() {
+                (*self, *value) = (Self::default(), Value::Array(Vec::new()));
+            }
+            self.update_items(paths, value.as_array_mut()?, cursor)?;
+        } else {
+            *value = paths.read_value(cursor)?;
+        }
+        Some(())
+    }
+
+    fn update_members(
+        &mut self,
+        paths: &FieldPaths,
+        members: &mut Map<String, Value>,
+        cursor: &mut JsonCursor<'_>,
+    ) -> Option<()> {
+        self.children.resize_with(paths.children.len(), Self::default);
+        let mut n_skipped = 0;
+        loop {
+            while self.skipped.get(n_skipped).is_some_and(|it| cursor.consume_value(it)) {
+                n_skipped += 1;
+            }
+            let member_start = cursor.offset();
+            let Some(name) = cursor.next_member()? else { break };
+            let Some(position) = paths.children.iter().position(|it| it.0.as_bytes() == name)
+            else {
+                if n_skipped == self.skipped.len() {
+                    self.skipped.push(Vec::new());
+                }
+                cursor.skip_value()?;
+                self.skipped[n_skipped] = cursor.text_since(member_start).to_vec();
+                n_skipped += 1;
+                continue;
+            };
+            let ((name, paths), child) = (&paths.children[position], &mut self.children[position]);
+            if !cursor.consume_value(&child.text) {
+                let member = match members.get_mut(*name) {
+                    Some(member) => member,
+                    None => members.entry(*name).or_insert(Value::Null),
+                };
+                let start = cursor.offset();
+                child.update(paths, member, cursor)?;
+                child.text = cursor.text_since(start).to_vec();
+            }
+            child.is_present = true;
+        }
+        self.skipped.truncate(n_skipped);
+        for ((name, _), child) in paths.children.iter().zip(&mut self.children) {
+            if !std::mem::take(&mut child.is_present) && !child.text.is_empty() {
+                members.remove(*name);
+                *child = Self::default();
+            }
+        }
+        Some(())
+    }
+
+    fn update_items(
+        &mut self,
+        paths: &FieldPaths,
+        items: &mut Vec<Value>,
+        cursor: &mut JsonCursor<'_>,
+    ) -> Option<()> {
+        let mut n_items = 0;
+        while !cursor.consume(b']') {
+            cursor.consume(b',');
+            if n_items == items.len() {
+                items.push(Value::Null);
+                self.children.push(Self::default());
+            }
+            self.children[n_items].update(paths, &mut items[n_items], cursor)?;
+            n_items += 1;
+        }
+        items.truncate(n_items);
+        self.children.truncate(n_items);
+        Some(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -84,6 +211,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn incremental_reading_equals_reading_each_text(
+            values in prop::collection::vec(any_json(), 3),
+            objects in prop::collection::vec(prop::collection::btree_map("[abc]", 0..3_usize, 0..4), 6),
+        ) {
+            let paths = FieldPaths::new(["a.a", "a.b.a", "b"]);
+            let mut reader = IncrementalReader::new(paths.clone());
+            for (nth, members) in objects.into_iter().enumerate() {
+                let object: Value = members.into_iter().map(|(name, it)| (name, values[it].clone())).collect();
+                let text = object.to_string();
+                // One text is truncated.
+                let cursor = || JsonCursor::new(&text.as_bytes()[..text.len() - usize::from(nth == 3)]);
+                prop_assert_eq!(reader.read(cursor()).cloned(), paths.read(cursor()));
+            }
+        }
+
         #[test]
         fn reading_paths_equals_pruning_the_parsed_value(
             mut value in any_json(),

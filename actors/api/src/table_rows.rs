@@ -13,14 +13,14 @@ use serde_json::Value;
 
 use crate::body_layout::BodyLayout;
 use crate::field_mask::parse_without_managed_fields;
-use crate::field_paths::FieldPaths;
+use crate::field_paths::{FieldPaths, IncrementalReader};
 use crate::request::IncludeObject;
 use crate::splice;
 
 /// Computes the rows of one list.
 pub(crate) struct RowPrinter<'a> {
     kind: &'a Kind,
-    fields: FieldPaths,
+    fields: IncrementalReader,
     now: Timestamp,
 }
 
@@ -34,19 +34,20 @@ pub(crate) struct TableRow<'a> {
 
 impl<'a> RowPrinter<'a> {
     pub fn new(kind: &'a Kind, now: Timestamp) -> Self {
-        Self { kind, fields: FieldPaths::new(kind.row_fields.iter().copied()), now }
+        let paths = FieldPaths::new(kind.row_fields.iter().copied());
+        Self { kind, fields: IncrementalReader::new(paths), now }
     }
 
     /// `body` is the object's `ObjectCodec::verbatim_body`. Returns `None` if it is malformed.
-    pub fn row<'b>(&self, stored: &StoredObject, body: &'b [u8]) -> Option<TableRow<'b>> {
+    pub fn row<'b>(&mut self, stored: &StoredObject, body: &'b [u8]) -> Option<TableRow<'b>> {
         let layout = BodyLayout::of(stored, body)?;
         let object = match self.kind.row_fields {
-            [] => parse_without_managed_fields(body)?,
+            [] => &parse_without_managed_fields(body)?,
             _ => self.fields.read(layout.cursor(body))?,
         };
         Some(TableRow {
-            cells: self.kind.cells(&object, self.now),
-            conditions: (self.kind.row_conditions)(&object),
+            cells: self.kind.cells(object, self.now),
+            conditions: (self.kind.row_conditions)(object),
             body,
             metadata: layout.metadata(body),
             revision: stored.modified,
