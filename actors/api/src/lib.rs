@@ -119,6 +119,7 @@ pub use service_account::VerifiedToken;
 pub use service_range::{ServiceRange, ServiceRangeError};
 pub use token::{TokenError, TokenKeys};
 pub use watch::{EventType, ObjectWatch, WatchEvent};
+pub use watch_event::WatcherCount;
 pub use webhook_client::WebhookEndpoint;
 pub use webhook_client::reviewer::ReviewVersion;
 

@@ -42,12 +42,13 @@ impl SharedEvents {
         // The lock is held while encoding, so that watchers on other threads wait instead of repeating the work.
         let mut events = lock(shared);
         if let Some((_, event)) =
-            events.iter_mut().find(|it| it.1.event_type == event_type && it.0 == key)
+            events.iter().find(|it| it.1.event_type == event_type && it.0 == key)
         {
-            event.n_watchers += 1;
+            event.watchers.increment();
             return Ok(event.clone());
         }
         let event = encode()?;
+        event.watchers.increment();
         events.push((key, event.clone()));
         drop(events);
         // A protobuf frame of about the same size may be added later.
@@ -116,9 +117,10 @@ mod tests {
     }
 
     #[test]
-    fn event_counts_its_watchers() {
+    fn first_watcher_also_sees_later_watchers() {
         let (shared, change) = (SharedEvents::default(), new_change());
-        assert_eq!([(); 3].map(|()| get(&shared, &change, 10).0.n_watchers), [1, 2, 3]);
+        let events = [(); 3].map(|()| get(&shared, &change, 10).0);
+        assert_eq!(events.map(|it| it.watchers.get()), [3; 3]);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Watch events and their wire format.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -38,11 +39,24 @@ pub struct WatchEvent {
     pub revision: Revision,
     /// The key and UID of the stored object. `None` for bookmarks and errors.
     pub object_id: Option<(Key, Uid)>,
-    /// The number of watchers that have received this event so far, including this one.
-    pub n_watchers: u32,
+    pub watchers: WatcherCount,
     /// `object` is a slice of this buffer.
     line: Bytes,
     protobuf_frame: Arc<OnceLock<Option<Bytes>>>,
+}
+
+/// The number of watchers that have taken a shared event so far. All clones see the same number.
+#[derive(Debug, Clone, Default)]
+pub struct WatcherCount(Arc<AtomicU32>);
+
+impl WatcherCount {
+    pub fn get(&self) -> u32 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn increment(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 impl WatchEvent {
@@ -58,7 +72,7 @@ impl WatchEvent {
             object,
             revision,
             object_id: None,
-            n_watchers: 1,
+            watchers: WatcherCount::default(),
             line,
             protobuf_frame: Arc::default(),
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{HeaderMap, StatusCode};
-use kactor_api::{ObjectWatch, Resource, Status, WatchEvent, WatchRequest};
+use kactor_api::{ObjectWatch, Resource, Status, WatchEvent, WatchRequest, WatcherCount};
 use kactor_runtime::env::Env;
 use kactor_streams::handshake::{
     HttpUpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_watch,
@@ -97,7 +97,12 @@ fn accept_websocket(headers: &HeaderMap, reply: &mut Reply) -> Result<bool, Http
 
 fn frames(env: Env, watch: ObjectWatch, encoding: Encoding) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(
-        Box::new(BatchedWatch { env, watch, n_watchers: 0 }),
+        Box::new(BatchedWatch {
+            env,
+            watch,
+            n_watchers: 0,
+            last_watchers: WatcherCount::default(),
+        }),
         move |mut watch| async move {
             let event = watch.next().await?;
             let frame = match encoding {
@@ -115,6 +120,8 @@ struct BatchedWatch {
     watch: ObjectWatch,
     /// The highest number of watchers that shared one event, since the last pause.
     n_watchers: u32,
+    /// The watchers of the last event. They are counted at the next event, when most of them have taken the last one.
+    last_watchers: WatcherCount,
 }
 
 impl BatchedWatch {
@@ -133,7 +140,8 @@ impl BatchedWatch {
             Some(event) => event?,
             None => next.await?,
         };
-        self.n_watchers = self.n_watchers.max(event.n_watchers);
+        self.n_watchers = self.n_watchers.max(self.last_watchers.get());
+        self.last_watchers = event.watchers.clone();
         Some(event)
     }
 }

@@ -402,7 +402,7 @@ fn hundreds_of_watches_share_connection_with_other_requests() {
             assert_eq!(watch.status(), StatusCode::OK);
             watches.push(watch.into_body());
         }
-        // After the first event, most of the watches pause to batch the next ones.
+        // After the second event, the watches pause to batch the next ones.
         for name in ["a", "b", "c"] {
             let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
             assert_eq!(client.post(CONFIG_MAPS, &map).await.code, 201);
