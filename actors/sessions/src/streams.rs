@@ -6,6 +6,7 @@
 //! control host can reach a node on another host, not only the control host to which the node reports its status.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ use kactor_streams::node_streams::{
 
 /// How long a node may take to open a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a silent stream checks whether its client is gone. A dropped receiver does not wake an idle sender.
+const CLIENT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent streams on one control host.
 pub const STREAMS_LEN_MAX: usize = 1024;
 
@@ -318,6 +321,18 @@ impl OpenedStream {
         next
     }
 
+    /// Like `next`, but also returns `None` once the client is gone, even if the node sends nothing.
+    async fn next_for<T>(&mut self, client: &mpsc::Sender<T>) -> Option<InboundStreamMessage> {
+        let env = self.streams.system.env().clone();
+        while !client.is_closed() {
+            let (next, timer) = (pin!(self.next()), pin!(env.sleep(CLIENT_CHECK_INTERVAL)));
+            if let Either::Left((message, _)) = select(next, timer).await {
+                return message;
+            }
+        }
+        None
+    }
+
     async fn grant_credit(&self, channel: StreamChannel, bytes: usize) {
         let credit = StreamCredit { stream: self.stream, channel, bytes: chunk_cost(bytes) };
         let _ = self.recipients.credit.tell(credit).await; // If the node is down, the stream fails anyway.
@@ -404,17 +419,7 @@ async fn copy_output(
     outcome: oneshot::Sender<ExecOutcome>,
 ) {
     loop {
-        let next = opened.next();
-        // Detect a disconnected client even if the container writes nothing.
-        let disconnected = futures::future::poll_fn(|cx| match output.poll_ready(cx) {
-            std::task::Poll::Ready(Err(_)) => std::task::Poll::Ready(()),
-            _ => std::task::Poll::Pending,
-        });
-        let message = match select(Box::pin(next), Box::pin(disconnected)).await {
-            Either::Left((message, _)) => message,
-            Either::Right(_) => return,
-        };
-        match message {
+        match opened.next_for(&output).await {
             Some(InboundStreamMessage::Data(channel, bytes)) => {
                 let length = bytes.len();
                 let chunk = match channel {
@@ -452,7 +457,7 @@ async fn copy_bytes(
     mut sender: mpsc::Sender<Result<Bytes, StreamError>>,
 ) {
     loop {
-        match opened.next().await {
+        match opened.next_for(&sender).await {
             Some(InboundStreamMessage::Data(channel, bytes)) => {
                 let length = bytes.len();
                 if length > 0 && sender.send(Ok(bytes)).await.is_err() {
