@@ -84,14 +84,12 @@ impl Api {
         };
         let mut scanned_bytes = 0;
         while n_left > 0 && scanned_bytes < expected_bytes_max {
-            let (store, page_len) = (self.store(), n_left.min(PAGE_LEN));
-            // An estimate needs no consistent snapshot. If the revision was just compacted, a newer one is readable.
-            let Ok(page) = selection.scan(store, after.as_ref(), page_len, store.revision()) else {
-                continue;
-            };
-            scanned_bytes += page.items.iter().map(|it| it.value.body.len()).sum::<usize>();
-            n_left -= page.items.len();
-            after = page.resume_after;
+            let page_len = n_left.min(PAGE_LEN);
+            // An estimate needs no consistent snapshot.
+            let (n_bytes, last) = selection.page_bytes(self.store(), after.as_ref(), page_len);
+            scanned_bytes += n_bytes;
+            n_left -= page_len;
+            after = last;
             if after.is_none() {
                 break;
             }

@@ -107,6 +107,27 @@ impl Selection {
         }
     }
 
+    /// Returns the total body size of the current page that `scan` would return, and the key to continue after.
+    pub fn page_bytes(
+        &self,
+        store: &Store,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> (usize, Option<Key>) {
+        if self.node.is_some() {
+            // If the revision was just compacted, a newer one is readable.
+            loop {
+                let Ok(page) = self.scan(store, after, limit, store.revision()) else { continue };
+                return (page.items.iter().map(|it| it.value.body.len()).sum(), page.resume_after);
+            }
+        }
+        // `scan` clones each object, which costs several cache misses.
+        let (state, mut n_bytes) = (store.shared_state().read(), 0);
+        let objects = state.objects_at(&self.prefix, after, state.revision());
+        let last = objects.inspect(|it| n_bytes += it.value.body.len()).nth(limit - 1);
+        (n_bytes, last.map(|it| it.key.clone()))
+    }
+
     /// Starts a store watch for the changes that can match.
     pub fn watch(&self, store: &Store, after: Revision) -> Result<Watch, CompactedError> {
         match &self.node {

@@ -305,7 +305,8 @@ impl ClusterState {
         Ok(Page { items, revision, remaining })
     }
 
-    pub(crate) fn objects_at<'a>(
+    /// Returns the objects as of `revision`, which must not be compacted, without cloning them.
+    pub fn objects_at<'a>(
         &'a self,
         prefix: &'a str,
         after: Option<&'a Key>,
