@@ -35,7 +35,9 @@ impl FieldMask {
     /// Returns the body with the selected fields replaced by those in `edited`. The result is canonical JSON (sorted
     /// keys, no whitespace) if the body was.
     pub fn replace(self, body: &[u8], edited: &Value) -> serde_json::Result<Vec<u8>> {
-        let out = serde_json::to_vec(&self.merge(serde_json::from_slice(body)?, edited)?)?;
+        let text = std::str::from_utf8(body).map_err(serde::de::Error::custom)?;
+        let mut out = Vec::with_capacity(2 * body.len());
+        serde_json::to_writer(&mut out, &self.merge(text, edited)?)?;
         Ok(out.as_slice().to_vec()) // The store keeps this buffer, so it gets the exact size.
     }
 
@@ -48,19 +50,15 @@ impl FieldMask {
         listed.iter().find(|it| it.0 == name).map_or(default_mask, |it| it.1)
     }
 
-    fn merge<'a>(
-        self,
-        stored: &'a RawValue,
-        edited: &'a Value,
-    ) -> serde_json::Result<MergedValue<'a>> {
+    fn merge<'a>(self, stored: &'a str, edited: &'a Value) -> serde_json::Result<MergedValue<'a>> {
         let (Self::Only(_) | Self::AllBut(_), Value::Object(new)) = (self, edited) else {
             return Ok(MergedValue::New(edited));
         };
-        let stored: BTreeMap<String, &RawValue> = serde_json::from_str(stored.get())?;
+        let stored: BTreeMap<String, &RawValue> = serde_json::from_str(stored)?;
         let mut fields = BTreeMap::new();
         for (name, value) in new {
             let merged = match stored.get(name) {
-                Some(stored) => self.for_field(name).merge(stored, value)?,
+                Some(stored) => self.for_field(name).merge(stored.get(), value)?,
                 None => MergedValue::New(value),
             };
             fields.insert(name.clone(), merged);

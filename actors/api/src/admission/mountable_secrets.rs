@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::service_account;
 use crate::admission_output::AdmissionOutput;
+use crate::body_layout::BodyLayout;
 
 /// The strings that Go's `strconv.ParseBool` accepts as true.
 const TRUE_STRINGS: [&str; 6] = ["1", "t", "T", "true", "TRUE", "True"];
@@ -40,7 +41,15 @@ impl AdmissionPlugin for MountableSecrets {
         if !(is_new || is_ephemeral_update) || meta::annotation(pod, MIRROR_POD).is_some() {
             return Ok(());
         }
-        let account = service_account::get_account(admission, pod)?;
+        let stored = service_account::get_account(admission, pod)?;
+        let body = &stored.value.body;
+        // Most accounts have no annotations, and need not be parsed.
+        if BodyLayout::of(&stored, body)
+            .is_some_and(|it| it.field(body, "metadata", "annotations").is_none())
+        {
+            return Ok(());
+        }
+        let account = service_account::parse_account(&stored);
         if !meta::annotation(&account, MOUNTABLE_SECRETS_ANNOTATION)
             .is_some_and(|it| TRUE_STRINGS.contains(&it))
         {

@@ -10,6 +10,7 @@ use kactor_objects::admission as mutations;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
+use kactor_store::StoredObject;
 use serde_json::Value;
 
 use super::deps::AdmissionDeps;
@@ -39,7 +40,7 @@ fn inject(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result<(), Statu
         if !deprecated_field_value.is_empty() {
             json::default_if_empty(pod, "spec.serviceAccountName", deprecated_field_value);
         }
-        let account = get_account(admission, pod)?;
+        let account = parse_account(&get_account(admission, pod)?);
         let new_suffix = random_suffix(&admission.deps.env);
         let suffix = admission.name_suffix.get_or_init(|| new_suffix);
         mutations::inject_service_account(pod, &account, suffix);
@@ -47,7 +48,10 @@ fn inject(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result<(), Statu
     Ok(())
 }
 
-pub(super) fn get_account(admission: &AdmissionContext<'_>, pod: &Value) -> Result<Value, Status> {
+pub(super) fn get_account(
+    admission: &AdmissionContext<'_>,
+    pod: &Value,
+) -> Result<StoredObject, Status> {
     let name = mutations::service_account_of(pod);
     let namespace = admission.request.resource.namespace.as_deref().unwrap_or_default();
     let reject = || {
@@ -57,8 +61,11 @@ pub(super) fn get_account(admission: &AdmissionContext<'_>, pod: &Value) -> Resu
         admission.forbid(meta::name(pod), &message)
     };
     let key = Key::new("", "serviceaccounts", namespace, name).map_err(|_| reject())?;
-    let stored = admission.deps.store.get(&key).ok_or_else(reject)?;
-    Ok(parse_without_managed_fields(&stored.value.body).unwrap_or_default())
+    admission.deps.store.get(&key).ok_or_else(reject)
+}
+
+pub(super) fn parse_account(stored: &StoredObject) -> Value {
+    parse_without_managed_fields(&stored.value.body).unwrap_or_default()
 }
 
 /// Gives the controller time to create the default service account, so that one manifest can hold a new namespace and

@@ -3,31 +3,17 @@
 //! The labels are added at binding, or at creation if `spec.nodeName` is set. Existing labels are kept. Reference:
 //! Kubernetes plugin/pkg/admission/podtopologylabels.
 
-use std::collections::BTreeMap;
-
 use kactor_model::well_known::{REGION_LABEL, ZONE_LABEL};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
+use crate::body_layout::BodyLayout;
 use crate::store_reader::StoreReader;
 
 const LABELS: [&str; 2] = [ZONE_LABEL, REGION_LABEL];
-
-/// Only the labels of a node are parsed: every binding reads a node, and its status is large.
-#[derive(Default, Deserialize)]
-struct PartialNode {
-    metadata: PartialMetadata,
-}
-
-#[derive(Default, Deserialize)]
-struct PartialMetadata {
-    #[serde(default)]
-    labels: BTreeMap<String, String>,
-}
 
 pub(super) struct PodTopology;
 
@@ -47,12 +33,14 @@ pub(crate) fn copy_topology_labels(store: &StoreReader, node: &str, object: &mut
     let Some(stored) = key.and_then(|it| store.get(&it)) else {
         return;
     };
-    let node: PartialNode = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+    // The node is not parsed, because every binding reads one and its status is large.
+    let body = &stored.value.body;
+    let Some(layout) = BodyLayout::of(&stored, body) else { return };
     for key in LABELS {
-        if let Some(value) = node.metadata.labels.get(key)
+        if let Some(value) = layout.label(body, key).flatten()
             && meta::label(object, key).is_none()
         {
-            meta::set_label(object, key, value);
+            meta::set_label(object, key, &value);
         }
     }
 }

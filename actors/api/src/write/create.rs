@@ -23,11 +23,10 @@ use crate::request::{Operation, Request};
 impl WriteContext<'_> {
     pub async fn plan_create(
         &self,
-        request_object: &Value,
+        mut object: Value,
         uid: &Uid,
         code: u16,
     ) -> Result<(WritePlan, PlannedObject), Status> {
-        let mut object = request_object.clone();
         let mut output = self.record_field_ownership(None, &mut object)?;
         output.extend(self.admit_create(&mut object, uid).await?);
         // Only a POST rejects a resourceVersion, and only after admission, which sees the field and may remove it.

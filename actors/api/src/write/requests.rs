@@ -1,5 +1,5 @@
-//! The create, update and patch handlers. The body is decoded once. Each attempt to commit then computes the store
-//! writes (`WritePlan`) from the current state.
+//! The create, update and patch handlers. Each attempt to commit computes the store writes (`WritePlan`) from the
+//! request body and the current state.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -17,7 +17,8 @@ use crate::request::{Operation, PatchType, Request, Response};
 
 struct CreateTransaction<'a> {
     context: WriteContext<'a>,
-    request_object: Value,
+    /// The first attempt takes the object. Few creates are retried, so decoding again costs less than a copy for each.
+    request_object: Mutex<Option<Value>>,
     uid: Uid,
 }
 
@@ -25,7 +26,12 @@ impl Transaction for CreateTransaction<'_> {
     type Output = PlannedObject;
 
     async fn plan(&self) -> Result<(WritePlan, PlannedObject), Status> {
-        self.context.plan_create(&self.request_object, &self.uid, 201).await
+        let decoded = self.request_object.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let object = match decoded {
+            Some(object) => object,
+            None => fields::decode(self.context.request, self.context.body_kind())?.0,
+        };
+        self.context.plan_create(object, &self.uid, 201).await
     }
 }
 
@@ -50,7 +56,7 @@ impl Transaction for UpdateTransaction<'_> {
             return self.context.plan_update(&current, change).await;
         }
         if subresource.is_none() && kind.strategy.create_on_update == CreateOnUpdate::Allow {
-            return self.context.plan_create(&self.request_object, &self.uid, 201).await;
+            return self.context.plan_create(self.request_object.clone(), &self.uid, 201).await;
         }
         Err(Status::not_found(kind, key.name()))
     }
@@ -95,6 +101,7 @@ impl Api {
     pub(crate) async fn create(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
         let context = WriteContext::new(self, request, kind, None);
         let (request_object, warnings) = fields::decode(request, BodyKind::of_kind(kind))?;
+        let request_object = Mutex::new(Some(request_object));
         let create =
             CreateTransaction { context, request_object, uid: Uid::from(self.env().random_uuid()) };
         let commit = self.commit(request, kind, &create).await?;
