@@ -2,6 +2,8 @@
 //!
 //! The body must refer to the object in the URL (`identity.rs`), because that is the object that was authorized.
 
+use std::sync::LazyLock;
+
 use kactor_objects::kinds::review;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
@@ -47,7 +49,7 @@ impl Api {
                 self.admit_action(&binding_request, &pods, subresource, &mut request_object)
                     .await?;
             }
-            return self.bind_pod(&binding_request, &pods, &request_object).await;
+            return self.bind_pod(&binding_request, &pods, request_object).await;
         }
         let field_manager = FieldManagerContext {
             kind,
@@ -77,7 +79,7 @@ impl Api {
             fields::decode(request, BodyKind::of_subresource(subresource))?;
         let output = self.admit_action(request, kind, subresource, &mut request_object).await?;
         let mut response = match subresource.kind {
-            "Binding" => self.bind_pod(request, kind, &request_object).await?,
+            "Binding" => self.bind_pod(request, kind, request_object).await?,
             "Eviction" => self.evict(request, kind, &request_object).await?,
             "TokenRequest" => {
                 check_token_request_metadata(&request.resource, &request_object)?;
@@ -151,7 +153,10 @@ fn set_pod_condition(pod: &mut Value, mut condition: Value, now: &str) {
 
 /// The response to a binding or an eviction: 201 with a success `Status`.
 fn action_response(revision: Option<Revision>) -> Response {
-    let mut status = Status::success().to_json();
-    status["code"] = json!(201);
-    Response { revision, ..Response::new(201, ApiResponseBody::from_json(&status)) }
+    static BODY: LazyLock<ApiResponseBody> = LazyLock::new(|| {
+        let mut status = Status::success().to_json();
+        status["code"] = json!(201);
+        ApiResponseBody::from_json(&status)
+    });
+    Response { revision, ..Response::new(201, BODY.clone()) }
 }

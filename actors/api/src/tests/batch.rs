@@ -1,9 +1,10 @@
 //! Tests of batching small writes from many callers into one proposal.
 
+use kactor_protocol::store::Guard;
 use serde_json::json;
 
-use super::fixture::ApiFixture;
-use crate::{Operation, PatchType, Request, Resource, User};
+use super::fixture::{ApiFixture, pod};
+use crate::{Operation, PatchType, Request, Resource, User, allocation_key};
 
 fn lease(node: &str) -> Resource {
     Resource::new("coordination.k8s.io", "v1", "leases").in_namespace("kube-node-lease").named(node)
@@ -82,4 +83,57 @@ async fn rejected_write_does_not_affect_batch() {
     let recorded =
         records.iter().filter(|it| it.verb == "patch" && it.resource.resource == "leases").count();
     assert_eq!(recorded, 4, "each write has its own activity record");
+}
+
+/// A binding that requires that nothing was ever bound to the node.
+fn binding(fixture: &ApiFixture, name: &str) -> Request {
+    let body = json!({"metadata": {"name": name}, "target": {"name": "n1"}});
+    let resource = fixture.resource(&format!("pods/{name}/binding"));
+    let mut request = fixture.request(&User::api_server(), Operation::Create, resource, Some(body));
+    request.options.guards = vec![Guard::Absent { key: allocation_key("n1").unwrap() }];
+    request
+}
+
+/// Returns the status codes and the number of new log entries.
+async fn bind_all(fixture: &ApiFixture, requests: &[Request]) -> (Vec<u16>, u64) {
+    let before = fixture.api.store().status().last_index;
+    let responses = fixture.api.bind_batch(requests.to_vec()).await;
+    let codes = responses.into_iter().map(|it| it.map_or_else(|it| it.code, |it| it.code));
+    (codes.collect(), fixture.api.store().status().last_index - before)
+}
+
+#[tokio::test]
+async fn bindings_share_one_guard_and_fail_separately() {
+    let fixture = ApiFixture::new().await;
+    for name in ["a", "b", "c", "d"] {
+        fixture.create("pods", pod(name)).await.unwrap();
+    }
+    let mut requests = ["c", "a", "missing", "b"].map(|it| binding(&fixture, it));
+    requests[0].caller.user = User::authenticated("nobody", &[]);
+    assert_eq!(bind_all(&fixture, &requests).await, (vec![403, 201, 404, 201], 1));
+
+    let mut stale = ["c", "d"].map(|it| binding(&fixture, it));
+    assert_eq!(bind_all(&fixture, &stale).await, (vec![409, 409], 0));
+    assert_eq!(bind_all(&fixture, &stale[..1]).await, (vec![409], 0));
+    // Only the store checks this kind of guard, so the result shows that guards reach it.
+    for request in &mut stale {
+        request.options.guards = vec![Guard::Present { key: allocation_key("n2").unwrap() }];
+    }
+    assert_eq!(bind_all(&fixture, &stale).await.0, [409, 409]);
+    for (name, node) in [("a", Some("n1")), ("b", Some("n1")), ("c", None), ("d", None)] {
+        let stored = fixture.get(&format!("pods/{name}")).await.unwrap();
+        assert_eq!(stored["spec"]["nodeName"].as_str(), node, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn bindings_beyond_transaction_size_get_conflict() {
+    let fixture = ApiFixture::new().await;
+    for name in ["a", "b", "c"] {
+        let mut large = pod(name);
+        large["spec"]["containers"][0]["args"] = json!(["x".repeat(400_000)]);
+        fixture.create("pods", large).await.unwrap();
+    }
+    let requests = ["a", "b", "c"].map(|it| binding(&fixture, it));
+    assert_eq!(bind_all(&fixture, &requests).await, (vec![201, 201, 409], 1));
 }
