@@ -29,31 +29,36 @@ pub(crate) struct SchedulerClient {
 }
 
 impl SchedulerClient {
-    /// Sends `pods/binding`, with a precondition on the revision of the node's allocation key (an internal object that
-    /// every binding to the node writes). Also returns the error message, which is empty on success.
-    pub(crate) async fn bind(&self, request: &BindRequest) -> (BindOutcome, String) {
-        if let Some(extender) = &request.binder {
+    /// Binds pods to one node in one transaction, with a precondition on the revision of the node's allocation key (an
+    /// internal object that every binding to the node writes). Returns each outcome with its error message, which is
+    /// empty on success.
+    pub(crate) async fn bind(&self, requests: &[BindRequest]) -> Vec<(BindOutcome, String)> {
+        let Some(first) = requests.first() else { return Vec::new() };
+        if let [request @ BindRequest { binder: Some(extender), .. }] = requests {
             match self.bind_via_extender(extender, request).await {
-                Ok(()) => return (BindOutcome::Bound, String::new()),
+                Ok(()) => return vec![(BindOutcome::Bound, String::new())],
                 Err(error) if extender.is_ignorable => tracing::warn!(
                     error,
                     "ignorable extender failed to bind the pod; using the default binder"
                 ),
-                Err(error) => return (BindOutcome::Failed, error),
+                Err(error) => return vec![(BindOutcome::Failed, error)],
             }
         }
-        let Some(key) = allocation_key(&request.node) else {
-            return (BindOutcome::Failed, format!("invalid node name {}", request.node));
+        let Some(key) = allocation_key(&first.node) else {
+            let error = format!("invalid node name {}", first.node);
+            return vec![(BindOutcome::Failed, error); requests.len()];
         };
-        let precondition = match request.allocation {
-            Some(revision) => Guard::Revision { key: key.clone(), revision },
-            None => Guard::Absent { key: key.clone() },
+        let to_api_request = |request: &BindRequest| {
+            let precondition = match request.allocation {
+                Some(revision) => Guard::Revision { key: key.clone(), revision },
+                None => Guard::Absent { key: key.clone() },
+            };
+            let options = Options { guards: vec![precondition], ..Options::default() };
+            let resource = pod_subresource(&request.pod, "binding");
+            self.build_request(resource, Operation::Create, options, request.body.clone())
         };
-        let options = Options { guards: vec![precondition], ..Options::default() };
-        let resource = pod_subresource(&request.pod, "binding");
-        let api_request =
-            self.build_request(resource, Operation::Create, options, request.body.clone());
-        match self.api.handle(api_request).await {
+        let responses = self.api.bind_batch(requests.iter().map(to_api_request).collect()).await;
+        let outcomes = responses.into_iter().map(|response| match response {
             Ok(_) => (BindOutcome::Bound, String::new()),
             Err(status) if status.code == 409 => {
                 // The API returns a conflict only after the local store shows the conflicting write, so this read
@@ -62,7 +67,8 @@ impl SchedulerClient {
                 (BindOutcome::Conflict { allocation }, status.message)
             }
             Err(status) => (BindOutcome::Failed, status.message),
-        }
+        });
+        outcomes.collect()
     }
 
     /// Applies the PreBind patches in order. Returns the last revision written or, on failure, how many patches were

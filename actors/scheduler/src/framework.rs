@@ -235,6 +235,8 @@ pub trait PostFilter {
 /// The Reserve extension point: reserves resources other than node capacity, and releases them if the pod is not bound.
 pub trait Reserve {
     fn reserve(&self, pod: &PendingPod, node: &str) -> Verdict;
+
+    /// Called if the pod is rejected or deleted, if PreBind or the binding fails, or if this host stops leading first.
     fn unreserve(&self, pod: &PendingPod, node: &str);
 }
 
@@ -295,6 +297,7 @@ pub trait Bind {
     /// Returns the body for `pods/binding`, or `None` to defer to the next plugin.
     fn bind(&self, pod: &PendingPod, node: &str) -> Option<Value>;
 
+    /// Called on every Bind plugin of the profile after the binding has succeeded.
     fn post_bind(&self, _: &PendingPod, _: &str) {}
 }
 

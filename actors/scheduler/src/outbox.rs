@@ -10,8 +10,8 @@ pub(crate) struct Outbox<K, T> {
     queue: BTreeMap<u64, (K, T)>,
     positions: BTreeMap<K, u64>,
     last_position: u64,
-    /// How many more requests may be in flight.
-    free_slots: usize,
+    n_slots: usize,
+    n_used_slots: usize,
 }
 
 impl<K: Ord + Clone, T> Outbox<K, T> {
@@ -20,7 +20,8 @@ impl<K: Ord + Clone, T> Outbox<K, T> {
             queue: BTreeMap::new(),
             positions: BTreeMap::new(),
             last_position: 0,
-            free_slots: max_in_flight,
+            n_slots: max_in_flight,
+            n_used_slots: 0,
         }
     }
 
@@ -45,15 +46,23 @@ impl<K: Ord + Clone, T> Outbox<K, T> {
 
     /// Takes the oldest request if a slot is free. The slot is in use until `finish`.
     pub fn take(&mut self) -> Option<T> {
-        let free_slots = self.free_slots.checked_sub(1)?;
+        self.take_batch(|_| 1)
+    }
+
+    /// Like `take`, for an entry that holds `len` requests. Each uses a slot until its own `finish`, so the limit can
+    /// be exceeded by less than one batch.
+    pub fn take_batch(&mut self, len: fn(&T) -> usize) -> Option<T> {
+        if self.n_used_slots >= self.n_slots {
+            return None;
+        }
         let (_, (key, request)) = self.queue.pop_first()?;
         self.positions.remove(&key);
-        self.free_slots = free_slots;
+        self.n_used_slots += len(&request);
         Some(request)
     }
 
     pub fn finish(&mut self) {
-        self.free_slots += 1;
+        self.n_used_slots = self.n_used_slots.saturating_sub(1);
     }
 }
 
@@ -79,6 +88,18 @@ mod tests {
         outbox.finish();
         outbox.finish();
         assert_eq!(take_all(&mut outbox), [5, 7]);
+    }
+
+    #[test]
+    fn batch_uses_one_slot_per_request() {
+        let mut outbox = Outbox::new(2);
+        outbox.put('a', 3);
+        outbox.put('b', 1);
+        assert_eq!(outbox.take_batch(|_| 3), Some(3));
+        outbox.finish();
+        assert!(take_all(&mut outbox).is_empty());
+        outbox.finish();
+        assert_eq!(take_all(&mut outbox), [1]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::scheduler::{
     BindOutcome, BindRequest, ExtenderQuery, PreBindRequest, PreemptRequest, PreemptionQuery,
 };
 
-/// A request that the request actor sends to the API for one pod.
+/// A request that the request actor sends to the API for one pod, or for a batch of bindings.
 pub(crate) struct SendRequest {
     pub request: PodRequest,
     pub api: Api,
@@ -28,9 +28,9 @@ pub(crate) struct SendRequest {
 }
 
 pub(crate) enum PodRequest {
-    /// `started_at` is the start of the step that chose the node.
+    /// One or more bindings to the same node. `started_at` is the start of the step that chose the node.
     Bind {
-        request: BindRequest,
+        requests: Vec<BindRequest>,
         started_at: Duration,
     },
     PreBind(PreBindRequest),
@@ -58,10 +58,10 @@ pub(crate) struct RequestFinished {
 /// Each variant is the outcome of the `PodRequest` of the same name.
 pub(crate) enum PodOutcome {
     Bind {
-        request: BindRequest,
+        requests: Vec<BindRequest>,
         started_at: Duration,
-        outcome: BindOutcome,
-        error: String,
+        /// The outcome and error message of each request.
+        results: Vec<(BindOutcome, String)>,
     },
     /// After a failure, `request` has only the patches that were not applied.
     PreBind {
@@ -90,7 +90,7 @@ pub(crate) enum PodOutcome {
 impl PodRequest {
     pub(crate) fn pod(&self) -> &Key {
         match self {
-            Self::Bind { request, .. } => &request.pod,
+            Self::Bind { requests, .. } => &requests[0].pod,
             Self::PreBind(request) => &request.pod,
             Self::Preempt { request, .. } => &request.pod,
             Self::CallExtenders(query) => &query.pod,
@@ -101,9 +101,9 @@ impl PodRequest {
 
     async fn send(self, client: SchedulerClient) -> PodOutcome {
         match self {
-            Self::Bind { request, started_at } => {
-                let (outcome, error) = client.bind(&request).await;
-                PodOutcome::Bind { request, started_at, outcome, error }
+            Self::Bind { requests, started_at } => {
+                let results = client.bind(&requests).await;
+                PodOutcome::Bind { requests, started_at, results }
             }
             Self::PreBind(mut request) => {
                 let result = client.apply_patches(&request).await;
@@ -152,7 +152,10 @@ impl BatchItem for SendRequest {
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let pod = self.request.pod();
         match &self.request {
-            PodRequest::Bind { request, .. } => write!(f, "bind {pod} to {}", request.node),
+            PodRequest::Bind { requests, .. } => match requests.len() - 1 {
+                0 => write!(f, "bind {pod} to {}", requests[0].node),
+                n_more => write!(f, "bind {pod} and {n_more} more to {}", requests[0].node),
+            },
             PodRequest::PreBind(_) => write!(f, "pre-bind {pod}"),
             PodRequest::Preempt { request, .. } => {
                 write!(f, "preempt pods on {} for {pod}", request.node)
@@ -170,8 +173,8 @@ impl BatchItem for RequestFinished {
 
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (operation, pod, is_ok) = match &self.outcome {
-            PodOutcome::Bind { request, outcome, .. } => {
-                ("binding", &request.pod, *outcome == BindOutcome::Bound)
+            PodOutcome::Bind { requests, results, .. } => {
+                ("binding", &requests[0].pod, results[0].0 == BindOutcome::Bound)
             }
             PodOutcome::PreBind { request, result } => ("pre-bind", &request.pod, result.is_ok()),
             PodOutcome::Preempt { request, failure, .. } => {

@@ -3,13 +3,13 @@
 //!
 //! A pod is assumed on its node immediately, so that the next pod sees the resources as used. Every binding writes the
 //! node's allocation key (an internal object), and has the precondition that the key is still at the revision seen when
-//! the node was chosen. So only one binding per node is in flight. The others queue behind it, and when their turn
-//! comes, the filters run again on that node only. A conflict is handled the same way, without rescheduling other pods.
+//! the node was chosen. So only one transaction per node is in flight (`binding.rs`). Other pods queue behind it, and
+//! when their turn comes, the filters run again on that node only. A conflict is handled the same way.
 //! This lets several schedulers run concurrently, as in Omega: the one that loses a race rechecks that node.
 //!
 //! Some public fields and variants keep old names for the plugin API; their comments say what they hold.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,7 @@ use crate::profile::Profile;
 use crate::queue::SchedulingQueue;
 use crate::storage::StorageCache;
 
+mod binding;
 mod equivalent_pods;
 mod explain;
 mod extender_calls;
@@ -35,6 +36,7 @@ mod extender_preemption;
 mod pre_bind;
 mod preemption;
 
+use self::binding::{NodeBindQueue, Reservation};
 use self::equivalent_pods::RejectedPods;
 use self::extender_calls::ExtenderCalls;
 pub use extender_calls::ExtenderQuery;
@@ -107,6 +109,7 @@ pub enum BindOutcome {
 /// The requests and outcomes that one step produced.
 #[derive(Debug, Default, PartialEq)]
 pub struct SchedulerStep {
+    /// Bindings to the same node are adjacent and have the same precondition, so they belong in one transaction.
     pub binds: Vec<BindRequest>,
     /// PreBind patches, which precede their pods' bindings.
     pub changes: Vec<PreBindRequest>,
@@ -126,22 +129,13 @@ pub struct SchedulerStep {
     pub next: Option<Duration>,
 }
 
-/// The bindings of one node.
-#[derive(Debug, Default)]
-struct NodeBindQueue {
-    /// The pod being bound, and the allocation revision that its binding requires.
-    in_flight: Option<(Key, Option<Revision>)>,
-    /// The allocation revision that the last binding required. The next binding waits until the cache shows a different
-    /// one.
-    stale_allocation: Option<Option<Revision>>,
-    waiting: VecDeque<Key>,
-}
-
 pub struct Scheduler {
     profiles: Vec<Profile>,
     nodes: NodeInfoCache,
     queue: SchedulingQueue,
     evaluation_state: EvaluationState,
+    /// The assumed pods whose bindings are not in flight.
+    reservations: BTreeMap<Key, Reservation>,
     bind_queues: BTreeMap<Arc<str>, NodeBindQueue>,
     /// Nodes whose next binding may have become ready to send.
     dirty_nodes: BTreeSet<Arc<str>>,
@@ -149,6 +143,9 @@ pub struct Scheduler {
     pre_binding: BTreeMap<Key, pre_bind::PreBindEntry>,
     extender_calls: ExtenderCalls,
     seed: u64,
+    /// Whether bindings go to a sandbox. The plugins are shared with the real scheduler, so they then get `unreserve`
+    /// instead of `post_bind`.
+    pub(crate) is_sandbox: bool,
 }
 
 impl Scheduler {
@@ -167,11 +164,13 @@ impl Scheduler {
             nodes: NodeInfoCache::default(),
             queue: SchedulingQueue::new(backoff),
             evaluation_state: EvaluationState::default(),
+            reservations: BTreeMap::new(),
             bind_queues: BTreeMap::new(),
             dirty_nodes: BTreeSet::new(),
             pre_binding: BTreeMap::new(),
             extender_calls: ExtenderCalls::new(extenders),
             seed,
+            is_sandbox: false,
         }
     }
 
@@ -235,6 +234,11 @@ impl Scheduler {
         let key = &pod.meta.key;
         if is_pending && self.queue.get(key).is_none() && self.nodes.node_of(key).is_some() {
             return; // The binding has already succeeded, and this change predates it.
+        }
+        if !is_pending {
+            self.cancel_reservation(key);
+        } else if self.reservations.get(key).is_some_and(|it| it.pod.uid != pod.meta.uid.as_str()) {
+            self.forget_and_requeue(key); // The pod was replaced by another of the same name.
         }
         let profile = self.profile_of(&pod.spec.scheduler_name).filter(|_| is_pending);
         if let Some(profile) = profile {
@@ -303,7 +307,7 @@ impl Scheduler {
     ) -> SchedulerStep {
         let mut step = SchedulerStep::default();
         for node in std::mem::take(&mut self.dirty_nodes) {
-            self.start_next_binding(&node, &mut step);
+            self.start_next_bindings(&node, &mut step);
         }
         self.poll_pre_bind(now, &mut step);
         self.process_extender_results(cache, now, &mut step);
@@ -397,6 +401,8 @@ impl Scheduler {
         let rejection = run_reserve_and_permit(profile, pending_pod, &name);
         if rejection.is_none() {
             self.nodes.assume(pod, &name);
+            let reservation = Reservation { pod: pending_pod.clone(), node: name.clone() };
+            self.reservations.insert(pending_pod.key.clone(), reservation);
             self.begin_binding(pending_pod, &name, now, step);
         }
         rejection
@@ -427,110 +433,12 @@ impl Scheduler {
         });
     }
 
-    /// Starts the node's next binding, unless one is in flight.
-    fn start_next_binding(&mut self, node: &Arc<str>, step: &mut SchedulerStep) {
-        let allocation = self.nodes.allocation(node);
-        let Some(bind_queue) = self.bind_queues.get_mut(node) else { return };
-        if let Some(stale) = bind_queue.stale_allocation {
-            if stale == allocation {
-                return;
-            }
-            bind_queue.stale_allocation = None;
-        }
-        if bind_queue.in_flight.is_some() {
-            return;
-        }
-        while let Some(key) = self.bind_queues.get_mut(node).and_then(|it| it.waiting.pop_front()) {
-            let Some(pending_pod) = self.queue.get(&key).cloned() else { continue };
-            if !self.still_fits(&pending_pod, node) {
-                self.forget_assumed(&key);
-                self.queue.requeue(&key);
-                continue;
-            }
-            let profile = self.profile_of(&pending_pod.spec.scheduler_name);
-            let body =
-                profile.and_then(|it| it.binders().find_map(|it| it.bind(&pending_pod, node)));
-            let Some(body) = body else {
-                self.forget_assumed(&key);
-                self.queue.requeue(&key);
-                continue;
-            };
-            let bind_queue = self.bind_queues.entry(node.clone()).or_default();
-            bind_queue.in_flight = Some((key.clone(), allocation));
-            let uid = Uid::from(pending_pod.uid.as_str());
-            let (node, binder) = (node.clone(), self.extender_calls.binder_of(&pending_pod));
-            step.binds.push(BindRequest { pod: key, uid, node, body, allocation, binder });
-            return;
-        }
-        self.bind_queues.remove(node);
-    }
-
-    /// Whether the pod, which is assumed on the node, still passes the filters there.
-    fn still_fits(&mut self, pending_pod: &PendingPod, node: &str) -> bool {
-        let Some(index) = self.nodes.index_of(node) else { return false };
-        let Some(placed) = self.nodes.pods[index].get(&pending_pod.key).cloned() else {
-            return false;
-        };
-        self.nodes.forget(&pending_pod.key);
-        if self.nodes.n_nodes() > cycle::FEASIBLE_NODES_MIN {
-            self.nodes.refresh_node_classes(pending_pod.topology_labels()); // Without current node classes, topology spreading would have to count the pods on every node.
-        }
-        let profile = self.profile_of(&pending_pod.spec.scheduler_name);
-        let fits = profile.is_some_and(|it| {
-            cycle::filter_node(it, pending_pod, &self.nodes, index) == Verdict::Fits
-        });
-        self.nodes.restore(placed, node);
-        fits
-    }
-
     /// Forgets an assumed pod and requeues the pods that may now fit.
     fn forget_assumed(&mut self, pod: &Key) {
         if self.nodes.node_of(pod).is_some() {
             self.nodes.forget(pod);
             self.requeue_for(QueueingHint::PodLeft);
         }
-    }
-
-    /// Handles the result of a binding. The next step starts the node's next binding.
-    pub fn finish_binding(
-        &mut self,
-        request: &BindRequest,
-        outcome: BindOutcome,
-    ) -> Option<SchedulingOutcome> {
-        let bind_queue = self.bind_queues.get_mut(&request.node)?;
-        let (key, allocation) = bind_queue.in_flight.take()?;
-        self.dirty_nodes.insert(request.node.clone());
-        assert_eq!(key, request.pod, "only one binding per node may be in flight");
-        // The pod may have been deleted and replaced by a pending pod of the same name.
-        let is_queued = self.queue.get(&key).is_some_and(|it| it.uid == request.uid.as_str());
-        match outcome {
-            BindOutcome::Bound => {
-                bind_queue.stale_allocation = Some(allocation);
-                if is_queued {
-                    self.queue.remove(&key);
-                }
-                let (uid, node) = (request.uid.clone(), request.node.clone());
-                return Some(SchedulingOutcome::Bound { pod: key, uid, node });
-            }
-            BindOutcome::Conflict { allocation: current } if current != allocation => {
-                // Retry on this node once the cache shows the conflicting write.
-                bind_queue.stale_allocation = Some(allocation);
-                if is_queued {
-                    bind_queue.waiting.push_front(key);
-                }
-            }
-            // The allocation key is unchanged, so the node's queue must not wait for a change. The pod itself was bound
-            // elsewhere, for example by a binding that was in flight when a leader lost its lease and regained it in
-            // the same epoch. Retry after a backoff, unless the cache already shows that binding and the pod has left
-            // the queue.
-            BindOutcome::Conflict { .. } | BindOutcome::Failed => {
-                if is_queued {
-                    self.forget_assumed(&key);
-                    self.queue.requeue(&key);
-                }
-            }
-        }
-        None
     }
 }
 

@@ -118,7 +118,7 @@ struct SchedulerActor {
     timer: Option<SpawnHandle>,
     paused_until: Duration,
     /// The queued bindings by node, each with the start time of the step that chose the node.
-    bindings: Outbox<Arc<str>, (BindRequest, Duration)>,
+    bindings: Outbox<Arc<str>, (Vec<BindRequest>, Duration)>,
     preemptions: Outbox<Uid, PreemptRequest>,
     status_updates: Outbox<Key, UnschedulableUpdate>,
     requests: RequestActorHandle<SendRequest>,
@@ -159,7 +159,8 @@ impl SchedulerActor {
         self.status_updates.clear();
         self.traces.clear();
         let seed = self.context.system.env().random_u64();
-        self.scheduler = Scheduler::configured(self.configuration.clone(), seed);
+        let scheduler = Scheduler::configured(self.configuration.clone(), seed);
+        std::mem::replace(&mut self.scheduler, scheduler).shut_down();
     }
 
     /// Keeps a pod's trace while the pod is pending.
@@ -218,10 +219,7 @@ impl SchedulerActor {
             ..
         } = step;
         pre_binds.into_iter().for_each(|it| self.send(PodRequest::PreBind(it)));
-        for request in step.binds {
-            self.status_updates.forget(&request.pod);
-            self.bindings.put(request.node.clone(), (request, now));
-        }
+        self.queue_bindings(step.binds, now);
         extender_queries.into_iter().for_each(|it| self.send(PodRequest::CallExtenders(it)));
         preemption_queries
             .into_iter()
@@ -234,13 +232,24 @@ impl SchedulerActor {
         self.wake_at(step.next, ctx);
     }
 
+    /// Queues one batch per node.
+    fn queue_bindings(&mut self, requests: Vec<BindRequest>, now: Duration) {
+        requests.iter().for_each(|it| self.status_updates.forget(&it.pod));
+        let mut requests = requests.into_iter().peekable();
+        while let Some(first) = requests.next() {
+            let (node, mut batch) = (first.node.clone(), vec![first]);
+            batch.extend(std::iter::from_fn(|| requests.next_if(|it| it.node == node)));
+            self.bindings.put(node, (batch, now));
+        }
+    }
+
     /// Sends queued requests while slots are free.
     fn send_queued(&mut self) {
         if self.leader_epoch.is_none() {
             return; // Without a leader epoch, the writes would not be fenced.
         }
-        while let Some((request, started_at)) = self.bindings.take() {
-            self.send(PodRequest::Bind { request, started_at });
+        while let Some((requests, started_at)) = self.bindings.take_batch(|it| it.0.len()) {
+            self.send(PodRequest::Bind { requests, started_at });
         }
         while let Some(UnschedulableUpdate { uid, event, nominated }) = self.status_updates.take() {
             let status = self.unschedulable_status(&event.object, event.message.clone(), nominated);
@@ -283,10 +292,12 @@ impl SchedulerActor {
     fn handle_outcome(&mut self, finished: RequestFinished) {
         let is_current = finished.generation == self.generation;
         match finished.outcome {
-            PodOutcome::Bind { request, started_at, outcome, error } => {
-                self.bindings.finish();
-                if is_current {
-                    self.handle_bind_result(&request, started_at, outcome, error);
+            PodOutcome::Bind { requests, started_at, results } => {
+                for (request, (outcome, error)) in requests.iter().zip(results) {
+                    self.bindings.finish();
+                    if is_current {
+                        self.handle_bind_result(request, started_at, outcome, error);
+                    }
                 }
             }
             PodOutcome::Preempt { request, evicted, failure } => {

@@ -16,6 +16,7 @@ impl Scheduler {
         pre_binds: Vec<PreBindRequest>,
         binds: Vec<BindRequest>,
     ) -> Vec<(Key, String)> {
+        self.is_sandbox = true;
         let client = SchedulerClient { api: api.clone(), leader_epoch: None, trace: TraceId::NONE };
         let mut failures = Vec::new();
         for mut request in pre_binds {
@@ -28,12 +29,18 @@ impl Scheduler {
                 }
             }
         }
-        for request in binds {
-            let (outcome, error) = client.bind(&request).await;
-            if outcome != BindOutcome::Bound {
-                failures.push((request.pod.clone(), error));
+        for batch in binds.chunk_by(|a, b| a.node == b.node) {
+            for (request, (outcome, error)) in batch.iter().zip(client.bind(batch).await) {
+                // The next step retries a pod for which the transaction had no room.
+                let is_retried = matches!(
+                    outcome,
+                    BindOutcome::Conflict { allocation } if allocation != request.allocation
+                );
+                if outcome != BindOutcome::Bound && !is_retried {
+                    failures.push((request.pod.clone(), error));
+                }
+                self.finish_binding(request, outcome);
             }
-            self.finish_binding(&request, outcome);
         }
         failures
     }

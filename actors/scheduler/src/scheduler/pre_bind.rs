@@ -47,7 +47,7 @@ impl Scheduler {
         step: &mut SchedulerStep,
     ) {
         let patches = match self.run_pre_bind(pending_pod, node) {
-            PreBindStatus::Ready => return self.enqueue_binding(&pending_pod.key, node, step),
+            PreBindStatus::Ready => return self.enqueue_binding(pending_pod, node, step),
             PreBindFailed => return self.forget_and_requeue(&pending_pod.key),
             PreBindPending(patches) => patches,
         };
@@ -93,16 +93,6 @@ impl Scheduler {
         patches.map_or(PreBindStatus::Ready, PreBindPending)
     }
 
-    fn enqueue_binding(&mut self, pod: &Key, node: &Arc<str>, step: &mut SchedulerStep) {
-        self.bind_queues.entry(node.clone()).or_default().waiting.push_back(pod.clone());
-        self.start_next_binding(node, step);
-    }
-
-    fn forget_and_requeue(&mut self, pod: &Key) {
-        self.forget_assumed(pod);
-        self.queue.requeue(pod);
-    }
-
     /// Polls the pods that wait for PreBind.
     pub(super) fn poll_pre_bind(&mut self, now: Duration, step: &mut SchedulerStep) {
         let pods: Vec<Key> = self.pre_binding.keys().cloned().collect();
@@ -120,7 +110,7 @@ impl Scheduler {
             }
             match self.run_pre_bind(&pending_pod, &node) {
                 PreBindPending(patches) if patches.is_empty() && !is_timed_out => continue,
-                PreBindStatus::Ready => self.enqueue_binding(&pod, &node, step),
+                PreBindStatus::Ready => self.enqueue_binding(&pending_pod, &node, step),
                 PreBindPending(_) | PreBindFailed => self.forget_and_requeue(&pod),
             }
             self.pre_binding.remove(&pod);

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod binding;
 mod equivalent_pods;
 mod explain;
 mod preemption;
@@ -18,8 +19,12 @@ struct Harness {
 
 impl Harness {
     fn new(cluster: &str) -> Self {
+        Self::with_profile(cluster, Profile::default_scheduler())
+    }
+
+    fn with_profile(cluster: &str, profile: Profile) -> Self {
         let fixture = fixture::parse(cluster);
-        let mut scheduler = Scheduler::new(vec![Profile::default_scheduler()], 1);
+        let mut scheduler = Scheduler::new(vec![profile], 1);
         let changes: Vec<ObjectChange> =
             fixture.cache().objects().cloned().map(ObjectChange::added).collect();
         scheduler.apply_changes(&changes, fixture.cache());
