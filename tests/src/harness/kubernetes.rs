@@ -70,6 +70,11 @@ impl Kubernetes {
         self.spawn("kube-controller-manager", &[CLIENT_FLAGS, &flags[..]].concat())
     }
 
+    /// Returns the path of the admin kubeconfig.
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.files.path().join("kubeconfig")
+    }
+
     /// Returns the PIDs of all its processes, including etcd.
     pub fn pids(&self) -> Vec<u32> {
         self.children.iter().map(Child::id).chain(self.etcd.iter().filter_map(Etcd::pid)).collect()

@@ -290,6 +290,21 @@ impl RestConnection {
         timeout(RESPONSE_TIMEOUT, exchange).await.context("timed out waiting for the response")?
     }
 
+    /// Reads a successful response to its last byte without keeping it, so that a benchmark does not measure its own
+    /// allocation and copying.
+    pub async fn send_and_discard(&mut self, request: &RestRequest) -> anyhow::Result<()> {
+        let exchange = async {
+            let (head, mut body) = self.send_request(request).await?.into_parts();
+            if !head.status.is_success() {
+                let body = body.collect().await?.to_bytes();
+                bail!("{}: {}", head.status, String::from_utf8_lossy(&body));
+            }
+            while body.frame().await.transpose()?.is_some() {}
+            Ok(())
+        };
+        timeout(RESPONSE_TIMEOUT, exchange).await.context("timed out waiting for the response")?
+    }
+
     async fn send_request(
         &mut self,
         rest_request: &RestRequest,
