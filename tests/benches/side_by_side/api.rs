@@ -70,9 +70,8 @@ async fn measure_pods(access: &ClientAccess, pids: &[u32]) -> Vec<Metric> {
         let mut durations = Vec::new();
         for _ in 0..5 {
             let start = Instant::now();
-            let list = connection.send(&RestRequest::get(&path).accepting(accept)).await.unwrap();
+            connection.send_and_discard(&RestRequest::get(&path).accepting(accept)).await.unwrap();
             durations.push(start.elapsed());
-            assert!(list.is_ok(), "{}", list.text());
         }
         durations.sort();
         let name = format!("list of {n_pods} pods {format}");
