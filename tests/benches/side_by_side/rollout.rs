@@ -96,6 +96,12 @@ pub async fn measure_largest() -> Vec<Metric> {
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
     restart(&mut cluster, &args).await;
     let access = ClientAccess::admin(&cluster);
+    let node_paths: Vec<String> = (1..=n_nodes)
+        .map(|nth| if nth == 1 { String::new() } else { format!("-{nth}") })
+        .map(|suffix| format!("/api/v1/nodes/{}{suffix}", cluster.node()))
+        .collect();
+    // Polling the list of all nodes while they register would compete with them for the CPU.
+    wait_for(&access, &node_paths[n_nodes - 1], |_| true).await;
     wait_schedulable(&access, n_nodes).await;
     let name = |what| format!("{n_nodes} nodes, {} pods: {what}", n_nodes * LARGEST_DEPLOYMENTS);
     let start = Instant::now();
@@ -108,9 +114,8 @@ pub async fn measure_largest() -> Vec<Metric> {
     print!("{}", table(&metrics));
     let count = |list: &Value| list["items"].as_array().map_or(0, Vec::len);
     let (mut pods_by_node, mut connection) = (Vec::new(), None);
-    for nth in 1..=n_nodes {
-        let suffix = if nth == 1 { String::new() } else { format!("-{nth}") };
-        let path = format!("/api/v1/nodes/{}{suffix}/proxy/pods", cluster.node());
+    for node in node_paths {
+        let path = format!("{node}/proxy/pods");
         let n_pods = count(&poll(&access, &mut connection, &path, |_| true).await);
         pods_by_node.push((path, n_pods));
     }
