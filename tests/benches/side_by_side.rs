@@ -24,6 +24,8 @@ mod fork;
 mod history;
 #[path = "side_by_side/idle.rs"]
 mod idle;
+#[path = "side_by_side/kubelet.rs"]
+mod kubelet;
 #[path = "side_by_side/load.rs"]
 mod load;
 #[path = "side_by_side/metric.rs"]

@@ -1,15 +1,16 @@
 //! Fills a node with real containers to measure the memory per pod, and churns them to check that kactor's memory and
-//! CPU use stay flat.
+//! CPU use stay flat. The baseline of the churn is the kubelet with containerd.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, TestCluster, busybox};
+use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, busybox};
 use serde_json::{Value, json};
 
-use crate::metric::{Goal, Metric, Unit};
+use crate::kubelet::KubeletCluster;
+use crate::metric::{Goal, Metric, Unit, compare, table};
 use crate::pods::{PODS, pod, start_container_host};
-use crate::{scaled, usage, wait_seconds};
+use crate::{ready, scaled, usage, wait_seconds};
 
 /// The node's pod capacity.
 const PODS_MAX: usize = 110;
@@ -22,7 +23,7 @@ const SETTLE_SECONDS: usize = 35;
 /// Measures what each further pod adds to the memory of all of kactor's processes.
 pub async fn measure_full_node() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
-    let mut node = ChurnedNode::connect(&cluster).await;
+    let mut node = ChurnedNode::connect(&ClientAccess::admin(&cluster)).await;
     let (n_pods, mut memory) = (scaled(PODS_MAX).max(2), Vec::new());
     for n in [1, n_pods] {
         node.fill(n).await;
@@ -39,30 +40,70 @@ pub async fn measure_full_node() -> Vec<Metric> {
 
 pub async fn measure() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
-    let mut node = ChurnedNode::connect(&cluster).await;
-    node.fill(scaled(PODS_MAX)).await;
-    let (pids, window) = ([cluster.pid()], Duration::from_secs(scaled(60) as u64));
-    let mut metrics = Vec::new();
+    let access = ClientAccess::admin(&cluster);
+    let kactor = churn(&access, &[cluster.pid()], || usage::processes_of(&cluster)).await;
+    // These results took long to get, and the baseline may fail.
+    print!("{}", table(&kactor));
+    drop(cluster);
+    let peer = KubeletCluster::run(async |it| {
+        churn(&it.control_plane.access, &it.daemon_pids(), || it.pids()).await
+    });
+    compare(kactor, &peer.unwrap_or_default())
+}
+
+/// `daemons` is `kactor up`, or the kubelet and containerd. `all_pids` adds the shims and the control plane.
+async fn churn(
+    access: &ClientAccess,
+    daemons: &[u32],
+    all_pids: impl Fn() -> Vec<u32>,
+) -> Vec<Metric> {
+    let (mut node, n_pods) = (ChurnedNode::connect(access).await, scaled(PODS_MAX));
+    let total_memory = async |node: &mut ChurnedNode, when: &str| {
+        node.fill(n_pods).await;
+        ready::wait_for(access, PODS, |it| it["items"][n_pods].is_null()).await;
+        wait_seconds(SETTLE_SECONDS).await;
+        let name = format!("{when} churn: total memory with {n_pods} pods");
+        Metric::new(name, usage::proportional_mb(&all_pids()), Unit::Megabytes)
+    };
+    let mut metrics = vec![total_memory(&mut node, "before").await];
+    let before = usage::machine_cpu_time();
     for minute in 1..=CHURN_MINUTES {
-        let (before, n_before, start) = (usage::cpu_time(&pids), node.n_created, Instant::now());
-        let mut ticks = tokio::time::interval(CHURN_INTERVAL);
-        // The oldest pod is only deleted once it is running, so a node that falls behind shows a lower rate.
-        while start.elapsed() < window {
-            ticks.tick().await;
-            node.wait_running(0).await;
-            node.remove_oldest().await;
-            node.add().await;
+        let window = churn_window(&mut node, daemons, minute).await;
+        // The first window starts with all pods running, so even a slow node keeps up for a while.
+        if minute == 2 || minute == CHURN_MINUTES {
+            metrics.extend(window);
         }
-        let rate = (node.n_created - n_before) as f64 / start.elapsed().as_secs_f64();
-        let cpu = (usage::cpu_time(&pids) - before).div_duration_f64(start.elapsed()) * 100.0;
-        let name = |what| format!("churn, window {minute} of {} s: {what}", window.as_secs());
-        metrics.extend([
-            Metric::new(name("pods replaced"), rate, Unit::PerSecond),
-            Metric::new(name("memory of `kactor up`"), usage::resident_mb(&pids), Unit::Megabytes),
-            Metric::new(name("CPU of `kactor up`"), cpu, Unit::PercentOfCore),
-        ]);
     }
+    node.fill(n_pods).await;
+    let per_pod = (usage::machine_cpu_time() - before) / (node.n_created - n_pods) as u32;
+    metrics.push(Metric::duration("churn: machine's CPU time per replaced pod", per_pod));
+    metrics.push(total_memory(&mut node, "after").await);
     metrics
+}
+
+async fn churn_window(node: &mut ChurnedNode, daemons: &[u32], number: usize) -> [Metric; 3] {
+    let window = Duration::from_secs(scaled(60) as u64);
+    let (before, n_before, start) = (usage::cpu_time(daemons), node.n_created, Instant::now());
+    let mut ticks = tokio::time::interval_at((start + CHURN_INTERVAL).into(), CHURN_INTERVAL);
+    // The oldest pod is only deleted once it is running, so a node that falls behind shows a lower rate.
+    while start.elapsed() < window {
+        ticks.tick().await;
+        node.wait_running(0).await;
+        node.remove_oldest().await;
+        node.add().await;
+    }
+    let n_replaced = (node.n_created - n_before) as u32;
+    let rate = f64::from(n_replaced) / start.elapsed().as_secs_f64();
+    // Per pod, because the two systems may reach different rates.
+    let cpu = (usage::cpu_time(daemons) - before) / n_replaced;
+    let memory = usage::resident_mb(daemons);
+    println!("  window {number}: {rate:.1} pods/s, {memory:.0} MB, {cpu:.1?} of CPU time per pod");
+    let name = |what| format!("churn, window {number} of {} s: {what}", window.as_secs());
+    [
+        Metric::new(name("pods replaced"), rate, Unit::PerSecond),
+        Metric::new(name("daemon memory"), memory, Unit::Megabytes),
+        Metric::duration(name("daemon CPU time per pod"), cpu),
+    ]
 }
 
 struct ChurnedNode {
@@ -73,8 +114,8 @@ struct ChurnedNode {
 }
 
 impl ChurnedNode {
-    async fn connect(cluster: &TestCluster) -> Self {
-        let connection = RestConnection::open(&ClientAccess::admin(cluster)).await.unwrap();
+    async fn connect(access: &ClientAccess) -> Self {
+        let connection = RestConnection::open(access).await.unwrap();
         Self { connection, names: VecDeque::new(), n_created: 0 }
     }
 
@@ -111,8 +152,9 @@ impl ChurnedNode {
             if pod["status"]["phase"] == "Running" {
                 return;
             }
-            assert!(start.elapsed() < Duration::from_secs(120), "{}", pod["status"]);
-            tokio::time::sleep(Duration::from_millis(20)).await;
+            assert!(start.elapsed() < Duration::from_secs(600), "{}", pod["status"]);
+            // Faster polling would add CPU time to the slower system.
+            tokio::time::sleep(CHURN_INTERVAL).await;
         }
     }
 

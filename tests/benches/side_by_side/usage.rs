@@ -1,5 +1,6 @@
 //! The combined resource usage of processes, read from /proc. A megabyte is a million bytes.
 
+use std::path::Path;
 use std::time::Duration;
 
 use kactor_tests::harness::TestCluster;
@@ -15,6 +16,16 @@ pub fn cpu_time(pids: &[u32]) -> Duration {
         fields[11].parse::<u32>().unwrap() + fields[12].parse::<u32>().unwrap()
     };
     TICK * pids.iter().map(ticks).sum::<u32>()
+}
+
+/// The busy time of all cores, without this process. Unlike `cpu_time`, it includes short-lived processes such as runc,
+/// kernel threads, and any unrelated work.
+pub fn machine_cpu_time() -> Duration {
+    let stat = std::fs::read_to_string("/proc/stat").unwrap();
+    let fields: Vec<&str> = stat.lines().next().unwrap().split_whitespace().collect();
+    // user, nice, system, irq and softirq
+    let ticks: f64 = [1, 2, 3, 6, 7].iter().map(|it| fields[*it].parse::<f64>().unwrap()).sum();
+    TICK.mul_f64(ticks) - cpu_time(&[std::process::id()])
 }
 
 pub fn resident_mb(pids: &[u32]) -> f64 {
@@ -45,11 +56,16 @@ pub fn written_bytes(pids: &[u32]) -> u64 {
 /// Returns the PIDs of `kactor up`, the dataplane, the container shims and their helper processes, which all have the
 /// cluster's directory in their arguments.
 pub fn processes_of(cluster: &TestCluster) -> Vec<u32> {
+    processes_in(cluster.dir())
+}
+
+/// Returns the PIDs of the processes that have `dir` in their arguments.
+pub fn processes_in(dir: &Path) -> Vec<u32> {
     let entries = std::fs::read_dir("/proc").unwrap().flatten();
     let pids = entries.filter_map(|it| it.file_name().to_str()?.parse().ok());
     pids.filter(|pid| {
         let arguments = std::fs::read_to_string(format!("/proc/{pid}/cmdline"));
-        arguments.is_ok_and(|it| it.contains(cluster.dir().to_str().unwrap()))
+        arguments.is_ok_and(|it| it.contains(dir.to_str().unwrap()))
     })
     .collect()
 }
