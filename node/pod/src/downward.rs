@@ -1,7 +1,7 @@
 //! The downward API: a pod's own fields and resources, for environment variables and files.
 //!
 //! Upstream: pkg/fieldpath and pkg/api/v1/resource (`ExtractResourceValueByContainerName`). A resource is divided by
-//! its divisor and rounded up; an unset limit defaults to the node's allocatable amount.
+//! its divisor and rounded up; an unset limit defaults to the pod's limit, then to the node's allocatable amount.
 
 use std::collections::BTreeMap;
 
@@ -77,10 +77,13 @@ pub fn resource(
     };
     let Container { resources, .. } = container;
     // A zero limit counts as unset.
-    let limit = || amount(&resources.limits).filter(|it| !it.is_zero());
-    let quantity = match kind {
-        "limits" => limit(),
-        "requests" => amount(&resources.requests).or_else(limit),
+    let limit = |limits| amount(limits).filter(|it| !it.is_zero());
+    let quantity = match (kind, name) {
+        ("limits", "cpu" | "memory") => {
+            limit(&resources.limits).or_else(|| limit(&pod.spec.resources.limits))
+        }
+        ("limits", _) => limit(&resources.limits),
+        ("requests", _) => amount(&resources.requests).or_else(|| limit(&resources.limits)),
         _ => return None,
     };
     let milli = match (quantity, kind, name) {
@@ -161,5 +164,20 @@ mod tests {
             );
         }
         assert_eq!(resource(&pod(), &node_values(), "missing", "limits.cpu", "1"), None);
+    }
+
+    #[test]
+    fn unset_limit_defaults_to_the_pod_level_limit() {
+        for (name, pod_limit, divisor, expected) in [
+            ("memory", "256Mi", "1Mi", "256"),
+            ("memory", "0", "1Mi", "1024"),
+            ("cpu", "4", "1m", "1500"),
+            ("hugepages-2Mi", "4Mi", "1Mi", "0"),
+        ] {
+            let mut pod = pod();
+            pod.spec.resources.limits.insert(name.to_owned(), pod_limit.into());
+            let actual = resource(&pod, &node_values(), "c", &format!("limits.{name}"), divisor);
+            assert_eq!(actual.as_deref(), Some(expected), "{name}: {pod_limit}");
+        }
     }
 }
