@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_pod::admission::admit;
 use kactor_pod::admission::placement::NodeConstraints;
-use kactor_pod::admission::{admit, rejection_event};
 use kactor_pod::spec::{self, Metadata, Pod};
 use kactor_pod::termination::{TerminationReason, shutdown_rejection};
 use kactor_ports::{NetworkWatchSink, NoResponseError, SessionClient};
@@ -51,6 +51,7 @@ mod orphans;
 mod pending_admission;
 mod pod_entry;
 pub(crate) mod pod_resources;
+mod rejection;
 mod resource_allocation;
 mod runtime_events;
 mod runtime_poll;
@@ -419,54 +420,6 @@ impl AgentActor {
             let logs = self.deps.logs();
             ctx.spawn(async move { logs.remove_pod(&pod).await }.into_actor(self));
         }
-    }
-
-    fn reject_pod(
-        &mut self,
-        change: &NodeWatchChange,
-        status: &StatusJson,
-        rejection: &TerminationReason,
-        ctx: &mut Context<Self>,
-    ) {
-        self.system.record_trace_event(
-            pod_trace_key(change),
-            format!("rejected by the node: {}: {}", rejection.reason, rejection.message),
-        );
-        if status.to_value()["phase"] == "Failed" {
-            return;
-        }
-        let target = ApiTarget {
-            resource: "pods".to_owned(),
-            namespace: Some(change.namespace.clone()),
-            ..self.node_target(Some("status"), Some(&change.name))
-        };
-        let object: Option<Value> =
-            change.object.as_deref().and_then(|it| serde_json::from_slice(it).ok());
-        let generation = object.as_ref().map_or(0, kactor_model::meta::generation);
-        let body = json!({
-            "metadata": { "uid": change.uid.as_str() },
-            "status": {
-                "phase": "Failed", "reason": rejection.reason, "message": rejection.message,
-                "observedGeneration": generation,
-                "startTime": self.deps.env.wall().to_string(),
-            },
-        });
-        let status_patched = self.call_api(ApiVerb::StrategicPatch, target, &body);
-        let env = &self.deps.env;
-        let time_and_suffix = (env.wall(), env.random_u64());
-        let event =
-            rejection_event(change, rejection, &self.deps.config.node_name, time_and_suffix);
-        let target = ApiTarget {
-            resource: "events".to_owned(),
-            namespace: Some(change.namespace.clone()),
-            ..self.node_target(None, None)
-        };
-        let event_created = self.call_api(ApiVerb::Create, target, &event);
-        ctx.spawn(
-            async move { (status_patched.await, event_created.await) }
-                .into_actor(self)
-                .map(|_, _, _| ()),
-        );
     }
 
     /// Re-sends the status because the node has been marked Unknown. The status is sent immediately, but at most once
