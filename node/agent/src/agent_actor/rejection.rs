@@ -6,7 +6,7 @@ use kactor_protocol::node::{ApiTarget, ApiVerb, NodeWatchChange};
 use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
-use super::{AgentActor, pod_trace_key};
+use super::{AgentActor, RETRY_DELAY, pod_trace_key};
 use crate::status_json::StatusJson;
 
 impl AgentActor {
@@ -51,10 +51,27 @@ impl AgentActor {
             ..self.node_target(None, None)
         };
         let event_created = self.call_api(ApiVerb::Create, target, &event);
-        ctx.spawn(
-            async move { (status_patched.await, event_created.await) }
-                .into_actor(self)
-                .map(|_, _, _| ()),
-        );
+        let write = async move {
+            let must_retry = !status_patched.await.is_ok_and(|it| it.code != 429 && it.code < 500);
+            if !must_retry {
+                let _ = event_created.await; // Events are best effort.
+            }
+            must_retry
+        };
+        let (change, status, rejection) = (change.clone(), status.clone(), rejection.clone());
+        ctx.spawn(write.into_actor(self).map(|must_retry, _, ctx| {
+            if !must_retry {
+                return;
+            }
+            ctx.run_later(RETRY_DELAY, move |actor, ctx| {
+                // A pod that has changed meanwhile went through admission again.
+                let uid = change.uid.as_str();
+                if actor.pod_objects.get(uid) == change.object.as_ref()
+                    && !actor.pods.contains_key(uid)
+                {
+                    actor.reject_pod(&change, &status, &rejection, ctx);
+                }
+            });
+        }));
     }
 }

@@ -40,6 +40,8 @@ struct FakeControlPlane {
     reply_revision: AtomicU64,
     /// Makes the next write to a pod panic, which fails the actor that sent it.
     panics_once: AtomicBool,
+    /// While this is set, requests for pods fail with 503.
+    fails_pod_requests: AtomicBool,
 }
 
 #[async_trait]
@@ -51,6 +53,9 @@ impl ControlPlaneClient for FakeControlPlane {
                 code: 200,
                 body: self.node_object.lock().unwrap().to_string().into(),
             });
+        }
+        if call.target.resource == "pods" && self.fails_pod_requests.load(Ordering::Relaxed) {
+            return Ok(ApiReply { code: 503, body: Bytes::new() });
         }
         let panics =
             call.target.resource == "pods" && self.panics_once.swap(false, Ordering::Relaxed);

@@ -79,3 +79,23 @@ fn restarted_pod_actor_continues_from_the_latest_pod() {
         assert_eq!(node.statuses_of("web").last().unwrap()["observedGeneration"], 2);
     });
 }
+
+#[test]
+fn retries_a_rejection_unless_the_pod_was_admitted_meanwhile() {
+    with_simulated_time(async |env, runtime| {
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        node.api.fails_pod_requests.store(true, Ordering::Relaxed);
+        for (name, cpu) in [("large", "1000"), ("resized", "1000"), ("resized", "1")] {
+            let container = json!({ "resources": { "requests": { "cpu": cpu } } });
+            node.send_pod(&pod(name, container, json!({}))).await;
+        }
+        node.settle().await;
+        node.api.fails_pod_requests.store(false, Ordering::Relaxed);
+        assert_eq!(node.wait_for_phase("large", "Failed").await["reason"], "OutOfcpu");
+        node.settle().await;
+        assert_eq!(node.statuses_of("large").len(), 1);
+        assert_eq!(node.find_status("resized", |it| it["phase"] == "Failed"), None);
+        let writes = node.api.writes.lock().unwrap();
+        assert_eq!(writes.iter().filter(|it| it.1["reason"] == "OutOfcpu").count(), 1, "Events");
+    });
+}
