@@ -356,6 +356,9 @@ fn v2_limit_files(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, Str
 }
 
 /// In v2, a controller is available in a cgroup only if every ancestor enables it in `cgroup.subtree_control`.
+///
+/// These are the controllers for the pod's limits. libcontainer enables the others that the host has, such as `io` for
+/// the disk metrics, when it creates a container.
 fn enable_subtree_controllers(root: &Path, path: &str) -> io::Result<()> {
     let available = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
     let controllers = ["cpu", "memory", "pids"].into_iter();
