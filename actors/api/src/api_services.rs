@@ -19,6 +19,8 @@ use crate::egress::ExtensionServer;
 use crate::store_reader::StoreReader;
 
 const PREFIX: &str = "/apiregistration.k8s.io/apiservices/";
+/// Whoever writes an APIService's status chooses the reason, so further reasons are counted as unknown.
+const OUTAGE_REASONS_MAX: usize = 8;
 
 /// A group version that an extension API server serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +36,21 @@ pub struct AggregatedApi {
 struct ApiServiceEntry {
     priority: DiscoveryPriority,
     aggregated: Option<Arc<AggregatedApi>>,
+    /// How often the APIService went from available to unavailable, by reason.
+    outages: BTreeMap<String, u64>,
+}
+
+impl ApiServiceEntry {
+    fn is_available(&self) -> bool {
+        self.aggregated.as_ref().is_none_or(|it| it.is_available)
+    }
+
+    fn count_outage(&mut self, service: &Value) {
+        let reason = available_condition(service).and_then(|it| it["reason"].as_str());
+        let has_room = self.outages.len() < OUTAGE_REASONS_MAX;
+        let reason = reason.filter(|it| has_room || self.outages.contains_key(*it));
+        *self.outages.entry(reason.unwrap_or("UnknownReason").to_owned()).or_default() += 1;
+    }
 }
 
 /// A snapshot of all APIServices, by group and version.
@@ -50,6 +67,11 @@ impl ApiServices {
     /// Iterates over the aggregated APIs, ordered by group and version.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<AggregatedApi>> {
         self.groups.values().flat_map(BTreeMap::values).filter_map(|it| it.aggregated.as_ref())
+    }
+
+    /// Returns how often this host saw the API become unavailable, by reason. A relist resets the counts.
+    pub fn outages(&self, api: &AggregatedApi) -> Option<&BTreeMap<String, u64>> {
+        Some(&self.groups.get(&api.group)?.get(&api.version)?.outages)
     }
 
     pub fn in_group<'a>(
@@ -93,9 +115,15 @@ impl ApiServices {
     fn set(&mut self, name: &str, service: Option<&Value>) {
         let Some((version, group)) = name.split_once('.') else { return };
         let versions = self.groups.entry(group.to_owned()).or_default();
-        match service {
-            Some(it) => drop(versions.insert(version.to_owned(), parse_entry(group, version, it))),
-            None => drop(versions.remove(version)),
+        let previous = versions.remove(version);
+        if let Some(service) = service {
+            let mut entry = parse_entry(group, version, service);
+            let was_available = previous.as_ref().is_some_and(ApiServiceEntry::is_available);
+            entry.outages = previous.map(|it| it.outages).unwrap_or_default();
+            if was_available && !entry.is_available() {
+                entry.count_outage(service);
+            }
+            versions.insert(version.to_owned(), entry);
         }
         if versions.is_empty() {
             self.groups.remove(group);
@@ -112,13 +140,16 @@ fn parse_entry(group: &str, version: &str, service: &Value) -> ApiServiceEntry {
     };
     let is_built_in = registry().iter().any(|it| it.group == group && it.version == version);
     let server = parse_server(spec).filter(|_| !is_built_in);
-    let mut conditions = json::list(service, "status.conditions").iter();
-    let is_available = conditions.any(|it| it["type"] == AVAILABLE && it["status"] == "True");
+    let is_available = available_condition(service).is_some_and(|it| it["status"] == "True");
     let aggregated = server.map(|server| {
         let (group, version) = (group.to_owned(), version.to_owned());
         Arc::new(AggregatedApi { group, version, server, is_available })
     });
-    ApiServiceEntry { priority, aggregated }
+    ApiServiceEntry { priority, aggregated, outages: BTreeMap::new() }
+}
+
+fn available_condition(service: &Value) -> Option<&Value> {
+    json::list(service, "status.conditions").iter().find(|it| it["type"] == AVAILABLE)
 }
 
 /// Returns `None` for a local APIService.
@@ -168,6 +199,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn counts_each_outage_once_with_a_bounded_number_of_reasons() {
+        let mut services = ApiServices::default();
+        for nth in 0..OUTAGE_REASONS_MAX + 3 {
+            for status in ["False", "True", "False", "False"] {
+                let condition =
+                    json!({"type": AVAILABLE, "status": status, "reason": nth.to_string()});
+                let service =
+                    json!({"spec": {"service": {}}, "status": {"conditions": [condition]}});
+                services.set("v1.example.com", Some(&service));
+            }
+        }
+        let outages = services.outages(services.find("example.com", "v1").unwrap()).unwrap();
+        assert_eq!(outages.len(), OUTAGE_REASONS_MAX + 1);
+        assert_eq!((outages["0"], outages["UnknownReason"]), (1, 3));
+    }
 
     #[test]
     fn reads_servers_and_priorities_from_api_services() {

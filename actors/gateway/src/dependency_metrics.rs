@@ -18,6 +18,15 @@ pub(crate) fn render(api: &Api, ca_pem: &str, page: &mut MetricsPage) {
         let name = format!("{}.{}", it.version, it.group);
         family.sample(&[("name", &name)], f64::from(!it.is_available), None);
     }
+    let help = "Number of times that the APIService became unavailable.";
+    let mut family =
+        page.family("aggregator_unavailable_apiservice_total", MetricType::Counter, help);
+    for it in services.iter() {
+        let name = format!("{}.{}", it.version, it.group);
+        for (reason, n) in services.outages(it).into_iter().flatten() {
+            family.sample(&[("name", &name), ("reason", reason)], *n as f64, None);
+        }
+    }
     let expiries = Pem::iter_from_buffer(ca_pem.as_bytes())
         .map_while(Result::ok)
         .filter_map(|it| it.parse_x509().ok().map(|it| it.validity().not_after.timestamp()));

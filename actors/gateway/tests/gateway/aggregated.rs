@@ -259,6 +259,8 @@ fn discovery_and_openapi_include_aggregated_server() {
         assert_eq!(version["freshness"], "Current");
         assert_eq!(version["resources"][0]["subresources"][0]["subresource"], "echo");
         set_available(&client, "False").await;
+        let outage = r#"aggregator_unavailable_apiservice_total{name="v1.example.com",reason="UnknownReason"} 1"#;
+        assert!(String::from_utf8_lossy(&client.get("/metrics").await.body).contains(outage));
         let stale = aggregated().await;
         assert_eq!(
             (&stale["freshness"], &stale["resources"]),
