@@ -144,5 +144,12 @@ fn check_kube_prometheus_metrics(kubectl: &Kubectl) {
     let node = "/api/v1/nodes/host-d/proxy/metrics";
     page(&format!("{node}/slis"), "kubernetes_healthcheck{name=\"syncloop\",type=\"healthz\"} 1");
     let kubelet = page(node, "kubelet_pod_start_duration_seconds_count 1");
-    assert!(kubelet.names().contains("kubelet_evictions"));
+    for name in [
+        "kubelet_evictions",
+        "kubelet_runtime_operations_total",
+        "storage_operation_duration_seconds",
+        "volume_manager_total_volumes",
+    ] {
+        assert!(kubelet.names().contains(name), "{name}");
+    }
 }

@@ -11,8 +11,8 @@ use kactor_images::PullRecords;
 use kactor_images::node_credentials::NodeCredentials;
 use kactor_ports::{
     ControlPlaneClient, HostNetwork, HostStatsProvider, KubeletBackends, KubeletSettings,
-    PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, ServiceLinkProvider,
-    StaticPodSource, TerminationCounts,
+    PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, RuntimeOperation,
+    ServiceLinkProvider, StaticPodSource, TerminationCounts,
 };
 use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::ActorSystem;
@@ -87,9 +87,19 @@ impl AgentDependencies {
         }
     }
 
+    /// Records a container runtime call in the node's metrics.
+    pub(crate) fn measure<T, E>(
+        &self,
+        operation: RuntimeOperation,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> impl Future<Output = Result<T, E>> {
+        self.pod_metrics.runtime.measure(&self.env, operation, call)
+    }
+
     pub(crate) fn volume_context(&self) -> VolumeContext {
         VolumeContext {
             env: self.env.clone(),
+            metrics: self.pod_metrics.clone(),
             control_plane: self.control_plane.clone(),
             volumes: self.volumes.clone(),
             references: self.reference_fetcher(),
@@ -104,6 +114,7 @@ impl AgentDependencies {
     pub(crate) fn image_context(&self) -> ImageContext {
         ImageContext {
             env: self.env.clone(),
+            metrics: self.pod_metrics.clone(),
             driver: self.driver.clone(),
             control_plane: self.control_plane.clone(),
             pull_records: self.pull_records.clone(),
@@ -140,6 +151,7 @@ impl AgentDependencies {
     pub fn lifecycle_context(&self) -> LifecycleContext {
         LifecycleContext {
             env: self.env.clone(),
+            metrics: self.pod_metrics.clone(),
             driver: self.driver.clone(),
             prober: self.prober.clone(),
             addresses: self.addresses.clone(),

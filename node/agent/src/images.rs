@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kactor_drivers::driver::Driver;
 use kactor_images::PullRecords;
 use kactor_images::node_credentials::NodeCredentials;
-use kactor_ports::ControlPlaneClient;
+use kactor_ports::{ControlPlaneClient, PodMetrics};
 use kactor_runtime::env::Env;
 
 pub(crate) mod access;
@@ -16,6 +16,7 @@ pub(crate) mod image_volumes;
 /// The dependencies for pulling and mounting images.
 pub(crate) struct ImageContext {
     pub env: Env,
+    pub metrics: Arc<PodMetrics>,
     pub driver: Arc<dyn Driver>,
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub pull_records: Arc<PullRecords>,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kactor_drivers::driver::Driver;
-use kactor_ports::Prober;
+use kactor_ports::{PodMetrics, Prober};
 use kactor_runtime::env::Env;
 
 use crate::node::host_addresses::HostAddresses;
@@ -14,6 +14,7 @@ pub mod stop;
 /// The dependencies for running hooks and stopping containers.
 pub struct LifecycleContext {
     pub env: Env,
+    pub metrics: Arc<PodMetrics>,
     pub driver: Arc<dyn Driver>,
     pub prober: Arc<dyn Prober>,
     pub addresses: HostAddresses,

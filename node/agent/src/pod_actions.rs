@@ -22,7 +22,7 @@ use kactor_pod::spec::{Container, ContainerPort, Pod};
 use kactor_pod::state_machine::restart_all::RESTART_GENERATION_ANNOTATION;
 use kactor_pod::state_machine::{LifecycleStage, ObservedSandbox, PodSyncAction, lifecycle_stage};
 use kactor_pod::{observe, recursive_read_only};
-use kactor_ports::{PodNetworkError, PodNetworkRequest, PortMapping};
+use kactor_ports::{PodNetworkError, PodNetworkRequest, PortMapping, RuntimeOperation};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiVerb, CallApi};
 use serde_json::json;
@@ -43,7 +43,7 @@ use crate::resources::devices::{self, PodDeviceError};
 use crate::resources::resize::{resize_container, resize_sandbox};
 use crate::shutdown::untracked;
 use crate::volumes::backend::VolumeBackendError;
-use crate::volumes::setup::{mount_all, sync_volumes};
+use crate::volumes::setup::{mount_all, sync_volumes, unmount_all};
 use crate::volumes::{env_files, nested_mounts, sub_paths};
 
 mod runtime_class;
@@ -155,7 +155,7 @@ async fn unmount(
 async fn release_resources(deps: &AgentDependencies, uid: &str) -> Result<(), ActionError> {
     deps.quotas.forget_pod(uid);
     let devices = devices::release(&deps.device_context(), uid).await;
-    deps.volumes.unmount(uid).await?;
+    unmount_all(&deps.volume_context(), uid).await?;
     Ok(devices?)
 }
 
@@ -191,7 +191,8 @@ async fn create_and_attach_sandbox(
         runtime_class::resolve_handler(deps.driver.as_ref(), deps.control_plane.as_ref(), pod)
             .await?;
     deps.cpu_manager.annotate_sandbox(&mut spec);
-    let status = match deps.driver.create_sandbox(&spec).await {
+    let create = deps.driver.create_sandbox(&spec);
+    let status = match deps.measure(RuntimeOperation::CreateSandbox, create).await {
         // An earlier attempt, or kactor before a restart, already created the sandbox.
         Err(DriverError::AlreadyExists { .. }) => deps.driver.sandbox(&spec.id).await,
         other => other,
@@ -258,7 +259,8 @@ pub(crate) async fn detach_and_remove_sandbox(
     uid: &str,
 ) -> Result<(), ActionError> {
     deps.pod_network.detach(uid).await?;
-    Ok(deps.driver.remove_sandbox(&SandboxId(uid.to_owned())).await?)
+    let id = SandboxId(uid.to_owned());
+    Ok(deps.measure(RuntimeOperation::RemoveSandbox, deps.driver.remove_sandbox(&id)).await?)
 }
 
 async fn start_container(
@@ -288,7 +290,8 @@ async fn start_container(
     remove_stale_attempts(deps, &task.pod.metadata.uid).await;
     let first_kept = attempt.saturating_sub(1);
     deps.logs().remove_attempts_before(&task.pod.metadata, name, first_kept).await;
-    match deps.driver.create_container(&spec).await {
+    let create = deps.driver.create_container(&spec);
+    match deps.measure(RuntimeOperation::CreateContainer, create).await {
         Ok(()) | Err(DriverError::AlreadyExists { .. }) => {}
         Err(error) => {
             // `Invalid` is an error in the pod spec, not a node failure.
@@ -302,7 +305,8 @@ async fn start_container(
         }
     }
     events.push(normal("Created", format!("Created container: {name}")));
-    let started = deps.driver.start_container(&spec.id).await;
+    let started =
+        deps.measure(RuntimeOperation::StartContainer, deps.driver.start_container(&spec.id)).await;
     deps.volumes.unbind_sub_paths(&task.pod.metadata.uid, name).await;
     if let Err(error @ DriverError::Start { .. }) = &started {
         // The container failed to start. The runtime's status reports that, and it counts toward the backoff.
@@ -444,7 +448,8 @@ pub fn termination_log_path(container: &str) -> String {
 async fn remove_stale_attempts(deps: &AgentDependencies, uid: &str) {
     let Ok(sandbox) = deps.driver.sandbox(&SandboxId(uid.to_owned())).await else { return };
     for id in observe::stale_attempts(&sandbox) {
-        if let Err(error) = deps.driver.remove_container(&id).await {
+        let remove = deps.driver.remove_container(&id);
+        if let Err(error) = deps.measure(RuntimeOperation::RemoveContainer, remove).await {
             tracing::warn!(
                 container = %id,
                 error = %ErrorChain(&error),

@@ -12,6 +12,7 @@ pub mod host_volumes;
 pub(crate) mod local_volume_quota;
 pub(crate) mod local_volumes;
 pub(crate) mod nested_mounts;
+mod plugin_name;
 pub(crate) mod pvc;
 pub(crate) mod setup;
 pub(crate) mod sub_paths;
@@ -19,7 +20,7 @@ pub(crate) mod sub_paths;
 use std::sync::Arc;
 
 use kactor_csi::PodVolumeStats;
-use kactor_ports::{ControlPlaneClient, VolumeStatsProvider};
+use kactor_ports::{ControlPlaneClient, PodMetrics, VolumeStatsProvider};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
@@ -34,6 +35,7 @@ use crate::volumes::local_volumes::ActiveReclaims;
 #[derive(Clone)]
 pub(crate) struct VolumeContext {
     pub env: Env,
+    pub metrics: Arc<PodMetrics>,
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub volumes: Arc<dyn VolumeBackend>,
     pub references: ReferenceFetcher,

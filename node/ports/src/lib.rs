@@ -14,8 +14,10 @@ mod network_request;
 mod pod_metrics;
 mod probe_counts;
 mod prober;
+mod runtime_metrics;
 mod streams;
 mod termination_counts;
+mod volume_metrics;
 
 pub use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
 
@@ -32,5 +34,7 @@ pub use self::network_request::{Bandwidth, POD_IPS_ANNOTATION, PodNetworkRequest
 pub use self::pod_metrics::{EvictionSignal, PodMetrics};
 pub use self::probe_counts::{ProbeCount, ProbeCounts};
 pub use self::prober::Prober;
+pub use self::runtime_metrics::{RuntimeMetrics, RuntimeOperation};
 pub use self::streams::{Duplex, KubeletConnector, LogStream, PodDialer, PodStreams, StreamSource};
 pub use self::termination_counts::{TerminationCounts, TerminationLabels};
+pub use self::volume_metrics::VolumeMetrics;

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 
+use crate::runtime_metrics::RuntimeMetrics;
+use crate::volume_metrics::VolumeMetrics;
+
 /// In seconds.
 const START_BUCKETS: &[f64] =
     &[0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1800.0, 3600.0];
@@ -34,12 +37,19 @@ const SIGNAL_NAMES: [(EvictionSignal, &str); 5] = [
 pub struct PodMetrics {
     start_durations: Mutex<Histogram>,
     evictions: Mutex<BTreeMap<EvictionSignal, u64>>,
+    pub runtime: RuntimeMetrics,
+    pub volumes: VolumeMetrics,
 }
 
 impl Default for PodMetrics {
     fn default() -> Self {
         let start_durations = Mutex::new(Histogram::new(START_BUCKETS));
-        Self { start_durations, evictions: Mutex::default() }
+        Self {
+            start_durations,
+            evictions: Mutex::default(),
+            runtime: RuntimeMetrics::default(),
+            volumes: VolumeMetrics::default(),
+        }
     }
 }
 
@@ -69,6 +79,8 @@ impl PodMetrics {
             let n = lock(&self.evictions).get(&signal).copied().unwrap_or_default();
             family.sample(&[("eviction_signal", name)], n as f64, None);
         }
+        self.runtime.render(&mut page);
+        self.volumes.render(&mut page);
         page.into_text()
     }
 }

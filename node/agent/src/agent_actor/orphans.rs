@@ -13,6 +13,7 @@ use crate::dependencies::AgentDependencies;
 use crate::pod_actions::{ActionError, detach_and_remove_sandbox};
 use crate::resources::devices::release_orphaned_devices;
 use crate::volumes::csi_node_info;
+use crate::volumes::setup::unmount_all;
 
 impl AgentActor {
     /// Removes sandboxes that have no pod actor: their pods were deleted or terminated while the agent was down.
@@ -68,5 +69,5 @@ impl AgentActor {
 
 async fn remove_orphan(deps: &AgentDependencies, uid: &str) -> Result<(), ActionError> {
     detach_and_remove_sandbox(deps, uid).await?;
-    Ok(deps.volumes.unmount(uid).await?)
+    Ok(unmount_all(&deps.volume_context(), uid).await?)
 }

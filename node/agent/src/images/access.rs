@@ -13,6 +13,7 @@ use kactor_images::pull_records::{ImageAccess, PullCredentials, PullIntent};
 use kactor_images::{ImageError, ImageReference, PullKeyring, PullRecords};
 use kactor_pod::event::warning;
 use kactor_pod::spec::Pod;
+use kactor_ports::RuntimeOperation;
 use kactor_protocol::ErrorChain;
 
 use crate::action::ActionEventSender;
@@ -114,7 +115,9 @@ pub(crate) async fn pull(
     let mut failures: Vec<String> = Vec::new();
     let mut is_unreachable = true;
     for candidate in with_node_credentials(keyring.find(image), lookup.credentials) {
-        let error = match ctx.driver.pull_image(image, &candidate.auth).await {
+        let pull = ctx.driver.pull_image(image, &candidate.auth);
+        let pulled = ctx.metrics.runtime.measure(&ctx.env, RuntimeOperation::PullImage, pull).await;
+        let error = match pulled {
             Ok(image) => {
                 record_pull_success(ctx, intent, image, candidate.credentials).await;
                 return Ok(());

@@ -12,6 +12,7 @@ use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::event::{normal, warning};
 use kactor_pod::observe;
 use kactor_pod::state_machine::{LifecycleStage, lifecycle_stage};
+use kactor_ports::RuntimeOperation;
 use kactor_protocol::ErrorChain;
 
 use crate::action::{ActionEventSender, ActionTask, KILL_IMMEDIATELY, KillDeadline};
@@ -83,13 +84,15 @@ async fn signal_and_wait(
         true => Duration::ZERO,
         false => deadline.saturating_sub(ctx.env.monotonic()).max(SIGNAL_GRACE_MIN),
     };
+    let stop = |grace| {
+        let call = ctx.driver.stop_container(id, grace);
+        ctx.metrics.runtime.measure(&ctx.env, RuntimeOperation::StopContainer, call)
+    };
     // The driver enforces the grace period that it was given; only an earlier deadline needs another call.
     tokio::select! {
         biased;
-        result = ctx.driver.stop_container(id, grace) => result,
-        () = kill_at.expired_before(deadline, &ctx.env) => {
-            ctx.driver.stop_container(id, Duration::ZERO).await
-        }
+        result = stop(grace) => result,
+        () = kill_at.expired_before(deadline, &ctx.env) => stop(Duration::ZERO).await,
     }
 }
 

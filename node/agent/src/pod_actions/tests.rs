@@ -342,3 +342,55 @@ fn file_key_ref_reads_only_inside_volume() {
         }
     }
 }
+
+#[test]
+fn metrics_follow_mounts_and_runtime_calls() {
+    let runtime = HostRuntime::start();
+    let deps = test_dependencies(&runtime, Arc::new(EmptyApi::default()));
+    let perform = |action, is_optional: bool, expected: &[&str]| {
+        let config_map = json!({ "name": "missing", "optional": is_optional });
+        let pod = json!({ "metadata": { "name": "web", "namespace": "d", "uid": "u" }, "spec": {
+            "containers": [{ "name": "main", "image": "i", "imagePullPolicy": "Always" }],
+            "volumes": [{ "name": "a", "emptyDir": {} }, { "name": "b", "configMap": config_map }],
+        }});
+        let pod = Arc::new(kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap());
+        let task = ActionTask { pod, observed: ObservedPod::default(), action, kill_at: None };
+        let (events, _receiver) =
+            ActionEventSender::channel(&ActionTarget::Container("main".to_owned()));
+        runtime.block_on(perform_action(&deps, &task, events)).unwrap();
+        let page = deps.pod_metrics.render().replace("kubernetes.io/", "").replace('"', "");
+        for line in expected {
+            assert!(page.lines().any(|it| it.ends_with(line)), "{line}\nis not in\n{page}");
+        }
+        page
+    };
+    let failed = [
+        "volume_manager_total_volumes{plugin_name=configmap,state=desired_state_of_world} 1",
+        "volume_manager_total_volumes{plugin_name=configmap,state=actual_state_of_world} 0",
+        "storage_operation_errors_total{operation_name=volume_mount,volume_plugin=configmap} 1",
+    ];
+    perform(PodSyncAction::MountVolumes, false, &failed);
+    let mounted = [
+        "volume_manager_total_volumes{plugin_name=configmap,state=actual_state_of_world} 1",
+        "storage_operation_errors_total{operation_name=volume_mount,volume_plugin=empty-dir} 0",
+    ];
+    perform(PodSyncAction::MountVolumes, true, &mounted);
+    let without_sandbox = [
+        "kubelet_runtime_operations_total{operation_type=create_container} 1",
+        "kubelet_runtime_operations_errors_total{operation_type=create_container} 1",
+        "kubelet_runtime_operations_total{operation_type=start_container} 0",
+    ];
+    let start = PodSyncAction::Start { container: "main".to_owned(), attempt: 0 };
+    perform(start, true, &without_sandbox);
+    let pulled = [
+        "kubelet_runtime_operations_duration_seconds_count{operation_type=pull_image} 1",
+        "kubelet_runtime_operations_errors_total{operation_type=pull_image} 0",
+    ];
+    perform(PodSyncAction::EnsureImage { container: "main".to_owned() }, true, &pulled);
+    let unmounted = [
+        "_count{migrated=false,operation_name=volume_unmount,status=success,volume_plugin=empty-dir} 1",
+    ];
+    for action in [PodSyncAction::UnmountVolumes, PodSyncAction::DeletePod] {
+        assert!(!perform(action, true, &unmounted).contains("volume_manager_total_volumes"));
+    }
+}

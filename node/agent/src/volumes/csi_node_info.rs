@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::VolumeContext;
+use crate::volumes::setup::unmount_all;
 
 /// Initial and maximum retry backoff.
 const RETRY_INITIAL: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ pub(crate) fn orphaned_pods(ctx: &VolumeContext, live: &BTreeSet<String>) -> Vec
 /// Unmounts the volumes of orphaned pods.
 pub(crate) async fn unmount_orphans(ctx: &VolumeContext, pods: Vec<String>) {
     for uid in pods {
-        if let Err(error) = ctx.volumes.unmount(&uid).await {
+        if let Err(error) = unmount_all(ctx, &uid).await {
             tracing::warn!(
                 uid,
                 error = %ErrorChain(&error),

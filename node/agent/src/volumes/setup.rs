@@ -1,4 +1,4 @@
-//! Sets up a pod's volumes and refreshes them from their API objects.
+//! Sets up a pod's volumes, refreshes them from their API objects, and removes them.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,7 +11,9 @@ use kactor_volumes::content::{PodSizeLimiter, VolumePayload};
 use kactor_volumes::volume_spec;
 
 use crate::node::node_config::node_values;
+use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::error::PodVolumeError;
+use crate::volumes::plugin_name::plugin_name;
 use crate::volumes::{VolumeContext, csi, local_volume_quota, pvc};
 
 /// Sets up all volumes and returns the resolved PVC sources.
@@ -22,14 +24,36 @@ pub(crate) async fn mount_all(
 ) -> Result<BTreeMap<String, volume_spec::VolumeSource>, PodVolumeError> {
     let mut volumes = desired_volumes(ctx, pod)?;
     let (mut pvc_sources, local_volumes) = pvc::resolve_all(ctx, pod, &mut volumes).await?;
-    pvc_sources.extend(csi::mount(ctx, pod, &mut volumes).await?);
-    pvc_sources.extend(mount_file_systems(ctx, pod, &mut volumes).await?);
-    let first_error = set_up_volumes(ctx, pod, observed, &volumes).await?.1;
-    for it in &local_volumes {
-        let result = local_volume_quota::set_up(ctx, &pod.metadata.uid, it).await;
-        result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
-    }
-    first_error.map_or(Ok(pvc_sources), Err)
+    let (uid, started) = (&pod.metadata.uid, ctx.env.monotonic());
+    // The plugins must be read first, because mounting replaces the sources.
+    let plugins: Vec<_> = volumes.iter().map(|it| plugin_name(&it.source)).collect();
+    ctx.metrics.volumes.set_desired(uid, plugins.clone());
+    let mount = async {
+        pvc_sources.extend(csi::mount(ctx, pod, &mut volumes).await?);
+        pvc_sources.extend(mount_file_systems(ctx, pod, &mut volumes).await?);
+        let first_error = set_up_volumes(ctx, pod, observed, &volumes).await?.1;
+        for it in &local_volumes {
+            let result = local_volume_quota::set_up(ctx, uid, it).await;
+            result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
+        }
+        first_error.map_or(Ok(()), Err)
+    };
+    let result = mount.await;
+    let outcome = result.as_ref().copied().map_err(|error| {
+        let PodVolumeError::SetUp { volume, .. } = error else { return None };
+        volumes.iter().position(|it| it.name == *volume).map(|it| plugins[it].as_str())
+    });
+    ctx.metrics.volumes.record_mount(uid, ctx.env.monotonic().saturating_sub(started), outcome);
+    result.map(|()| pvc_sources)
+}
+
+/// Removes all volumes of a pod. Idempotent.
+pub(crate) async fn unmount_all(ctx: &VolumeContext, uid: &str) -> Result<(), VolumeBackendError> {
+    let started = ctx.env.monotonic();
+    let result = ctx.volumes.unmount(uid).await;
+    let elapsed = ctx.env.monotonic().saturating_sub(started);
+    ctx.metrics.volumes.record_unmount(uid, elapsed, result.is_ok());
+    result
 }
 
 /// Mounts the volumes that need the host's `mount` command, and returns those whose source was replaced.
