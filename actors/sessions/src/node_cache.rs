@@ -60,6 +60,8 @@ struct NodeCacheState {
     listed: Option<BTreeSet<String>>,
     /// Notifies a node's watch when that node's own Node object changes.
     own_object_notifiers: BTreeMap<String, Arc<Notify>>,
+    /// The nodes that receive only their own object.
+    without_summaries: BTreeSet<String>,
 }
 
 struct CachedNode {
@@ -96,6 +98,11 @@ impl NodeCache {
         })
     }
 
+    /// Sends this node only its own object. Hollow nodes ignore summaries, and N of them would receive N × N.
+    pub fn omit_summaries_for(&self, node: &str) {
+        self.state().without_summaries.insert(node.to_owned());
+    }
+
     /// Sends updates to one node until it stops accepting them.
     pub async fn serve_watch(
         self,
@@ -107,13 +114,15 @@ impl NodeCache {
         let own_changed =
             self.state().own_object_notifiers.entry(node.clone()).or_default().clone();
         let mut summaries_changed = self.0.changes.subscribe();
-        let mut is_bookmark_due = false;
+        let needs_summaries = !self.state().without_summaries.contains(&node);
+        let (mut is_bookmark_due, mut has_synced) = (false, false);
         let mut batch_until = Duration::ZERO;
         loop {
             summaries_changed.mark_unchanged();
             let update = self.state().update_since(node_position, &node, is_bookmark_due);
             if let Some(update) = update {
                 batch_until = env.monotonic() + BATCH_WINDOW;
+                has_synced = true;
                 let synced_to = update.synced_to;
                 for batch in split_into_batches(update, node_position) {
                     if !deliver(&env, &node, &agent, batch).await {
@@ -130,7 +139,8 @@ impl NodeCache {
             is_bookmark_due = tokio::select! {
                 biased;
                 () = own_changed.notified() => false,
-                changed = changed => match changed {
+                // This also reports the end of the cache's first list.
+                changed = changed, if needs_summaries || !has_synced => match changed {
                     Ok(()) => false,
                     Err(_) => return,
                 },
@@ -221,6 +231,11 @@ impl NodeCacheState {
     }
 
     fn mark_deleted(&mut self, name: &str, revision: Revision) {
+        if let Some(notifier) = self.own_object_notifiers.get(name)
+            && self.without_summaries.contains(name)
+        {
+            notifier.notify_one();
+        }
         self.own_object_notifiers
             .retain(|it, notifier| it != name || Arc::strong_count(notifier) > 1);
         let Some(node) = self.nodes.get_mut(name).filter(|it| it.full_object.is_some()) else {
@@ -255,6 +270,19 @@ impl NodeCacheState {
                 it.restore_epoch == synced_to.restore_epoch && it.revision >= self.tombstone_horizon
             })
             .map(|it| it.revision);
+        if self.without_summaries.contains(receiver) {
+            let is_unseen = |node: &&CachedNode| match since {
+                Some(since) => node.revision.max(node.summary_revision) > since,
+                None => node.full_object.is_some(),
+            };
+            let own = self.nodes.get(receiver).filter(is_unseen);
+            let revision = synced_to.revision.max(since.unwrap_or_default());
+            return (since.is_none() || is_bookmark_due || own.is_some()).then(|| NodeUpdate {
+                is_full_list: since.is_none(),
+                changes: own.iter().map(|it| it.change_for(receiver, receiver)).collect(),
+                synced_to: WatchPosition { revision, ..synced_to },
+            });
+        }
         let Some(since) = since else {
             let live = self.nodes.iter().filter(|(_, it)| it.full_object.is_some());
             let changes = live.map(|(name, node)| node.change_for(name, receiver)).collect();
@@ -429,6 +457,19 @@ mod tests {
         assert_eq!(update_names(&state, 10, "a"), ["A"]);
         assert_eq!(update_names(&state, 10, "b"), ["a"]);
         assert_eq!(update_names(&state, 12, "b"), [""; 0]);
+    }
+
+    #[test]
+    fn node_without_summaries_gets_only_its_own_object() {
+        let mut state = two_nodes();
+        state.without_summaries.insert("a".to_owned());
+        assert_eq!(state.update_since(None, "a", false).unwrap().changes.len(), 1);
+        state.apply(batch(BatchKind::Continue, 11, vec![node("c", 11, "192.0.2.3", true)]));
+        assert_eq!(state.update_since(Some(position_at(10)), "a", false), None);
+        state.apply(batch(BatchKind::Continue, 12, vec![node("a", 12, "192.0.2.1", false)]));
+        assert_eq!(update_names(&state, 10, "a"), ["A"]);
+        state.apply(batch(BatchKind::Continue, 13, vec![deleted("a", 13)]));
+        assert_eq!(update_names(&state, 12, "a"), ["(a)"]);
     }
 
     #[test]

@@ -79,6 +79,7 @@ impl PostBootstrap {
             .context("failed to start the node")?;
         for index in 2..=self.config.n_nodes {
             let config = self.config.for_extra_node(index);
+            sessions.node_cache.omit_summaries_for(&config.node_name);
             let extra_node = NodeStartContext { config: &config, kind: NodeKind::Extra, ..node };
             let node_dependencies = NodeBackends::hollow(self.system.env());
             start_local_node(&extra_node, &control, node_dependencies)
