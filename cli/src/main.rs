@@ -64,7 +64,7 @@ fn init_logging(cli: &Cli) {
         _ if cli.verbose => "info,openraft=warn",
         // Faults are expected in a simulation, and its trace records them all.
         CliCommand::Sim(_) => "off",
-        // The filter can always allow the ingress access log, which is written only if access logging is enabled.
+        // Allowing the ingress access log here is harmless: it is written only if access logging is enabled.
         _ => &format!("{},kactor_ingress::access=info", kactor_replica::LOG_FILTER),
     };
     match &cli.command {

@@ -138,6 +138,7 @@ pub struct InstalledState {
     pub index: u64,
     pub revision: Revision,
     pub leader_epoch: LeaderEpoch,
+    /// Increases each time the cluster is restored from a snapshot.
     pub restore_epoch: u64,
     pub checksum: RangeChecksum,
 }

@@ -1,5 +1,5 @@
 //! Tests that one seed produces a byte-identical trace, within a process and across processes, directories and
-//! environments.
+//! environments. `first_run` is a small simulation that is available both as a function and as a binary.
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 

@@ -1,5 +1,5 @@
-//! Data directories that kactor must not start from. It explains the problem and the fix, exits with an error, and
-//! modifies nothing.
+//! Tests of data directories that kactor must not start from. In each case, kactor must explain the problem and the
+//! fix, exit with an error, and modify nothing.
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 

@@ -19,7 +19,7 @@ const WRITERS: usize = 8;
 /// Each writer cycles through this many objects with create, update and delete.
 const NAMES_PER_WRITER: u64 = 6;
 
-/// The number of consecutive kills; the full count in CI.
+/// The number of consecutive kills, which is higher in CI.
 fn kills() -> u64 {
     if skip::is_strict() { 50 } else { 5 }
 }

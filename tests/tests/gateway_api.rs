@@ -15,7 +15,7 @@ use serde_json::json;
 /// Debian's interpreter, which sees the package python3-grpcio.
 const PYTHON: &str = "/usr/bin/python3";
 /// A script with the backend servers (`serve`) and the gRPC client (`call`).
-const PEERS: &str = include_str!("gateway_api/peers.py");
+const HELPER_SCRIPT: &str = include_str!("gateway_api/peers.py");
 /// Loopback addresses are not allowed as endpoints.
 const BACKEND_ADDRESS: &str = "198.51.100.78";
 const GROUP: &str = "gateway.networking.k8s.io";
@@ -44,7 +44,8 @@ fn gateways_serve_http_grpc_and_tls() {
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let dir = cluster.dir();
     create_certificates(&kubectl, dir).unwrap();
-    let mut backends = BackgroundProcess::start(&mut peers(dir, &["serve", BACKEND_ADDRESS]));
+    let mut backends =
+        BackgroundProcess::start(&mut python_helper(dir, &["serve", BACKEND_ADDRESS]));
     backends.wait_for("listening");
     kubectl.apply(&crds());
     wait_for_crds(&kubectl);
@@ -72,45 +73,49 @@ fn gateways_serve_http_grpc_and_tls() {
 }
 
 fn check_http(dir: &Path, backends: &mut BackgroundProcess) {
-    expect(dir, "http://web.test/", "200 plain /");
-    expect(dir, "http://web.test/old/page", "200 plain /new/page x-team=shop");
-    expect(dir, "http://web.test/moved", "301 https://web.test/moved");
-    expect(dir, "http://web.test/hang", "504");
-    expect(dir, "http://web.test/admin", "500");
-    expect(dir, "-H origin:https://app.test http://web.test/cors", "200 https://app.test plain");
-    expect(dir, "http://web.test/mirrored", "200 plain /mirrored");
+    wait_for_curl(dir, "http://web.test/", "200 plain /");
+    wait_for_curl(dir, "http://web.test/old/page", "200 plain /new/page x-team=shop");
+    wait_for_curl(dir, "http://web.test/moved", "301 https://web.test/moved");
+    wait_for_curl(dir, "http://web.test/hang", "504");
+    wait_for_curl(dir, "http://web.test/admin", "500");
+    wait_for_curl(
+        dir,
+        "-H origin:https://app.test http://web.test/cors",
+        "200 https://app.test plain",
+    );
+    wait_for_curl(dir, "http://web.test/mirrored", "200 plain /mirrored");
     backends.wait_for("mirror /mirrored");
-    expect(dir, "http://here.test/", "200 plain");
-    expect(dir, "http://elsewhere.test/", "404");
+    wait_for_curl(dir, "http://here.test/", "200 plain");
+    wait_for_curl(dir, "http://elsewhere.test/", "404");
 }
 
 fn check_grpc(dir: &Path) {
     let expected = "cleartext: pong, 3 streamed, NOT_FOUND, UNIMPLEMENTED, UNAVAILABLE\n\
                     tls: pong, 3 streamed, NOT_FOUND, UNIMPLEMENTED, UNAVAILABLE\n";
     wait_until("gRPC calls are routed", || {
-        let result = process::run(&mut peers(dir, &["call"]), "");
+        let result = process::run(&mut python_helper(dir, &["call"]), "");
         if result.stdout == expected { Ok(()) } else { Err(result.combined()) }
     });
 }
 
 fn check_tls(kubectl: &Kubectl, dir: &Path) {
     let client = "--cert client.crt --key client.key";
-    expect(dir, &format!("{client} https://guarded.test/"), "200 plain");
-    expect(dir, &format!("{client} https://guarded.test/hang"), "504");
-    expect(dir, "https://guarded.test/", "000");
-    expect(dir, "--cert stranger.crt --key stranger.key https://guarded.test/", "000");
-    expect(dir, "https://web.test/", "200 plain");
+    wait_for_curl(dir, &format!("{client} https://guarded.test/"), "200 plain");
+    wait_for_curl(dir, &format!("{client} https://guarded.test/hang"), "504");
+    wait_for_curl(dir, "https://guarded.test/", "000");
+    wait_for_curl(dir, "--cert stranger.crt --key stranger.key https://guarded.test/", "000");
+    wait_for_curl(dir, "https://web.test/", "200 plain");
     // A TLS handshake for a hostname without client authentication must not give access to a hostname that requires it.
-    expect(dir, "-H host:guarded.test https://web.test/", "421");
+    wait_for_curl(dir, "-H host:guarded.test https://web.test/", "421");
 
     // Only the backend's own certificate is valid for this name.
-    expect(dir, "https://backend.test/", "200 tls /");
-    expect(dir, "http://web.test/encrypted", "200 tls /encrypted");
+    wait_for_curl(dir, "https://backend.test/", "200 tls /");
+    wait_for_curl(dir, "http://web.test/encrypted", "200 tls /encrypted");
     let patch = r#"{"spec":{"validation":{"hostname":"other.test"}}}"#;
     kubectl.ok(&["patch", "backendtlspolicy", "backends", "--type=merge", "-p", patch]);
-    expect(dir, "http://web.test/encrypted", "502");
+    wait_for_curl(dir, "http://web.test/encrypted", "502");
     kubectl.ok(&["delete", "configmap", "ca"]);
-    expect(dir, "http://web.test/encrypted", "500");
+    wait_for_curl(dir, "http://web.test/encrypted", "500");
 }
 
 fn check_status_and_events(kubectl: &Kubectl) {
@@ -154,7 +159,7 @@ fn check_load_balancers(kubectl: &Kubectl) {
 /// Runs curl until the status code, `Location`, allowed origin and body start with `expected`. The code is 000 if the
 /// connection fails.
 #[track_caller]
-fn expect(dir: &Path, args: &str, expected: &str) {
+fn wait_for_curl(dir: &Path, args: &str, expected: &str) {
     wait_until(&format!("curl {args} to return {expected}"), || {
         let mut curl = Command::new("curl");
         curl.current_dir(dir).args(["-sS", "--noproxy", "*", "--cacert", "ca.crt"]);
@@ -167,9 +172,9 @@ fn expect(dir: &Path, args: &str, expected: &str) {
     });
 }
 
-fn peers(dir: &Path, args: &[&str]) -> Command {
+fn python_helper(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(PYTHON);
-    command.current_dir(dir).args(["-u", "-c", PEERS]).args(args);
+    command.current_dir(dir).args(["-u", "-c", HELPER_SCRIPT]).args(args);
     command
 }
 

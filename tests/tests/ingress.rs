@@ -101,8 +101,9 @@ fn ingress_is_served_from_creation_to_deletion() {
     runtime.block_on(wait_for_status(http.number, 503));
     wait_until("the trace shows that the controller received the Ingress", || {
         let output = cluster.kactor(&["trace", "ingress/web", "-n", &kubectl.namespace]).combined();
-        let is_hop = |it: &str| it.contains("ingress-controller") && it.contains("CacheChanged");
-        if output.lines().any(is_hop) { Ok(()) } else { Err(output) }
+        let is_controller_message =
+            |it: &str| it.contains("ingress-controller") && it.contains("CacheChanged");
+        if output.lines().any(is_controller_message) { Ok(()) } else { Err(output) }
     });
 
     let service = json!({

@@ -115,6 +115,7 @@ fn wait_healthy<'a>(hosts: impl IntoIterator<Item = &'a TestCluster>, n_voters: 
             if status["role"] != "worker" && n_seen != n_voters {
                 return Err(status.to_string());
             }
+            // The JSON field `serves` says whether the host is ready.
             if status["serves"] == true && problems(&status).next().is_none() {
                 Ok(())
             } else {

@@ -18,9 +18,9 @@ mod browser;
 
 const SESSION: &str = "/kactor/v1/ui/session";
 const VIEWER: &str = "system:serviceaccount:test:viewer";
-const HOSTILE: &str = "<img id=injected src=x onerror=alert(1)>";
+const XSS_PAYLOAD: &str = "<img id=injected src=x onerror=alert(1)>";
 
-/// Creates the objects, and the kubeconfig of a user who may only read the pods of their namespace.
+/// Creates the test objects and the kubeconfig of a user who may only read the pods of their namespace.
 fn set_up(cluster: &TestCluster) -> Option<Kubectl> {
     let kubectl = newest_kubectl(cluster)?;
     kubectl.apply(include_str!("ui/objects.yaml"));
@@ -161,14 +161,14 @@ fn page_works_in_chromium() {
     let Some(mut browser) = Browser::start(cluster.dir()) else { return };
     let server = format!("https://127.0.0.1:{}", cluster.port());
     let cause = "didn't match Pod's node affinity";
-    browser.open(&admin_link(&cluster), &["Needs attention", cause, "leader", HOSTILE]);
+    browser.open(&admin_link(&cluster), &["Needs attention", cause, "leader", XSS_PAYLOAD]);
     assert_eq!(browser.evaluate("location.hash"), "#/overview", "the token is removed");
 
     let stuck = "object?kind=pods&namespace=test&name=stuck";
     let web = "object?kind=deployments.apps&namespace=test&name=web";
     for (route, expected) in [
-        (format!("{stuck}&tab=yaml"), &["nodeSelector", HOSTILE][..]),
-        (format!("{stuck}&tab=events"), &["<b id=injected>", HOSTILE]),
+        (format!("{stuck}&tab=yaml"), &["nodeSelector", XSS_PAYLOAD][..]),
+        (format!("{stuck}&tab=events"), &["<b id=injected>", XSS_PAYLOAD]),
         (stuck.to_owned(), &[cause, "Containers"]),
         (format!("{web}&tab=logs"), &["is a simulation of"]),
         (format!("{web}&tab=history"), &["Created", "web:1"]),

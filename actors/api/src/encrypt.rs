@@ -4,7 +4,7 @@
 //! cannot be substituted for another's. The random nonce comes from `Env` and precedes the ciphertext. The low byte of
 //! a value's flags is the encryption key's ID; 0 means plaintext. For rotation, the first key encrypts and all keys
 //! decrypt, so any write re-encrypts an object with the first key. Plaintext of an encrypted kind never reaches
-//! `propose`.
+//! the Raft log.
 
 use bytes::Bytes;
 use kactor_protocol::store::{Key, OBJECT_BYTES_MAX};

@@ -1,6 +1,6 @@
 //! Parses only the fields at given paths from a stored body, for field selectors and Table rows.
 //!
-//! Unlike a `FieldMask`, the paths come from the registry at run time and may lead through lists.
+//! Unlike a `FieldMask`, the paths come from the registry of API kinds at run time and may lead through lists.
 
 use serde_json::{Map, Value};
 

@@ -5,6 +5,8 @@
 //! token key:    Complete -> Staged -> Rewriting (the new key signs; token Secrets get new tokens) -> Complete
 //! ```
 //!
+//! In the `Staged` phase, the new token key is published and verifies tokens, but does not sign yet.
+//!
 //! Each arrow is one conditional write of the keyring record (`keyring.rs`), and each rewrite is conditional on the
 //! Secret's revision. So any control host can continue after a crash, and concurrent commands are safe. Rewrites bypass
 //! admission, because a webhook must not be able to block or change them.
@@ -234,8 +236,8 @@ impl Api {
                     n_bytes += plaintext.len();
                     writes.push(self.encrypted_put(keys, stored, &plaintext)?);
                 }
-                // Stop at half the transaction limit, because the last object can overshoot and the keys need space
-                // too.
+                // Stop at half the transaction limit, because the last object can overshoot and the store keys also
+                // count toward the limit.
                 if n_bytes > TRANSACTION_BYTES_MAX / 2 {
                     break;
                 }
@@ -278,7 +280,7 @@ impl Api {
         }
     }
 
-    /// Replaces the token in a token Secret if an old key signed it for this very Secret.
+    /// Replaces the token in a token Secret if the token was signed by an old key and is bound to this Secret.
     fn with_new_token(
         &self,
         keys: &KeySet,

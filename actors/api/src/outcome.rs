@@ -1,4 +1,4 @@
-//! Records the outcome of a request in the activity and audit logs.
+//! Records the outcome of a request in the audit log and in the activity log, which `kactor why` reads.
 
 use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::time::Timestamp;

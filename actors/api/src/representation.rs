@@ -49,8 +49,8 @@ impl ObjectCodec {
         Self { env, keyring: Arc::new(keyring), encodings: EncodingCache::default() }
     }
 
-    /// Returns a codec for a copy of the store. It needs its own cache, because the copy assigns the same revision
-    /// numbers to different writes.
+    /// Returns a codec for `Store::detached_copy`. It needs its own cache, because the copy and the original assign
+    /// the same revision numbers to different writes.
     pub fn with_own_cache(&self) -> Self {
         let (env, keyring) = (self.env.clone(), self.keyring.clone());
         Self { env, keyring, encodings: EncodingCache::default() }

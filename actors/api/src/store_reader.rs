@@ -28,7 +28,7 @@ impl StoreReader {
         self.0.range(prefix, after, limit, at)
     }
 
-    /// Passes all changes that `mirror` has not seen yet to `on_event`.
+    /// Passes all changes that `mirror`, the list-and-watch behind a cache, has not seen yet to `on_event`.
     pub fn drain(&self, mirror: &mut MirrorWatch, on_event: impl FnMut(MirrorEvent<'_>)) {
         mirror.drain(&self.0, on_event);
     }

@@ -5,8 +5,8 @@
 //!   promoted in one change (Raft §6).
 //! - A voter that has been unreachable for ten minutes is replaced by a caught-up learner, one at a time and only while
 //!   all other voters respond.
-//! - A member whose host record cannot be read is left unchanged. A newer kactor wrote the record, and decides once it
-//!   is the leader.
+//! - A member whose host record cannot be read is left unchanged. A newer kactor wrote the record, so only a leader
+//!   with that version may change the member.
 //! - A host that leaves, or that returned with an empty disk and a new replica ID, is removed. A leaving leader
 //!   transfers leadership first.
 //!

@@ -169,8 +169,8 @@ fn node_key(name: &str) -> Option<Key> {
 fn desired_attachments(cache: &ClusterCache, node: &str) -> BTreeSet<String> {
     let pods = cache.pods().on_node(node).filter(|it| !it.is_terminal());
     let csi = pods.flat_map(|it| volumes_of(cache, it)).filter_map(|it| it.csi_source());
-    let attached = csi.filter(|it| requires_attach(cache, &it.driver));
-    attached.map(|it| csi_names::attachment_name(&it.driver, &it.handle, node)).collect()
+    let attachable = csi.filter(|it| requires_attach(cache, &it.driver));
+    attachable.map(|it| csi_names::attachment_name(&it.driver, &it.handle, node)).collect()
 }
 
 fn volumes_of<'a>(

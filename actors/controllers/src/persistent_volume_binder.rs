@@ -98,11 +98,11 @@ fn volumes_bound_to<'a>(
 
 /// The PVCs that are bound to the volume, request it by name, or might match it.
 fn pvcs_for_volume(volume: &PersistentVolume, cache: &ClusterCache) -> Vec<Key> {
-    let is_interested = |claim: &PersistentVolumeClaim| match &claim.volume {
+    let may_use_volume = |claim: &PersistentVolumeClaim| match &claim.volume {
         Some(name) => name == volume.name(),
         None => volume.is_bound_to(&claim.meta) || claim.class() == volume.storage_class,
     };
-    let claims = cache.persistent_volume_claims().iter().filter(|it| is_interested(it));
+    let claims = cache.persistent_volume_claims().iter().filter(|it| may_use_volume(it));
     claims.map(|it| it.meta.key.clone()).collect()
 }
 

@@ -1,7 +1,7 @@
 //! `Plan`, the result of a reconcile: API requests with their preconditions, events, and an optional requeue time.
 //!
-//! A plan is fully determined: it names every object, including generated suffixes. Table-driven tests compare its
-//! `Display` output, which is also stored with the trace and printed by `kactor why`.
+//! A plan is deterministic: it has the full name of every object, including any generated suffix. Table-driven tests
+//! compare its `Display` output, which is also stored with the trace and printed by `kactor why`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,8 +20,8 @@ mod size;
 /// Memory limit for the request bodies of one plan; the last body may exceed it. The remaining requests are left to the
 /// next reconcile.
 const BODY_BYTES_MAX: usize = 8 << 20;
-/// A full plan still accepts bodies below this size. Their number is bounded by the number of objects, not by a field
-/// such as `replicas`.
+/// A plan that has reached `BODY_BYTES_MAX` still accepts bodies below this size. The number of such bodies is bounded
+/// by the number of objects, not by a field such as `replicas`.
 const SMALL_BODY_BYTES: usize = 16 << 10;
 
 /// The `propagationPolicy` of a deletion.

@@ -1,4 +1,6 @@
 //! The messages between a controller and its request actor: plans to send, and their results.
+//!
+//! A plan is the list of API requests that one reconcile returned. The request actor sends them for the controller.
 
 use std::fmt;
 use std::time::Duration;

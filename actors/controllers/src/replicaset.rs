@@ -30,7 +30,8 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// What the controller remembers about a large ReplicaSet.
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// Set after the first reconcile, so that a caller that keeps no state does not pay for building the counter.
+    /// Counts the pods incrementally. It is created only after the first reconcile, because building it would be
+    /// wasted work for a caller that discards this state.
     counter: Option<PodCounter>,
     throttle: WriteThrottle,
 }

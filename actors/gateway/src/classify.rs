@@ -102,11 +102,13 @@ pub(crate) fn is_stream(resource: &Resource) -> bool {
 pub(crate) fn is_watch(
     method: &Method,
     resource: &Resource,
-    prefixed: bool,
+    has_watch_path_prefix: bool,
     query: &Query,
 ) -> bool {
     let collection = resource.name.is_none() && query.flag("watch");
-    *method == Method::GET && resource.subresource.is_none() && (prefixed || collection)
+    *method == Method::GET
+        && resource.subresource.is_none()
+        && (has_watch_path_prefix || collection)
 }
 
 pub(crate) fn is_proxy(resource: &Resource) -> bool {

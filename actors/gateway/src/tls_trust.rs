@@ -1,7 +1,7 @@
 //! Verifies a server against a `caBundle` as Go's crypto/x509 does, so that every server that Kubernetes trusts is
 //! trusted.
 //!
-//! webpki decides, except in two cases where Go is more lenient: a certificate that is itself in the bundle needs no
+//! webpki does the verification, except in two cases where Go is more lenient: a certificate in the bundle needs no
 //! issuer, and a server certificate may have `CA:TRUE`. `openssl req -x509` creates such certificates. Their names,
 //! validity and extended key usage are still checked.
 

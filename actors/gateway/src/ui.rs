@@ -140,7 +140,7 @@ impl ApiServer {
         let _ = self.web_ui.set(web_ui);
     }
 
-    /// A link is accepted only for signing in, and a session for everything else.
+    /// Signing in requires the token of a sign-in link. All other requests require a session token.
     pub(crate) async fn authenticate_ui(
         &self,
         token: &UiToken,
@@ -233,7 +233,7 @@ impl ApiServer {
         if request.caller.impersonator.is_some() {
             return Err(scope::forbidden("a sign-in link cannot be created with impersonation"));
         }
-        // A browser that holds a client certificate sends it on behalf of any site.
+        // A browser that holds a client certificate also sends it with cross-site requests (CSRF).
         if request.headers.contains_key(ORIGIN) {
             return Err(scope::forbidden(
                 "a browser cannot create a sign-in link; run `kactor ui`",

@@ -98,7 +98,7 @@ pub(crate) fn spawn_session(
 ) {
     let (env, nodes) = (api_server.env.clone(), Arc::clone(&api_server.node_streams));
     let (audit_id, address) = (http_request.caller.audit_id, http_request.connection.address);
-    let (upgrade, held) =
+    let (upgrade, request_guards) =
         (hyper::upgrade::on(http_request.http), (http_request.audit, http_request.reservation));
     api_server.env.spawn(http_request.connection.executor, async move {
         let io = match upgrade.await {
@@ -117,7 +117,7 @@ pub(crate) fn spawn_session(
         if let Err(error) = session.serve(io, &nodes, &sleep).await {
             tracing::debug!(%audit_id, %address, error = %ErrorChain(&error), "stream closed with an error");
         }
-        drop(held); // This records the end of the request in the audit log.
+        drop(request_guards); // This records the end of the request in the audit log.
     });
 }
 

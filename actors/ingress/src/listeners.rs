@@ -25,7 +25,7 @@ pub const INGRESS_SPEC_FORMAT: u32 = 1;
 /// Grace period for in-flight requests when a port is no longer needed.
 const CLOSE_GRACE: Duration = Duration::from_secs(30);
 
-/// Where a host accepts clients: on both ports of each address.
+/// Where a host listens: on the HTTP and HTTPS ports of each address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IngressListen {
     pub addresses: Vec<IpAddr>,
@@ -42,7 +42,7 @@ pub struct IngressSpec {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenerStatus {
-    /// The entrypoints that are open on the host's first address.
+    /// The entrypoints (HTTP, HTTPS) that are open on the host's first address.
     pub open: BTreeSet<Entrypoint>,
     /// The host's failures, with their causes. Each message continues a sentence that starts with the host's name.
     pub errors: Vec<String>,

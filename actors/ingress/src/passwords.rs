@@ -1,4 +1,4 @@
-//! Verifies passwords against the hashes of an htpasswd file. Pure.
+//! Verifies passwords against the hashes of an htpasswd file.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

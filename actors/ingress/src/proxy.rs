@@ -1,8 +1,8 @@
 //! Serves one request: finds its route, checks access, and answers it or forwards it to a backend.
 //!
 //! ```text
-//! request ─► route ─► HTTPS redirect ─► certificate ─► source ─► rate limit ─► CORS preflight ─► authentication
-//!         ─► redirects ─► balancer ─► filters, mirrors ─► attempts ─► response ─► metrics, access log
+//! request ─► route ─► HTTPS redirect ─► client cert ─► source IP ─► rate limit ─► CORS preflight ─► authentication
+//!         ─► redirects ─► balancer ─► filters, mirrors ─► send and retry ─► response ─► metrics, access log
 //! ```
 //!
 //! Large values are boxed or borrowed on this path, because each async function copies its arguments and its result.
@@ -54,8 +54,9 @@ mod response;
 /// Maximum mirrored requests in flight. Further requests are not mirrored.
 const MIRRORED_MAX: usize = 256;
 
-/// What the connections of one executor share. Executors share no lock on the path of a request, except a route's.
-#[repr(align(128))] // Two cores must not write to one cache line.
+/// The state shared by the connections of one executor thread. While serving requests, threads contend only for
+/// per-route locks.
+#[repr(align(128))] // Avoids false sharing between cores.
 struct Shard {
     config: Mutex<Arc<ActiveConfig>>,
     upstreams: Arc<Upstreams>,
@@ -114,7 +115,7 @@ impl IngressProxy {
     pub fn set_config(&self, config: ProxyConfig) {
         let mut compiler = locked(&self.compiler);
         let config = Arc::new(compiler.compile(config, self.env.random_u64() >> 32));
-        // The old configuration is freed after the locks that requests take are released.
+        // Free the old configuration only after releasing the shard locks, so that requests do not wait for that.
         let replace = |it: &Shard| std::mem::replace(&mut *locked(&it.config), config.clone());
         drop(self.shards.iter().map(replace).collect::<Vec<_>>());
     }

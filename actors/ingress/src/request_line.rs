@@ -1,4 +1,4 @@
-//! Allows HTTP/1 request targets that nginx accepts and hyper rejects, such as `/q?query=up{job="a"}>0`. Pure.
+//! Allows HTTP/1 request targets that nginx accepts and hyper rejects, such as `/q?query=up{job="a"}>0`.
 //!
 //! Before hyper parses a request line, the scanner replaces each byte that hyper would reject with a placeholder and
 //! remembers it. The proxy then restores the target. Only the first line after a finished request is scanned, so a body

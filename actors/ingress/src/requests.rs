@@ -41,7 +41,7 @@ pub(crate) async fn read(
         .map(|it| it.object.to_json())
 }
 
-/// Lists all objects of an entry of `WATCHED`.
+/// Lists all objects of one of the resources that the controller watches.
 pub(crate) async fn list(
     api: &Api,
     cache: &SharedCache,

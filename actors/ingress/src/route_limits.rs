@@ -1,5 +1,7 @@
-//! Limits what Ingresses and Gateway API routes expand to: each object, each namespace, and the cluster. Every route
-//! holds its own copy of its policies, so a few small objects could otherwise fill the memory.
+//! Limits the number and size of the proxy routes generated from Ingresses and Gateway API routes: per object, per
+//! namespace and for the whole cluster.
+//!
+//! Every route holds its own copy of its policies, so a few small objects could otherwise fill the memory.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The API writes of one reconcile and their outcome, as messages to and from the controller's request actor.
+//! The API writes of one reconcile and their outcome, as messages to and from the actor that sends the controller's
+//! API requests.
 
 use std::fmt;
 use std::time::Duration;

@@ -24,7 +24,7 @@ pub type DomainCounts = BTreeMap<Box<str>, i64>;
 
 #[derive(Debug)]
 pub struct PodGroup {
-    /// A representative pod of the group.
+    /// A representative pod of the group. The name `one` is part of the plugin API.
     pub one: PlacedPod,
     nodes: BTreeMap<usize, i64>,
     domains: BTreeMap<Box<str>, DomainCounts>,

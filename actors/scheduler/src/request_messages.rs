@@ -28,7 +28,7 @@ pub(crate) struct SendRequest {
 }
 
 pub(crate) enum PodRequest {
-    /// One or more bindings to the same node. `started_at` is the start of the step that chose the node.
+    /// One or more bindings to the same node. `started_at` is the start of the scheduling pass that chose the node.
     Bind {
         requests: Vec<BindRequest>,
         started_at: Duration,

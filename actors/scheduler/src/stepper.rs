@@ -1,4 +1,5 @@
-//! Sends a scheduling step's writes without the actor, one after another. `kactor whatif` uses it on a sandbox API.
+//! Sends the API writes of a scheduling step sequentially, without the scheduler actor. `kactor whatif` uses this to
+//! preview a change on a copy of the cluster's state.
 
 use kactor_api::Api;
 use kactor_protocol::TraceId;

@@ -1,6 +1,7 @@
 //! A node watch: an API watch that the session runs on a node's behalf and delivers to the node in batches.
+//! A session is the control host's end of a node's connection to the control plane.
 //!
-//! It starts after the node's position (the last resourceVersion that the node acknowledged), or with a full list at a
+//! The watch starts after the node's position (its last acknowledged resourceVersion), or with a full list at a
 //! read index. When the API watch ends, it resumes from that position. If the position was compacted, it relists and
 //! marks the batches accordingly, so that the node can detect deletions. Each batch waits until the node has
 //! acknowledged the previous one, so a slow node delays only its own watch. An unacknowledged batch is resent, so a

@@ -1,7 +1,7 @@
 //! The session of one node on a control host: it executes the node's requests, serves its watches, and records its
 //! heartbeats.
 //!
-//! The session makes no decisions: `call` builds the requests, and `node_watch` the batches. A node's identity is its
+//! `call.rs` builds the API requests, and `node_watch.rs` builds the batches of watch events. A node's identity is its
 //! host's certificate, so messages from any other host are rejected, whatever they claim. Requests run concurrently.
 
 use std::collections::BTreeMap;

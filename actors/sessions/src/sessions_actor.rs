@@ -1,8 +1,10 @@
 //! Opens sessions for nodes on other hosts, and closes unused ones.
 //!
+//! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
+//!
 //! A worker repeats `OpenSession` periodically, and each reply confirms that its session is alive. A session is closed
 //! when its host goes down, when the node's process restarts, or when `OpenSession` stops arriving because the node has
-//! moved to another control host. Closing loses nothing: a node resumes its watches from its position.
+//! moved to another control host. Closing loses nothing: a node resumes its watches where they left off.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};

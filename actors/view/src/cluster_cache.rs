@@ -168,7 +168,7 @@ pub struct ObjectChange {
 }
 
 impl ObjectChange {
-    /// Represents an existing object as newly created. Used to enqueue all objects at the start of a leader epoch.
+    /// Represents an existing object as newly created. Used to enqueue all objects when this host becomes the leader.
     pub fn added(object: Object) -> Self {
         let meta = object.meta();
         Self { revision: meta.revision, key: meta.key.clone(), before: None, after: Some(object) }

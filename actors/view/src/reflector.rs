@@ -78,8 +78,8 @@ impl Default for SharedCache {
 }
 
 impl SharedCache {
-    /// Returns the current cache. Do not hold it across an await: the next change would have to copy the tables'
-    /// pointers.
+    /// Returns the current cache. Do not hold it across an await: the next change would have to make a shallow copy
+    /// of the cache.
     pub fn snapshot(&self) -> Arc<ClusterCache> {
         lock(&self.shared.cache).clone()
     }

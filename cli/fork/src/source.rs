@@ -1,4 +1,5 @@
-//! The objects of the cluster that is copied, without its keys and credentials.
+//! Reads a cluster's objects from a snapshot, so that a simulated copy of the cluster can be started from them. Its
+//! private keys and credentials are not copied.
 //!
 //! The snapshot's keys are used only here, to decrypt Secrets, and are dropped before the copy starts.
 
@@ -59,7 +60,7 @@ pub struct SourceCluster {
     pub(crate) service_range: ServiceRange,
 }
 
-/// A server that the cluster calls and its copy does not.
+/// A webhook or aggregated API server that the real cluster calls. The copy never calls it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExternalServer {
     AdmissionWebhook { name: String, configuration: String, is_mutating: bool },
@@ -140,7 +141,7 @@ impl SourceCluster {
         Ok(source)
     }
 
-    /// Returns an API that has the snapshot's keys, including the rotated ones, and serves nothing.
+    /// Returns an `Api` that is used only for decryption. It has the snapshot's keys, including the rotated ones.
     async fn decrypting_api(
         &self,
         env: &Env,
@@ -194,7 +195,7 @@ impl SourceCluster {
         }
     }
 
-    /// Writes all objects to the store of a copy that has this CA.
+    /// Writes all objects to the copy's store. `ca_pem` is the copy's CA certificate, which token Secrets get.
     pub(crate) async fn copy_to(&self, store: &Store, ca_pem: &str) -> anyhow::Result<()> {
         for mut stored in self.objects.iter().cloned() {
             if self.token_secrets.contains(&stored.key) {

@@ -1,4 +1,4 @@
-//! Chooses the change to undo, and plans the writes. Changes nothing.
+//! Planning for `kactor undo`: chooses the recorded change to revert and builds the API writes, without sending them.
 
 use std::collections::BTreeSet;
 
@@ -173,7 +173,7 @@ impl History {
         self.decode(&self.api.store().get(key)?)
     }
 
-    /// Reverts only the fields that the change touched, so that what controllers wrote since then stays.
+    /// Reverts only the fields that the change touched, so that later writes by controllers are preserved.
     fn plan_patch(
         &self,
         plan: &mut UndoPlan,
@@ -278,7 +278,7 @@ impl History {
         stored.is_some_and(|it| it.value.uid.as_str() == json::text(owner, "uid"))
     }
 
-    /// Plans the creation of what was deleted with `parent`, a namespace or a CRD, during these revisions.
+    /// Plans to recreate the objects that were deleted along with `parent` (a namespace or a CRD) within `revisions`.
     async fn plan_contents(
         &self,
         plan: &mut UndoPlan,

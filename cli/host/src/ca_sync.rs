@@ -28,7 +28,7 @@ pub(crate) const FETCH_PATH: &str = "/kactor/v1/ca-set";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const DISCONNECTED_INTERVAL: Duration = Duration::from_secs(5);
-/// How often connected control hosts are asked, in case a notification was lost.
+/// How often connected control hosts are polled, in case a notification was lost.
 const CONNECTED_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The body of a fetch. The response is a `CaUpdate`, or `null` if the server has no newer version.
@@ -122,15 +122,16 @@ impl CaSync {
     pub async fn run(self: Arc<Self>, env: Env) {
         let (mut wanted, mut connected_hosts) =
             (self.wanted_version.subscribe(), self.connections.connected_hosts());
-        let (mut asked, mut has_warned) = (Arc::<BTreeSet<HostId>>::default(), false);
-        let mut ask_all_at = env.monotonic() + CONNECTED_INTERVAL;
+        let (mut polled_hosts, mut has_warned) = (Arc::<BTreeSet<HostId>>::default(), false);
+        let mut next_full_poll_at = env.monotonic() + CONNECTED_INTERVAL;
         loop {
             let connected = connected_hosts.borrow_and_update().clone();
-            if self.is_behind() || env.monotonic() >= ask_all_at {
-                (asked, ask_all_at) = (Arc::default(), env.monotonic() + CONNECTED_INTERVAL);
+            if self.is_behind() || env.monotonic() >= next_full_poll_at {
+                (polled_hosts, next_full_poll_at) =
+                    (Arc::default(), env.monotonic() + CONNECTED_INTERVAL);
             }
             let mut sources = self.control_hosts();
-            sources.retain(|(host, ..)| !(asked.contains(host) && connected.contains(host)));
+            sources.retain(|(host, ..)| !(polled_hosts.contains(host) && connected.contains(host)));
             let fetches: Vec<_> = sources.iter().map(|it| self.fetch(it.1, it.2)).collect();
             let mut errors = Vec::new();
             for ((host, ..), result) in sources.iter().zip(join_all(fetches).await) {
@@ -142,7 +143,7 @@ impl CaSync {
             }
             *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(errors.join("; ")).filter(|it| !it.is_empty());
-            asked = connected;
+            polled_hosts = connected;
             // Connections may change many times a second in a large cluster.
             let pause = async {
                 env.sleep(RETRY_INTERVAL).await;

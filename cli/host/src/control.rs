@@ -108,7 +108,7 @@ pub struct ControlHost {
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ControlHost {
-    /// Starts all components. Futures that sync files are polled here, on the calling thread, before any request is
+    /// Starts all components. The startup steps that fsync files run on the calling thread, before any request is
     /// served.
     pub async fn start(env: &Env, config: &HostConfig) -> anyhow::Result<Self> {
         let service_range: ServiceRange = config

@@ -1,14 +1,14 @@
 //! Raises this process's open file limit, and derives the limit on client connections from it.
 //!
 //! Debian's soft limit of 1,024 exists for programs that use `select`. A thousand idle clients would leave no
-//! descriptors for the journal, which terminates the process when it cannot write. So the soft limit is raised towards
+//! descriptors for the Raft log, which terminates the process when it cannot write. So the soft limit is raised towards
 //! the hard limit, and connections get at most half of it.
 
 use kactor_protocol::ErrorChain;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// The highest limit that is set. More is never needed; some systems allow a billion, and some tables are sized by the
-/// limit.
+/// The soft limit is raised to at most this. Some systems have a hard limit of a billion, which would waste memory in
+/// code that sizes a per-descriptor table by the limit.
 const OPEN_FILES_MAX: u64 = 65_536;
 /// The highest connection limit. It is enough because one HTTP/2 connection carries all requests and watches of a
 /// client.

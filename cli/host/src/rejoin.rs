@@ -4,6 +4,8 @@
 //! When a running kactor process detects this, it saves its new membership, stops as for `down`, and re-executes itself
 //! with the same PID, so a service manager does not see a restart. The next start moves the store aside before opening
 //! anything. Each step is idempotent, because an interrupted start may have done it already.
+//!
+//! A placeholder is the empty store that stands in for a damaged one until the host has rejoined.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -158,6 +160,7 @@ impl RejoinSetup<'_> {
             connected_hosts: Arc::new(move || {
                 let live = live.borrow().clone();
                 let entries = directory.snapshot().into_iter();
+                // `dial` is set only for control hosts.
                 entries.filter(|(host, it)| it.dial && live.contains(host)).map(|it| it.0).collect()
             }),
             retired_replica: self.retired_replica,

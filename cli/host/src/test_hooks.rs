@@ -16,7 +16,8 @@ use kactor_protocol::store::Key;
 /// reconcile aborts the process.
 pub const PANIC_VARIABLE: &str = "KACTOR_TEST_PANIC";
 
-/// Overrides the highest feature level that this host supports, to simulate an older kactor.
+/// Overrides the highest feature level that this host supports, to simulate an older kactor. The feature level is a
+/// cluster-wide version that gates new behavior, like etcd's cluster version.
 const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
 /// Overrides the certificate lifetime, in seconds.
 const LIFETIME_VARIABLE: &str = "KACTOR_TEST_CERTIFICATE_SECONDS";

@@ -5,7 +5,7 @@ use kactor_host::admin_api::settings::SettingSource;
 use super::*;
 use crate::flags::UpArgs;
 
-/// Parses `kactor up FLAGS` with a configuration file and its drop-ins. Errors have paths relative to the directory.
+/// Parses `kactor up FLAGS` with a configuration file and its drop-ins. Strips the temp directory from errors.
 fn up(flags: &str, files: &[&str]) -> Result<UpArgs, String> {
     let temp = tempfile::tempdir().unwrap();
     let main = temp.path().join("c.yaml");

@@ -101,7 +101,8 @@ async fn serve(
     result
 }
 
-/// Removes what a killed fork left behind, so that a script can wait for the file. Any other content is an error.
+/// Removes the kubeconfig of an earlier, killed `kactor fork`, so that a script can wait for the new one to appear.
+/// Fails if the file has any other content.
 fn remove_earlier_kubeconfig(file: &Path) -> anyhow::Result<()> {
     let Ok(metadata) = std::fs::metadata(file) else { return Ok(()) };
     ensure!(metadata.is_file(), "--write-kubeconfig {} is not a regular file", file.display());

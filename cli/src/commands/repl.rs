@@ -36,8 +36,8 @@ pub fn run(args: &ConnectArgs) -> anyhow::Result<ExitCode> {
         let node = block_on(client.status())?.host.node;
         (escape(&node).into_owned(), format!("at {}", escape(client.address())))
     } else {
-        let holder = DataDir::find(args.data_dir.as_deref())?.require_running()?;
-        (holder.node, format!("with pid {}", holder.pid))
+        let running_process = DataDir::find(args.data_dir.as_deref())?.require_running()?;
+        (running_process.node, format!("with pid {}", running_process.pid))
     };
     let grammar = Grammar::new();
     if !std::io::stdin().is_terminal() {

@@ -1,4 +1,5 @@
-//! `kactor rotate`: requests the steps of a key rotation until it is complete. All its state is in the cluster.
+//! `kactor rotate`: requests the steps of a key rotation until it is complete. The rotation's progress is stored in the
+//! cluster, so an interrupted command can be run again.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -88,6 +88,7 @@ mod tests {
 
     #[test]
     fn create_prints_join_command_and_list_hides_secret() {
+        // The JSON field `line` holds the join command.
         let response = json!({
             "line": "kactor up --join 192.0.2.1:6443 --token a.b.c", "expiresAt": "2026-11-21T20:00:00Z",
             "uses": 1, "role": "worker", "id": "a", "token": "a.b.c", "address": "192.0.2.1:6443",

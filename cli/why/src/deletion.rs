@@ -9,22 +9,22 @@ use crate::object::{condition, join_truncated, kubectl_name, message, title};
 use crate::{conditions, pod, service};
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, object: &Value) -> Finding {
-    let this = title(object);
+    let subject = title(object);
     let finding = match meta::finalizers(object).first().copied() {
-        None => Finding::waiting(format!("{this} is being deleted.")),
+        None => Finding::waiting(format!("{subject} is being deleted.")),
         Some("kubernetes.io/pvc-protection") => explain_claim_in_use(cluster, object).await,
         Some("kubernetes.io/pv-protection") => Finding::problem(
             format!(
-                "{this} is not deleted while the claim {} is bound to it.",
+                "{subject} is not deleted while the claim {} is bound to it.",
                 json::text(object, "spec.claimRef.name")
             ),
             "Delete that claim.",
         ),
-        Some("foregroundDeletion") => {
-            Finding::waiting(format!("{this} is deleted once the objects that it owns are gone."))
-        }
+        Some("foregroundDeletion") => Finding::waiting(format!(
+            "{subject} is deleted once the objects that it owns are gone."
+        )),
         Some("customresourcecleanup.apiextensions.k8s.io") => Finding::waiting(format!(
-            "{this} is deleted once all of its custom resources are gone."
+            "{subject} is deleted once all of its custom resources are gone."
         ))
         .with_fix(format!("See what is left with `kubectl get {} -A`.", meta::name(object))),
         Some(_) => return conditions::explain_finalizer(object),
@@ -51,7 +51,7 @@ async fn explain_claim_in_use(cluster: &Cluster<'_>, claim: &Value) -> Finding {
 }
 
 pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) -> Finding {
-    let this = title(namespace);
+    let subject = title(namespace);
     if let Some(failure) = condition(namespace, "NamespaceDeletionDiscoveryFailure", "True") {
         let apis = cluster.list(ApiResourceType::API_SERVICES, "").await.unwrap_or_default();
         let finding = match apis.iter().find(|it| condition(it, "Available", "False").is_some()) {
@@ -65,7 +65,7 @@ pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) 
                 finding.with_fix(fix.trim_start())
             }
             None => Finding::problem_without_fix(format!(
-                "{this} cannot be emptied: {}.",
+                "{subject} cannot be emptied: {}.",
                 message(failure)
             )),
         };
@@ -75,13 +75,13 @@ pub(crate) async fn explain_namespace(cluster: &Cluster<'_>, namespace: &Value) 
         let finding = match first_remaining(cluster, namespace, message(remaining)).await {
             Some(object) if meta::kind(&object) == "Pod" => pod::explain(cluster, &object).await,
             Some(object) if meta::is_terminating(&object) => explain(cluster, &object).await,
-            _ => Finding::waiting(format!("{this} is being emptied. {}.", message(remaining))),
+            _ => Finding::waiting(format!("{subject} is being emptied. {}.", message(remaining))),
         };
         return finding.with_link(namespace, "Terminating until its objects are gone");
     }
     match condition(namespace, "NamespaceDeletionContentFailure", "True") {
         Some(it) => {
-            Finding::problem_without_fix(format!("{this} cannot be emptied: {}.", message(it)))
+            Finding::problem_without_fix(format!("{subject} cannot be emptied: {}.", message(it)))
         }
         None => explain(cluster, namespace).await,
     }

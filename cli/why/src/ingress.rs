@@ -12,10 +12,10 @@ use crate::finding::{Finding, HealthVerdict};
 use crate::object::{join_truncated, message, title};
 use crate::{conditions, service};
 
-/// An Ingress has no conditions, so the built-in controller can report these only as Events.
+/// An Ingress has no conditions, so the built-in controller reports a refusal as an Event with one of these reasons.
 const REFUSAL_REASONS: [&str; 5] =
     ["NotServed", "TooLarge", "ExternalName", "HostEndpoint", "ServiceEndpoint"];
-/// The most backends, and the most certificates, that are examined.
+/// Maximum number of backends, and of certificates, to examine.
 const REFERENCES_MAX: usize = 16;
 
 #[derive(PartialEq)]
@@ -26,7 +26,7 @@ struct BackendRef<'a> {
 }
 
 pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
-    let (this, namespace) = (title(ingress), meta::namespace(ingress));
+    let (subject, namespace) = (title(ingress), meta::namespace(ingress));
     let has_address = !json::list(ingress, "status.loadBalancer.ingress").is_empty();
     if !has_address && let Some(finding) = explain_class(cluster, ingress).await {
         return finding.with_link(ingress, "no controller serves it");
@@ -46,7 +46,7 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     for name in secrets.filter_map(|it| json::opt_text(it, "secretName")).collect::<Vec<_>>() {
         if cluster.get(ApiResourceType::SECRETS, namespace, name).await.is_missing() {
             return Finding::problem(
-                format!("Secret {name} does not exist, so {this} has no certificate."),
+                format!("Secret {name} does not exist, so {subject} has no certificate."),
                 "Create it with `kubectl create secret tls`. If cert-manager issues it, ask `kactor why` about the Certificate.",
             )
             .with_path_link(format!("secret/{namespace}/{name}"), "does not exist")
@@ -58,18 +58,18 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     {
         let time = json::text(&event, "lastTimestamp");
         return Finding::problem(
-            format!("At {time} the controller refused to serve {this}: {}.", message(&event)),
+            format!("At {time} the controller refused to serve {subject}: {}.", message(&event)),
             "Fix the reported problem. If it was in another object, it may already be fixed.",
         );
     }
     if has_address {
-        return Finding::healthy(format!("{this} has an address, and its backends are ready."));
+        return Finding::healthy(format!("{subject} has an address, and its backends are ready."));
     }
     match cluster.last_warning(ingress).await {
         Some(event) => {
-            Finding::problem_without_fix(format!("{this} has no address: {}.", message(&event)))
+            Finding::problem_without_fix(format!("{subject} has no address: {}.", message(&event)))
         }
-        None => Finding::waiting(format!("{this} has no address yet."))
+        None => Finding::waiting(format!("{subject} has no address yet."))
             .with_fix("If this persists, check that kactor does not run with `--disable ingress`."),
     }
 }
@@ -82,7 +82,7 @@ fn last_edit(object: &Value) -> Option<Timestamp> {
 
 /// Returns `None` if the Ingress belongs to the built-in controller, or if the classes cannot be read.
 async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding> {
-    let this = title(ingress);
+    let subject = title(ingress);
     let classes = cluster.list(ApiResourceType::INGRESS_CLASSES, "").await?;
     let choices = match classes.is_empty() {
         true => "Install an ingress controller".to_owned(),
@@ -98,7 +98,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
             None => {
                 let finding = Finding::problem(
                     format!(
-                        "No controller serves {this}, because IngressClass {name} does not exist."
+                        "No controller serves {subject}, because IngressClass {name} does not exist."
                     ),
                     format!(
                         "{choices}. Or let kactor serve this class with `kactor up --ingress-class`."
@@ -116,7 +116,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
             let Some(class) = classes.iter().find(is_default) else {
                 return Some(Finding::problem(
                     format!(
-                        "No controller serves {this}, because it has no class and no IngressClass is the default."
+                        "No controller serves {subject}, because it has no class and no IngressClass is the default."
                     ),
                     format!("{choices}."),
                 ));
@@ -127,7 +127,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
     let controller = json::text(class, "spec.controller");
     (controller != INGRESS_CONTROLLER).then(|| {
         Finding::problem(
-            format!("{this} belongs to the controller {controller}, which has not given it an address."),
+            format!("{subject} belongs to the controller {controller}, which has not given it an address."),
             "Check that this controller is running, or let kactor serve its class with `kactor up --ingress-class`.",
         )
         .with_link(class, format!("belongs to {controller}"))
@@ -135,7 +135,7 @@ async fn explain_class(cluster: &Cluster<'_>, ingress: &Value) -> Option<Finding
 }
 
 pub(crate) async fn explain_route(cluster: &Cluster<'_>, route: &Value) -> Finding {
-    let this = title(route);
+    let subject = title(route);
     let references =
         json::list(route, "spec.rules").iter().flat_map(|it| json::list(it, "backendRefs"));
     let backends = references
@@ -147,7 +147,7 @@ pub(crate) async fn explain_route(cluster: &Cluster<'_>, route: &Value) -> Findi
         });
     if json::list(route, "status.parents").is_empty() {
         return Finding::problem(
-            format!("No Gateway has accepted or rejected {this}."),
+            format!("No Gateway has accepted or rejected {subject}."),
             "Check that spec.parentRefs names an existing Gateway, and that its GatewayClass has a running controller.",
         );
     }
@@ -155,7 +155,7 @@ pub(crate) async fn explain_route(cluster: &Cluster<'_>, route: &Value) -> Findi
         return finding;
     }
     explain_backends(cluster, route, backends.collect()).await.unwrap_or_else(|| {
-        Finding::healthy(format!("{this} is accepted, and its backends are ready."))
+        Finding::healthy(format!("{subject} is accepted, and its backends are ready."))
     })
 }
 

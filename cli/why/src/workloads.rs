@@ -1,4 +1,5 @@
-//! Explains workloads and PodDisruptionBudgets by finding the unready pod or the admission error that blocks them.
+//! `kactor why` for workloads and PodDisruptionBudgets: finds the unready pod or the admission error that blocks them.
+//! `with_link` adds an object and its state to the finding's chain of causes.
 
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};

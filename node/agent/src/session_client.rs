@@ -3,7 +3,7 @@
 //! `session_client_actor` chooses the host; this is the handle that the agent holds. A request that was certainly not
 //! started (the host is unreachable, the session is gone, or its mailbox is full) is retried on the next session within
 //! its deadline. A request with an unknown outcome is retried only if it is a read; for a write, the caller gets the
-//! error, re-reads the state and decides again. A host that returns only server errors is reported to the actor, which
+//! error, re-reads the state and decides again. A host that returns only server errors is reported to that actor, which
 //! switches to another host if one is available.
 //!
 //! A session is a node's connection to one control host. It carries the node's API requests, watches and heartbeats.
@@ -91,6 +91,7 @@ enum RetryClass {
     OtherSession,
     /// The request was not started, and the session may accept it later.
     Later,
+    /// The request may have been executed, so it is retried only if it is idempotent.
     Unknown,
     /// A retry would fail in the same way.
     Never,

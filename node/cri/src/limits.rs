@@ -1,5 +1,5 @@
-//! In-place resize of running pods and containers. The spec annotation in the runtime is immutable, so updated limits
-//! are stored in files named by CRI ID.
+//! In-place resize of running pods and containers. Their specs are saved in CRI annotations, which are immutable, so
+//! updated limits are stored in files named by CRI ID.
 
 use std::path::{Path, PathBuf};
 

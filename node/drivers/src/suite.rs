@@ -1,5 +1,7 @@
 //! The driver conformance suite: a table of cases that every driver must pass, and a report of the results.
 //!
+//! A driver connects the node agent to a container runtime. The `hollow` driver only simulates containers.
+//!
 //! A driver's test builds a `DriverFixture` and asserts on the report. A driver may skip the cases that it only
 //! simulates (hollow runs no processes), but no others. Cases wait for conditions, never for fixed times, and clean up
 //! after themselves. Commands come from Debian's busybox-static, so `BUSYBOX_IMAGE` must be present.

@@ -278,7 +278,7 @@ fn pod_cgroup_path(pod: &PodSample) -> String {
 pub fn render_cadvisor_metrics(sample: &StatsSample) -> String {
     let mut page = MetricsPage::default();
     for (name, kind, help, read) in CONTAINER_FAMILIES {
-        let is_faults = *name == "container_memory_failures_total";
+        let is_page_fault_metric = *name == "container_memory_failures_total";
         let mut family = page.family(name, *kind, help);
         for (pod, it) in all_containers(sample) {
             let Some(value) = read(it) else { continue };
@@ -287,16 +287,16 @@ pub fn render_cadvisor_metrics(sample: &StatsSample) -> String {
             if *name == CPU_USAGE {
                 labels.push(("cpu", "total"));
             }
-            if is_faults {
+            if is_page_fault_metric {
                 labels.push(("failure_type", "pgfault"));
             }
             labels.extend([("id", id.as_str()), ("image", &it.image), ("name", &it.runtime_id)]);
             labels.extend([("namespace", pod.namespace.as_str()), ("pod", &pod.name)]);
-            if is_faults {
+            if is_page_fault_metric {
                 labels.push(("scope", "container"));
             }
             family.sample(&labels, value, Some(it.timestamp));
-            if is_faults {
+            if is_page_fault_metric {
                 labels[1].1 = "pgmajfault";
                 family.sample(&labels, it.stats.major_page_faults as f64, Some(it.timestamp));
             }

@@ -328,7 +328,7 @@ impl CniRunner {
     }
 }
 
-/// Converts a `hostPort` from the node agent's type to the type stored in leases and attachment records.
+/// Converts a `hostPort` from the node agent's type to the type stored in IP address leases and attachment records.
 pub(crate) fn port_mapping(port: &PortMapping) -> Result<HostPortMapping, String> {
     let protocol = Protocol::parse(&port.protocol)
         .ok_or_else(|| format!("hostPort has unknown protocol {}", port.protocol))?;

@@ -66,7 +66,8 @@ impl PodMetrics {
         *lock(&self.evictions).entry(signal).or_default() += 1;
     }
 
-    /// Renders the Prometheus text format. Signals start at zero, or else `rate` would miss the first eviction.
+    /// Renders the Prometheus text format. Eviction counters are exported even at zero, or else PromQL's `rate` would
+    /// miss the first eviction.
     pub fn render(&self) -> String {
         let mut page = MetricsPage::default();
         let help =

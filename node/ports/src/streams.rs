@@ -27,8 +27,8 @@ pub trait PodDialer: Send + Sync {
     }
 }
 
-/// Connects the control plane to this node's kubelet API over the node's existing connection to it, instead of dialing
-/// the kubelet port.
+/// Connects the control plane to this node's kubelet API without dialing the kubelet port, by tunneling through the
+/// node's existing control plane connection.
 pub trait KubeletConnector: Send + Sync {
     /// Opens one HTTP/1.1 connection, which is authenticated as the control plane.
     fn connect(&self) -> Box<dyn Duplex>;

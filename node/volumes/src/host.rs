@@ -106,7 +106,7 @@ impl PodVolumes {
                 with_context(volume, "create", &path, self.create_empty_dir(&path))
             }
             VolumeSource::HugePages { page_size: page } => {
-                let mut options = self.options(self.mode());
+                let mut options = self.memory_fs_options(self.mode());
                 if !page.is_empty() {
                     options.push_str(&format!(",pagesize={page}"));
                 }
@@ -205,12 +205,12 @@ impl PodVolumes {
         mode: u32,
         limit: Option<u64>,
     ) -> Result<(), VolumeError> {
-        let mut options = self.options(mode);
+        let mut options = self.memory_fs_options(mode);
         options.extend(limit.map(|it| format!(",size={it}")));
         self.mount_memory_fs(volume, path, "tmpfs", &options)
     }
 
-    fn options(&self, mode: u32) -> String {
+    fn memory_fs_options(&self, mode: u32) -> String {
         let mut options = format!("mode={mode:o}");
         options.extend(self.fs_group.map(|it| format!(",gid={it}")));
         options
@@ -226,7 +226,7 @@ impl PodVolumes {
         options: &str,
     ) -> Result<(), VolumeError> {
         with_context(volume, "create", path, fs::create_dir_all(path))?;
-        if with_context(volume, "stat", path, is_mounted(path))? {
+        if with_context(volume, "stat", path, is_memory_fs_mounted(path))? {
             return Ok(());
         }
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
@@ -377,7 +377,7 @@ fn mount_points(mountinfo: &[u8]) -> Vec<PathBuf> {
 }
 
 /// Whether a memory file system is mounted at `path`, which then has a different device number than its parent.
-fn is_mounted(path: &Path) -> io::Result<bool> {
+fn is_memory_fs_mounted(path: &Path) -> io::Result<bool> {
     let parent = path.parent().unwrap_or(path);
     Ok(fs::metadata(path)?.dev() != fs::metadata(parent)?.dev())
 }
@@ -497,9 +497,9 @@ mod tests {
             mount(tmpfs, path, tmpfs, MsFlags::empty(), options).unwrap();
         }
         unmount_inside(&disk).unwrap();
-        assert!(is_mounted(&disk).unwrap() && !is_mounted(&volume).unwrap());
+        assert!(is_memory_fs_mounted(&disk).unwrap() && !is_memory_fs_mounted(&volume).unwrap());
         unmount_below(&disk).unwrap();
-        assert!(!is_mounted(&disk).unwrap());
+        assert!(!is_memory_fs_mounted(&disk).unwrap());
     }
 
     #[test]

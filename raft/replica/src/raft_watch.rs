@@ -1,5 +1,5 @@
-//! openraft's watch channel, implemented on the runtime's `watch`, which wakes waiters in a deterministic order for
-//! simulations.
+//! openraft's watch channel, implemented on `kactor_runtime::watch`, which wakes waiters in a deterministic order
+//! for simulations.
 
 use kactor_runtime::watch;
 use openraft::rt::watch as raft;

@@ -230,6 +230,7 @@ fn transfers(store: &Store) -> Vec<TransferReport> {
     store.transfers().into_iter().map(to_report).collect()
 }
 
+/// Describes how this host handles writes. A follower with a full disk can still forward them to the leader.
 fn write_status(log: &LogStatus) -> &'static str {
     let is_follower = log.leader.is_some_and(|it| it != log.replica);
     match (&log.apply_failure, log.write_state) {

@@ -205,7 +205,7 @@ fn disk_use_stays_bounded_under_churn() {
             (peak_bytes, live_bytes)
         })
         .unwrap();
-    // 240 MB were written. The constant covers the journal, one round of history, 32 MiB of sled slack, and one
+    // 240 MB were written. The 160 MiB cover the journal, one round of history, 32 MiB of sled slack, and one
     // rewrite.
     println!("live {live_bytes} bytes, peak on disk {peak_bytes} bytes");
     assert!(

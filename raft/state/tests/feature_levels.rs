@@ -43,8 +43,8 @@ fn delete(name: &str, precondition: Precondition) -> Write {
 }
 
 fn transact(writes: Vec<Write>) -> Command {
-    let one = Propose::single_write(create("x"));
-    Command::Transact { now: Timestamp(7), proposal: Propose { writes, ..one } }
+    let template = Propose::single_write(create("x"));
+    Command::Transact { now: Timestamp(7), proposal: Propose { writes, ..template } }
 }
 
 fn set_feature_level(level: u32) -> Command {

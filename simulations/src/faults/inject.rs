@@ -40,7 +40,7 @@ pub trait FaultInjectable {
     async fn lose_power(&self, host: &str);
     /// Cuts the power and resets a control host's disk to its state when it joined.
     async fn roll_back(&self, host: &str);
-    /// Saves the cluster's state, replacing any earlier save.
+    /// Saves a snapshot of the cluster's state, replacing any earlier snapshot.
     fn save_snapshot(&self);
     /// Stops kactor on this control host and restores the saved state there as a new cluster.
     async fn restore_snapshot(&self, host: &str);

@@ -56,6 +56,7 @@ impl Oracle for DisruptionBudgetsOracle {
         "An eviction leaves at least as many healthy pods as each matching PodDisruptionBudget requires."
     }
 
+    /// This invariant is no longer checked after the cluster was restored from a snapshot.
     fn survives_restore(&self) -> bool {
         false
     }

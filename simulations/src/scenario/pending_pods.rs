@@ -18,7 +18,7 @@ use crate::events::FinalState;
 
 /// A pod that has been Pending for this long at the end of a run counts as `stays Pending`.
 const STAYS_PENDING_AFTER: Duration = Duration::from_secs(60);
-/// Limits the chain of owners, which may have a cycle.
+/// The maximum number of owner references to follow, because they may form a cycle.
 const OWNERS_MAX: usize = 8;
 const FAILURES_MAX: usize = 10;
 
@@ -82,7 +82,7 @@ impl<'a> PendingPods<'a> {
         self.now - pod.since >= STAYS_PENDING_AFTER
     }
 
-    /// Whether the run must go on to see if a pod starts.
+    /// Whether the simulation must keep running, because a Pending pod may still start.
     pub fn is_undecided(&self) -> bool {
         self.pods.values().any(|it| !self.is_expected(it) || !self.is_stuck(it))
     }

@@ -1,5 +1,5 @@
 //! Runs a scenario with one seed: starts the cluster, applies the manifests, executes faults and user actions, and
-//! checks the results.
+//! checks the results against the scenario's expectations and the oracles (invariant checkers).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,7 +31,7 @@ use crate::world::SimWorld;
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(900);
 /// Poll interval for expectations.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Poll interval while only Pending pods keep a run going. Each poll parses all objects.
+/// Poll interval while the run is waiting only for Pending pods. It is long because each poll parses all objects.
 const PENDING_POD_POLL_INTERVAL: Duration = Duration::from_secs(20);
 /// How long a host whose process exited may take to restart.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,7 +3,8 @@
 //! Every source of randomness has its own stream, so removing a fault changes nothing else. Steps are removed in halves
 //! first, then one by one (delta debugging, Zeller and Hildebrandt 2002).
 //!
-//! In scenario YAML, `hosts: 3+2` means three control hosts (c1, c2, c3) and two workers (w1, w2).
+//! In scenario YAML, `hosts: 3+2` means three control hosts (c1, c2, c3) and two workers (w1, w2), and `lasts` is the
+//! minimum duration of the run.
 
 use std::panic::AssertUnwindSafe;
 

@@ -1,4 +1,4 @@
-//! A single-host control plane in this process, assembled as in the binary, on a data directory with real syncs.
+//! A single-host control plane in this process, assembled as in the binary, on a data directory with real fsyncs.
 //!
 //! Only HTTPS and authentication are missing. Nodes are API objects without agents; their heartbeats are injected, so
 //! node lifecycle and Leases have their real cost.

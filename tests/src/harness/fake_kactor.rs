@@ -1,4 +1,4 @@
-//! Tiny C programs that stand in for a new or broken kactor where a script would not be accepted.
+//! Tiny C programs that stand in for a new or broken kactor binary. Upgrades do not accept shell scripts.
 //!
 //! A feature level is a version number that determines which commands a cluster may write to its Raft log. In a trial
 //! run, `kactor upgrade` runs a new binary before installing it.

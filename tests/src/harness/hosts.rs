@@ -33,7 +33,7 @@ use super::wait::{PollTimeout, WAIT_TIMEOUT, wait_until};
 /// The address of the client namespace.
 const CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 203, 0, 254);
 
-/// The relay's RNG seed. Runs also depend on timing, so any seed will do.
+/// The RNG seed of `PacketRelay`, which emulates slow or lossy links. Runs also depend on timing, so any seed will do.
 const RELAY_SEED: u64 = 0x6b61_6374_6f72;
 
 /// The hosts of one test, named host-1, host-2 and so on.

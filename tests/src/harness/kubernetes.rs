@@ -1,5 +1,5 @@
 //! Runs the upstream Kubernetes control plane as a baseline for benchmarks, using the binaries in the directory
-//! `KUBERNETES` and the etcd on PATH.
+//! named by the environment variable `KUBERNETES` and the etcd on PATH.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -134,7 +134,7 @@ const API_FLAGS: &[&str] = &[
     "--service-account-issuer=https://kubernetes.default.svc",
     "--service-account-key-file=api.crt",
     "--service-account-signing-key-file=api.key",
-    // No controller is running that would remove the taint.
+    // No controller is running that would remove the not-ready taint that this plugin adds to new nodes.
     "--disable-admission-plugins=TaintNodesByCondition",
 ];
 

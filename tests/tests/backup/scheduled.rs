@@ -106,7 +106,7 @@ fn keeps_newest_snapshots_and_reports_failures() {
     assert!(matches!(files.len(), 2 | 3), "{files:?}");
     assert_eq!(Path::new(&files[1]).metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-    // With the short limit, a restart at a time of the default schedule would report a problem.
+    // Raise the overdue limit, or a restart just when the default schedule is due would report a problem.
     host.set_env(OVERDUE_VARIABLE, "1800");
     host.restart();
     let status = stdout_of(host.kactor(&["status"]));

@@ -3,7 +3,7 @@
 
 use kactor_tests::harness::{Kubectl, TestHosts, busybox, kubectl, skip};
 
-/// Nothing listens there in the hosts' network namespaces.
+/// An unreachable registry: nothing listens on this address in the hosts' network namespaces.
 const REGISTRY: &str = "127.0.0.1:1";
 const FLAG: &str = "--embedded-registry";
 

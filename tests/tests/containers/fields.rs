@@ -63,11 +63,11 @@ fn restart_all_containers_reruns_init_containers_and_file_env() {
     let main = "restartPolicy: Never, \
                 restartPolicyRules: [{action: RestartAllContainers, exitCodes: {operator: In, values: [88]}}], \
                 env: [{name: ROUND, valueFrom: {fileKeyRef: {volumeName: v, path: env, key: ROUND}}}]";
-    let count =
+    let count_runs =
         serde_json::Value::from("echo >>/v/runs; echo \"ROUND='`wc -l </v/runs`'\" >/v/env");
     let spec = format!(
         "restartPolicy: Never, volumes: [{{name: v, emptyDir: {{}}}}], initContainers: [{{name: count, \
-         image: 'busybox:latest', imagePullPolicy: Never, command: [sh, -c, {count}], \
+         image: 'busybox:latest', imagePullPolicy: Never, command: [sh, -c, {count_runs}], \
          volumeMounts: [{{name: v, mountPath: /v}}]}}]"
     );
     kubectl.set_up(&pod_manifest(

@@ -105,13 +105,13 @@ fn rotates_ca_without_downtime_and_offline_hosts_catch_up() {
     c.kill();
 
     // Like a pod that has read `ca.crt` once, this client trusts only the old CA throughout.
-    let pod = ClientAccess::with_token(&old, fixture.old_token()).unwrap();
+    let old_ca_client = ClientAccess::with_token(&old, fixture.old_token()).unwrap();
     let should_stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&should_stop);
         scope.spawn(|| {
             while !should_stop.load(Ordering::SeqCst) {
-                let response = try_send(&pod, &RestRequest::get("/api")).unwrap();
+                let response = try_send(&old_ca_client, &RestRequest::get("/api")).unwrap();
                 assert_ne!(response.code, 401, "{}", response.text());
                 std::thread::sleep(std::time::Duration::from_millis(100));
             }

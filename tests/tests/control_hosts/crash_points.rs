@@ -115,7 +115,7 @@ impl Selection {
         }
     }
 
-    fn is_all(self) -> bool {
+    fn is_systematic(self) -> bool {
         matches!(self, Self::Every(_))
     }
 
@@ -206,7 +206,7 @@ fn attempt(
     let faulted_change = Arc::new(Mutex::new(None));
     let result = catch_panic(|| {
         operation.reset().map_err(|error| format!("setup failed: {error}"))?;
-        let (faulted_change, fill) = (faulted_change.clone(), operation.host().disk_filler());
+        let (faulted_change, fill_disk) = (faulted_change.clone(), operation.host().disk_filler());
         let is_armed = Arc::new(Mutex::new(true));
         let is_hook_armed = is_armed.clone();
         let hook: InterceptHook = Box::new(move |change| {
@@ -218,14 +218,14 @@ fn attempt(
             match fault {
                 CrashPointFault::Killed => InterceptAction::Kill,
                 CrashPointFault::DiskFull => {
-                    fill();
+                    fill_disk();
                     InterceptAction::Continue
                 }
             }
         });
         let outcome = operation.run(hook);
         // The host keeps writing, so it can reach the crash point just as the operation ends. Taking the lock waits
-        // for a fill that is in progress; otherwise the disk would fill up after `resume` has freed it.
+        // for a running `fill_disk`; otherwise the disk would fill up after `resume` has freed it.
         *is_armed.lock().unwrap() = false;
         outcome?;
         operation.host().resume()?;
@@ -351,7 +351,7 @@ fn test_crash_points(
         let mut crash_points = shard.select(selection.crash_points(name, fault, &changes));
         let can_use_copies =
             operation.host().has_own_disk() && operation.single_host_writes().is_some();
-        if fault == CrashPointFault::Killed && selection.is_all() && can_use_copies {
+        if fault == CrashPointFault::Killed && selection.is_systematic() && can_use_copies {
             crash_points = try_copies(&mut *operation, &crash_points, &mut report);
         }
         for crash_point in crash_points {
@@ -395,13 +395,13 @@ fn recovers_acknowledged_writes_from_every_crash_point() {
     let operation_names = std::env::var("KACTOR_SWEEP_DEEDS").unwrap_or_default();
     let is_selected =
         |name: &str| operation_names.is_empty() || operation_names.split(',').any(|it| it == name);
-    let n_subshards = if selection.is_all() { SHARDS_PER_OPERATION } else { 1 };
+    let n_subshards = if selection.is_systematic() { SHARDS_PER_OPERATION } else { 1 };
     let mut queue = VecDeque::new();
     for operation in OPERATIONS.iter().filter(|it| is_selected(it.0)) {
         queue.extend((0..n_subshards).map(|nth| (operation, shard.subshard(nth, n_subshards))));
     }
     assert!(!queue.is_empty(), "KACTOR_SWEEP_DEEDS={operation_names:?} names no operation");
-    let jobs = if selection.is_all() { JOBS_FULL_RUN } else { JOBS };
+    let jobs = if selection.is_systematic() { JOBS_FULL_RUN } else { JOBS };
     let jobs = std::env::var("KACTOR_SWEEP_JOBS").map_or(jobs, |it| it.parse().unwrap());
     let (queue, reports) = (Mutex::new(queue), Mutex::new(BTreeMap::<&str, CrashReport>::new()));
     std::thread::scope(|scope| {

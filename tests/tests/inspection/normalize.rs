@@ -15,7 +15,7 @@ pub fn normalize(text: &str, names: &[(String, String)]) -> String {
         let indent = line.len() - line.trim_start().len();
         let words: Vec<String> = line.split_whitespace().map(normalize_word).collect();
         let line = format!("{}{}", &line[..indent], join(&words));
-        if line.starts_with("> ") || line.is_empty() || !repeats(&lines, &line) {
+        if line.starts_with("> ") || line.is_empty() || !is_repeated_line(&lines, &line) {
             lines.push(line);
         }
     }
@@ -23,7 +23,7 @@ pub fn normalize(text: &str, names: &[(String, String)]) -> String {
 }
 
 /// Whether the line has occurred since the last prompt.
-fn repeats(lines: &[String], line: &str) -> bool {
+fn is_repeated_line(lines: &[String], line: &str) -> bool {
     lines.iter().rev().take_while(|it| !it.starts_with("> ")).any(|it| it == line)
 }
 

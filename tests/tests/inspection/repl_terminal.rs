@@ -10,14 +10,14 @@ use kactor_tests::harness::{NodeRuntime, TestCluster, wait_until};
 fn start(cluster: &TestCluster) -> Terminal {
     let mut command = cluster.command(&["repl", "--data-dir"]);
     command.arg(cluster.data_dir()).env_remove("XDG_STATE_HOME");
-    // With TERM=dumb, the editor would not ask for the cursor's position.
+    // With TERM=dumb, the line editor would not ask for the cursor's position.
     command.env("TERM", "xterm");
     let mut terminal = Terminal::start_with_cursor_report(&mut command, 40, 200, "\x1b[1;1R");
     wait_for_prompt(&mut terminal);
     terminal
 }
 
-/// The editor asks for the cursor's position once the terminal is in raw mode.
+/// The REPL's line editor asks for the cursor's position once the terminal is in raw mode.
 fn wait_for_prompt(terminal: &mut Terminal) {
     terminal.wait_for("\x1b[6n");
     terminal.wait_for("kactor ");

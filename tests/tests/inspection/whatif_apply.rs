@@ -13,7 +13,7 @@ fn whatif(cluster: &TestCluster, args: &[&str]) -> (i32, Value) {
     (result.code, json.unwrap_or_else(|_| panic!("{args:?}: {}", result.combined())))
 }
 
-/// Predicts, then applies with kubectl, and compares the exit codes and the lines about each object.
+/// Runs `kactor whatif` and then `kubectl apply`, and compares their exit codes and their output for each object.
 #[track_caller]
 fn compare(cluster: &TestCluster, kubectl: &Kubectl, args: &[&str]) -> Value {
     let (code, prediction) = whatif(cluster, args);

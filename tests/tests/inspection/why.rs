@@ -1,4 +1,5 @@
-//! `kactor why` on ordinary failures, with real controllers and containers. `why.yaml` has the cases.
+//! `kactor why` on ordinary failures, with real controllers and containers. `why.yaml` has the cases, as comments of
+//! the form `# why ARGUMENTS | TEXT IN THE FIRST LINE | OTHER EXPECTED TEXT`.
 
 use kactor_tests::harness::kubectl::{Kubectl, newest_kubectl};
 use kactor_tests::harness::port::ReservedPort;

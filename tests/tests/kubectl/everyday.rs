@@ -220,7 +220,8 @@ fn set_changes_the_template_and_undo_goes_back_to_any_revision() {
 fn taint_blocks_scheduling_until_removed() {
     let cluster = TestCluster::start(NodeRuntime::Hollow);
     with_each_kubectl(&cluster, |kubectl| {
-        // The node registers after the API is ready, and `taint` overwrites the list that the controller also edits.
+        // Wait until the node has registered and its not-ready taint is gone. `kubectl taint` overwrites the whole
+        // taint list, so it would race with the node lifecycle controller.
         kubectl.wait_for(&["get", "node", NODE, "-o", "jsonpath={.spec.taints}"], |it| {
             !it.contains("not-ready")
         });

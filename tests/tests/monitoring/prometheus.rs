@@ -82,7 +82,8 @@ impl Prometheus {
         });
     }
 
-    /// A rule has no result in a healthy cluster, so each of its metrics is queried instead.
+    /// Waits until every alerting rule and dashboard panel has data. No alert fires in a healthy cluster, so the
+    /// metrics in each rule's expression are queried instead.
     pub fn wait_for_data_of_rules_and_panels(&self) {
         let read = |name| std::fs::read_to_string(shipped_file(name)).unwrap();
         let rules: Value = serde_saphyr::from_str(&read("alerts.yaml")).unwrap();

@@ -34,7 +34,7 @@ fn joins_blocked_by_hosts_that_never_started_succeed_by_following_the_advice() {
     follow_advice(&mut a, &suggested_command(&error, "kactor leave").replace("NAME", "host-c"));
     assert_admitted(&d, &a);
 
-    // The name is reserved for the key of the first attempt.
+    // The name host-d is reserved for the key pair of its first join attempt. A reinstalled host has a new key pair.
     let mut reinstalled = TestCluster::new_stopped(NodeRuntime::None).with_node_name("host-d");
     let error = failed_join(&reinstalled, &a, "control");
     assert!(error.contains("joined as host-d but has not started yet"), "{error}");

@@ -1,4 +1,6 @@
 //! A restore on a blank machine yields a complete cluster, and a purge removes the backups that restores create.
+//!
+//! `follow_advice` runs a `kactor` command line on a host, as an administrator would.
 
 use std::fs;
 

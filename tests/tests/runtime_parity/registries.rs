@@ -31,7 +31,8 @@ fn self_signed(dir: &Path, name: &str) {
     assert!(result.is_ok(), "{}", result.combined());
 }
 
-/// Writes the node's files, and returns the flags that name them.
+/// Writes the node's registry and credential files, and returns the flags that name them. The ports are those of the
+/// registries with plain HTTP, basic auth, mutual TLS and a system-trusted certificate, followed by a closed port.
 fn configure_node(dir: &Path, [plain, basic, mutual, trusted, closed]: [u16; 5]) -> Vec<String> {
     let registries = format!(
         r#"
@@ -96,9 +97,9 @@ configs:
 
 #[test]
 fn pulls_through_mirrors_with_tls_settings_and_node_credentials() {
-    let is_possible =
+    let has_prerequisites =
         nix::unistd::geteuid().is_root() && busybox::is_available() && Path::new(REGISTRY).exists();
-    let Some(binary) = kubectl_binaries().pop().filter(|_| is_possible) else {
+    let Some(binary) = kubectl_binaries().pop().filter(|_| has_prerequisites) else {
         return skip("needs root, kubectl and the packages busybox-static and docker-registry");
     };
     let mut cluster = TestCluster::new_stopped(NodeRuntime::Embedded);

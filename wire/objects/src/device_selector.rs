@@ -19,7 +19,7 @@ const DRIVER_LEN_MAX: u64 = 63;
 const ENTRIES_MAX: u64 = 32;
 const ATTRIBUTE_LEN_MAX: u64 = 64;
 
-static DECLARATION: LazyLock<CelEnv> = LazyLock::new(|| {
+static CEL_ENV: LazyLock<CelEnv> = LazyLock::new(|| {
     let map = |value_type: Type| Type::Map(Box::new(value_type)).at_most(ENTRIES_MAX);
     let fields = [
         ("driver", Type::String.at_most(DRIVER_LEN_MAX)),
@@ -50,7 +50,7 @@ pub(crate) fn validate(text: &str, path: FieldPath) -> Option<FieldError> {
     if text.len() > EXPRESSION_BYTES_MAX {
         return Some(FieldError::too_long(path, EXPRESSION_BYTES_MAX));
     }
-    let program = match Program::compile(text, &DECLARATION) {
+    let program = match Program::compile(text, &CEL_ENV) {
         Ok(program) => program,
         Err(detail) => {
             return Some(FieldError::invalid(path, text, format!("compilation failed: {detail}")));

@@ -101,7 +101,7 @@ pub(crate) struct SchemaTable {
 #[derive(Debug)]
 enum NodeEntry {
     Scalar(Scalar),
-    /// A schemaless JSON value whose maps are owned per field.
+    /// A schemaless JSON value. Server-side apply tracks the owner of each field of its maps separately.
     Schemaless,
     Struct {
         definition: u32,

@@ -55,8 +55,8 @@ pub(super) struct ClaimExpression {
 
 impl ClaimExpression {
     pub fn compile(text: &str, input: ExpressionInput) -> Result<Self, String> {
-        let declaration = CelEnv::new().variable(input.name(), input.cel_type().clone());
-        let program = Program::compile(text, &declaration);
+        let cel_env = CelEnv::new().variable(input.name(), input.cel_type().clone());
+        let program = Program::compile(text, &cel_env);
         let program = program.map_err(|it| format!("compilation failed: {it}"))?;
         Ok(Self { text: text.to_owned(), program: Box::new(program), input })
     }

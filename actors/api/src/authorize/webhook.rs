@@ -52,7 +52,7 @@ impl WebhookAuthorizer {
     /// Returns the decision if no call is needed, and otherwise the review to send.
     pub fn try_authorize(
         &self,
-        client: &EgressContext,
+        egress: &EgressContext,
         attributes: &Attributes,
     ) -> Result<AuthorizationDecision, ReviewRequest> {
         let spec = access_review::review_spec(attributes);
@@ -62,17 +62,17 @@ impl WebhookAuthorizer {
             Err(cause) => return Ok(self.failure_decision(&cause, self.failure_policy)),
         }
         let review = ReviewRequest::new(&access_review::request_body(spec, self.version));
-        let cached = self.reviewer.cached(&review, client.env.monotonic());
+        let cached = self.reviewer.cached(&review, egress.env.monotonic());
         cached.map(|it| self.decision(&it)).ok_or(review)
     }
 
     pub async fn call(
         &self,
-        client: &EgressContext,
+        egress: &EgressContext,
         review: ReviewRequest,
         deadline: Deadline,
     ) -> AuthorizationDecision {
-        match self.reviewer.send(client, review, deadline).await {
+        match self.reviewer.send(egress, review, deadline).await {
             Ok(status) => self.decision(&status),
             Err(ReviewError::Failed(cause)) => {
                 self.failure_decision(&cause.to_string(), self.failure_policy)

@@ -8,7 +8,7 @@ const BYTES_MAX: usize = 16 << 20;
 /// Maximum size of one entry, so that a single large entry cannot evict many others.
 const ENTRY_BYTES_MAX: usize = BYTES_MAX / 64;
 
-/// The digest of a review, so that tokens themselves are not stored.
+/// The cache key: a digest of a TokenReview or SubjectAccessReview request, so that tokens themselves are not stored.
 pub(super) type ReviewDigest = [u8; 32];
 
 pub(super) struct TtlCache<T> {

@@ -18,7 +18,7 @@ fn controller() -> ApiServiceController {
 
 const SERVER: &str = r#"apiservice/v1.example.com .spec.service={"namespace":"default","name":"server","port":443} <- subject"#;
 
-/// Returns the condition written for the server, or the query that is planned first.
+/// Returns the condition written for the APIService in `SERVER`, or the query that is planned first.
 fn availability(extra_objects: &str, response: Option<Result<(), &str>>) -> String {
     let fixture = fixture::parse(&format!("{SERVER}\n{extra_objects}"));
     let mut observations = Observations::default();

@@ -237,7 +237,7 @@ fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
         || new.available > old.available
 }
 
-/// Omits zero counts as Kubernetes does. `collisionCount` is patched where it is incremented.
+/// Omits zero counts as Kubernetes does. `collisionCount` is patched separately, in `replica_sets.rs`.
 fn status_to_json(status: &DeploymentStatus) -> Value {
     let count = |it: i64| if it == 0 { Value::Null } else { it.into() };
     json!({

@@ -39,8 +39,9 @@ fn has_same_endpoints(a: &Pod, b: &Pod) -> bool {
             == (&b.node, &b.hostname, &b.subdomain, &b.ports)
 }
 
-/// The endpoints of `pods` that are not in a synced slice, by pod UID. Every synced slice has a group. So does every
-/// address family, so that a Service without endpoints gets an empty slice.
+/// Groups the endpoints of `pods` by `SliceKey`, then by pod UID. Skips those in `synced`, the slices known to be up to
+/// date. The result has a group, possibly empty, for each of those slices and for each address family, so that a
+/// Service without endpoints gets an empty slice.
 pub(super) fn groups(
     service: &Service,
     pods: &[&Arc<Pod>],

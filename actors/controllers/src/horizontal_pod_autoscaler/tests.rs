@@ -236,7 +236,7 @@ fn does_not_scale_pods_selected_by_two_hpas() {
     assert_eq!(harness.replicas(), 2);
 }
 
-/// Checks the proposal for a 50% utilization target with three current replicas.
+/// Checks the proposed replica count for a 50% utilization target with three current replicas.
 #[track_caller]
 fn assert_proposal(pods: [&str; 3], used: &[(&str, i64)], expected: Result<i64, &str>) {
     let [a, b, c] = pods;

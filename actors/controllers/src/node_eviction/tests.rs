@@ -1,4 +1,6 @@
 //! Tests of which unhealthy nodes are tainted, and when.
+//!
+//! Test clusters use the text format of `kactor_view::fixture`. In a printed plan, `note` marks a trace event.
 
 use super::*;
 use crate::plan::{Observations, RequestVerb};

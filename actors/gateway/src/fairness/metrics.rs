@@ -18,7 +18,9 @@ pub(super) enum RejectReason {
 /// The metrics of one priority level.
 #[derive(Debug, Clone)]
 pub(super) struct LevelMetrics {
+    /// The nominal concurrency limit, in seats.
     pub nominal: u32,
+    /// The seats that executing requests occupy.
     pub in_use: u32,
     pub n_waiting: usize,
     pub counts: SchemaCounts,

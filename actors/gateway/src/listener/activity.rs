@@ -2,8 +2,8 @@
 //! is idle or reads too slowly.
 //!
 //! A request is in flight until its last response byte is written to the socket. An overdue HTTP/2 response has its
-//! stream reset; if that frees nothing, or on HTTP/1.1, the connection is closed. [`ActivityState::check`] is the pure
-//! decision.
+//! stream reset; if that frees nothing, or on HTTP/1.1, the connection is closed. [`ActivityState::check`] makes the
+//! decision and does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -59,7 +59,7 @@ struct ActivityState {
     idle_since: Duration,
     is_shutting_down: bool,
     /// Set once the connection has been evicted or upgraded, after which it cannot be evicted.
-    has_left_http: bool,
+    is_evicted_or_upgraded: bool,
 }
 
 struct RequestState {
@@ -84,7 +84,7 @@ impl RequestState {
 impl ActivityState {
     /// A connection that only has unread responses counts as idle, because anyone can open one without credentials.
     fn evictable_since(&self, now: Duration) -> Option<Duration> {
-        if self.has_left_http || self.requests.len() > self.n_unsent_responses {
+        if self.is_evicted_or_upgraded || self.requests.len() > self.n_unsent_responses {
             return None;
         }
         match self.requests.values().map(|it| it.progress_at).max() {
@@ -189,7 +189,7 @@ impl ConnectionActivity {
     }
 
     pub fn end_http(&self) {
-        self.state().has_left_http = true;
+        self.state().is_evicted_or_upgraded = true;
     }
 }
 
@@ -320,7 +320,7 @@ mod tests {
                 ConnectionActivity::new(&env, ConnectionTimeouts::default(), Arc::clone(&n_unsent));
             let mut unsent: Vec<_> = (0..n_responses).map(|_| activity.begin_request()).collect();
             unsent.iter_mut().for_each(RequestGuard::count_as_unsent);
-            let is_evicted = activity.state().has_left_http;
+            let is_evicted = activity.state().is_evicted_or_upgraded;
             (is_evicted, unsent)
         };
         let (is_evicted, filling) = respond(UNSENT_RESPONSES_MAX);

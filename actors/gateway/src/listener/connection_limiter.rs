@@ -157,7 +157,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// A socket that owns its slot, so that it is still counted after an upgrade has taken it from the listener.
+/// A socket that owns its slot, so that it is still counted after an HTTP upgrade (WebSocket or SPDY).
 pub(super) struct CountedSocket {
     socket: TcpStream,
     _slot: ConnectionSlot,

@@ -15,10 +15,10 @@ use super::*;
 const MAGIC: &[u8] = b"k8s\0";
 
 fn tag(out: &mut Vec<u8>, number: u64, wire_type: u64) {
-    put(out, number << 3 | wire_type);
+    put_varint(out, number << 3 | wire_type);
 }
 
-fn put(out: &mut Vec<u8>, mut value: u64) {
+fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
         value >>= 7;
@@ -31,7 +31,7 @@ fn message(fields: &[(u64, &[u8])]) -> Vec<u8> {
     let mut out = Vec::new();
     for (number, bytes) in fields {
         tag(&mut out, *number, 2);
-        put(&mut out, bytes.len() as u64);
+        put_varint(&mut out, bytes.len() as u64);
         out.extend_from_slice(bytes);
     }
     out
@@ -40,7 +40,7 @@ fn message(fields: &[(u64, &[u8])]) -> Vec<u8> {
 fn int(number: u64, value: i64) -> Vec<u8> {
     let mut out = Vec::new();
     tag(&mut out, number, 0);
-    put(&mut out, value.cast_unsigned());
+    put_varint(&mut out, value.cast_unsigned());
     out
 }
 

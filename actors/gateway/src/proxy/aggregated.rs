@@ -36,12 +36,13 @@ pub(crate) async fn serve(
     api_server: &Arc<ApiServer>,
     http_request: HttpRequest,
     aggregated_api: &AggregatedApi,
-    (resource, prefixed_watch): (Resource, bool),
+    (resource, has_watch_path_prefix): (Resource, bool),
 ) -> Result<Reply, Status> {
     if !is_unambiguous(&http_request.path) {
         return Err(Status::path_not_found());
     }
-    let is_watch = is_watch(&http_request.method, &resource, prefixed_watch, &http_request.query);
+    let is_watch =
+        is_watch(&http_request.method, &resource, has_watch_path_prefix, &http_request.query);
     let verb = match (super::verb(&http_request.method), resource.name.is_none()) {
         ("get", _) if is_watch => "watch",
         ("get", true) => "list",

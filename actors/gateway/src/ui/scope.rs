@@ -72,6 +72,7 @@ mod tests {
             ("GET", "/api/v1/nodes/n/proxy", ("a", "b"), false),
             ("GET", "/api/v1/watch/%73ecrets", ("a", "b"), false),
             ("DELETE", "/api/v1/namespaces/a/pods/b", ("a", "b"), false),
+            // `insight` is the path of the read-only `Inspect` endpoint.
             ("POST", "/kactor/v1/insight", ("a", "b"), true),
             ("GET", "/kactor/v1/history", ("a", "b"), true),
             ("GET", "/kactor/v1/history/object", ("a", "b"), false),

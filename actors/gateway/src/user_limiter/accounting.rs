@@ -1,4 +1,4 @@
-//! The pure accounting behind the per-user limits: what each user holds, and whether more fits.
+//! Tracks each user's memory, watches and streams, and checks them against the per-user limits. It does no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(crate) enum LimitedResource {
     Stream,
     /// A request that is waiting for memory.
     Waiter,
-    /// A join request. These have no user, and are counted by client address.
+    /// A request from a host to join the cluster. These have no user, and are counted by client address.
     Join,
 }
 

@@ -45,7 +45,7 @@ pub struct TestServer {
     pub dir: TempDir,
 }
 
-/// The server's clock. Tests advance it to reach timeouts that are too long to expire by accident.
+/// The server's clock. Tests set long timeouts, which cannot expire by accident, and advance this to trigger them.
 pub struct AdjustableClock {
     host: Arc<dyn Clock>,
     offset: Mutex<Duration>,

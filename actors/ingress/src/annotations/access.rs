@@ -1,4 +1,5 @@
-//! The annotations that restrict access. Any problem with them blocks the Ingress.
+//! Parses the Ingress annotations that restrict access. An invalid one blocks the Ingress: it fails closed, instead of
+//! being served without the restriction.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Reads annotations one by one, and keeps track of those that were invalid and those that nothing has read.
+//! Reads an Ingress's annotations one by one, and tracks which are invalid and which are still unread.
 
 use std::collections::BTreeMap;
 

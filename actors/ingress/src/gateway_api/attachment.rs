@@ -27,7 +27,7 @@ type ListenerIndex = (usize, usize);
 /// Where and how a route is served. Listeners that have equal bindings share one copy of the route.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct RouteBinding<'a> {
-    /// The Gateway, if it has its own addresses.
+    /// The Gateway's key, if the Gateway has dedicated IP addresses.
     dedicated_key: Option<&'a Key>,
     entrypoint: Entrypoint,
     host: &'a str,
@@ -91,7 +91,7 @@ pub(super) fn attach<'a>(
         }
         services.iter().for_each(|it| policies.add_ancestor(it, &gateway.object.key));
     }
-    // Copies with client certificate validation come first, so that they win over those without.
+    // Bindings with client certificate validation are added first, so that their routes take precedence.
     for (binding, addresses) in bindings(route, gateways, &attached).into_iter().rev() {
         add_routes(translation, kind, &rules.routes, (&binding, &addresses));
     }

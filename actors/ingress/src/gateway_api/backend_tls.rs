@@ -17,7 +17,7 @@ const ANCESTORS_MAX: usize = 16;
 
 struct BackendTlsPolicy<'a> {
     object: &'a ApiObject<'a>,
-    /// Services, each with a port name or the empty name for all ports.
+    /// Services, each with a port name or an empty string for all ports.
     targets: Vec<(Key, &'a str)>,
     /// `None` if the policy is invalid. Its targets then get no requests.
     tls: Option<BackendTls>,
@@ -126,7 +126,7 @@ impl<'a> BackendTlsPolicy<'a> {
         self.rejection.get_or_insert(DesiredCondition::unsatisfied("Accepted", reason, message));
     }
 
-    /// An error holds the reason and the cause for the Accepted condition.
+    /// On failure, returns the reason and message for the Accepted condition.
     fn parse_tls(
         &mut self,
         translation: &mut Translation<'_>,

@@ -68,8 +68,8 @@ pub(crate) fn requested_addresses(gateway: &Value) -> BTreeSet<IpAddr> {
     entries.filter_map(|it| json::text(it, "/value").parse().ok()).collect()
 }
 
-/// The ingress's load balancer address is translated to a node's before the proxy sees a connection, so a Gateway that
-/// requests it cannot be restricted to that address.
+/// Returns the addresses that the Gateway is restricted to. It is unrestricted if it requests the IP of the ingress's
+/// LoadBalancer Service, because DNAT replaces that IP with a node IP before the proxy sees the connection.
 fn local_addresses(cache: &ClusterCache, gateway: &Value) -> BTreeSet<IpAddr> {
     let requested = requested_addresses(gateway);
     let services = cache.services().in_namespace("kube-system").filter(|it| is_ingress_service(it));
@@ -203,7 +203,7 @@ impl<'a> Gateway<'a> {
     fn programmed(
         &self,
         listeners: &[DesiredCondition],
-        own_addresses: Option<&BTreeSet<IpAddr>>,
+        dedicated_addresses: Option<&BTreeSet<IpAddr>>,
     ) -> DesiredCondition {
         if !listeners.iter().any(|it| it.is_true) {
             let pending = listeners.iter().find(|it| it.reason == "Pending").cloned();
@@ -214,10 +214,11 @@ impl<'a> Gateway<'a> {
         if let Some(condition) = &self.missing_address {
             return condition.clone();
         }
-        // Only the serving hosts know their addresses. They add the requested ones to the status.
+        // Each host that runs the ingress adds its address to the status if the Gateway requests it, so the status
+        // shows which addresses are served.
         let listed = json::list(self.object.value, "/status/addresses").iter();
         let listed = listed.filter_map(|it| json::text(it, "/value").parse().ok());
-        let served = own_addresses.cloned().unwrap_or_else(|| listed.collect());
+        let served = dedicated_addresses.cloned().unwrap_or_else(|| listed.collect());
         match requested_addresses(self.object.value).iter().find(|it| !served.contains(it)) {
             None => DesiredCondition::satisfied("Programmed", "Programmed"),
             Some(address) => {
@@ -232,10 +233,10 @@ impl<'a> Gateway<'a> {
         let (inputs, object) = (translation.inputs, self.object);
         let programmed: Vec<DesiredCondition> =
             self.listeners.iter().map(|it| it.programmed(inputs, self.is_valid())).collect();
-        let own_addresses =
+        let dedicated_addresses =
             translation.output.dedicated.get(&object.key).map(|it| it.config.addresses.clone());
         let mut desired =
-            vec![self.accepted(), self.programmed(&programmed, own_addresses.as_ref())];
+            vec![self.accepted(), self.programmed(&programmed, dedicated_addresses.as_ref())];
         let mut validations = self.listeners.iter().filter_map(|it| it.client_validation.as_ref());
         if validations.any(|it| it.mode == ClientValidationMode::AllowInvalid) {
             let kind = "InsecureFrontendValidationMode";
@@ -249,7 +250,7 @@ impl<'a> Gateway<'a> {
         let listeners: Value =
             listeners.map(|(it, programmed)| it.status(translation, object, programmed)).collect();
         let mut status = json!({"conditions": conditions, "listeners": listeners});
-        if let Some(addresses) = own_addresses {
+        if let Some(addresses) = dedicated_addresses {
             let entry = |it: &IpAddr| json!({"type": "IPAddress", "value": it});
             // Null removes the field.
             status["addresses"] = if addresses.is_empty() {

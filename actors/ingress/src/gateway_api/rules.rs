@@ -72,7 +72,7 @@ pub(super) fn compile(
             0 => String::new(),
             n_more => format!(" (and {n_more} more)"),
         };
-        // The API requires this prefix.
+        // The Gateway API requires the message to start with "Dropped Rule".
         let (reason, message) = ("UnsupportedValue", format!("Dropped Rule {first}{more}"));
         match errors.len() == rules.len() {
             true => DesiredCondition::unsatisfied("Accepted", reason, message),

@@ -1,4 +1,6 @@
 //! Decides whether a request may use its route: by client certificate, source address and authentication.
+//!
+//! With `satisfies_any` (nginx's `satisfy any`), an allowed source address or one successful authentication is enough.
 
 use std::sync::Arc;
 

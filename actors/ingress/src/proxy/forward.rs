@@ -1,5 +1,5 @@
-//! Forwards an admitted request: applies the route's filters, sends copies to mirrors, and relays the response or
-//! tunnels an upgraded connection.
+//! Forwards a request that passed the route's access checks to a backend: applies the route's filters, sends copies to
+//! mirrors, and relays the response or tunnels an upgraded connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +104,8 @@ impl Forwarder<'_> {
         incoming: Incoming,
         upload: &Arc<Upload>,
     ) -> Result<RequestBody, StatusCode> {
-        // A gRPC stream may be quiet or last for days. Only a backend that speaks HTTP/2 can have one.
+        // A gRPC stream may be idle or last for days, so it has no idle timeout and no default size limit. gRPC
+        // requires an HTTP/2 backend.
         let is_grpc = destination.backend.protocol == BackendProtocol::Http2
             && request
                 .headers
@@ -154,9 +155,9 @@ impl Forwarder<'_> {
                     Destination::new(&backend, &state),
                     MIRROR_TIMEOUT,
                 );
-                if let Ok(answer) = attempts.send(head, body).await {
+                if let Ok(reply) = attempts.send(head, body).await {
                     select(
-                        Box::pin(answer.response.into_body().discard()),
+                        Box::pin(reply.response.into_body().discard()),
                         upstreams.env.sleep(MIRROR_TIMEOUT),
                     )
                     .await;

@@ -278,7 +278,7 @@ fn swaps_certificate_under_load_without_losing_requests() {
         let route = route(vec![backend(&env).await], BackendProtocol::Http1);
         let socket = std::net::TcpListener::bind(loopback(0)).unwrap();
         let listener = ProxyListener::serve(&env, socket, Entrypoint::Https, &proxy).unwrap();
-        let (address, (old, first), (new, second)) =
+        let (address, (old, old_key_pair), (new, new_key_pair)) =
             (listener.address(), certificate(), certificate());
         let install = |it| {
             proxy.set_config(ProxyConfig {
@@ -287,7 +287,7 @@ fn swaps_certificate_under_load_without_losing_requests() {
                 ..ProxyConfig::default()
             });
         };
-        install(first);
+        install(old_key_pair);
         let (is_done, n_responses) =
             (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
         let load = {
@@ -312,7 +312,7 @@ fn swaps_certificate_under_load_without_losing_requests() {
             };
             wait_for_responses(5).await;
             let established = connect_tls(address, &[&old]).await.unwrap();
-            install(second);
+            install(new_key_pair);
             assert!(
                 connect_tls(address, &[&old]).await.is_err(),
                 "the next handshake presents the new certificate"

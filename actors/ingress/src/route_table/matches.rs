@@ -60,8 +60,8 @@ pub enum PatternScope {
     /// The start of the text, ignoring case, as for the paths of ingress-nginx.
     StartIgnoringCase,
     Anywhere,
-    /// For a path whose expression is not supported: only its literal start must match, ignoring case. That includes
-    /// everything that the expression could match.
+    /// For a path whose expression is not supported: only the expression's literal prefix must match, ignoring case.
+    /// This matches a superset of what the expression would match.
     LiteralStart,
 }
 
@@ -115,7 +115,7 @@ impl Pattern {
     }
 }
 
-/// Returns the text with which every match of the expression starts.
+/// Returns the literal prefix of a regular expression: the text that every match starts with.
 pub fn literal_start(expression: &str) -> String {
     if has_top_level_alternative(expression) {
         return String::new();

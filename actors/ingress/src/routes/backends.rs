@@ -29,7 +29,8 @@ pub(super) enum BackendPort<'a> {
 pub(super) struct NamespaceSlices {
     by_service: BTreeMap<String, Vec<Arc<EndpointSlice>>>,
     /// This host's addresses, which are excluded so that an EndpointSlice author cannot reach services on the host. An
-    /// address is allowed if the namespace has a host-network pod with it, which can reach them anyway.
+    /// address is allowed if the namespace has a host-network pod with that address, because such a pod can already
+    /// reach those services.
     forbidden: BTreeSet<IpAddr>,
 }
 

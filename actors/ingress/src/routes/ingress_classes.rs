@@ -11,7 +11,8 @@ const CLASS_ANNOTATION: &str = "/metadata/annotations/kubernetes.io~1ingress.cla
 const IS_DEFAULT_ANNOTATION: &str =
     "/metadata/annotations/ingressclass.kubernetes.io~1is-default-class";
 
-/// Whether the Ingress's class, or the default class if it has none, belongs to this controller or was adopted.
+/// Whether the Ingress's class, or the default class if it has none, belongs to this controller or was adopted
+/// from another controller with `--ingress-class`.
 pub(super) fn is_managed(objects: &RoutingObjects, ingress: &Value) -> bool {
     let is_adopted = |class: &str| objects.adopted_classes.iter().any(|it| it == class);
     let is_ours =

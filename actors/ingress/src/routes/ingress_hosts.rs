@@ -45,11 +45,11 @@ pub(super) struct HostClaims {
     /// By host and namespace: the creation time of the oldest Ingress that has a rule for the host.
     first_rules: BTreeMap<(String, String), Timestamp>,
     listeners: Vec<ListenerClaim>,
-    /// Each Ingress and its hosts, by the source of its routes.
+    /// Each Ingress and its hosts, keyed by `Route::source`, which names the object that a route came from.
     sources: BTreeMap<String, (Key, BTreeSet<String>)>,
     /// Keyed by entrypoint, host, whether the path is exact, and path.
     paths: BTreeMap<(Entrypoint, String, bool, String), Key>,
-    /// The Ingress and its Secret.
+    /// By host: the Ingress that sets the host's certificate, and the Secret that holds it.
     certificates: BTreeMap<String, (Key, Key)>,
     client_cert_policies: BTreeMap<String, (Key, ClientCertPolicy)>,
     /// The hosts of the Ingresses in `add_omitted_restriction`, by namespace.

@@ -1,8 +1,8 @@
 //! Translates Ingresses into routes and certificates.
 //!
 //! Reference: networking.k8s.io/v1. The path type ImplementationSpecific is treated as Prefix, unless annotations make
-//! paths regular expressions. An Ingress that is blocked by its annotations keeps its routes, which answer 503, so that
-//! its requests do not fall to a less protected route.
+//! paths regular expressions. An Ingress is blocked if it has an annotation that can be neither applied nor safely
+//! ignored. Its routes then return 503, so that its requests do not fall through to a less protected route.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,7 +60,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     let namespaces = primaries.iter().map(|it| it.0.namespace()).collect();
     gateways::claim_hostnames(inputs, &namespaces, &mut claims);
     for (key, ingress, annotations) in &primaries {
-        // ingress-nginx redirects by default, and people who move from it rely on that.
+        // ingress-nginx redirects by default, and users who migrate from it rely on that.
         let redirects = settings.redirects_to_https.unwrap_or(class_of(ingress) == Some("nginx"));
         let builder = IngressBuilder { inputs, routing, ingress, key, is_complete: true };
         builder.build(annotations, redirects, &all_hosts, &mut claims);
@@ -128,21 +128,21 @@ impl IngressBuilder<'_> {
         all_hosts: &BTreeSet<String>,
         claims: &mut HostClaims,
     ) {
-        let bare = Route::new(
+        let base_route = Route::new(
             &source(self.key),
             creation_time(self.ingress),
             HostMatch::Any,
             PathMatch::prefix("/"),
         );
-        let mut options = annotations::parse(annotations, bare.clone(), &mut self);
+        let mut options = annotations::parse(annotations, base_route.clone(), &mut self);
         options.https_redirect.get_or_insert(if redirects {
             HttpsRedirect::IfTls
         } else {
             HttpsRedirect::Never
         });
-        options
-            .aliases
-            .retain(|it| !all_hosts.contains(it) && claims.admit_host(self.key, bare.created, it));
+        options.aliases.retain(|it| {
+            !all_hosts.contains(it) && claims.admit_host(self.key, base_route.created, it)
+        });
         if options.wants_client_certificates {
             let problem = self.check_host_ownership(&options, claims);
             options.problems.extend(problem);
@@ -160,7 +160,7 @@ impl IngressBuilder<'_> {
             (options.redirects_www, self.is_complete) = (false, false);
         }
         if options.is_blocked() || exceeded.is_some() {
-            options.template = Route { fixed_status: Some(UNAVAILABLE), ..bare.clone() };
+            options.template = Route { fixed_status: Some(UNAVAILABLE), ..base_route.clone() };
             options.is_passthrough = false;
         }
         if !self.reserve_routes(&options, claims) {
@@ -169,8 +169,8 @@ impl IngressBuilder<'_> {
         let mut hosts = BTreeSet::new();
         for (index, rule) in json::list(self.ingress, "/spec/rules").iter().enumerate() {
             let aliases = options.aliases.iter().filter(|_| index == 0).cloned();
-            let host =
-                Some(rule_host(rule)).filter(|it| claims.admit_host(self.key, bare.created, it));
+            let host = Some(rule_host(rule))
+                .filter(|it| claims.admit_host(self.key, base_route.created, it));
             self.is_complete &= host.is_some();
             let rule_hosts: Vec<String> = host.into_iter().chain(aliases).collect();
             for path in json::list(rule, "/http/paths") {
@@ -201,7 +201,7 @@ impl IngressBuilder<'_> {
         }
         let named: Vec<String> = hosts.iter().filter(|it| !it.is_empty()).cloned().collect();
         for host in &named {
-            let is_owner = claims.foreign_owner(self.key, bare.created, host).is_none();
+            let is_owner = claims.foreign_owner(self.key, base_route.created, host).is_none();
             claims.claim_host(self.key, host);
             if options.wants_client_certificates && is_owner {
                 let validation = options.template.client_validation.clone();
@@ -214,7 +214,7 @@ impl IngressBuilder<'_> {
             if options.redirects_www
                 && !host.starts_with('*')
                 && !all_hosts.contains(&www_alias)
-                && claims.admit_host(self.key, bare.created, &www_alias)
+                && claims.admit_host(self.key, base_route.created, &www_alias)
             {
                 let redirect = Redirect {
                     host: Some(host.clone()),
@@ -224,7 +224,7 @@ impl IngressBuilder<'_> {
                 let route = Route {
                     host: parse_host(&www_alias),
                     redirect: Some(redirect),
-                    ..bare.clone()
+                    ..base_route.clone()
                 };
                 self.routing.routes.extend(Entrypoint::ALL.map(|it| (it, route.clone())));
                 claims.claim_host(self.key, &www_alias);
@@ -236,7 +236,7 @@ impl IngressBuilder<'_> {
         self.report_if_complete();
     }
 
-    /// Returns false if the namespace or the cluster has no room for the Ingress's routes, not even to answer 503.
+    /// Returns false if the Ingress's routes would exceed the route limits of its namespace or of the cluster.
     fn reserve_routes(&mut self, options: &IngressOptions, claims: &mut HostClaims) -> bool {
         let cost = route_cost(self.ingress, options);
         let Err(limit) = self.routing.ingress_totals.try_add(self.key.namespace(), cost) else {
@@ -253,7 +253,8 @@ impl IngressBuilder<'_> {
         false
     }
 
-    /// Client certificates change the handshake for all users of a host, so only its owner may ask for them.
+    /// Client certificates change the TLS handshake for all clients of a hostname, so only the namespace that used the
+    /// hostname first may require them.
     fn check_host_ownership(
         &self,
         options: &IngressOptions,
@@ -295,13 +296,13 @@ impl IngressBuilder<'_> {
                 let is_same_path = route.path.as_str().trim_end_matches('/')
                     == text.trim_end_matches('/')
                     && matches!(route.path, PathMatch::Exact(_)) == is_exact;
-                let is_free =
+                let accepts_canary =
                     route.host == host_match && is_same_path && route.policies.canary.is_none();
                 let primary = primaries
                     .get(&route.source)
                     .filter(|it| it.0.namespace() == self.key.namespace());
                 let Some(((_, inherited), main)) =
-                    primary.zip(route.backends.first()).filter(|_| is_free)
+                    primary.zip(route.backends.first()).filter(|_| accepts_canary)
                 else {
                     continue;
                 };
@@ -408,7 +409,7 @@ impl IngressBuilder<'_> {
         }
     }
 
-    /// `hosts` are those for which the Ingress has routes. The empty name stands for all.
+    /// `hosts` are the hostnames for which the Ingress has routes. An empty string means any hostname.
     fn add_certificates(&mut self, hosts: &BTreeSet<String>, claims: &mut HostClaims) {
         let (created, mut cost) = (creation_time(self.ingress), RouteCost::default());
         for tls in json::list(self.ingress, "/spec/tls") {
@@ -458,8 +459,8 @@ impl IngressBuilder<'_> {
                     self.warn("CertificateConflict", message);
                     continue;
                 }
-                // A wildcard also claims the hosts of the rules, or a newer Ingress could override it by listing such a
-                // host.
+                // A wildcard certificate is also registered for each rule hostname that it covers. Otherwise a newer
+                // Ingress could override it by listing that exact hostname.
                 let covered =
                     hosts.iter().filter(|it| covers(host, it) && !lists_exactly(self.ingress, it));
                 let claimed: Vec<&String> = covered.chain([host]).collect();

@@ -21,7 +21,8 @@ pub(super) fn key() -> Key {
     Key::new("", "configmaps", "kube-system", "ingress-settings").expect("the name is valid")
 }
 
-/// An invalid entry is ignored with a warning. The defaults trust no peer.
+/// An invalid entry is ignored with a warning. By default, forwarding headers and the PROXY protocol are not accepted
+/// from any client.
 pub(super) fn parse(data: Option<&ReferencedData>) -> Settings {
     let mut settings = Settings::default();
     for (name, value) in data.iter().flat_map(|it| it.entries()) {

@@ -32,8 +32,8 @@ fn chromium_logs_in_with_several_cookies() {
     if !has_program("chromium") || !has_program("ip") {
         return;
     }
-    // Chromium aborts its requests when an address of the machine changes, which the container tests cause. Those tests
-    // need the same privilege as this call.
+    // Chromium aborts its requests when an address of the machine changes, which the container tests cause. A private
+    // network namespace avoids that. Without the privilege to create one, the container tests do not run either.
     if unshare(CloneFlags::CLONE_NEWNET).is_ok() {
         assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
     }

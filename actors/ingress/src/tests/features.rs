@@ -10,14 +10,14 @@ use super::harness::{Cluster, TestProxy, exchange, loopback, request, run};
 use crate::route_table::{Backend, BackendProtocol, RequestMirror};
 
 async fn count_backends(
-    site: &TestProxy,
+    server: &TestProxy,
     urls: &[&str],
     headers: &[&str],
     rounds: usize,
 ) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for url in urls.repeat(rounds) {
-        *counts.entry(site.get(url, headers).await.backend().to_owned()).or_default() += 1;
+        *counts.entry(server.get(url, headers).await.backend().to_owned()).or_default() += 1;
     }
     counts
 }
@@ -36,18 +36,18 @@ fn round_robin_is_independent_per_route() {
             cluster.service(name, &ports);
             cluster.ingress(name, &format!("{name}.test/"), name, &[]);
         }
-        let site = cluster.serve(&env);
-        let counts = count_backends(&site, &["pages.test/", "prices.test/"], &[], 10).await;
+        let server = cluster.serve(&env);
+        let counts = count_backends(&server, &["pages.test/", "prices.test/"], &[], 10).await;
         assert_eq!(counts.into_values().collect::<Vec<_>>(), [5; 4]);
 
-        site.get("chosen-by-client.test/", &[]).await;
-        site.proxy.set_config(cluster.config());
+        server.get("chosen-by-client.test/", &[]).await;
+        server.proxy.set_config(cluster.config());
         let series = [
             r#"kactor_ingress_requests_total{route="ingress default/pages",host="pages.test",path="/",code="200"} 10"#,
             r#"kactor_ingress_requests_total{route="",host="",path="",code="404"} 1"#,
         ];
         // A request is counted just after its last byte is sent.
-        while !series.iter().all(|it| site.proxy.metrics_page().contains(it)) {
+        while !series.iter().all(|it| server.proxy.metrics_page().contains(it)) {
             env.sleep(Duration::from_millis(5)).await;
         }
     });
@@ -59,8 +59,8 @@ fn only_idempotent_requests_are_retried_when_a_pooled_connection_closes() {
         let mut cluster = Cluster::default();
         cluster.service("brief", &[MockBackend::start(&env, "brief").await.port]);
         cluster.ingress("brief", "brief.test/", "brief", &[]);
-        let site = cluster.serve(&env);
-        let mut client = site.connect().await;
+        let server = cluster.serve(&env);
+        let mut client = server.connect().await;
         for (method, body) in
             [("GET", ""), ("GET", ""), ("DELETE", ""), ("PUT", "data"), ("GET", "")]
         {
@@ -86,8 +86,8 @@ fn forwarded_client_address_is_accepted_only_from_trusted_proxies() {
         let mut cluster = Cluster::default();
         cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
         cluster.ingress("web", "a.test/", "web", &[]);
-        let site = cluster.serve(&env);
-        let claims =
+        let server = cluster.serve(&env);
+        let forwarded_headers =
             ["x-forwarded-for: 203.0.113.9", "x-forwarded-proto: https", "x-real-ip: 203.0.113.8"];
         let v2_header =
             "\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\u{c0}\0\x02\x08\u{c0}\0\x02\x01\x01\x01\0\x50";
@@ -105,9 +105,10 @@ fn forwarded_client_address_is_accepted_only_from_trusted_proxies() {
             ("proxy-protocol-peers", v2_header, "192.0.2.8", "192.0.2.8", "http", 80),
         ] {
             cluster.settings(&[(setting, "127.0.0.0/8")]);
-            site.proxy.set_config(cluster.config());
-            let response =
-                site.send(&(preamble.to_owned() + &request("GET", "a.test/", &claims, ""))).await;
+            server.proxy.set_config(cluster.config());
+            let response = server
+                .send(&(preamble.to_owned() + &request("GET", "a.test/", &forwarded_headers, "")))
+                .await;
             for line in [
                 format!("x-real-ip: {real_ip}"),
                 format!("x-forwarded-for: {chain}"),
@@ -118,9 +119,9 @@ fn forwarded_client_address_is_accepted_only_from_trusted_proxies() {
             }
         }
         cluster.settings(&[]);
-        site.proxy.set_config(cluster.config());
-        assert_eq!(site.send("PROXY TCP4 192.0.2.7 192.0.2.1 1 80\r\n\r\n").await.status(), 400);
-        let mut client = site.connect().await;
+        server.proxy.set_config(cluster.config());
+        assert_eq!(server.send("PROXY TCP4 192.0.2.7 192.0.2.1 1 80\r\n\r\n").await.status(), 400);
+        let mut client = server.connect().await;
         for (method, body) in [("GET", ""), ("POST", "GET /<a> HTTP/1.1"), ("GET", "")] {
             let response = exchange(
                 &mut client,
@@ -176,7 +177,7 @@ fn rewrites_and_redirects_follow_the_annotations() {
             ("cert-manager.io/issuer", "a"),
         ];
         cluster.ingress("ignored", "ignored.test/", "wiki", &ignored);
-        let site = cluster.serve(&env);
+        let server = cluster.serve(&env);
         for (url, line) in [
             ("rewrite.test/wiki/page?a=b", "GET /page?a=b HTTP/1.1"),
             ("rewrite.test/WIKI", "GET / HTTP/1.1"),
@@ -189,10 +190,10 @@ fn rewrites_and_redirects_follow_the_annotations() {
             ("alias.test/start", "wiki"),
             ("ignored.test/", "wiki"),
         ] {
-            let response = site.get(url, &[]).await;
+            let response = server.get(url, &[]).await;
             assert!(response.has_line(line), "{url}: {response:?}");
         }
-        let direct = format!("https.test:{}/", site.http.address().port());
+        let direct = format!("https.test:{}/", server.http.address().port());
         for (url, status, location) in [
             ("https.test/a?b", 308, "https://https.test/a?b"),
             (&direct, 308, "https://https.test:8443/"),
@@ -200,7 +201,7 @@ fn rewrites_and_redirects_follow_the_annotations() {
             ("www.root.test/a", 308, "http://root.test/a"),
             ("moved.test/a?b", 301, "https://new.test/a?b"),
         ] {
-            let response = site.get(url, &[]).await;
+            let response = server.get(url, &[]).await;
             assert_eq!(
                 (response.status(), response.header("location")),
                 (status, Some(location)),
@@ -251,21 +252,25 @@ fn cookies_and_canary_rules_choose_the_endpoint() {
             "new",
             &[canary[0], ("canary-weight", "100"), ("auth-type", "basic")],
         );
-        let site = cluster.serve(&env);
+        let server = cluster.serve(&env);
 
-        let first = site.get("sticky.test/", &[]).await;
+        let first = server.get("sticky.test/", &[]).await;
         let (cookie, attributes) = first.header("set-cookie").unwrap().split_once("; ").unwrap();
         assert_eq!(attributes, "Max-Age=60; HttpOnly");
         for _ in 0..4 {
             let response =
-                site.get("sticky.test/", &["cookie: a=b", &format!("cookie: {cookie}")]).await;
+                server.get("sticky.test/", &["cookie: a=b", &format!("cookie: {cookie}")]).await;
             assert_eq!(
                 (response.backend(), response.header("set-cookie")),
                 (first.backend(), None)
             );
         }
         assert!(
-            site.get("sticky.test/", &["cookie: route=gone"]).await.header("set-cookie").is_some()
+            server
+                .get("sticky.test/", &["cookie: route=gone"])
+                .await
+                .header("set-cookie")
+                .is_some()
         );
         let cases: [(&[&str], usize); 4] = [
             (&[], 10),
@@ -274,7 +279,7 @@ fn cookies_and_canary_rules_choose_the_endpoint() {
             (&["x-new: maybe", "cookie: new=always"], 50),
         ];
         for (headers, expected) in cases {
-            let counts = count_backends(&site, &["a.test/"], headers, 50).await;
+            let counts = count_backends(&server, &["a.test/"], headers, 50).await;
             assert!(
                 counts.get("new").unwrap_or(&0).abs_diff(expected) <= 3,
                 "{headers:?}: {counts:?}"
@@ -307,15 +312,15 @@ fn cors_answers_preflights_without_credentials() {
             "api",
             &[cors[0], cors[1], ("auth-type", "basic"), ("auth-secret", "users")],
         );
-        let site = cluster.serve(&env);
+        let server = cluster.serve(&env);
         let preflight = ["origin: https://app.test", "access-control-request-method: PUT"];
-        let response = site.send(&request("OPTIONS", "api.test/", &preflight, "")).await;
+        let response = server.send(&request("OPTIONS", "api.test/", &preflight, "")).await;
         assert_eq!(
             (response.status(), response.header("access-control-allow-methods")),
             (204, Some("GET, PUT"))
         );
         assert_eq!(
-            site.send(&request("OPTIONS", "api.test/private", &preflight, "")).await.status(),
+            server.send(&request("OPTIONS", "api.test/private", &preflight, "")).await.status(),
             204
         );
         let permissive =
@@ -325,7 +330,7 @@ fn cors_answers_preflights_without_credentials() {
             ("api.test/private", preflight[0], Some("https://app.test")),
             ("api.test/", "origin: https://other.test", None),
         ] {
-            let response = site.get(url, &[origin, &permissive]).await;
+            let response = server.get(url, &[origin, &permissive]).await;
             assert_eq!(
                 (response.header("access-control-allow-origin"), response.header("vary")),
                 (allowed, Some("Origin"))
@@ -350,7 +355,7 @@ fn mirrors_get_a_copy_and_backends_their_own_headers() {
         let header = ("x-version".parse().unwrap(), HeaderValue::from_static("2"));
         route.backends[0].request_headers.set.push(header.clone());
         route.backends[0].response_headers.set.push(header);
-        let site = TestProxy::start(&env, config);
+        let server = TestProxy::start(&env, config);
         let chunked = request("POST", "a.test/", &["transfer-encoding: chunked"], "")
             + "2\r\nda\r\n2\r\nta\r\n0\r\n\r\n";
         for sent in [
@@ -358,7 +363,7 @@ fn mirrors_get_a_copy_and_backends_their_own_headers() {
             request("POST", "a.test/", &[], "data"),
             request("PUT", "a.test/", &[], "data"),
         ] {
-            let response = site.send(&sent).await;
+            let response = server.send(&sent).await;
             assert!(response.has_line("x-version: 2") && response.has_line("data"), "{response:?}");
             assert_eq!((response.backend(), response.header("x-version")), ("web", Some("2")));
             let mut copies = Vec::new();

@@ -1,4 +1,4 @@
-//! Describes a cluster, builds its routes, and serves them on loopback ports.
+//! The ingress test harness: defines a cluster's objects, builds routes from them, and serves those on loopback ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -71,7 +71,7 @@ impl Cluster {
         }
     }
 
-    /// Adds an Ingress that is younger than all others. `url` is a host and a path. Annotations without a prefix are
+    /// Adds an Ingress that is newer than all others. `url` is a host and a path. Annotations without a prefix are
     /// those of ingress-nginx.
     pub fn ingress(
         &mut self,

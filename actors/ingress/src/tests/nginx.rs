@@ -19,13 +19,13 @@ mod corpus;
 
 const HTPASSWD: &str = "ada:$apr1$Zq3kP0aB$s9VLCkY7OF1qVsSx4a5k50\n";
 /// Headers that describe a connection or a proxy, or that differ for each message.
-const UNCOMPARED: &[&str] =
+const IGNORED_HEADERS: &[&str] =
     &["connection", "content-length", "date", "server", "transfer-encoding", "x-request-id"];
 
 fn describe(message: &Message, first_line: &str) -> String {
     let mut headers: Vec<_> =
-        message.headers.iter().filter(|it| !UNCOMPARED.contains(&it.0.as_str())).collect();
-    headers.sort_by_key(|it| &it.0); // The values of one name keep their order.
+        message.headers.iter().filter(|it| !IGNORED_HEADERS.contains(&it.0.as_str())).collect();
+    headers.sort_by_key(|it| &it.0); // A stable sort: repeated headers keep their order.
     format!("{first_line} {headers:?} {:?}", message.body)
 }
 
@@ -54,9 +54,9 @@ async fn send(stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> Opt
     Message::read_response(&mut stream, request.starts_with("HEAD ")).await.ok()
 }
 
-fn answer(request: &Message) -> Option<String> {
+fn backend_response(request: &Message) -> Option<String> {
     let body = if request.first_line.starts_with("HEAD ") { "" } else { "hello" };
-    // Closing keeps the two proxies from seeing different states of a connection.
+    // Close each connection, so that connection reuse cannot make the two proxies behave differently.
     Some(format!(
         "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: 5\r\n\r\n{body}"
     ))
@@ -91,8 +91,8 @@ fn requests_and_responses_match_nginx() {
     }
     run(|env| async move {
         let backends = [
-            MockBackend::start_with(&env, "web", None, answer).await,
-            MockBackend::start_with(&env, "api", None, answer).await,
+            MockBackend::start_with(&env, "web", None, backend_response).await,
+            MockBackend::start_with(&env, "api", None, backend_response).await,
         ];
         let mut cluster = Cluster::default();
         cluster.service("web", &[backends[0].port]);
@@ -113,7 +113,7 @@ fn requests_and_responses_match_nginx() {
             "web",
             &[("whitelist-source-range", "192.0.2.0/24")],
         );
-        let site = cluster.serve(&env);
+        let ingress_proxy = cluster.serve(&env);
         let directory = tempfile::tempdir().unwrap();
         let mut nginx = start_nginx(&env, directory.path(), &backends).await;
 
@@ -121,16 +121,16 @@ fn requests_and_responses_match_nginx() {
         for Case { request, difference } in raw_cases() {
             let stream = UnixStream::connect(directory.path().join("http.sock")).await.unwrap();
             let expected = observe(&backends, send(stream, &request).await);
-            let actual = observe(&backends, send(site.connect().await, &request).await);
+            let actual = observe(&backends, send(ingress_proxy.connect().await, &request).await);
             results.push((request, difference, expected, actual));
         }
         let socket = directory.path().join("https.sock");
         for (target, arguments) in curl_cases() {
             let url = format!("a.test{target}");
             let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-            let actual = observe(&backends, site.curl(&url, &arguments).await);
+            let actual = observe(&backends, ingress_proxy.curl(&url, &arguments).await);
             arguments.extend(["--unix-socket", socket.to_str().unwrap()]);
-            let expected = observe(&backends, site.curl(&url, &arguments).await);
+            let expected = observe(&backends, ingress_proxy.curl(&url, &arguments).await);
             assert!(expected.starts_with("backend"), "{url} {arguments:?}: {expected}");
             results.push((format!("{url} {arguments:?}"), None, expected, actual));
         }

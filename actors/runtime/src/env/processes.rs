@@ -2,8 +2,9 @@
 //! rather than kactor. A process whose output is captured gets its own process group, so it can be killed with its
 //! children.
 //!
-//! The dataplane must survive a crash or upgrade of kactor. std's `Command` does the first fork and the exec (and
-//! reports a failed exec); its `pre_exec` hook does the second fork and sends the grandchild's PID back through a pipe.
+//! The process that serves DNS and ingress traffic is detached so that it survives a crash or upgrade of kactor. std's
+//! `Command` does the first fork and the exec (and reports a failed exec); its `pre_exec` hook does the second fork and
+//! sends the grandchild's PID back through a pipe.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -85,6 +85,7 @@ impl Filter for Gpu {
         }))
     }
 
+    /// The events that requeue a rejected pod. `PodLeft` means that a pod released resources on a node.
     fn hints(&self) -> &'static [QueueingHint] {
         &[QueueingHint::NodeAdded, QueueingHint::NodeChanged, QueueingHint::PodLeft]
     }
@@ -112,6 +113,7 @@ impl Score for Gpu {
         }))
     }
 
+    /// A node's score is not normalized against the scores of other nodes.
     fn is_absolute(&self) -> bool {
         true
     }

@@ -46,6 +46,7 @@ pub struct DeviceAllocator<'a> {
     requests: Vec<DeviceRequest<'a>>,
     inventory: DeviceInventory<'a>,
     allocated: BTreeSet<DeviceId>,
+    /// The domain prefixes of all device attribute and capacity names.
     domains: BTreeSet<&'a str>,
     cost_left: Cell<u64>,
 }

@@ -3,6 +3,7 @@
 //! Follows Kubernetes' plugins/interpodaffinity. Required terms filter nodes, including the anti-affinity terms of
 //! existing pods; preferred terms score them. The first pod of a group with affinity to itself may go anywhere.
 //! Existing pods are checked per group of equivalent pods (`pod_groups.rs`), and nodes by their topology domains.
+//! A `PerClassFilter` or `PerClassScore` is evaluated once for each class of equivalent nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -31,6 +31,7 @@ pub struct PreemptionQuery {
 pub(super) struct PendingPreemptCall {
     pod: Key,
     fit_error: FitError,
+    /// The scheduler's count of cluster events when the call started, to detect events during the call.
     n_cluster_events: u64,
     response: Option<Result<Vec<PreemptionCandidate>, String>>,
 }

@@ -2,6 +2,9 @@
 //! /24, not the cluster.
 //!
 //! Changes only identify what to recompute; the state is read from the cache, so a duplicate change is harmless.
+//!
+//! The snapshot is the NetworkPolicy data that nodes watch, and a chunk is one object of that watch. A group is a set
+//! of pod addresses that a rule refers to. A subject lists the policies that select one pod, and its named ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -16,7 +16,9 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Default)]
 pub struct ReceivedMessages {
+    /// The stream IDs of the one-way messages (`Tell`).
     pub tells: Vec<u64>,
+    /// The number of requests that expect a reply (`Ask`).
     pub n_asks: u64,
     pub peers_down: Vec<String>,
     /// The senders, as formatted by the remoting layer.

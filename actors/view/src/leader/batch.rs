@@ -23,7 +23,7 @@ pub struct Traced<T> {
 
 /// An item of a `Batch`: a cache change, an API request, or the outcome of a request.
 pub trait BatchItem: Send + 'static {
-    /// The name of a message with such items, as `kactor tap` shows it.
+    /// The name of a message with such items, as shown by `kactor tap` (which prints actor messages).
     const MESSAGE_NAME: &'static str;
 
     /// Describes the item for `kactor tap`. Must not contain object bodies.

@@ -43,8 +43,8 @@ impl SnapshotSchedule {
         Some(Timestamp::from_seconds(next.to_seconds().try_into().ok()?))
     }
 
-    /// When the snapshot after the one at `last` is due. If `last` is in the future, the clock was set back, and
-    /// waiting for it could take years.
+    /// Returns when the next snapshot is due, given the time of the last one. If `last` is in the future, the clock was
+    /// set back, and a snapshot is due now.
     pub(super) fn due_at(self, last: Timestamp, now: Timestamp) -> Option<Timestamp> {
         if last > now { Some(now) } else { self.next_after(last) }
     }
@@ -59,7 +59,8 @@ impl SnapshotSchedule {
             && self.due_at(last, now).is_some_and(|it| now.since(it) > overdue_after())
     }
 
-    /// How long to wait after a start, so that a snapshot does not slow down the recovery of pods, and after a failure.
+    /// How long to wait after startup or after a failed snapshot. At startup, a snapshot would slow down the recovery
+    /// of pods.
     pub(super) fn delay(self, now: Timestamp) -> Duration {
         let next = self.next_after(now);
         let interval = next.and_then(|it| Some(self.next_after(it)?.since(it)));

@@ -1,4 +1,5 @@
-//! Serves `kactor rotate ca`: moves the cluster through the phases of `CaSet`.
+//! Serves `kactor rotate ca`: moves the cluster through the phases of `CaSet`. The CA record in the store holds the
+//! cluster's CA certificates and the current phase.
 //!
 //! Each change is one conditional write of the CA record, which holds no private key. The next change is made only when
 //! all connected hosts have applied the previous change, so any control host can continue after a crash. A host that is
@@ -210,7 +211,8 @@ impl CaRotation {
         })
     }
 
-    /// Whoever had the old key could create tokens, and a control host that joins receives all keys.
+    /// Revokes all join tokens. Anyone with the old CA key could have created one, and could use it to join as a
+    /// control host and so obtain the new keys.
     async fn revoke_join_tokens(&self, deadline: Deadline) -> Result<(), Status> {
         let now = self.system.env().wall();
         for (id, token) in self.records.tokens() {

@@ -28,7 +28,7 @@ pub(super) struct HostsSnapshot<'a> {
     pub is_leader: bool,
     pub own_replica: ReplicaId,
     pub cluster: &'a str,
-    /// The cluster's feature level, as recorded in the Raft log.
+    /// The feature level in the Raft log: a cluster-wide version that gates new behavior, like etcd's cluster version.
     pub feature_level: u32,
     pub certificates: CertificateExpiry,
 }

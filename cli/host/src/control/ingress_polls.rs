@@ -1,4 +1,5 @@
-//! Answers the workers' polls for their ingress configuration, which arrive through their node sessions.
+//! Handles the requests with which worker nodes poll for their ingress configuration. The requests arrive over each
+//! node's connection to this control host.
 
 use std::sync::Arc;
 
@@ -21,7 +22,7 @@ pub(super) fn handler(store: Store, workers: Option<IngressWorkers>) -> Internal
     Box::new(move |node, call| {
         let (node, store, workers) = (node.to_owned(), store.clone(), workers.clone());
         Box::pin(async move {
-            match answer(&store, workers.as_ref(), &node, &call).await {
+            match handle_poll(&store, workers.as_ref(), &node, &call).await {
                 Ok(body) => ApiReply { code: 200, body: body.into() },
                 Err(status) => to_api_reply(Err(status)),
             }
@@ -29,7 +30,7 @@ pub(super) fn handler(store: Store, workers: Option<IngressWorkers>) -> Internal
     })
 }
 
-async fn answer(
+async fn handle_poll(
     store: &Store,
     workers: Option<&IngressWorkers>,
     node: &str,
@@ -55,7 +56,10 @@ async fn answer(
     if body.len() > REPLY_BYTES_MAX {
         return Err(Status::new(
             kactor_api::StatusReason::RequestEntityTooLarge,
-            format!("it has {} bytes, over the limit of {REPLY_BYTES_MAX}", body.len()),
+            format!(
+                "the configuration has {} bytes, over the limit of {REPLY_BYTES_MAX}",
+                body.len()
+            ),
         ));
     }
     Ok(body)

@@ -104,7 +104,8 @@ impl ManifestSync {
                     problems.set(&[format!("failed to sync --manifests: {error:#}")]);
                     (previous, synced) = (None, None);
                 }
-                // An editor or a copy may be half done. Acting now could prune objects that are about to return.
+                // The listing changed, so files may still be being written. A sync now could prune objects that are
+                // only temporarily missing.
                 Ok(listing) if previous.as_ref() != Some(&listing) => {
                     (previous, retry_interval) = (Some(listing), POLL_INTERVAL);
                 }
@@ -156,11 +157,12 @@ impl ManifestSync {
             versions.into_iter().filter(|(file, _)| !plan.errors.contains_key(file)).collect();
 
         let skipped = listing.iter().filter(|(_, it)| **it == EntryState::Skipped).map(|it| it.0);
-        let frozen_paths: Vec<&String> = plan.errors.keys().chain(skipped).collect();
-        let is_frozen = |file: &str| {
-            plan.is_incomplete || frozen_paths.iter().any(|it| Path::new(file).starts_with(it))
+        let prune_exempt_paths: Vec<&String> = plan.errors.keys().chain(skipped).collect();
+        let is_prune_exempt = |file: &str| {
+            plan.is_incomplete
+                || prune_exempt_paths.iter().any(|it| Path::new(file).starts_with(it))
         };
-        let next = inventory.with_removed(&plan.defined, is_frozen);
+        let next = inventory.with_removed(&plan.defined, is_prune_exempt);
         inventory.update(next, &self.client, &self.host).await?;
         let prune_errors = self.prune(&mut inventory).await?;
         let file_errors = plan.errors.values().map(|it| format!("failed to apply manifest {it}"));

@@ -134,13 +134,18 @@ impl LocalControlHost {
             kubelet: None, // The kubelet's certificate is issued where its server starts.
             is_outdated: false,
         };
-        let (env, name, own) = (env.clone(), name.clone(), renewal.clone());
+        let (env, name, renewal_config) = (env.clone(), name.clone(), renewal.clone());
         shared_pki.on_change(move |pki| {
-            let issued =
-                pki.issue_host(&env, &name, &HostCsr::parse(&own.csr)?, GrantedUsage::Both)?;
-            let pems = PemCredentials { cert: issued.pem, key: own.key.clone(), ca: issued.ca };
-            own.transport.set_credentials(&pems)?;
-            (own.save)(&pems).map_err(anyhow::Error::msg)
+            let issued = pki.issue_host(
+                &env,
+                &name,
+                &HostCsr::parse(&renewal_config.csr)?,
+                GrantedUsage::Both,
+            )?;
+            let pems =
+                PemCredentials { cert: issued.pem, key: renewal_config.key.clone(), ca: issued.ca };
+            renewal_config.transport.set_credentials(&pems)?;
+            (renewal_config.save)(&pems).map_err(anyhow::Error::msg)
         });
         let key_hash = KeyHash(certificate.key_hash);
         let rejoin_failure = RejoinFailure::default();
@@ -263,8 +268,8 @@ impl LocalControlHost {
             }),
         };
         let sync = Arc::new(sync);
-        let for_ca = sync.clone();
-        pki.on_change(move |pki| for_ca.save_ca(pki.ca_pem()));
+        let record_sync = sync.clone();
+        pki.on_change(move |pki| record_sync.save_ca(pki.ca_pem()));
         Arc::new(move |hosts| sync.update(hosts))
     }
 }

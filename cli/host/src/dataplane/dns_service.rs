@@ -35,7 +35,7 @@ impl DnsService {
         Self { env: env.clone(), dns: None, sockets: None, task: None, error: None }
     }
 
-    /// Takes the DNS sockets of the previous process, and returns its other sockets.
+    /// Takes the DNS sockets of the dataplane process that this one replaces, and returns its other sockets.
     pub fn adopt_sockets(&mut self, sockets: Vec<OwnedFd>) -> Vec<TcpListener> {
         let is_udp = |it: &OwnedFd| getsockopt(it, sockopt::SockType) == Ok(SockType::Datagram);
         let (udp, tcp): (Vec<_>, Vec<_>) = sockets.into_iter().partition(is_udp);
@@ -80,7 +80,7 @@ impl DnsService {
         }
     }
 
-    /// Starts the server if it is not running, and follows the host's `resolv.conf`. Call it periodically.
+    /// Starts the server if it is not running, and reloads the host's `resolv.conf`. Call it periodically.
     pub fn maintain(&mut self) {
         let Some(dns) = &self.dns else { return };
         dns.reload_resolv_conf();
@@ -121,7 +121,7 @@ impl DnsService {
                 Ok(Err(error)) => tracing::error!(%error, "failed to register the DNS sockets"),
                 Err(_) => tracing::error!("the DNS server panicked"),
             }
-            // `kactor up` restarts the process. Sockets that nothing reads would look like a working server.
+            // Exit so that `kactor up` restarts this process. Otherwise the sockets would stay open but unserved.
             std::process::exit(1);
         });
         self.task = Some(ServerTask { _stop: stop, finished });

@@ -1,5 +1,7 @@
 //! Finds the dataplane processes of a data directory. There are several while older ones drain their connections.
 //!
+//! A dataplane process serves cluster DNS and Ingresses. Its standby is a sleeping fork that takes over if it dies.
+//!
 //! Each process locks a file that is named after its PID. The lock ends with the process, so a reused PID is never
 //! mistaken for one of them.
 

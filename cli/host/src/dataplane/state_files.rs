@@ -1,5 +1,5 @@
 //! The format in which the dataplane process saves the DNS zone and the ingress configuration on disk, and hands them
-//! over to its replacement.
+//! over to its replacement. That process serves DNS and ingress traffic, and keeps running while kactor restarts.
 //!
 //! Both are copies of what the cluster stores. A copy that cannot be read is skipped, and `kactor up` sends a new one.
 
@@ -83,7 +83,7 @@ pub fn read<T: SavedState>(path: &Path) -> Option<T> {
 /// Replaces the file, readable only by its owner, or removes it. Blocks.
 pub fn write(path: &Path, encoded: Option<&RawValue>) -> anyhow::Result<()> {
     let context = || format!("failed to update {}", path.display());
-    // A process that has just handed over may still be writing.
+    // Lock the directory, because the previous dataplane process may still be writing.
     let dir = File::open(path.parent().unwrap_or(path)).with_context(context)?;
     let dir = Flock::lock(dir, FlockArg::LockExclusive).map_err(|it| it.1).with_context(context)?;
     if let Some(encoded) = encoded {

@@ -137,8 +137,8 @@ impl Supervisor {
         }
     }
 
-    /// Connects to a process that runs this executable, and starts one if needed. A newly started process replaces any
-    /// other dataplane process.
+    /// Connects to the dataplane process if it runs the same executable as this process. Otherwise starts a new one,
+    /// which replaces any existing dataplane process.
     async fn connect_or_start(&self) -> anyhow::Result<ControlConnection> {
         let executable = executable_id().context("failed to identify the executable")?;
         if let Some((connection, identity)) = self.connect().await

@@ -90,7 +90,7 @@ pub(super) struct CredentialProvider {
     default_cache_duration: Duration,
     api_version: String,
     command: ProcessSpec,
-    /// Each response with its expiry. The lock is held while the plugin runs, so that replicas share one run.
+    /// Each response with its expiry. The lock is held while the plugin runs, so that concurrent pulls share one run.
     cache: futures::lock::Mutex<BTreeMap<CacheKey, (Duration, PullKeyring)>>,
 }
 

@@ -1,8 +1,8 @@
 //! The kubelet API server of this host: its port, its certificate and its listener.
 //!
 //! It uses port 10250 if that is free, because monitoring tools expect it. Otherwise it uses an ephemeral port, which
-//! is saved in the data directory so that the next start reuses it. The listener type is the same as the API server's:
-//! `node/kubelet` is a service without a socket, which keeps TLS out of that crate.
+//! is saved in the data directory so that the next start reuses it. The crate in `node/kubelet` only handles requests;
+//! this module adds the socket and TLS, using the same listener type as the API server.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr, TcpListener};

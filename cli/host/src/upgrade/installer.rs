@@ -24,7 +24,8 @@ use crate::format::{error_chain, format_bytes};
 use crate::node::startup;
 use crate::release;
 
-/// The hidden command that parses the arguments after it and prints a [`BinaryInfo`]. Older versions call it.
+/// The hidden command that parses the arguments after it and prints a [`BinaryInfo`]. Older versions run it on
+/// the new binary, so its name must not change.
 pub const CHECK_COMMAND: &str = "upgrade-check";
 /// Set for the process that starts after a failed trial run. It holds the reason for the failure; unlike a file, a
 /// variable also works on a full disk.

@@ -1,4 +1,5 @@
-//! The actor `upgrade`, on every host. It passes upgrade requests to the installer, one at a time.
+//! The `upgrade` actor runs on every host. It passes upgrade requests, one at a time, to `Installer`, which replaces
+//! the kactor binary.
 //!
 //! The API server that received a request has authorized it, and only control hosts may forward it.
 

@@ -20,7 +20,7 @@ use serde_json::value::RawValue;
 
 use crate::admin_api::INGRESS_POLL_RESOURCE;
 
-/// Longer than a control host waits before it replies. A poll of a control host that has stopped gets no reply.
+/// Detects a control host that has stopped. It must exceed the time for which a control host holds a long poll.
 const REPLY_TIMEOUT: Duration = WORKER_POLL_TIMEOUT.saturating_mul(3);
 const POLL_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);

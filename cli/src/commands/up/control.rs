@@ -104,7 +104,7 @@ fn install_kubeconfig(
     let merged = kubeconfig_file::default_files()
         .and_then(|files| kubeconfig_file::add_context(dir, &files, admin_kubeconfig));
     merged.or_else(|error| {
-        // Not fatal: the cluster works without it, and only the user can fix their file.
+        // Not fatal: the cluster works without the merge, and only the user can fix their kubeconfig.
         kactor_host::logging::print_error(&format!(
             "failed to merge the kubeconfig: {}",
             error_chain(&error)

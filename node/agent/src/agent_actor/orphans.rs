@@ -17,6 +17,7 @@ use crate::volumes::setup::unmount_all;
 
 impl AgentActor {
     /// Removes sandboxes that have no pod actor: their pods were deleted or terminated while the agent was down.
+    /// `listed` holds the UIDs of the pods that the control plane lists for this node.
     pub(super) fn remove_orphans(&mut self, listed: BTreeSet<String>, ctx: &mut Context<Self>) {
         self.pod_objects.retain(|uid, _| listed.contains(uid));
         self.waiting_for_name.retain(|_, it| listed.contains(it.uid.as_str()));

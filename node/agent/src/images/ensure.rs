@@ -75,8 +75,8 @@ pub(crate) async fn ensure_image(
             ActionOutcome::ImageReady { container: name.to_owned() }
         }
         Err(ImagePullError { reason, message: mut cause, is_unreachable }) => {
-            // The pod may pull an image imported on another host only if it would be allowed to use the image on that
-            // host.
+            // Fall back to a copy that was imported on another host. As for a locally imported image, the pull policy
+            // must allow a cached image, or the registry must be unreachable.
             if reason.is_none() && !is_imported && (may_skip_pull || is_unreachable) {
                 match pull_imported(ctx, image).await {
                     Ok(true) => {

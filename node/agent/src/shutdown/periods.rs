@@ -22,7 +22,8 @@ pub struct ShutdownPeriods {
 }
 
 impl ShutdownPeriods {
-    /// Parses the two flags. Returns `None` if graceful shutdown is disabled. Errors name the flag.
+    /// Parses `--shutdown-grace-period` and `--shutdown-grace-period-critical-pods`. Returns `None` if graceful
+    /// shutdown is disabled. Errors name the flag.
     pub fn parse(total_text: &str, critical: &str) -> Result<Option<Self>, String> {
         let parse_period =
             |flag: &str, text: &str| match kactor_model::quantity::duration::parse(text) {
@@ -48,7 +49,8 @@ impl ShutdownPeriods {
 
     /// The maximum time that `terminate_pods` takes.
     pub fn max_duration(self) -> Duration {
-        // Each of the three stages can overrun by two reply timeouts: one for the agent, one for the pod actors.
+        // Each stage (regular pods, critical pods, finalization) can overrun by two reply timeouts: one for the node
+        // agent and one for the pod actors.
         self.regular + self.critical + FINALIZE_PERIOD + REPLY_TIMEOUT * 2 * 3
     }
 }

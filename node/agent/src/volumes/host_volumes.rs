@@ -257,7 +257,7 @@ impl VolumeBackend for HostVolumes {
     ) -> Result<Option<VolumeSource>, VolumeBackendError> {
         let VolumeSource::FileSystem(desired) = &volume.source else { return Ok(None) };
         let target = PodVolumes::new(&self.root, pod_uid, None).path(volume);
-        self.mount_one(desired, target).await
+        self.ensure_mounted_at(desired, target).await
     }
 
     async fn mark_lun_in_use(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeBackendError> {

@@ -1,4 +1,4 @@
-//! Isolation cases: what a container sees of itself, its pod and its host.
+//! Isolation test cases for container runtime drivers: what a container sees of itself, its pod and its host.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! Lifecycle cases: from create to remove.
+//! Test cases for container runtime drivers: the container lifecycle, from creation to removal.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! `seccompProfile: RuntimeDefault`: containerd's default profile, by architecture and capabilities.
+//!
+//! A system call's `rule` is `+` (allow), `-` (deny), a list of capabilities of which any one allows the call, or the
+//! name of a special case in `rules`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Captures libcontainer's error log. It returns generic errors such as "failed to prepare rootfs" and only logs the
-//! real cause.
+//! Captures libcontainer's error log. libcontainer returns generic errors such as "failed to prepare rootfs" and only
+//! logs the real cause.
 //!
 //! Forked children log too, so the lines go to a memfd that all of them share. The shim reads it when a start has
 //! failed.

@@ -1,4 +1,5 @@
-//! Splits a container's OCI spec into what libcontainer sets up and what the mount hook sets up afterward.
+//! Splits a container's OCI spec into what libcontainer sets up and what kactor's mount hook (an OCI prestart
+//! hook) sets up afterward.
 //!
 //! libcontainer 0.7 differs from runc in ways that affect pods: it ignores a mount's propagation, fails on a mount
 //! point behind a dangling symlink, rejects devices outside /dev, and populates /dev after mounting volumes, even if

@@ -79,7 +79,7 @@ struct DnsPolicyQuery<'a> {
 
 impl DnsPolicyQuery<'_> {
     /// Returns whether the rules allow the query. `rules` is `None` if the pod is not isolated. A pod selector matches
-    /// if its group contains `member`, and an `ipBlock` matches if it contains any of `addresses`.
+    /// if it selects the pod IP `member`, and an `ipBlock` matches if it contains any of `addresses`.
     fn is_allowed(
         &self,
         rules: Option<&[&ResolvedRule]>,

@@ -301,8 +301,8 @@ fn assert_pods_and_services_reachable(host: &DualStackHost) {
         is_refused(socket_address("::1", 9000)) && is_refused(socket_address("::1", 30080)),
         "loopback"
     );
-    let linked = node.network.for_namespace("default");
-    assert_eq!(linked.iter().find(|it| it.name == "web").unwrap().address, "fd00:96::7");
+    let service_links = node.network.for_namespace("default");
+    assert_eq!(service_links.iter().find(|it| it.name == "web").unwrap().address, "fd00:96::7");
 }
 
 #[test]

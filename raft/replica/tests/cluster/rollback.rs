@@ -1,4 +1,7 @@
 //! Tests that a replica with a rolled-back disk neither votes twice nor causes acknowledged writes to be lost.
+//!
+//! Each replica counts its boots (process starts) on disk and announces the count. Peers persist and confirm it, so
+//! they notice when it goes backwards.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -103,7 +106,7 @@ fn rolled_back_replica_does_not_vote_twice_in_a_term() {
         let leader = cluster.wait_for_leader(&[2, 3]).await;
         let term = cluster.store(leader).status().term;
         let (voter, copy) = copies.iter().find(|it| it.0 != leader).unwrap();
-        // Partition the leader that this vote elected, and roll the vote back.
+        // Roll back the voter's disk so that it forgets its vote, and partition the leader that it voted for.
         cluster.roll_back(*voter, copy).await;
         cluster.net.heal();
         for other in [1, *voter] {

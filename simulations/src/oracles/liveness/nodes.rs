@@ -77,9 +77,9 @@ fn check_no_execute_taint(cluster: &SettledCluster<'_>, node: &Value) -> Option<
         |it: &&Value| meta::label(it, "node.kubernetes.io/exclude-disruption").is_none();
     let is_ready = |it: &&Value| condition_status(it, "Ready") == "True";
     let (ready, unreachable): (Vec<_>, Vec<_>) = cluster.list("/nodes").partition(is_ready);
-    let is_pending =
+    let should_be_tainted =
         ready.iter().any(counts_for_disruption) && unreachable.len() <= UNREACHABLE_NODES_MAX;
-    is_pending.then(|| format!("is unreachable and lacks the taint {UNREACHABLE}:NoExecute"))
+    should_be_tainted.then(|| format!("is unreachable and lacks the taint {UNREACHABLE}:NoExecute"))
 }
 
 fn check_tainted_pod_evicted(cluster: &SettledCluster<'_>, pod: &Value) -> Option<String> {

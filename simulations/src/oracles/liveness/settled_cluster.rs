@@ -1,4 +1,5 @@
-//! Indexed queries on the objects of a settled cluster, for the liveness checks.
+//! Indexed queries on the objects of a settled cluster, for the liveness checks. A cluster is settled when all faults
+//! have ended and it has had time to converge.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The network's state and all its transitions. Synchronous: notifications are collected and sent by the caller.
+//! The simulated network's state and its transitions. The code is synchronous: it queues notifications, and the caller
+//! sends them. A connection has two ends, indexed by `side`, and one channel per direction and priority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -63,7 +64,7 @@ pub(super) struct FrameDelivery {
     pub reply: Option<ReplyRoute>,
 }
 
-/// The return route of an ask.
+/// The return route of an ask (a message that expects a reply).
 pub(super) struct ReplyRoute {
     pub from: HostId,
     pub to: HostId,
@@ -226,7 +227,7 @@ impl NetworkState {
         }
     }
 
-    /// Detaches a host silently.
+    /// Detaches a host without notifying its peers.
     pub fn detach(&mut self, host: &HostId) {
         *self.boot_ids.entry(host.clone()).or_default() += 1;
         self.leave(host);

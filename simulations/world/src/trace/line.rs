@@ -48,7 +48,9 @@ pub struct TraceEndpoint {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MessageKind {
+    /// A one-way message.
     Tell,
+    /// A request that expects a reply.
     Ask,
     Reply,
     /// An error reply.

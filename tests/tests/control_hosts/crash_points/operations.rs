@@ -26,8 +26,8 @@ pub trait CrashOperation {
     fn check(&mut self) -> Result<(), String>;
     /// Returns the host whose file operations are intercepted.
     fn host(&mut self) -> &mut CrashHost;
-    /// Returns the acknowledged writes if this is a single host. In a cluster, other hosts would remember state that a
-    /// copy of its directory lacks.
+    /// Returns the acknowledged writes if the operation involves only one host. Only then can a kill be simulated by
+    /// copying the host's data directory, because other hosts would have newer state than the copy.
     fn single_host_writes(&mut self) -> Option<&mut AcknowledgedWrites> {
         None
     }

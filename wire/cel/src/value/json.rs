@@ -169,11 +169,11 @@ mod tests {
     use crate::{Bindings, CelEnv, CostBudget, Program, Type};
 
     fn eval_to_json(source: &str) -> Result<Json, String> {
-        let declaration = CelEnv::new().variable("object", Type::Dyn).message_type("Object");
+        let cel_env = CelEnv::new().variable("object", Type::Dyn).message_type("Object");
         let object = json!({"spec": {"ports": [{"port": 80}], "name": "a"}});
         let dyn_type = Type::Dyn;
         let bindings = Bindings::new().bind("object", &object, &dyn_type);
-        let program = Program::compile(source, &declaration).map_err(|it| it.to_string())?;
+        let program = Program::compile(source, &cel_env).map_err(|it| it.to_string())?;
         let value = program.evaluate(&bindings, &mut CostBudget::new(1_000_000));
         value.and_then(|it| it.to_json()).map_err(|it| it.to_string())
     }

@@ -100,7 +100,7 @@ fn identity_string(value: &Value<'_>) -> Result<String, EvaluateError> {
         Value::Int(it) => format!("{it}"),
         Value::Uint(it) => format!("{it}"),
         Value::Double(it) => format!("{it}"),
-        // `to_json` limits the size, which sharing can make exponential.
+        // `to_json` limits the output size, which can grow exponentially if nested values are shared.
         Value::List(_) | Value::Map(_) | Value::Optional(Some(_)) => value.to_json()?.to_string(),
         Value::Timestamp(it) => format!("@{}", it.nanos()),
         other => format!("{other:?}"),

@@ -2,7 +2,7 @@
 //! (…)`.
 //!
 //! The scanner is hand-written, as upstream's, because identifiers may contain any byte that is not an operator. `in`
-//! and `notin` are keys where a key is expected, and operators after one.
+//! and `notin` are operators only when they follow a key, so they can also be used as keys.
 
 use super::{Operator, REQUIREMENTS_MAX, Requirement, SelectorError};
 use crate::field_error::quote;

@@ -142,7 +142,7 @@ pub(crate) fn validate_template_metadata(template: &Value, path: &FieldPath) -> 
 fn validate_owner_references(object: &Value, path: &FieldPath) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut controller: Option<String> = None;
-    let mut reported = Some(json::get(object, "metadata.ownerReferences"));
+    let mut references_to_report = Some(json::get(object, "metadata.ownerReferences"));
     for it in json::list(object, "metadata.ownerReferences") {
         let api_version = json::text(it, "apiVersion");
         if split_api_version(api_version).1.is_empty() {
@@ -171,7 +171,7 @@ fn validate_owner_references(object: &Value, path: &FieldPath) -> Vec<FieldError
                     );
                     // Include the list only in the first error; otherwise the error for each further controller would
                     // copy it again.
-                    let references = reported.take().cloned().unwrap_or_default();
+                    let references = references_to_report.take().cloned().unwrap_or_default();
                     errors.push(FieldError::invalid(path.clone(), references, detail));
                 }
             }

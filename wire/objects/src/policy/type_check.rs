@@ -29,12 +29,12 @@ pub(crate) fn expression_warnings(spec: &Value, kinds: &Registry) -> Vec<Value> 
     let mut messages_by_expression: BTreeMap<usize, Vec<String>> = BTreeMap::new();
     let mut n_bytes = 0;
     for kind in matched_kinds(spec, kinds) {
-        let declaration = declaration(spec, kind, kinds);
+        let cel_env = build_cel_env(spec, kind, kinds);
         for (index, (_, text)) in expressions.iter().enumerate() {
             if n_bytes >= TOTAL_WARNING_BYTES_MAX {
                 break;
             }
-            let Err(errors) = Program::compile(text, &declaration) else { continue };
+            let Err(errors) = Program::compile(text, &cel_env) else { continue };
             let Kind { group, version, kind, .. } = kind;
             let mut message = format!("{group}/{version}, Kind={kind}: {errors}");
             message.truncate(message.floor_char_boundary(WARNING_BYTES_MAX));
@@ -83,7 +83,7 @@ fn matched_kinds<'a>(spec: &Value, kinds: &'a Registry) -> Vec<&'a Kind> {
 }
 
 /// The variables available to the policy's expressions for this kind.
-fn declaration(spec: &Value, kind: &Kind, kinds: &Registry) -> CelEnv {
+fn build_cel_env(spec: &Value, kind: &Kind, kinds: &Registry) -> CelEnv {
     let object = kind_types::kind_type(kind);
     let mut variables = declare_variables_object(admission_cel::declare_variables(
         ParamsVariable::for_policy(spec),

@@ -1,4 +1,4 @@
-//! Changes a Deployment's image in a simulation, and reports whether rollouts complete.
+//! Changes a Deployment's image in a `kactor whatif` dry run, and reports whether rollouts complete.
 
 use kactor_api::{Operation, PatchType};
 use kactor_model::json;

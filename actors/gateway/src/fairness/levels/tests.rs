@@ -1,4 +1,5 @@
-//! Tests of admission, queuing and rejection while levels share, lend and borrow seats.
+//! Tests of API Priority and Fairness: admission, queuing and rejection while priority levels share, lend and borrow
+//! seats.
 
 use kactor_api::{FlowSchemaMatcher, QueuingConfig};
 

@@ -1,4 +1,4 @@
-//! Round trips at the chunk boundaries, damaged files, and the parsing of keys.
+//! Tests of age encryption: round trips at the chunk boundaries, damaged files, and the parsing of keys.
 
 use bech32::{ToBase32, Variant};
 

@@ -29,7 +29,7 @@ const BLKID_NOT_FOUND: i32 = 2;
 impl HostVolumes {
     /// Mounts the file system at `target` unless it is already mounted. A `local` volume may be a plain directory,
     /// which is then returned as its source.
-    pub(super) async fn mount_one(
+    pub(super) async fn ensure_mounted_at(
         &self,
         file_system: &FileSystemMount,
         target: PathBuf,
@@ -362,8 +362,8 @@ mod tests {
         let work = async move {
             let target = PathBuf::from("/nonexistent");
             (
-                backend.mount_one(&plain, target.clone()).await,
-                backend.mount_one(&with_options, target).await,
+                backend.ensure_mounted_at(&plain, target.clone()).await,
+                backend.ensure_mounted_at(&with_options, target).await,
             )
         };
         let (source, rejected) = runtime.block_on(work).unwrap();

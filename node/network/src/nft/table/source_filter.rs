@@ -1,7 +1,7 @@
-//! A bridge-family table that prevents pods from spoofing their source address.
+//! An nftables bridge-family table that prevents pods from spoofing their source address.
 //!
-//! Policies identify a pod by its address, and a pod with `NET_RAW` can forge it. Only the bridge family still sees
-//! which veth a packet came from; later hooks see only the bridge.
+//! NetworkPolicies identify a pod by its address, and a pod with `NET_RAW` can forge it. Only the bridge family still
+//! sees which veth a packet came from; later hooks see only the bridge.
 //!
 //! Policies see only routed traffic. So a pod may send IP frames only to the host's MAC address, its ARP requests reach
 //! no other pod, and it receives only packets for its own addresses, even if it claims another pod's MAC address.
@@ -16,8 +16,8 @@ use super::{
 };
 use crate::cidr::{IpFamily, octets};
 
-/// A chain that always has a rule. It has the same name as in the policy table, so that one `TableMonitor` can watch
-/// both tables for external changes.
+/// The base chain, which is never empty. The NetworkPolicy table has a chain of the same name, so that one
+/// `TableMonitor` can watch both tables for external changes.
 const CHAIN: &str = "ingress";
 /// Accepts only frames with the sending pod's own source address.
 const SOURCE_CHECK_CHAIN: &str = "own";

@@ -223,11 +223,11 @@ fn is_email(text: &str) -> bool {
 fn is_hostname(text: &str) -> bool {
     let is_symbol = |it: char| "$+<=>^`|~".contains(it);
     let is_non_ascii = |it: char| !it.is_ascii() && !it.is_numeric() && !it.is_whitespace();
-    let is_word = |it: char| it.is_ascii_alphanumeric() || is_symbol(it) || is_non_ascii(it);
+    let is_label_char = |it: char| it.is_ascii_alphanumeric() || is_symbol(it) || is_non_ascii(it);
     let is_label = |it: &str| {
-        it.starts_with(is_word)
-            && it.ends_with(is_word)
-            && it.chars().all(|it| is_word(it) || it == '-')
+        it.starts_with(is_label_char)
+            && it.ends_with(is_label_char)
+            && it.chars().all(|it| is_label_char(it) || it == '-')
     };
     if text.len() > 255 || text.split('.').any(|it| it.len() > 63) {
         return false;
@@ -235,9 +235,9 @@ fn is_hostname(text: &str) -> bool {
     match text.rsplit_once('.') {
         None => {
             let mut chars = text.chars();
-            let has_valid_start = chars.next().is_some_and(is_word);
+            let has_valid_start = chars.next().is_some_and(is_label_char);
             let rest = chars.as_str();
-            has_valid_start && rest.strip_prefix('-').unwrap_or(rest).chars().all(is_word)
+            has_valid_start && rest.strip_prefix('-').unwrap_or(rest).chars().all(is_label_char)
         }
         Some((subdomains, tld)) => {
             tld.chars().count() >= 2
@@ -267,8 +267,9 @@ fn is_uri(text: &str) -> bool {
     let (authority, path) = authority.split_at(authority.find('/').unwrap_or(authority.len()));
     let host = authority.rsplit('@').next().unwrap_or_default();
     let port = host.rsplit(']').next().unwrap_or_default().split_once(':').map_or("", |it| it.1);
-    let is_host = |it: char| !it.is_ascii() || it.is_ascii_graphic() && !r"\^{}|`#".contains(it);
-    host.chars().all(is_host)
+    let is_host_char =
+        |it: char| !it.is_ascii() || it.is_ascii_graphic() && !r"\^{}|`#".contains(it);
+    host.chars().all(is_host_char)
         && port.bytes().all(|it| it.is_ascii_digit())
         && has_valid_escapes(host)
         && has_valid_escapes(path)

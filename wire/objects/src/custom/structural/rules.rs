@@ -93,10 +93,9 @@ impl ValidationRule {
                 true => Type::Optional(Box::new(self_type.clone())),
                 false => self_type.clone(),
             };
-            let declaration = CelEnv::new().variable("self", self_type.clone());
-            let declaration = declaration.variable("oldSelf", old_type);
-            let program =
-                Program::compile(text, &declaration).map_err(|it| format!("{detail}{it}"))?;
+            let cel_env = CelEnv::new().variable("self", self_type.clone());
+            let cel_env = cel_env.variable("oldSelf", old_type);
+            let program = Program::compile(text, &cel_env).map_err(|it| format!("{detail}{it}"))?;
             match *program.result_type().unwrapped() == expected {
                 true => Ok(program),
                 false if expected == Type::Bool => {
