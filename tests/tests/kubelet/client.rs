@@ -10,17 +10,17 @@ use serde_json::Value;
 pub fn kubelet_port(cluster: &TestCluster) -> u16 {
     let access = ClientAccess::admin(cluster);
     wait_until("the Node reports its kubelet port", || {
-        let node = get(&access, &format!("/api/v1/nodes/{NODE}"));
+        let node = send(&access, &RestRequest::get(&format!("/api/v1/nodes/{NODE}")));
         let port = node.json()["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
         port.and_then(|it| u16::try_from(it).ok()).ok_or_else(|| node.text())
     })
 }
 
-fn get(access: &ClientAccess, path: &str) -> RestResponse {
+fn send(access: &ClientAccess, request: &RestRequest) -> RestResponse {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let mut connection = RestConnection::open(access).await.unwrap();
-        connection.send(&RestRequest::get(path)).await.unwrap()
+        connection.send(request).await.unwrap()
     })
 }
 
@@ -39,7 +39,12 @@ impl KubeletClient {
 
     /// Sends a GET, verifying the certificate against the node's name.
     pub fn get(&self, access: ClientAccess, path: &str) -> RestResponse {
-        get(&access.with_server(&self.address, NODE), path)
+        send(&access.with_server(&self.address, NODE), &RestRequest::get(path))
+    }
+
+    pub fn head(&self, access: ClientAccess, path: &str) -> RestResponse {
+        let request = RestRequest { method: http::Method::HEAD, ..RestRequest::get(path) };
+        send(&access.with_server(&self.address, NODE), &request)
     }
 
     pub fn text(&self, cluster: &TestCluster, path: &str) -> String {

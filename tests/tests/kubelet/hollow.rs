@@ -73,6 +73,8 @@ fn anonymous_gets_401_unauthorized_403_and_authorized_200() {
     }
     let admin = kubelet.get(ClientAccess::admin(&cluster), "/healthz");
     assert_eq!((admin.code, admin.text().as_str()), (200, "ok"));
+    assert_eq!(kubelet.head(ClientAccess::admin(&cluster), "/healthz").code, 200);
+    assert_eq!(kubelet.head(scraper(), "/healthz").code, 403);
 }
 
 #[test]
