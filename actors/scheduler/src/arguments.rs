@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Fault` is now `ConfigFieldError`.
 #[allow(deprecated)]
 pub use crate::deprecated::Fault;
 

@@ -21,7 +21,7 @@ mod extenders;
 
 use self::extenders::RawExtender;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Configuration` is now `SchedulerConfiguration`.
 #[allow(deprecated)]
 pub use crate::deprecated::Configuration;
 

@@ -13,7 +13,8 @@ use kactor_view::{
 };
 use serde_json::Value;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Devices` is now `DeviceCache`, `Offered` is now `SliceDevice`,
+// `Offers` is now `DeviceInventory`, `search` is now `allocator`, `terms` is now `matching`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Devices, Offered, Offers, search, terms};
 

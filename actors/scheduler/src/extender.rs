@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 pub use self::victims::PodsByNode;
 use crate::framework::{PendingPod, QueueingHint, SCORE_MAX};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Opinion` is now `ExtenderResult`, `Residents` is now `PodsByNode`,
+// `said_well` is now `check_response_error`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Opinion, Residents, said_well};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Refusal` is now `NodeRejection`, `Refusals` is now `FitError`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Refusal, Refusals};
 

@@ -32,7 +32,10 @@ pub use PreFilterResult::{
 };
 pub use PreScoreResult::{Alike as PerClassScore, Ask as PerNodeScore};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Ask` is now `NodeFilterFn`, `Before` is now `PreBindStatus`,
+// `Change` is now `PreBindPatch`, `Hint` is now `QueueingHint`, `Most` is now `HighestScore`,
+// `Prepared` is now `PreFilterResult`, `Scored` is now `PreScoreResult`, `Seeker` is now `PendingPod`,
+// `normalise_by_largest` is now `normalize_by_max`.
 #[allow(deprecated)]
 pub use crate::deprecated::{
     Ask, Before, Change, Hint, Most, Prepared, Scored, Seeker, normalise_by_largest,

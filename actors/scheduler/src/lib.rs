@@ -47,7 +47,11 @@ pub use scheduler::{BindRequest, Scheduler, SchedulingOutcome};
 #[cfg(feature = "shell")]
 pub use scheduler_actor::start;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Choice` is now `ScheduleResult`, `Columns` is now `NodeInfoCache`,
+// `Configuration` is now `SchedulerConfiguration`, `Evaluations` is now `EvaluationState`,
+// `Fault` is now `ConfigFieldError`, `Point` is now `ExtensionPoint`, `Registry` is now `PluginRegistry`,
+// `Told` is now `SchedulingOutcome`, `figures` is now `metrics`, `herds` is now `pod_groups`,
+// `looks` is now `node_classes`, `refusal` is now `fit_error`, `trial` is now `dry_run`.
 #[allow(deprecated)]
 pub use crate::deprecated::{
     Choice, Columns, Configuration, Evaluations, Fault, Point, Registry, Told, figures, herds,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use kactor_view::ClusterCache;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Figures` is now `SchedulerMetrics`, `Tried` is now `AttemptResult`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Figures, Tried};
 

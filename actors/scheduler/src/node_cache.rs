@@ -16,7 +16,7 @@ use crate::nominated::NominatedPods;
 use crate::pod_groups::PodGroups;
 use crate::storage::StorageCache;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Columns` is now `NodeInfoCache`, `Placed` is now `PlacedPod`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Columns, Placed};
 

@@ -11,7 +11,7 @@ use kactor_view::json::fingerprint;
 use kactor_view::scheduling::HOSTNAME;
 use kactor_view::{Labels, Resources, Taint};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Crowd` is now `NodeClass`, `Looks` is now `NodeClasses`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Crowd, Looks};
 

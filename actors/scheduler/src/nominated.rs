@@ -12,7 +12,7 @@ use kactor_view::{Object, ObjectChange, Pod};
 
 use crate::node_cache::{PlacedPod, to_placed_pod};
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Nominated` is now `NominatedPods`.
 #[allow(deprecated)]
 pub use crate::deprecated::Nominated;
 

@@ -11,7 +11,8 @@ use kactor_view::scheduling::{HOSTNAME, ZONE};
 
 use crate::node_cache::{PlacedPod, decrement};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Herd` is now `PodGroup`, `Herds` is now `PodGroups`,
+// `Places` is now `DomainCounts`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Herd, Herds, Places};
 

@@ -11,7 +11,7 @@ use kactor_protocol::store::Key;
 
 use crate::framework::{PendingPod, QueueingHint};
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Queue` is now `SchedulingQueue`.
 #[allow(deprecated)]
 pub use crate::deprecated::Queue;
 

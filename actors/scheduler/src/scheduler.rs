@@ -44,7 +44,9 @@ pub use extender_preemption::PreemptionQuery;
 pub use pre_bind::PreBindRequest;
 pub use preemption::PreemptRequest;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `ChangeRequest` is now `PreBindRequest`, `Compared` is now `TopScores`,
+// `Inquiry` is now `ExtenderQuery`, `RoomInquiry` is now `PreemptionQuery`, `Step` is now `SchedulerStep`,
+// `Told` is now `SchedulingOutcome`.
 #[allow(deprecated)]
 pub use crate::deprecated::{ChangeRequest, Compared, Inquiry, RoomInquiry, Step, Told};
 

@@ -8,7 +8,7 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `ServerPlace` is now `ServiceReference`.
 #[allow(deprecated)]
 pub use crate::deprecated::ServerPlace;
 

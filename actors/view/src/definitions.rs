@@ -9,7 +9,7 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Names` is now `CrdNames`.
 #[allow(deprecated)]
 pub use crate::deprecated::Names;
 

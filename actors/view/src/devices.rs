@@ -11,7 +11,7 @@ use crate::table::Projected;
 
 pub use kactor_model::taints::tolerates;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Reach` is now `DeviceAvailability`.
 #[allow(deprecated)]
 pub use crate::deprecated::Reach;
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::json;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Disk` is now `InlineDisk`.
 #[allow(deprecated)]
 pub use crate::deprecated::Disk;
 

@@ -88,7 +88,8 @@ pub use table::{Projected, Table};
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Changed` is now `ObjectChange`, `Current` is now `CurrentValue`,
+// `Reign` is now `LeaderEpoch`, `ending` is now `termination`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Changed, Current, Reign, ending};
 

@@ -11,7 +11,8 @@ use crate::meta::Meta;
 use crate::selector::Selector;
 use crate::table::Projected;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Group` is now `AddressGroup`, `Groups` is now `AddressGroups`,
+// `Namespaces` is now `NamespaceScope`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Group, Groups, Namespaces};
 

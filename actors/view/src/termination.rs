@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::json;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Ending` is now `PodTermination`, `Exit` is now `ContainerExitCode`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Ending, Exit};
 

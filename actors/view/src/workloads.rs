@@ -13,7 +13,7 @@ use crate::meta::{Condition, Labels, Meta};
 use crate::selector::Selector;
 use crate::table::Projected;
 
-// A former name, kept so that scheduler plugins still compile. `deprecated.rs` gives the current name.
+// Kept for existing scheduler plugins: `Strategy` is now `DeploymentStrategy`.
 #[allow(deprecated)]
 pub use crate::deprecated::Strategy;
 

@@ -1,7 +1,7 @@
 //! Plans the routes to other nodes' pods: a direct route if both hosts share a link, otherwise VXLAN. IPv6 always uses
 //! the tunnel, which runs over IPv4, so hosts need no IPv6 address. See `encrypted` for `--pod-encryption`.
 //!
-//! No IO: `links::remote` applies the plan. A peer's tunnel addresses are derived from its pod CIDR
+//! No IO: `links::remote` installs them. A peer's tunnel addresses are derived from its pod CIDR
 //! (`VxlanPeer::next_hop_v4`, `VxlanPeer::mac`), so hosts agree on them without coordination. A node without usable
 //! addresses is skipped. The design follows flannel's host-gw and vxlan backends, chosen per peer.
 

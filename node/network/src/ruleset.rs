@@ -5,7 +5,7 @@
 //! determines what a change affects, and `nft` writes the result to the kernel. The semantics follow Kubernetes'
 //! pkg/proxy/nftables and topology.go.
 //!
-//! A ruleset covers the IP family of its `RuleContext`. A dual-stack node plans once per family.
+//! A ruleset covers the IP family of its `RuleContext`. A dual-stack node computes one ruleset per family.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

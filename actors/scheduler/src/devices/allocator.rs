@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::matching::{self, DeviceSelectors};
 use super::{DeviceCache, DeviceInventory, SliceDevice};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Found` is now `ClaimAllocation`, `Wishes` is now `DeviceAllocator`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Found, Wishes};
 

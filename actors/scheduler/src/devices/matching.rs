@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use super::SliceDevice;
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Selectors` is now `DeviceSelectors`, `is_plain` is now `is_supported`,
+// `seen` is now `to_cel`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Selectors, is_plain, seen};
 

@@ -17,7 +17,8 @@ use crate::profile::Profile;
 // Standard names for variants that keep their old names in the plugin API.
 pub use PreemptionResult::{Nowhere as NoCandidate, Room as CandidateFound};
 
-// Former names, kept so that scheduler plugins still compile. `deprecated.rs` gives the current names.
+// Kept for existing scheduler plugins: `Attempt` is now `PreemptionContext`, `Preemption` is now `PreemptionResult`,
+// `Room` is now `PreemptionCandidate`, `Trial` is now `NodeDryRun`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Attempt, Preemption, Room, Trial};
 

@@ -33,7 +33,8 @@ pub struct DnsAddresses {
     pub gateway: Ipv4Addr,
 }
 
-/// Returns `None` if every pod may query. `resolved` is the IPv4 plan for the same `cache` and `pods`.
+/// Computes which DNS queries to drop, or returns `None` if every pod may query. `resolved` holds the IPv4
+/// NetworkPolicy rules computed from the same `cache` and `pods`.
 pub fn plan(
     cache: &PolicyCache,
     resolved: &PolicyRules,

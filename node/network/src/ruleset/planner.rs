@@ -12,7 +12,7 @@ use crate::cache::{DirtyServices, NetworkCache, ObjectName};
 #[derive(Debug, Default)]
 pub struct RulePlanner {
     /// The rules that do not come from a `RuleFragment` (the rules of one Service, or the local pods' host ports).
-    /// `None` before the first plan.
+    /// `None` until the rules are first computed.
     base: Option<Ruleset>,
     zone: String,
     services: BTreeMap<ObjectName, RuleFragment>,
