@@ -18,7 +18,9 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use self::checks::{check_ip_families, check_networks, check_port, preflight};
+use self::checks::{
+    check_against_cluster, check_ip_families, check_networks, check_port, preflight,
+};
 use self::report::{POLL_INTERVAL, print_line};
 use self::settings::{cluster_cidrs, host_config, join_options, with_peers};
 use crate::flags::UpArgs;
@@ -95,6 +97,9 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
             }
             None => identity,
         };
+        // Only a join tells the cluster's IP families, and an older control host does not check a worker's flags.
+        check_against_cluster(args, identity.as_ref())
+            .context("this host joined the cluster but cannot start")?;
         let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
         let env = Env { quarantine: quarantine::open(&env, &dir), ..env.clone() };
         let mut config = host_config(dir, args, options, identity);

@@ -30,6 +30,12 @@ fn hosts_use_node_ip_and_pods_use_cluster_domain() {
     flags.extend(["--allowed-unsafe-sysctls", "net.ipv4.conf.all.src_valid_mark"]);
     let worker = hosts.host(1);
     worker.set_runtime("embedded");
+    let result = process::run(worker.up_command(&flags).arg("--disable=ingress"), "");
+    assert_fails_with(&result, "--disable needs the control plane");
+    assert!(!result.stdout.contains("joined"), "{result:?}");
+    let result = process::run(worker.up_command(&flags).arg("--pod-cidr=10.203.0.0/16"), "");
+    assert_fails_with(&result, "overlaps");
+    assert!(!result.stdout.contains("joined"), "{result:?}");
     worker.spawn_with(&flags);
     worker.wait_ready();
     let config = stdout_of(worker.kactor(&["config", "-o", "json"]));

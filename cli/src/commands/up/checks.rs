@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
+use kactor_cluster::host::HostRole;
 use kactor_cluster::token::Token;
 use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
@@ -16,6 +17,7 @@ use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::TLS_SANS_MAX;
 use kactor_runtime::env::Env;
 
+use super::settings::{cluster_cidrs, control_flag_error};
 use crate::commands::doctor;
 use crate::flags::{UpArgs, kubelet};
 use crate::kubeconfig_file;
@@ -109,6 +111,9 @@ pub(super) fn preflight(
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
     }
+    if identity.is_some() || args.join.is_none() {
+        check_against_cluster(args, identity)?;
+    }
     check_networks(args, dir, options.runtime, identity)?;
     if options.runtime == RuntimeKind::Docker {
         block_on(async {
@@ -147,6 +152,25 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
         bail!(
             "--tls-san has more than {TLS_SANS_MAX} entries; use a wildcard such as *.example.com"
         );
+    }
+    Ok(())
+}
+
+/// Rejects flags that conflict with this host's role or the cluster's IP families. A joining host does not know its
+/// role yet, so it sends [`control_flag_error`] to the control host, which then refuses to make it a worker.
+pub(super) fn check_against_cluster(
+    args: &UpArgs,
+    identity: Option<&HostIdentity>,
+) -> anyhow::Result<()> {
+    if identity.is_some_and(|it| it.role == HostRole::Worker)
+        && let Some(error) = control_flag_error(args)
+    {
+        bail!(error);
+    }
+    let (_, services) = cluster_cidrs(args, identity);
+    let has_ipv6_node_ip = args.kubelet.node.node_ip.is_some_and(|it| it.ipv6.is_some());
+    if has_ipv6_node_ip && cidrs::split(&services).1.is_none() {
+        bail!("--node-ip has an IPv6 address, but this cluster is IPv4-only; remove it");
     }
     Ok(())
 }

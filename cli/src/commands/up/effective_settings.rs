@@ -1,8 +1,6 @@
 //! Determines the settings that `up` saves in the data directory, and reports the values that it derived.
 
-use anyhow::ensure;
 use clap::ValueEnum;
-use kactor_cluster::host::HostRole;
 use kactor_host::admin_api::settings::{Setting, SettingSource};
 use kactor_host::config::HostConfig;
 use kactor_host::data_dir::saved_settings::{DEFAULT_CLUSTER_DOMAIN, SavedSettings};
@@ -21,19 +19,6 @@ const NO_NAMES: &str = "none";
 
 /// Completes the configuration. The data directory must be locked, and a joining host must have joined.
 pub(super) fn apply(env: &Env, config: &mut HostConfig, args: &UpArgs) -> anyhow::Result<()> {
-    let is_worker = config.identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
-    for (flag, is_given) in
-        [("--tls-san", !args.tls_san.is_empty()), ("--manifests", args.manifests.is_some())]
-    {
-        ensure!(
-            !is_worker || !is_given,
-            "{flag} needs the API, which a worker does not run; pass it to a control host"
-        );
-    }
-    ensure!(
-        config.is_dual_stack() || config.node_ip.is_none_or(|it| it.ipv6.is_none()),
-        "--node-ip has an IPv6 address, but this cluster is IPv4-only; remove it"
-    );
     let mut saved = SavedSettings::read(&config.dir)?;
     if let Some(domain) = args.cluster_domain.as_ref().filter(|it| **it != saved.cluster_domain) {
         if config.identity.is_some() {

@@ -53,7 +53,9 @@ pub(super) fn join_options(
     let runtime = args.runtime.or(saved.map(|it| it.runtime));
     let runtime = runtime.unwrap_or(RuntimeKind::Embedded);
     let worker_unsupported_reason =
-        kactor_host::worker::unsupported_options(runtime, args.hollow_nodes).map(str::to_owned);
+        kactor_host::worker::unsupported_options(runtime, args.hollow_nodes)
+            .map(str::to_owned)
+            .or_else(|| control_flag_error(args));
     Ok(JoinOptions {
         node,
         listen: listen.unwrap_or(UpArgs::DEFAULT_LISTEN),
@@ -61,6 +63,23 @@ pub(super) fn join_options(
         runtime,
         worker_unsupported_reason,
     })
+}
+
+/// Returns the error for a worker if it is given a flag that only control hosts take.
+pub(super) fn control_flag_error(args: &UpArgs) -> Option<String> {
+    let flags = [
+        ("--tls-san", !args.tls_san.is_empty()),
+        ("--manifests", args.manifests.is_some()),
+        ("--load-balancer-pool", args.load_balancer_pool.is_some()),
+        ("--disable", !args.disable.is_empty()),
+        ("--ingress-class", !args.ingress_class.is_empty()),
+        ("--scheduler-config", args.scheduler_config.is_some()),
+        ("--demo", args.demo),
+    ];
+    let flag = flags.iter().find(|it| it.1).map(|it| it.0).or(args.access.first_given_flag())?;
+    Some(format!(
+        "{flag} needs the control plane, which a worker does not run; pass it only to control hosts"
+    ))
 }
 
 /// Returns the pod and Service CIDRs, which must be the same on all hosts of a cluster.

@@ -1,9 +1,8 @@
-//! `kactor up` on a worker: flag checks, rejoining with a new token, and startup output.
+//! `kactor up` on a worker: rejoining with a new token, and startup output.
 
 use std::convert::Infallible;
 use std::process::ExitCode;
 
-use anyhow::bail;
 use kactor_cluster::host::HostRole;
 use kactor_gateway::pki;
 use kactor_host::config::HostConfig;
@@ -66,28 +65,6 @@ pub(super) async fn serve(
     config: &HostConfig,
     args: &UpArgs,
 ) -> anyhow::Result<ExitAction> {
-    if args.load_balancer_pool.is_some() {
-        bail!("--load-balancer-pool is a cluster-wide setting; pass it to a control host");
-    }
-    if !args.disable.is_empty() {
-        bail!("--disable applies to control hosts; pass it to each of them");
-    }
-    if let Some(flag) = args.access.first_given_flag() {
-        bail!(
-            "{flag} configures the API, which a worker does not run; pass it to each control host"
-        );
-    }
-    if !args.ingress_class.is_empty() {
-        bail!("--ingress-class configures the control plane; pass it to each control host");
-    }
-    if args.scheduler_config.is_some() {
-        bail!("--scheduler-config configures the control plane; pass it to each control host");
-    }
-    if args.demo {
-        bail!(
-            "--demo needs the API, which a worker does not run; start the demo on a control host"
-        );
-    }
     let mut signals = StopSignals::install()?;
     let reporter = StartupReporter { env, started_at: env.monotonic() };
     print_line(&format!(
