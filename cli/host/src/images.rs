@@ -111,8 +111,9 @@ fn embedded_registry(dir: &DataDir, mut listen: SocketAddr) -> EmbeddedRegistry 
     let dir = dir.clone();
     let load = move || {
         let ca = HostIdentity::read(&dir)?.context("this host has not finished starting")?.ca;
-        let (cert_pem, key_pem) =
-            (read_text(&dir.host_certificate())?, read_text(&dir.host_dir().join(HOST_KEY))?);
+        let cert_pem = text_file::read(&dir.host_certificate()).map_err(anyhow::Error::msg)?;
+        let key_pem =
+            text_file::read(&dir.host_dir().join(HOST_KEY)).map_err(anyhow::Error::msg)?;
         let identity = TlsIdentity { cert_pem, key_pem };
         anyhow::Ok(tls_client_config("kubernetes", Some(ca.as_bytes()), Some(&identity))?.1)
     };
@@ -126,14 +127,9 @@ fn to_io_error(error: anyhow::Error) -> std::io::Error {
     std::io::Error::other(format!("{error:#}"))
 }
 
-/// Reads a file in any encoding, and normalizes its line endings to `\n`.
-fn read_text(path: &Path) -> anyhow::Result<String> {
-    text_file::read(path).map_err(|it| anyhow!(it))
-}
-
 /// Reads a YAML or JSON file. Returns `None` if it is empty. An error does not quote its lines, which hold passwords.
 fn read_yaml<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
-    let text = read_text(path)?;
+    let text = text_file::read(path).map_err(anyhow::Error::msg)?;
     if text_file::is_blank_yaml(&text) {
         return Ok(None);
     }

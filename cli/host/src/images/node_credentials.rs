@@ -9,7 +9,7 @@ use kactor_images::{ImageReference, PullKeyring};
 use kactor_runtime::env::Env;
 
 use super::credential_provider::CredentialProvider;
-use super::read_text;
+use crate::text_file;
 
 pub(super) struct HostCredentials {
     env: Env,
@@ -35,13 +35,13 @@ impl HostCredentials {
 
     fn add_docker_config(&self, image: &ImageReference, lookup: &mut CredentialLookup) {
         let Some(path) = self.docker_configs.iter().find(|it| it.exists()) else { return };
-        match read_text(path).map(|it| PullKeyring::from_docker_config(&it)) {
+        match text_file::read(path).map(|it| PullKeyring::from_docker_config(&it)) {
             Ok(keyring) => {
                 lookup.credentials.extend(keyring.credentials(image));
                 let errors = keyring.errors.iter();
                 lookup.errors.extend(errors.map(|it| format!("{}: {it}", path.display())));
             }
-            Err(error) => lookup.errors.push(format!("{error:#}")),
+            Err(error) => lookup.errors.push(error),
         }
     }
 }

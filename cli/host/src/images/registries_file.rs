@@ -16,7 +16,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 
-use super::{read_text, read_yaml, to_io_error};
+use super::{read_yaml, to_io_error};
+use crate::text_file;
 
 /// A map in which both the map itself and each value may be null.
 type Section<T> = Option<BTreeMap<String, Option<T>>>;
@@ -179,7 +180,7 @@ impl TlsEntry {
             (None, None) => None,
             (Some(cert), Some(key)) => Some(TlsIdentity {
                 cert_pem: read_certificates(cert).context("cert_file")?,
-                key_pem: read_text(key).context("key_file")?,
+                key_pem: text_file::read(key).map_err(anyhow::Error::msg).context("key_file")?,
             }),
             _ => bail!("cert_file and key_file must be given together"),
         };
@@ -195,7 +196,7 @@ impl TlsEntry {
 }
 
 fn read_certificates(path: &Path) -> anyhow::Result<String> {
-    let pem = read_text(path)?;
+    let pem = text_file::read(path).map_err(anyhow::Error::msg)?;
     let has_certificate = CertificateDer::from_pem_slice(pem.as_bytes()).is_ok();
     ensure!(has_certificate, "{} contains no PEM certificate", path.display());
     Ok(pem)
