@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use kactor_host::data_dir::{DataDir, stored_file};
 use kactor_host::format::error_chain;
+use kactor_host::yaml_source::YamlSource;
 use serde_json::{Map, Value, json};
 
 mod renewal;
@@ -45,11 +46,16 @@ pub fn default_files() -> anyhow::Result<Vec<PathBuf>> {
 }
 
 pub fn parse(file: &Path, text: &str) -> anyhow::Result<Value> {
-    let is_config = |it: &Value| {
-        it.is_object() && ENTRY_LISTS.iter().all(|list| it[*list].is_null() || it[*list].is_array())
-    };
     match serde_saphyr::from_str::<Value>(text) {
-        Ok(it) if is_config(&it) => Ok(it),
+        Ok(it) if it.is_object() => {
+            let invalid =
+                ENTRY_LISTS.iter().find(|list| !it[**list].is_null() && !it[**list].is_array());
+            let Some(list) = invalid else { return Ok(it) };
+            let location = YamlSource::new(file, text).location(list);
+            bail!(
+                "{location}: {list} is not a list, so this is not a kubeconfig; it was left unchanged"
+            )
+        }
         Ok(_) => bail!("{} is not a kubeconfig; it was left unchanged", file.display()),
         Err(error) => {
             let first_line = error.to_string();

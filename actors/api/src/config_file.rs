@@ -34,8 +34,9 @@ impl ConfigErrors {
 pub fn parse(text: &str, api_version: &str, kind: &str) -> Result<Value, ConfigError> {
     let document = parse_single_document(text, &format!("a {kind} of {api_version}"))?;
     if document["apiVersion"] != api_version || document["kind"] != kind {
+        let field = if document["kind"] == kind { "apiVersion" } else { "kind" };
         return Err(ConfigError(format!(
-            "found apiVersion {}, kind {}; expected {api_version:?} and {kind:?}",
+            "{field}: found apiVersion {}, kind {}; expected {api_version:?} and {kind:?}",
             document["apiVersion"], document["kind"]
         )));
     }

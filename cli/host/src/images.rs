@@ -17,6 +17,7 @@ use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::{DataDir, HOST_KEY};
 use crate::runtime_kind::RuntimeKind;
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 mod credential_provider;
 mod node_credentials;
@@ -127,12 +128,11 @@ fn to_io_error(error: anyhow::Error) -> std::io::Error {
     std::io::Error::other(format!("{error:#}"))
 }
 
-/// Reads a YAML or JSON file. Returns `None` if it is empty. An error does not quote its lines, which hold passwords.
-fn read_yaml<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>> {
-    let text = text_file::read(path).map_err(anyhow::Error::msg)?;
-    if text_file::is_blank_yaml(&text) {
+/// Parses a YAML or JSON file. Returns `None` if it is empty. An error does not quote its lines, which hold passwords.
+fn parse_yaml<T: DeserializeOwned>(source: YamlSource<'_>) -> anyhow::Result<Option<T>> {
+    if text_file::is_blank_yaml(source.text) {
         return Ok(None);
     }
-    let parsed = serde_saphyr::from_str(&text).map(Some);
-    parsed.map_err(|it| anyhow!("{}: {}", path.display(), it.without_snippet()))
+    let parsed = serde_saphyr::from_str(source.text).map(Some);
+    parsed.map_err(|it| anyhow!("{}: {}", source.path.display(), it.without_snippet()))
 }

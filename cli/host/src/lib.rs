@@ -35,3 +35,4 @@ pub mod text_file;
 pub mod tls_san;
 pub mod upgrade;
 pub mod worker;
+pub mod yaml_source;

@@ -32,13 +32,8 @@ pub fn read_from(file: impl Read, path: &Path) -> Result<String, String> {
     Ok(if text.contains('\r') { normalize_line_ends(&text) } else { text })
 }
 
-/// Reads the YAML documents of a file, without the empty ones. An error gives the line but does not quote it, because
+/// Parses the YAML documents of a file, without the empty ones. An error gives the line but does not quote it, because
 /// the file may contain credentials.
-pub fn read_yaml_documents(path: &Path) -> anyhow::Result<Vec<serde_json::Value>> {
-    parse_yaml_documents(&read(path).map_err(anyhow::Error::msg)?, path)
-}
-
-/// Like [`read_yaml_documents`], for text that was read from `path`.
 pub fn parse_yaml_documents(text: &str, path: &Path) -> anyhow::Result<Vec<serde_json::Value>> {
     let text = normalize_line_ends(text);
     if is_blank_yaml(&text) {
@@ -72,8 +67,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 fn utf8(bytes: &[u8]) -> Result<String, String> {
     String::from_utf8(bytes.to_vec()).map_err(|it| {
         let offset = it.utf8_error().valid_up_to();
-        let valid_text = normalize_line_ends(&String::from_utf8_lossy(&bytes[..offset]));
-        let line = 1 + valid_text.matches('\n').count();
+        let line = last_line(&String::from_utf8_lossy(&bytes[..offset]));
         format!(
             "line {line} is not valid UTF-8 (byte {:#04x}); save the file as UTF-8",
             bytes[offset]
@@ -82,13 +76,21 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
 }
 
 fn utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let error = "the file looks like UTF-16 but is truncated or corrupt; save it as UTF-8";
     let (pairs, rest) = bytes.as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err(error.to_owned());
+    let units = pairs.iter().map(|it| to_code_unit(*it));
+    let mut text = String::new();
+    let decoded = char::decode_utf16(units).try_for_each(|it| it.map(|it| text.push(it)));
+    if decoded.is_err() || !rest.is_empty() {
+        return Err(format!(
+            "line {} is not valid UTF-16; save the file as UTF-8",
+            last_line(&text)
+        ));
     }
-    let units: Vec<u16> = pairs.iter().map(|it| to_code_unit(*it)).collect();
-    String::from_utf16(&units).map_err(|_| error.to_owned())
+    Ok(text)
+}
+
+fn last_line(text: &str) -> usize {
+    1 + normalize_line_ends(text).matches('\n').count()
 }
 
 /// Whether the YAML contains only comments, blank lines and document markers.
@@ -130,7 +132,10 @@ mod tests {
         assert!(latin.contains("line 2") && latin.contains("0xf6"), "{latin}");
         assert!(decode(b"a\rb\r\n\xF6").unwrap_err().contains("line 3"));
         for damaged in [&b"\xFF\xFEa"[..], b"\xFF\xFE\x00\xD8a\x00"] {
-            assert!(decode(damaged).unwrap_err().contains("UTF-16"), "{damaged:x?}");
+            assert!(
+                decode(damaged).unwrap_err().contains("line 1 is not valid UTF-16"),
+                "{damaged:x?}"
+            );
         }
     }
 

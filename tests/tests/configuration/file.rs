@@ -68,6 +68,59 @@ fn encodings_give_same_settings_and_wrong_file_changes_nothing() {
     assert_fails_with(&process::run(cluster.up_command().args(["--config", path]), ""), path);
 }
 
+#[test]
+fn error_in_file_of_a_flag_names_file_line_and_cause() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
+    let file = cluster.dir().join("input.yaml");
+    let header = |group: &str, kind: &str| format!("apiVersion: {group}.k8s.io/v1\nkind: {kind}\n");
+    let webhook = "--authentication-token-webhook-config-file";
+    for (flag, text, message) in [
+        (
+            "--registries",
+            "mirrors:\n  a.io:\n    rewrite:\n      a: b\n      '(': c\n".to_owned(),
+            "line 5: mirrors[a.io].rewrite[(]: ",
+        ),
+        (
+            "--scheduler-config",
+            header("kubescheduler.config", "KubeSchedulerConfiguration")
+                + "profiles:\n- plugin: {}",
+            "line 4: profiles[0].plugin: unknown field",
+        ),
+        (
+            "--audit-policy",
+            header("audit", "Policy") + "rules:\n- level: None\n- level: All",
+            "line 5: rules[1].level: ",
+        ),
+        (
+            "--authentication-config",
+            header("apiserver.config", "AuthenticationConfiguration") + "jwt: 7",
+            "line 3: jwt: Invalid value",
+        ),
+        (
+            "--authorization-config",
+            header("apiserver.config", "AuthorizationConfiguration") + "authorizer: []",
+            "line 3: authorizer: Forbidden: unknown field",
+        ),
+        (
+            webhook,
+            "clusters:\n- cluster:\n    server: x".to_owned(),
+            "line 3: clusters[0].cluster.server: Invalid value",
+        ),
+        (webhook, "token: hunter2\na: b: c".to_owned(), "invalid YAML: line 2"),
+    ] {
+        for bytes in [text.replace('\n', "\r").into_bytes(), as_utf16(&text)] {
+            fs::write(&file, bytes).unwrap();
+            let log_flag = (flag == "--audit-policy").then_some("--audit-log=-");
+            let result = process::run(cluster.up_command().arg(flag).arg(&file).args(log_flag), "");
+            assert_fails_with(&result, &format!("input.yaml: {message}"));
+            assert!(
+                !result.stderr.contains("hunter2") && !cluster.data_dir().exists(),
+                "{result:?}"
+            );
+        }
+    }
+}
+
 fn wait_for_rejection(kubectl: &Kubectl, name: &str, mut spec: Value, reason: &str) {
     spec["nodeName"] = json!("edge");
     spec["containers"] = json!([{ "name": "c", "image": "app:1" }]);

@@ -25,6 +25,7 @@ use tokio::sync::mpsc;
 
 use super::authentication;
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 const STANDARD_OUTPUT: &str = "-";
 /// The file is rotated before it exceeds this size; `OLD_FILES_MAX` rotated files are retained.
@@ -63,11 +64,12 @@ impl AuditConfig {
     }
 }
 
-/// Reads the audit policy. An error names the file, the location and the cause.
+/// Reads the audit policy. An error names the file, the line and the cause.
 fn read_policy(file: &Path) -> anyhow::Result<AuditPolicy> {
     let text = text_file::read(file).map_err(|error| anyhow!("--audit-policy: {error}"))?;
-    AuditPolicy::parse(&text)
-        .map_err(|error| anyhow!("--audit-policy: {}: {error}", file.display()))
+    AuditPolicy::parse(&text).map_err(|error| {
+        anyhow!("--audit-policy: {}", YamlSource::new(file, &text).annotate(&error))
+    })
 }
 
 pub struct AuditLog {

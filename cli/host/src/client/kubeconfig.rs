@@ -12,19 +12,23 @@ use serde_json::Value;
 
 use super::{ApiClient, DEFAULT_NAMESPACE, REQUEST_TIMEOUT, crypto_provider, root_store};
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 /// A parsed kubeconfig file.
 pub struct Kubeconfig<'a> {
     path: &'a Path,
+    text: String,
     document: Value,
 }
 
 impl<'a> Kubeconfig<'a> {
     pub fn read(path: &'a Path) -> anyhow::Result<Self> {
-        let document = text_file::read_yaml_documents(path)?.into_iter().find(Value::is_object);
+        let text = text_file::read(path).map_err(anyhow::Error::msg)?;
+        let document =
+            text_file::parse_yaml_documents(&text, path)?.into_iter().find(Value::is_object);
         let document =
             document.with_context(|| format!("{} is not a kubeconfig", path.display()))?;
-        Ok(Self { path, document })
+        Ok(Self { path, text, document })
     }
 
     /// Returns the cluster, user and namespace of a context.
@@ -43,8 +47,10 @@ impl<'a> Kubeconfig<'a> {
             );
             self.document["current-context"] = name.into();
         }
-        self.build_client()
-            .with_context(|| format!("cannot use the kubeconfig {}", self.path.display()))
+        self.build_client().map_err(|error| {
+            let source = YamlSource::new(self.path, &self.text);
+            anyhow!("cannot use the kubeconfig {}", source.annotate(&format!("{error:#}")))
+        })
     }
 
     /// Reuses the parser for webhook configurations, which are kubeconfig files too.

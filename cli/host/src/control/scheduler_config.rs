@@ -10,11 +10,14 @@ use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
 use kactor_scheduler_gpu::Gpu;
 
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
-/// Reads the file. An error names the file, the location and the cause.
+/// Reads the file. An error names the file, the line and the cause.
 pub fn read(file: &Path) -> anyhow::Result<SchedulerConfiguration> {
     let text = text_file::read(file).map_err(|error| anyhow!("--scheduler-config: {error}"))?;
-    parse(&text).map_err(|error| anyhow!("--scheduler-config: {}: {error}", file.display()))
+    parse(&text).map_err(|error| {
+        anyhow!("--scheduler-config: {}", YamlSource::new(file, &text).annotate(&error))
+    })
 }
 
 fn parse(text: &str) -> Result<SchedulerConfiguration, String> {
@@ -51,7 +54,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), format!("\u{feff}{HEADER}profile: []\r\n")).unwrap();
         let message = read(file.path()).err().map(|it| it.to_string()).unwrap_or_default();
-        let location = format!("{}: profile: unknown field", file.path().display());
+        let location = format!("{}: line 3: profile: unknown field", file.path().display());
         assert!(
             message.starts_with("--scheduler-config: ") && message.contains(&location),
             "{message}"

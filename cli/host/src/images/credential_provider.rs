@@ -16,7 +16,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::read_yaml;
+use super::parse_yaml;
+use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// The kubelet's timeout.
@@ -98,18 +100,24 @@ pub(super) struct CredentialProvider {
 pub(super) fn read(config: &Path, bin_dir: &Path) -> anyhow::Result<Vec<CredentialProvider>> {
     let mut providers: Vec<CredentialProvider> = Vec::new();
     for path in config_files(config)? {
+        let text = text_file::read(&path).map_err(anyhow::Error::msg)?;
+        let source = YamlSource::new(&path, &text);
         let file: ProviderConfigFile =
-            read_yaml(&path)?.with_context(|| format!("{} is empty", path.display()))?;
+            parse_yaml(source)?.with_context(|| format!("{} is empty", path.display()))?;
+        let has_known_kind = file.kind == "CredentialProviderConfig";
         ensure!(
-            file.kind == "CredentialProviderConfig"
-                && has_known_version(&file.api_version, "kubelet.config.k8s.io/"),
+            has_known_kind && has_known_version(&file.api_version, "kubelet.config.k8s.io/"),
             "{}: expected apiVersion kubelet.config.k8s.io/v1 and kind CredentialProviderConfig",
-            path.display()
+            source.location(if has_known_kind { "apiVersion" } else { "kind" })
         );
-        for entry in file.providers {
-            let location = format!("{}: provider {:?}", path.display(), entry.name);
-            ensure!(providers.iter().all(|it| it.name != entry.name), "{location} is listed twice");
-            providers.push(CredentialProvider::new(entry, bin_dir).context(location)?);
+        for (index, entry) in file.providers.into_iter().enumerate() {
+            let locate = |error: anyhow::Error| {
+                anyhow!(source.annotate(&format!("providers[{index}].{error:#}")))
+            };
+            if providers.iter().any(|it| it.name == entry.name) {
+                return Err(locate(anyhow!("name: {:?} is listed twice", entry.name)));
+            }
+            providers.push(CredentialProvider::new(entry, bin_dir).map_err(locate)?);
         }
     }
     ensure!(!providers.is_empty(), "{} lists no provider", config.display());
@@ -133,27 +141,24 @@ fn has_known_version(api_version: &str, group_prefix: &str) -> bool {
 }
 
 impl CredentialProvider {
+    /// An error starts with the name of the field.
     fn new(entry: ProviderEntry, bin_dir: &Path) -> anyhow::Result<Self> {
-        ensure!(
-            !entry.name.contains('/'),
-            "the provider name must match a file in {}",
-            bin_dir.display()
-        );
-        ensure!(!entry.match_images.is_empty(), "matchImages must not be empty");
+        ensure!(!entry.name.contains('/'), "name: must match a file in {}", bin_dir.display());
+        ensure!(!entry.match_images.is_empty(), "matchImages: must not be empty");
         ensure!(
             has_known_version(&entry.api_version, "credentialprovider.kubelet.k8s.io/"),
-            "apiVersion must be credentialprovider.kubelet.k8s.io/v1"
+            "apiVersion: must be credentialprovider.kubelet.k8s.io/v1"
         );
         ensure!(
             entry.token_attributes.is_none(),
-            "tokenAttributes is not supported; configure the plugin with the node's credentials instead"
+            "tokenAttributes: not supported; configure the plugin with the node's credentials instead"
         );
         let default_cache_duration = parse_go_duration(&entry.default_cache_duration)
-            .context("defaultCacheDuration must be a duration such as 12h")?;
-        let program = std::path::absolute(bin_dir)?.join(&entry.name);
+            .context("defaultCacheDuration: must be a duration such as 12h")?;
+        let program = std::path::absolute(bin_dir).context("name")?.join(&entry.name);
         let is_executable = std::fs::metadata(&program)
             .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
-        ensure!(is_executable, "{} is not an executable file", program.display());
+        ensure!(is_executable, "name: {} is not an executable file", program.display());
         let env = entry.env.into_iter().flatten().map(|it| (it.name, it.value)).collect();
         Ok(Self {
             name: entry.name,
@@ -271,7 +276,7 @@ providers:
             ("name: sh", "name: absent-plugin", "/bin/absent-plugin is not an executable file"),
             ("name: sh", "name: ../bin/sh", "must match a file in /bin"),
             ("12h", "12 hours", "defaultCacheDuration"),
-            ("['*.example']", "[]", "matchImages"),
+            ("['*.example']", "[]", "line 5: providers[0].matchImages"),
             ("matchImages", "matchImage", "line 5"),
             ("kind: CredentialProviderConfig", "kind: Config", "kind CredentialProviderConfig"),
             ("12h", "12h\n  tokenAttributes: {requireServiceAccount: true}", "not supported"),

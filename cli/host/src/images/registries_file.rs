@@ -16,8 +16,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 
-use super::{read_yaml, to_io_error};
+use super::{parse_yaml, to_io_error};
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 /// A map in which both the map itself and each value may be null.
 type Section<T> = Option<BTreeMap<String, Option<T>>>;
@@ -79,22 +80,29 @@ struct TlsEntry {
 }
 
 pub(super) fn read(path: &Path) -> anyhow::Result<RegistryHosts> {
-    let file: RegistriesFile = read_yaml(path)?.unwrap_or_default();
+    let text = text_file::read(path).map_err(anyhow::Error::msg)?;
+    let source = YamlSource::new(path, &text);
+    let file: RegistriesFile = parse_yaml(source)?.unwrap_or_default();
     let base = std::path::absolute(path)?.parent().map(Path::to_owned).unwrap_or_default();
-    let location = |section: &str, key: &str| format!("{}: {section}: {key:?}", path.display());
+    let location = |section: &str, key: &str, field: &str| {
+        let field = format!("{section}[{key}]{field}");
+        format!("{}: {field}", source.location(&field))
+    };
     let mut hosts = RegistryHosts::default();
     for (key, entry) in file.mirrors.unwrap_or_default() {
-        let mirror = entry.unwrap_or_default().into_mirror();
-        insert(&mut hosts.mirrors, &key, mirror).with_context(|| location("mirrors", &key))?;
+        let location = |field: &str| location("mirrors", &key, field);
+        let mirror = entry.unwrap_or_default().into_mirror(&location)?;
+        insert(&mut hosts.mirrors, &key, mirror).with_context(|| location(""))?;
     }
     for (key, entry) in file.configs.unwrap_or_default() {
-        let settings = entry.unwrap_or_default().into_settings(&base);
-        insert(&mut hosts.settings, &key, settings).with_context(|| location("configs", &key))?;
+        let location = |field: &str| location("configs", &key, field);
+        let settings = entry.unwrap_or_default().into_settings(&base, &location)?;
+        insert(&mut hosts.settings, &key, settings).with_context(|| location(""))?;
     }
     for (key, entry) in file.auths.unwrap_or_default() {
-        let auth =
-            entry.unwrap_or_default().into_auth().with_context(|| location("auths", &key))?;
-        let host = parse_key(&key).with_context(|| location("auths", &key))?;
+        let location = || location("auths", &key, "");
+        let auth = entry.unwrap_or_default().into_auth().with_context(location)?;
+        let host = parse_key(&key).with_context(location)?;
         let settings = hosts.settings.entry(host).or_default();
         settings.auth = settings.auth.take().or(auth);
     }
@@ -110,33 +118,39 @@ fn parse_key(key: &str) -> anyhow::Result<String> {
     Ok(address.map_err(|_| anyhow!("expected HOST, HOST:PORT or \"*\""))?.host().to_owned())
 }
 
-fn insert<T>(
-    entries: &mut BTreeMap<String, T>,
-    key: &str,
-    value: anyhow::Result<T>,
-) -> anyhow::Result<()> {
+fn insert<T>(entries: &mut BTreeMap<String, T>, key: &str, value: T) -> anyhow::Result<()> {
     let host = parse_key(key)?;
     ensure!(!entries.contains_key(&host), "duplicate entry for {host}; merge the two entries");
-    entries.insert(host, value?);
+    entries.insert(host, value);
     Ok(())
 }
 
 impl MirrorEntry {
-    fn into_mirror(self) -> anyhow::Result<Mirror> {
+    fn into_mirror(self, location: &dyn Fn(&str) -> String) -> anyhow::Result<Mirror> {
         let rewrites = self.rewrite.unwrap_or_default().into_iter();
-        let rewrites: Result<_, _> = rewrites.map(|(from, to)| Rewrite::new(&from, to)).collect();
+        let rewrites = rewrites.map(|(from, to)| {
+            Rewrite::new(&from, to).with_context(|| location(&format!(".rewrite[{from}]")))
+        });
         Ok(Mirror {
             endpoints: self.endpoint.into_iter().flatten().map(|it| it.0).collect(),
-            rewrites: rewrites.context("rewrite")?,
+            rewrites: rewrites.collect::<anyhow::Result<_>>()?,
         })
     }
 }
 
 impl ConfigEntry {
-    fn into_settings(self, base: &Path) -> anyhow::Result<HostSettings> {
+    fn into_settings(
+        self,
+        base: &Path,
+        location: &dyn Fn(&str) -> String,
+    ) -> anyhow::Result<HostSettings> {
         Ok(HostSettings {
-            auth: self.auth.unwrap_or_default().into_auth().context("auth")?,
-            tls: self.tls.map(|it| it.into_loader(base)).transpose().context("tls")?,
+            auth: self.auth.unwrap_or_default().into_auth().with_context(|| location(".auth"))?,
+            tls: self
+                .tls
+                .map(|it| it.into_loader(base))
+                .transpose()
+                .with_context(|| location(".tls"))?,
         })
     }
 }
@@ -273,14 +287,14 @@ auths:
                 "mirrors:\n  a.io:\n    endpoint:\n    - https://u:hunter2@b.io\n",
                 &["configs", "line "],
             ),
-            ("mirrors:\n  a.io:\n    rewrite: {'(': b}\n", &["a.io", "regular expression"]),
-            ("mirrors:\n  '*.io':\n", &["*.io", "expected HOST"]),
+            ("mirrors:\n  a.io:\n    rewrite: {'(': b}\n", &["line 3", "regular expression"]),
+            ("mirrors:\n  '*.io':\n", &["line 2", "*.io", "expected HOST"]),
             ("mirrors:\n  docker.io:\n  index.docker.io:\n", &["duplicate entry for docker.io"]),
             ("configs:\n  a.io:\n    auth: u:hunter2\n", &["line 3"]),
             ("configs:\n  a.io:\n    auth: {password: hunter2, user: u}\n", &["user", "line 3"]),
-            ("configs:\n  a.io:\n    auth: {password: hunter2}\n", &["a.io", "together"]),
+            ("configs:\n  a.io:\n    auth: {password: hunter2}\n", &["line 3", "together"]),
             ("configs:\n  a.io:\n    auth: {auth: hunter2}\n", &["base64"]),
-            ("configs:\n  a.io:\n    tls: {key_file: k}\n", &["tls", "together"]),
+            ("configs:\n  a.io:\n    tls: {key_file: k}\n", &["line 3", "tls", "together"]),
             ("configs:\n  a.io:\n    tls: {ca_file: absent.crt}\n", &["ca_file", "/absent.crt"]),
             ("configs:\n  a.io:\n    tls: {ca_file: registries.yaml}\n", &["no PEM certificate"]),
         ] {

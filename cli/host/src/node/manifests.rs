@@ -8,6 +8,7 @@ use kactor_agent::ports::{ManifestFiles, StaticPodSource};
 use serde_json::Value;
 
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 /// A directory of static pod manifests. The files are reread on every call.
 pub struct ManifestDir(pub PathBuf);
@@ -64,20 +65,16 @@ fn manifest_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 fn read_pods(file: &Path) -> Result<Vec<Value>, String> {
     let text = text_file::read(file)?;
-    if text_file::is_blank_yaml(&text) {
-        return Ok(Vec::new());
-    }
-    let with_path = |error: String| format!("{}: {error}", file.display());
-    let documents =
-        kactor_api::yaml::parse_documents(&text).map_err(|error| with_path(error.to_string()))?;
-    let documents: Vec<Value> = documents.into_iter().filter(|it| !it.is_null()).collect();
-    for it in &documents {
+    let documents = text_file::parse_yaml_documents(&text, file).map_err(|it| it.to_string())?;
+    for (document, it) in documents.iter().enumerate() {
+        let source = YamlSource { path: file, text: &text, document };
         if (it["apiVersion"].as_str(), it["kind"].as_str()) != (Some("v1"), Some("Pod")) {
             let kind = it["kind"].as_str().unwrap_or("document without a kind");
-            return Err(with_path(format!("expected a v1 Pod, found a {kind}")));
+            let location = source.location(if kind == "Pod" { "apiVersion" } else { "kind" });
+            return Err(format!("{location}: expected a v1 Pod, found a {kind}"));
         }
         if it["metadata"]["name"].as_str().is_none_or(str::is_empty) {
-            return Err(with_path("metadata.name is required".to_owned()));
+            return Err(format!("{}: metadata.name is required", source.location("metadata.name")));
         }
     }
     Ok(documents)
@@ -111,9 +108,9 @@ mod tests {
             ("kind: [", "d.yaml: "),
             (
                 "apiVersion: apps/v1\nkind: Deployment\n",
-                "d.yaml: expected a v1 Pod, found a Deployment",
+                "d.yaml: line 2: expected a v1 Pod, found a Deployment",
             ),
-            ("apiVersion: v1\nkind: Pod\n", "d.yaml: metadata.name is required"),
+            ("apiVersion: v1\nkind: Pod\n", "d.yaml: line 1: metadata.name is required"),
             (&*pod("one"), "pod default/one is defined twice"),
         ] {
             write("d.yaml", text);

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use kactor_control::what_if::OBJECTS_MAX;
 use kactor_host::text_file;
+use kactor_host::yaml_source::YamlSource;
 use kactor_model::meta;
 use serde_json::Value;
 
@@ -67,9 +68,10 @@ fn parse(text: &str, path: &Path) -> anyhow::Result<Vec<Value>> {
         _ => text_file::parse_yaml_documents(text, path)?,
     };
     let mut objects = Vec::new();
-    for (number, document) in (1..).zip(documents) {
-        flatten(document, &mut objects)
-            .with_context(|| format!("{}: document {number}", path.display()))?;
+    for (document, value) in documents.into_iter().enumerate() {
+        let source = YamlSource { path, text, document };
+        flatten(value, &mut objects)
+            .with_context(|| format!("{}: document {}", source.location(""), document + 1))?;
     }
     Ok(objects)
 }
@@ -118,8 +120,8 @@ mod tests {
             (list("List", &format!("[{POD}, {}]", list("PodList", "[{}]"))), Ok(2)),
             (list("List", "null"), Ok(0)),
             ("# nothing".to_owned(), Ok(0)),
-            (list("List", "[{}]"), Err("f: document 1: apiVersion is missing")),
-            (format!("{POD}\n---\ntext"), Err("f: document 2: apiVersion is missing")),
+            (list("List", "[{}]"), Err("f: line 1: document 1: apiVersion is missing")),
+            (format!("{POD}\n---\ntext"), Err("f: line 3: document 2: apiVersion is missing")),
             ("a: b: c".to_owned(), Err("f: invalid YAML")),
         ] {
             match (parse(&text, "f".as_ref()).map_err(|it| format!("{it:#}")), expected) {

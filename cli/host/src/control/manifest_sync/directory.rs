@@ -9,6 +9,7 @@ use kactor_objects::meta;
 use serde_json::Value;
 
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// As in k3s, `app.yaml.skip` suspends `app.yaml`.
@@ -144,37 +145,48 @@ pub fn read(root: &Path, listing: &Listing) -> Vec<ManifestFile> {
 }
 
 fn read_objects(path: &Path) -> anyhow::Result<Vec<Value>> {
+    let text = text_file::read(path).map_err(anyhow::Error::msg)?;
     let mut objects = Vec::new();
-    for mut document in text_file::read_yaml_documents(path)? {
-        let is_list = meta::kind(&document).ends_with("List") && document["items"].is_array();
-        match document.get_mut("items").filter(|_| is_list).map(Value::take) {
-            Some(Value::Array(items)) => objects.extend(items),
-            _ => objects.push(document),
+    for (document, mut value) in
+        text_file::parse_yaml_documents(&text, path)?.into_iter().enumerate()
+    {
+        let is_list = meta::kind(&value).ends_with("List") && value["items"].is_array();
+        let items = match value.get_mut("items").filter(|_| is_list).map(Value::take) {
+            Some(Value::Array(items)) => items,
+            _ => vec![value],
+        };
+        for (index, object) in items.iter().enumerate() {
+            if let Some((field, cause)) = find_invalid_field(object) {
+                let field = if is_list { &format!("items[{index}].{field}") } else { field };
+                let source = YamlSource { path, text: &text, document };
+                bail!("{}: {field} {cause}", source.location(field));
+            }
         }
-    }
-    for (number, object) in (1..).zip(&objects) {
-        let required = [
-            ("apiVersion", meta::api_version(object)),
-            ("kind", meta::kind(object)),
-            ("metadata.name", meta::name(object)),
-        ];
-        if let Some((field, _)) = required.iter().find(|it| it.1.is_empty()) {
-            bail!("{}: object {number}: {field} is missing or is not a string", path.display());
-        }
-        let (namespace, annotations) =
-            (&object["metadata"]["namespace"], meta::annotations(object));
-        ensure!(
-            namespace.is_null() || namespace.is_string(),
-            "{}: object {number}: metadata.namespace is not a string; put it in quotes",
-            path.display()
-        );
-        ensure!(
-            annotations.is_null() || annotations.is_object(),
-            "{}: object {number}: metadata.annotations is not a map",
-            path.display()
-        );
+        objects.extend(items);
     }
     Ok(objects)
+}
+
+/// Returns the field's path and what is wrong with it.
+fn find_invalid_field(object: &Value) -> Option<(&'static str, &'static str)> {
+    const MISSING: &str = "is missing or is not a string";
+    let (namespace, annotations) = (&object["metadata"]["namespace"], meta::annotations(object));
+    let checks = [
+        (meta::api_version(object).is_empty(), "apiVersion", MISSING),
+        (meta::kind(object).is_empty(), "kind", MISSING),
+        (meta::name(object).is_empty(), "metadata.name", MISSING),
+        (
+            !namespace.is_null() && !namespace.is_string(),
+            "metadata.namespace",
+            "is not a string; put it in quotes",
+        ),
+        (
+            !annotations.is_null() && !annotations.is_object(),
+            "metadata.annotations",
+            "is not a map",
+        ),
+    ];
+    checks.into_iter().find_map(|(is_invalid, field, cause)| is_invalid.then_some((field, cause)))
 }
 
 #[cfg(test)]
@@ -207,7 +219,7 @@ mod tests {
             ("# nothing\n".to_owned(), Ok(0)),
             (format!("---\r{OBJECT}\r---\r---\r{OBJECT}\r"), Ok(2)),
             (format!("{{kind: List, items: [{OBJECT}, {OBJECT}]}}"), Ok(2)),
-            ("text".to_owned(), Err("object 1: apiVersion is missing")),
+            ("text".to_owned(), Err("line 1: apiVersion is missing")),
             (OBJECT.replace("name: a", "name: 7"), Err("metadata.name is missing")),
             (OBJECT.replace("a}", "a, namespace: 7}"), Err("metadata.namespace is not a string")),
             (OBJECT.replace("a}", "a, annotations: []}"), Err("metadata.annotations is not a map")),
