@@ -38,7 +38,7 @@ pub use up::{OptionalComponent, UpArgs};
 #[command(
     name = "kactor",
     version,
-    after_help = "Examples:\n  kactor up                      run a single-host cluster in the foreground; Ctrl-C stops it\n  kactor up --demo               also start three sample pods and a Service\n  kactor up --runtime hollow     simulate pods: needs no root and no containers\n  kactor status --wait           wait until the cluster is ready\n  kactor why pod/default/web-0   explain an object's current state"
+    after_help = "A host is a machine that runs kactor. Control hosts are control plane nodes: they store the cluster's state,\nreplicated with Raft. All other hosts are workers.\n\nExamples:\n  kactor up                      run a single-host cluster in the foreground; Ctrl-C stops it\n  kactor up --demo               also start three sample pods and a Service\n  kactor up --runtime hollow     simulate pods: needs no root and no containers\n  kactor status --wait           wait until the cluster is ready\n  kactor why pod/default/web-0   explain an object's current state"
 )]
 pub struct Cli {
     /// Log informational messages to stderr, not only warnings. For finer control, set e.g.
@@ -131,8 +131,8 @@ pub enum CliCommand {
     /// Run deterministic cluster simulations with virtual time and seeded faults. Needs no root, network or containers.
     #[command(subcommand)]
     Sim(SimCommand),
-    /// Repair a stopped control host after quorum loss, a split brain, a corrupt store, or a log entry that cannot be
-    /// applied.
+    /// Repair a stopped control host after quorum loss, a split brain, a corrupt store, or a Raft log entry that cannot
+    /// be applied.
     #[command(
         after_help = "Prints what it will do and what may be lost, then asks for confirmation. Old data is moved aside, not deleted.\n\nExamples:\n  kactor recover --force-new-cluster\n  kactor recover --keep-this-cluster\n  kactor recover --rebuild-store\n  kactor recover --reject-entry 70412     `kactor status` shows the entry's index"
     )]
@@ -144,7 +144,10 @@ pub enum CliCommand {
     #[command(
         after_help = "Examples:\n  kactor completion bash > /etc/bash_completion.d/kactor\n  kactor completion zsh  > \"${fpath[1]}/_kactor\"\n  kactor completion fish > ~/.config/fish/completions/kactor.fish"
     )]
-    Completion { shell: clap_complete::Shell },
+    Completion {
+        /// The shell that will run the script.
+        shell: clap_complete::Shell,
+    },
     /// Used in the demo pods: an HTTP server that responds with the pod's name.
     #[command(hide = true)]
     DemoServer(DemoServerArgs),
@@ -156,7 +159,7 @@ pub enum CliCommand {
 /// Inspection commands. Each is also available in the REPL.
 #[derive(Debug, Clone, Subcommand)]
 pub enum InspectCommand {
-    /// List actors.
+    /// List actors: kactor's internal components, such as the scheduler, each controller and one for each pod.
     #[command(after_help = "Example: kactor actors pod/ -o json")]
     Actors {
         /// List only actors whose names start with this prefix.
@@ -168,13 +171,15 @@ pub enum InspectCommand {
     /// Show an actor's statistics and state.
     #[command(after_help = "Example: kactor inspect controller/replicaset")]
     Inspect {
+        /// The actor's name, as listed by `kactor actors`.
         actor: String,
         #[command(flatten)]
         connect: InspectArgs,
     },
-    /// List the messages queued in an actor's mailbox.
+    /// List the messages that an actor has yet to handle.
     #[command(after_help = "Example: kactor mailbox scheduler")]
     Mailbox {
+        /// The actor's name, as listed by `kactor actors`.
         actor: String,
         #[command(flatten)]
         connect: InspectArgs,
@@ -182,6 +187,7 @@ pub enum InspectCommand {
     /// Follow the messages that an actor receives, up to a limit.
     #[command(after_help = "Example: kactor tap scheduler --max 20")]
     Tap {
+        /// The actor's name, as listed by `kactor actors`.
         actor: String,
         /// Exit after this many messages.
         #[arg(long)]
@@ -189,11 +195,12 @@ pub enum InspectCommand {
         #[command(flatten)]
         connect: InspectArgs,
     },
-    /// Show the messages and trace events of a trace, or of all traces that touched an object.
+    /// Show the messages and decisions that followed from one request, or from all that touched an object.
     #[command(
         after_help = "Examples:\n  kactor trace pod/default/web-0\n  kactor trace 00c0ffee00c0ffee"
     )]
     Trace {
+        /// A trace ID, or an object as KIND/NAME or KIND/NAMESPACE/NAME.
         target: String,
         #[command(flatten)]
         connect: InspectArgs,
@@ -203,6 +210,7 @@ pub enum InspectCommand {
         after_help = "Examples:\n  kactor why pod/default/web-0\n  kactor why deployment/web -v   (namespace default)\n  kactor why pod/client --to service/web:80"
     )]
     Why {
+        /// The object, as KIND/NAME or KIND/NAMESPACE/NAME.
         object: String,
         /// Check whether this pod can connect to service/[NAMESPACE/]NAME:PORT or pod/[NAMESPACE/]NAME:PORT. Append /udp
         /// for UDP. Exits with 1 unless it can connect.
@@ -214,13 +222,13 @@ pub enum InspectCommand {
         #[command(flatten)]
         connect: InspectArgs,
     },
-    /// List dead letters: messages that could not be delivered.
+    /// List dead letters: messages between actors that could not be delivered.
     #[command(after_help = "Example: kactor dead -o json")]
     Dead {
         #[command(flatten)]
         connect: InspectArgs,
     },
-    /// Show this host's Raft replica: leader, log, journal, checkpoint and sizes.
+    /// Show this host's Raft replica: leader, write-ahead log (journal), last database flush (checkpoint) and sizes.
     #[command(after_help = "Example: kactor raft -o json")]
     Raft {
         #[command(flatten)]
@@ -248,6 +256,7 @@ pub enum InspectCommand {
     /// List the busiest actors.
     #[command(after_help = "Example: kactor top --by wait")]
     Top {
+        /// What to sort by, highest first.
         #[arg(long, value_enum, default_value = "busy")]
         by: TopOrder,
         #[command(flatten)]
@@ -278,6 +287,7 @@ pub enum WhatIfChange {
     /// Preview cordoning a node and evicting its pods.
     #[command(after_help = "Example: kactor whatif drain n2")]
     Drain {
+        /// The node to drain.
         node: String,
         #[command(flatten)]
         connect: ConnectArgs,
@@ -285,6 +295,7 @@ pub enum WhatIfChange {
     /// Preview changing a Deployment's image.
     #[command(after_help = "Example: kactor whatif rollout deployment/web --image web:2")]
     Rollout {
+        /// The Deployment, as deployment/NAME or deployment/NAMESPACE/NAME.
         deployment: String,
         /// The new image. If the pod has several containers, use CONTAINER=IMAGE.
         #[arg(long)]
@@ -338,10 +349,15 @@ impl InspectCommand {
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum TopOrder {
+    /// Total time spent handling messages.
     Busy,
+    /// Number of messages handled.
     Handled,
+    /// Number of queued messages.
     Mailbox,
+    /// Age of the oldest queued message.
     Wait,
+    /// Number of restarts after a failure.
     Restarts,
 }
 
@@ -412,6 +428,7 @@ pub struct ConnectArgs {
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub remote: RemoteArgs,
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
 }
@@ -445,27 +462,34 @@ pub enum ImageCommand {
         after_help = "Example: docker save busybox -o busybox.tar && kactor image import busybox.tar"
     )]
     Import {
+        /// The file to import.
         #[arg(value_name = "TARBALL")]
         file: PathBuf,
+        /// This host's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
+        /// Output format.
         #[arg(short, long, value_enum, default_value = "text")]
         output: OutputFormat,
     },
     /// List the images on this node.
     #[command(alias = "ls", after_help = "Example: kactor image list -o json")]
     List {
+        /// This host's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
         #[command(flatten)]
         remote: RemoteArgs,
+        /// Output format.
         #[arg(short, long, value_enum, default_value = "text")]
         output: OutputFormat,
     },
     /// Remove an image reference. The image's content is removed with its last reference.
     #[command(after_help = "Example: kactor image rm busybox:latest")]
     Rm {
+        /// The image, as listed by `kactor image list`.
         reference: String,
+        /// This host's data directory.
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
     },
@@ -495,6 +519,7 @@ pub struct RecoverArgs {
 
 #[derive(Debug, Clone, Args)]
 pub struct KubeconfigArgs {
+    /// This host's data directory.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Merge into this file instead of printing.
@@ -507,12 +532,14 @@ pub struct DoctorArgs {
     /// Data directory whose disk is checked.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct OutputArgs {
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
 }

@@ -213,6 +213,7 @@ pub struct SnapshotListArgs {
     /// The directory to list. Default: that of the host's last scheduled snapshot.
     #[arg(long, alias = "etcd-snapshot-dir", value_name = "DIR", conflicts_with_all = ["kubeconfig", "context"])]
     pub snapshot_dir: Option<PathBuf>,
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
     #[command(flatten)]

@@ -46,6 +46,7 @@ pub enum HistoryCommand {
         data_dir: Option<PathBuf>,
         #[command(flatten)]
         remote: RemoteArgs,
+        /// Output format.
         #[arg(short, long, value_enum, default_value = "yaml")]
         output: ObjectFormat,
     },

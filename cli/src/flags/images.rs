@@ -11,7 +11,7 @@ pub struct ImageFlags {
     /// /etc/kactor/registries.yaml, if it exists.
     #[arg(long, value_name = "FILE", alias = "private-registry")]
     pub registries: Option<PathBuf>,
-    /// Never fall back to a registry that has an entry under `mirrors` in --registries.
+    /// If a registry has an entry under `mirrors` in --registries, pull only from its mirrors.
     #[arg(long)]
     pub disable_default_registry_endpoint: bool,
     /// If an image cannot be pulled, get it from a host where it was imported. This trusts every host of the cluster.

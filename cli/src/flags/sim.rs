@@ -20,7 +20,7 @@ pub enum SimCommand {
         after_help = "Examples:\n  kactor sim run --scenario leader-lost --seed 7 --trace trace.txt\n  kactor sim show trace.txt\n  kactor sim show trace.txt --from 40s --until 41s --host c2 --only messages\n  kactor sim show trace.txt --html trace.html"
     )]
     Show(SimShowArgs),
-    /// Run one seed after another until interrupted, and report the failures. Exits with 1 if any run failed.
+    /// Repeat scenarios with new random seeds until interrupted, and report the failures. Exits with 1 if any failed.
     #[command(
         after_help = "Examples:\n  kactor sim soak                                      all scenarios, on all cores; Ctrl-C stops it\n  kactor sim soak --scenario partition --from 1000 --jobs 2"
     )]
@@ -47,7 +47,7 @@ pub struct ScenarioArgs {
     /// Override the scenario's number of control hosts and workers.
     #[arg(long, value_name = "3+10")]
     pub hosts: Option<String>,
-    /// Inject random faults: all, lossy, crashes, disks, clocks or containers.
+    /// Inject random faults: all, lossy (an unreliable network), crashes, disks, clocks or containers.
     #[arg(long, value_name = "KIND")]
     pub chaos: Option<String>,
     /// Minimum simulated duration.

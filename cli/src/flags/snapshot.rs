@@ -17,7 +17,7 @@ pub enum SnapshotCommand {
     Save(SnapshotSaveArgs),
     /// Restore a snapshot into an empty data directory. kactor must be stopped.
     #[command(
-        after_help = "Revisions jump ahead, which forces every client to relist. Existing kubeconfigs and tokens remain valid.\nWith --s3, FILE is the name of an object in the bucket's folder.\n\nExamples:\n  kactor snapshot restore /backup/kactor.snapshot --data-dir /var/lib/kactor\n  kactor snapshot restore NAME --s3 --s3-bucket backups --age-identity key.txt"
+        after_help = "Resource versions jump ahead, which forces every client to relist. Existing kubeconfigs and tokens remain valid.\nWith --s3, FILE is the name of an object in the bucket's folder.\n\nExamples:\n  kactor snapshot restore /backup/kactor.snapshot --data-dir /var/lib/kactor\n  kactor snapshot restore NAME --s3 --s3-bucket backups --age-identity key.txt"
     )]
     Restore(SnapshotRestoreArgs),
     /// List the snapshots in this host's snapshot directory and, with --s3, in a bucket.
@@ -29,8 +29,10 @@ pub enum SnapshotCommand {
     /// Verify a snapshot file completely and summarize its contents.
     #[command(after_help = "Example: kactor snapshot inspect /backup/kactor.snapshot")]
     Inspect {
+        /// The snapshot to verify.
         #[arg(value_name = "FILE")]
         file: PathBuf,
+        /// Output format.
         #[arg(short, long, value_enum, default_value = "text")]
         output: OutputFormat,
         #[command(flatten)]
@@ -40,6 +42,7 @@ pub enum SnapshotCommand {
 
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotSaveArgs {
+    /// The file to create.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Data directory of the cluster to save.
@@ -50,12 +53,14 @@ pub struct SnapshotSaveArgs {
     /// Replace FILE if it exists.
     #[arg(long)]
     pub force: bool,
+    /// Output format.
     #[arg(short, long, value_enum, default_value = "text")]
     pub output: OutputFormat,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotRestoreArgs {
+    /// The snapshot to restore.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// Data directory to restore into.

@@ -25,6 +25,7 @@ pub enum TokenCommand {
         after_help = "Examples:\n  kactor token create                            valid for one hour\n  kactor token create --role worker --ttl 7d\n  kactor token create --uses 1 -o json"
     )]
     Create {
+        /// The role of the hosts that join with the token.
         #[arg(long, value_enum, default_value = "any")]
         role: TokenRoleArg,
         /// How long the token is valid, such as 90s, 30m or 12h; at most 7d.

@@ -30,7 +30,7 @@ const CONTROL_PLANE_HEADING: &str = "Control plane (the same on each control hos
 
 #[derive(Debug, Clone, Args)]
 pub struct UpArgs {
-    /// Also run three sample pods and a Service (cli/examples/hello.yaml), using an image built from the kactor binary.
+    /// Also run three sample pods and a Service, using an image built from the kactor binary.
     #[arg(long)]
     pub demo: bool,
     /// Join the cluster of this control host instead of creating a new one. `kactor token create` prints the full
