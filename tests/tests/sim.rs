@@ -274,6 +274,15 @@ fn mistakes_in_manifests_are_reported_with_file_and_field_before_the_run() {
 }
 
 #[test]
+fn invalid_sentence_is_reported_with_its_line() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("s.yaml"), "expect:\n- deploy/web stays Pending\n- nonsense\n")
+        .unwrap();
+    let output = text(&sim(dir.path(), &["run", "s.yaml"]));
+    assert!(output.contains("s.yaml: line 3: expect: \"nonsense\""), "{output}");
+}
+
+#[test]
 fn pod_that_stays_pending_fails_the_run_unless_expected() {
     let too_large = WEB.replace("'web:1'", "'web:1', resources: {requests: {cpu: 3}}");
     let (passed, output) = run_with_files(&too_large, "", "");

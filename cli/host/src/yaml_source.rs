@@ -34,8 +34,8 @@ impl<'a> YamlSource<'a> {
         Self { path, text, document: 0 }
     }
 
-    /// Returns `FILE: line N` for a field path such as `rules[0].level` or `mirrors[docker.io]`. A field that is absent,
-    /// or that comes from an alias, has the line of its closest parent.
+    /// Returns `FILE: line N` for a field path such as `rules[0].level` or `mirrors[docker.io]`. A list item can also
+    /// be named by its text. A field that is absent, or that comes from an alias, has the line of its closest parent.
     pub fn location(&self, field: &str) -> String {
         match self.line(field).or_else(|| self.line("")) {
             Some(line) => format!("{}: line {line}", self.path.display()),
@@ -43,10 +43,15 @@ impl<'a> YamlSource<'a> {
         }
     }
 
-    /// Adds the file and the lines to errors of the form `FIELD: CAUSE; FIELD: CAUSE`.
+    /// Adds the file and the lines to errors of the form `FIELD: CAUSE` or `LIST: "ITEM": CAUSE`, joined by `; `.
     pub fn annotate(&self, errors: &dyn Display) -> String {
         let add_line = |error: &str| {
-            let line = error.split_once(": ").and_then(|(field, _)| self.line(field));
+            let line = error.split_once(": ").and_then(|(field, cause)| {
+                match cause.strip_prefix('"').and_then(|it| it.split_once("\": ")) {
+                    Some((item, _)) => self.line(&format!("{field}[{item}]")),
+                    None => self.line(field),
+                }
+            });
             line.map_or_else(|| error.to_owned(), |line| format!("line {line}: {error}"))
         };
         let errors: Vec<String> =
@@ -98,7 +103,9 @@ impl<'a> Collection<'a> {
     fn advance(&mut self, scalar: Option<&str>) -> (Option<&'a str>, bool) {
         let is_map_value = !self.is_list && self.n_nodes % 2 == 1;
         if self.is_list {
-            self.entry_rest = self.rest.and_then(|it| strip_name(it, &self.n_nodes.to_string()));
+            self.entry_rest = self.rest.and_then(|it| {
+                strip_name(it, &self.n_nodes.to_string()).or_else(|| strip_name(it, scalar?))
+            });
         } else if !is_map_value {
             self.entry_rest = self.rest.and_then(|it| strip_name(it, scalar?));
         }

@@ -14,6 +14,7 @@ use anyhow::{Context, anyhow, bail};
 use kactor_host::blocking::block_on;
 use kactor_host::terminal::escape;
 use kactor_host::text_file;
+use kactor_host::yaml_source::YamlSource;
 use kactor_runtime::env::Env;
 use kactor_simulations::scenario::{
     BUILT_IN, RunConfig, Scenario, built_in_names, check_manifests, run_traced, shrink,
@@ -145,7 +146,8 @@ fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result
             }
             let dir = path.parent().unwrap_or(Path::new("."));
             let read_relative = |relative_path: &Path| text_file::read(&dir.join(relative_path));
-            let scenario = Scenario::parse(&path.display().to_string(), &text, &read_relative)?;
+            let scenario = Scenario::parse(&path.display().to_string(), &text, &read_relative)
+                .map_err(|it| anyhow!(YamlSource::new(path, &text).annotate(&it.message)))?;
             if let Err(mut manifest_errors) = check_manifests(&scenario)
                 && let Some(last) = manifest_errors.pop()
             {

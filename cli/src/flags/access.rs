@@ -154,7 +154,8 @@ mod tests {
         flags.to_config().validate().unwrap();
         std::fs::write(&file, text.replace("server", "sever")).unwrap();
         let error = flags.to_config().validate().unwrap_err().to_string();
-        let prefix = format!("{TOKEN_WEBHOOK_FLAG}: {}: clusters[0].cluster.sever", file.display());
+        let prefix =
+            format!("{TOKEN_WEBHOOK_FLAG}: {}: line 3: clusters[0].cluster.sever", file.display());
         assert!(error.starts_with(&prefix), "{error}");
     }
 }

@@ -114,8 +114,10 @@ fn invalid_webhook_kubeconfig_error_names_both_files() {
         process::run(cluster.up_command().args(["--authorization-config", config.as_str()]), "");
     assert!(!result.is_ok(), "{result:?}");
     for expected in [
-        format!("--authorization-config: {config}: authorizers[0].webhook.connectionInfo"),
-        format!("{authz_kubeconfig}: clusters[0].cluster.server: Invalid value: \"nowhere\""),
+        format!("--authorization-config: {config}: line 1: authorizers[0].webhook.connectionInfo"),
+        format!(
+            "{authz_kubeconfig}: line 1: clusters[0].cluster.server: Invalid value: \"nowhere\""
+        ),
     ] {
         assert!(result.stderr.contains(&expected), "{result:?}");
     }

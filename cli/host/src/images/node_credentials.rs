@@ -10,6 +10,7 @@ use kactor_runtime::env::Env;
 
 use super::credential_provider::CredentialProvider;
 use crate::text_file;
+use crate::yaml_source::YamlSource;
 
 pub(super) struct HostCredentials {
     env: Env,
@@ -35,11 +36,20 @@ impl HostCredentials {
 
     fn add_docker_config(&self, image: &ImageReference, lookup: &mut CredentialLookup) {
         let Some(path) = self.docker_configs.iter().find(|it| it.exists()) else { return };
-        match text_file::read(path).map(|it| PullKeyring::from_docker_config(&it)) {
-            Ok(keyring) => {
+        match text_file::read(path) {
+            Ok(text) => {
+                let keyring = PullKeyring::from_docker_config(&text);
                 lookup.credentials.extend(keyring.credentials(image));
-                let errors = keyring.errors.iter();
-                lookup.errors.extend(errors.map(|it| format!("{}: {it}", path.display())));
+                for error in &keyring.errors {
+                    // The error of an entry starts with its key. A syntax error has a line already.
+                    let location = match error.split_once(": ") {
+                        Some((key, _)) => {
+                            YamlSource::new(path, &text).location(&format!("auths[{key}]"))
+                        }
+                        None => path.display().to_string(),
+                    };
+                    lookup.errors.push(format!("{location}: {error}"));
+                }
             }
             Err(error) => lookup.errors.push(error),
         }
