@@ -3,7 +3,7 @@
 //! It reads the YAML parser's events, so that a value keeps the text that was written: `off` and `0644` mean the same
 //! as on the command line.
 
-use kactor_host::text_file::normalize_line_ends;
+use kactor_protocol::text_encoding::normalize_line_ends;
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
 #[derive(Debug, PartialEq, Eq)]

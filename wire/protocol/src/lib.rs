@@ -19,6 +19,7 @@ pub mod policies;
 pub mod raft;
 pub mod store;
 pub mod table;
+pub mod text_encoding;
 pub mod time;
 pub mod upgrade;
 
