@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
 use kactor_drivers::DriverError;
+use kactor_protocol::text_encoding;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -117,7 +118,8 @@ fn read_specs(dir: &Path) -> Vec<CdiSpec> {
         if !is_json && path.extension().is_none_or(|it| it != "yaml") {
             continue;
         }
-        let text = fs::read_to_string(&path).map_err(|it| it.to_string());
+        let bytes = fs::read(&path).map_err(|it| it.to_string());
+        let text = bytes.and_then(|it| text_encoding::decode(&it).map_err(|it| it.to_string()));
         let parsed = text.and_then(|text| match is_json {
             true => serde_json::from_str::<CdiSpec>(&text).map_err(|it| it.to_string()),
             false => serde_saphyr::from_str::<CdiSpec>(&text).map_err(|it| it.to_string()),
@@ -298,6 +300,13 @@ mod tests {
             "mounts": [{"hostPath": "/lib/gpu", "containerPath": "/lib/gpu", "options": ["ro", "bind"]}],
             "hooks": [{"hookName": "createContainer", "path": "/bin/link", "args": ["link", "x"]}]
         }}, {"name": "unsupported", "containerEdits": {"netDevices": [{"name": "eth1"}]}}]}"#;
+
+    #[test]
+    fn reads_spec_with_byte_order_mark() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("gpu.json"), format!("\u{feff}{GPU}")).unwrap();
+        assert_eq!(read_specs(dir.path())[0].kind, "example.com/gpu");
+    }
 
     fn inject(names: &[&str]) -> Result<Value, String> {
         let dir = tempfile::tempdir().unwrap();

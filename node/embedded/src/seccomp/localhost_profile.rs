@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use kactor_protocol::text_encoding::{self, TextEncodingError};
 use serde::Deserialize;
 
 use super::program::{
@@ -18,6 +19,8 @@ use super::syscalls::{self, Architecture};
 pub enum SeccompProfileError {
     #[error("failed to read the profile")]
     Read(#[source] std::io::Error),
+    #[error(transparent)]
+    Encoding(#[from] TextEncodingError),
     #[error("invalid seccomp profile")]
     Json(#[source] serde_json::Error),
     #[error("{0:?} is not supported")]
@@ -61,7 +64,7 @@ pub fn read_profile(path: &Path) -> Result<Vec<SockFilter>, SeccompProfileError>
 
 fn compile_profile(text: &[u8]) -> Result<Vec<SockFilter>, SeccompProfileError> {
     let profile: SeccompProfileFile =
-        serde_json::from_slice(text).map_err(SeccompProfileError::Json)?;
+        serde_json::from_str(&text_encoding::decode(text)?).map_err(SeccompProfileError::Json)?;
     let default_action = action(&profile.default_action, profile.default_errno_ret)?;
     let mut entries = Vec::new();
     for entry in profile.syscalls.iter().flatten() {
@@ -167,6 +170,11 @@ mod tests {
         let native = syscalls::architectures()[0];
         let call = syscalls::for_architecture(native).find(|it| it.name == name).unwrap();
         evaluate(&instructions, native.audit_arch, call.number, [first_arg, 0, 0, 0, 0, 0])
+    }
+
+    #[test]
+    fn reads_profile_with_byte_order_mark() {
+        assert_eq!(action_for("\u{feff}{\"defaultAction\":\"SCMP_ACT_ALLOW\"}", "read", 0), ALLOW);
     }
 
     #[test]

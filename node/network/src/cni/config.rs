@@ -2,6 +2,7 @@
 //!
 //! No IO. As in containerd, the first file in lexical order is used. An invalid file is an error and is not skipped.
 
+use kactor_protocol::text_encoding;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -60,6 +61,11 @@ pub fn select_file(names: &[String]) -> Option<&String> {
     names.iter().filter(|name| EXTENSIONS.iter().any(|it| name.ends_with(*it))).min()
 }
 
+fn parse_object(file: &[u8]) -> Result<Map<String, Value>, String> {
+    let text = text_encoding::decode(file).map_err(|it| it.to_string())?;
+    serde_json::from_str(&text).map_err(|it| it.to_string())
+}
+
 impl CniConfig {
     /// Parses a plugin list or a single-plugin configuration.
     pub fn parse(text: &[u8]) -> Result<Self, CniConfigError> {
@@ -73,8 +79,7 @@ impl CniConfig {
         read_dir: impl FnOnce(&str) -> Result<Vec<Vec<u8>>, String>,
     ) -> Result<Self, CniConfigError> {
         let unreadable = |reason: String| CniConfigError::Unreadable { reason };
-        let fields: Map<String, Value> =
-            serde_json::from_slice(text).map_err(|it| unreadable(it.to_string()))?;
+        let fields = parse_object(text).map_err(unreadable)?;
         let name = fields.get("name").and_then(Value::as_str).filter(|it| !it.is_empty());
         let name = name.ok_or(CniConfigError::Missing { field: "name" })?;
         let is_single = fields.contains_key("type") && !fields.contains_key("plugins");
@@ -86,7 +91,7 @@ impl CniConfig {
         };
         if !is_single && !is_true(&fields, "loadOnlyInlinedPlugins") {
             for text in read_dir(name).map_err(unreadable)? {
-                let plugin = serde_json::from_slice(&text);
+                let plugin = parse_object(&text);
                 plugins.push(plugin.map_err(|it| unreadable(format!("a file in {name}/: {it}")))?);
             }
         }
@@ -191,6 +196,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn parses_utf16() {
+        let text = r#"{"cniVersion":"0.3.1","name":"n","type":"bridge"}"#;
+        let file: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(CniConfig::parse(&file).unwrap().name, "n");
+    }
 
     #[test]
     fn selects_first_config_file_by_name() {
