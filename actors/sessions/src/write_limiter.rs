@@ -84,8 +84,13 @@ impl WriteLimiter {
     ) -> Option<T> {
         let now = clock.monotonic();
         let queue_timeout = clock.sleep_until(now + deadline.remaining(now) * 5 / 6);
-        let acquire = pin!(async { (self.node.acquire().await, self.host.acquire().await) });
-        let Either::Left((permits, _)) = select(acquire, queue_timeout).await else {
+        let acquire = async { (self.node.acquire().await, self.host.acquire().await) };
+        // `acquire` is dropped with this statement. Otherwise it would keep collecting permits after the timeout.
+        let permits = match select(pin!(acquire), queue_timeout).await {
+            Either::Left((permits, _)) => Some(permits),
+            Either::Right(_) => None,
+        };
+        let Some(permits) = permits else {
             return if self.may_reject { None } else { Some(write.await) };
         };
         let permit_timeout = clock.sleep_until(clock.monotonic() + PERMIT_TIME_MAX);

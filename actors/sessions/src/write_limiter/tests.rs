@@ -128,3 +128,18 @@ fn long_wait_rejects_a_deletion_but_starts_a_status_write() {
         assert_eq!(write.now_or_never(), Some(expected));
     }
 }
+
+#[test]
+fn write_that_bypasses_the_limits_holds_no_permits() {
+    let fixture = Fixture::default();
+    let limiter =
+        WriteLimiter { may_reject: false, ..NodeWriteLimiters::new(&fixture.limits).pods };
+    let other_writes = limiter.host.try_acquire_many(HOST_WRITES_MAX as u32).unwrap();
+    let mut writes = vec![limiter.run(&fixture.clock, deadline(), pending()).boxed_local()];
+    assert_pending(&mut writes);
+    *fixture.clock.0.lock().unwrap() = Duration::from_secs(26);
+    assert_pending(&mut writes);
+    drop(other_writes);
+    assert_eq!(limiter.host.available_permits(), HOST_WRITES_MAX);
+    assert_eq!(limiter.node.available_permits(), NODE_WRITES_MAX);
+}
