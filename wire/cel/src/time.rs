@@ -116,6 +116,10 @@ impl CelTimestamp {
             nanos = format!("{significant:0<9}").parse().ok()?;
             rest = &fraction[len..];
         }
+        // `UTC` and an offset without a sign are valid only as time zone arguments.
+        if !rest.starts_with(['Z', 'z', '+', '-']) {
+            return None;
+        }
         let offset = parse_offset_seconds(rest)?;
         let seconds = i128::from(hour * 3600 + minute * 60 + second - offset);
         CelTimestamp { offset_seconds: offset, ..date }.plus(seconds * SECOND + nanos)
@@ -225,6 +229,11 @@ mod tests {
             ("2023-01-01T24:00:00Z", None),
             ("2023-01-01 00:00:00Z", None),
             ("2023-01-01T00:00:00", None),
+            ("2026-01-01T00:00:00-02:30", Some("2026-01-01T00:00:00-02:30")),
+            ("2026-01-01T00:00:00UTC", None),
+            ("2026-01-01T00:00:00.5UTC", None),
+            ("2026-01-01T00:00:0002:00", None),
+            ("2026-01-01T00:00:00+0200", None),
         ] {
             let actual = CelTimestamp::parse(input).map(|it| it.to_string());
             assert_eq!(actual.as_deref(), printed, "{input}");
