@@ -27,14 +27,15 @@ pub(super) const FUNCTIONS: &[Overload] = &[
         Value::Optional(Some(value)) => Ok((**value).clone()),
         _ => Err(EvaluateError::failed("optional.none() dereference")),
     }),
-    method("or", &[Optional(&A), Optional(&A)], Optional(&A), CostRule::One, |it| match &it[0] {
-        Value::Optional(Some(_)) => Ok(it[0].clone()),
-        _ => Ok(it[1].clone()),
-    }),
-    method("orValue", &[Optional(&A), A], A, CostRule::One, |it| match &it[0] {
-        Value::Optional(Some(value)) => Ok((**value).clone()),
-        _ => Ok(it[1].clone()),
-    }),
+    // The evaluator calls these two only for an empty optional (`eval_call`).
+    method(
+        "or",
+        &[Optional(&A), Optional(&A)],
+        Optional(&A),
+        CostRule::One,
+        |it| Ok(it[1].clone()),
+    ),
+    method("orValue", &[Optional(&A), A], A, CostRule::One, |it| Ok(it[1].clone())),
     method("first", &[List(&A)], Optional(&A), CostRule::One, |it| optional_element(it, 0)),
     method("last", &[List(&A)], Optional(&A), CostRule::One, |it| {
         optional_element(it, list_arg(it, 0)?.len().saturating_sub(1))
