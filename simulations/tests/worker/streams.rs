@@ -30,6 +30,26 @@ fn every_control_host_can_read_pod_logs() {
 }
 
 #[test]
+fn silent_stream_closes_on_both_sides_once_its_client_is_gone() {
+    harness::run(24, |cluster| async move {
+        let control = cluster.start_control_host("c1", None);
+        let worker = cluster.start_ready_worker("w1").await;
+        cluster.create_pod("web", "w1").await;
+        cluster.wait_until("the pod runs", || cluster.is_pod_running("web")).await;
+        let mut log = control.streams.open_logs(log_request("w1", "web", true)).await.unwrap();
+        log.next().await.unwrap().unwrap();
+        cluster.world.sleep(Duration::from_secs(12)).await;
+        assert_eq!(state_of(&control.system, "streams").await["open"], 1);
+        assert_eq!(state_of(&worker.system, "node-streams").await["open"], 1);
+
+        drop(log);
+        cluster.world.sleep(Duration::from_secs(12)).await;
+        assert_eq!(state_of(&control.system, "streams").await["open"], 0);
+        assert_eq!(state_of(&worker.system, "node-streams").await["open"], 0);
+    });
+}
+
+#[test]
 fn unreachable_node_error_has_node_and_reason() {
     harness::run(22, |cluster| async move {
         let control = cluster.start_control_host("c1", None);
