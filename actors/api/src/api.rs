@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use kactor_runtime::env::Env;
@@ -26,6 +26,7 @@ use crate::keyring::{Keyring, KeyringError};
 use crate::kinds::KindCache;
 use crate::quota_locks::QuotaLocks;
 use crate::representation::ObjectCodec;
+use crate::resource_metrics::metrics_kinds;
 use crate::resource_metrics::source::MetricsSource;
 use crate::service_account::ServiceAccountTokens;
 use crate::service_range::ServiceRange;
@@ -72,6 +73,8 @@ pub struct ApiOptions {
     pub client_cas: Option<ClientCas>,
     /// The source of scheduler and controller health for ComponentStatuses.
     pub component_health: Option<Arc<dyn ComponentHealth>>,
+    /// The source of metrics.k8s.io. Without it, that group is not served.
+    pub metrics_source: Option<Arc<dyn MetricsSource>>,
     /// Whether Raft proposals record the user who made the write, for `kactor history` (`author.rs`).
     pub record_authors: bool,
 }
@@ -117,8 +120,7 @@ struct ApiInner {
     quota_locks: QuotaLocks,
     shared_events: SharedEvents,
     component_health: Option<Arc<dyn ComponentHealth>>,
-    /// Set after construction by the HTTP layer (kactor-gateway), which is built on top of the API.
-    metrics_source: OnceLock<Arc<dyn MetricsSource>>,
+    metrics_source: Option<Arc<dyn MetricsSource>>,
 }
 
 impl Api {
@@ -171,6 +173,9 @@ impl Api {
             Some(original) => original.inner.kinds.for_sandbox(reader.clone()),
             None => KindCache::new(reader.clone()),
         });
+        if options.metrics_source.is_some() {
+            kinds.add_fallback_kinds(metrics_kinds());
+        }
         let cluster_kinds = original.map(|it| it.inner.kinds.clone());
         let converter = Arc::new(Converter::new(client.clone(), cluster_kinds));
         let tokens = Arc::new(ServiceAccountTokens {
@@ -223,7 +228,7 @@ impl Api {
             store_bytes_max: options.store_bytes_max,
             record_authors: options.record_authors,
             client_cas: Mutex::new(options.client_cas),
-            metrics_source: OnceLock::new(),
+            metrics_source: options.metrics_source,
             component_health: options.component_health,
             store,
             env,
@@ -295,8 +300,8 @@ impl Api {
         self.keyring().set_wrapping_keys(keyring_keys);
     }
 
-    pub(crate) fn metrics_source(&self) -> &OnceLock<Arc<dyn MetricsSource>> {
-        &self.inner.metrics_source
+    pub(crate) fn metrics_source(&self) -> Option<&Arc<dyn MetricsSource>> {
+        self.inner.metrics_source.as_ref()
     }
 
     pub(crate) fn client(&self) -> &EgressContext {

@@ -25,7 +25,7 @@ use crate::resource_version::RequestedVersion;
 
 pub(crate) mod source;
 
-use source::{MetricsSource, NodeUsage, UsageSample};
+use source::{NodeUsage, UsageSample};
 
 /// The timeout for collecting metrics from all nodes.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ const BASE_KIND: Kind = Kind {
 };
 
 /// The kinds of the group.
-fn kinds() -> Vec<Arc<Kind>> {
+pub(crate) fn metrics_kinds() -> Vec<Arc<Kind>> {
     let nodes = Kind { kind: "NodeMetrics", resource: "nodes", scope: Scope::Cluster, ..BASE_KIND };
     let pods = Kind { kind: "PodMetrics", resource: "pods", ..BASE_KIND };
     vec![Arc::new(nodes), Arc::new(pods)]
@@ -154,13 +154,6 @@ fn parse_label_selector(request: &Request) -> Result<LabelSelector, Status> {
 }
 
 impl Api {
-    /// Serves metrics.k8s.io from this source. Only the first call has an effect.
-    pub fn set_metrics_source(&self, source: Arc<dyn MetricsSource>) {
-        if self.metrics_source().set(source).is_ok() {
-            self.kind_cache().add_fallback_kinds(kinds());
-        }
-    }
-
     /// Handles a get or list of NodeMetrics or PodMetrics.
     pub(crate) async fn read_metrics(
         &self,
@@ -168,7 +161,7 @@ impl Api {
         kind: &Kind,
     ) -> Result<Response, Status> {
         let options = &request.options;
-        let Some(source) = self.metrics_source().get() else {
+        let Some(source) = self.metrics_source() else {
             return Err(Status::method_not_allowed(kind, request.operation.verb()));
         };
         self.wait_for_version(

@@ -26,7 +26,6 @@ use crate::listener::Listener;
 use crate::metrics::RequestMetrics;
 use crate::pki::{FrontProxy, Pki};
 use crate::ui::{UiTokens, WebUi};
-use crate::usage::KubeletScraper;
 use crate::user_limiter::PerUserLimiter;
 
 /// The dependencies and settings of the [`ApiServer`].
@@ -74,8 +73,6 @@ pub struct ApiServer {
 
 impl ApiServer {
     pub fn new(config: ApiServerConfig) -> Arc<Self> {
-        let scraper = KubeletScraper::new(&config.node_streams, config.env.clone());
-        config.api.set_metrics_source(Arc::new(scraper));
         Arc::new(Self {
             discovery: DiscoveryHandler::new(&config.api, config.advertised_address),
             fairness: PriorityAndFairness::new(&config.env, config.limits),

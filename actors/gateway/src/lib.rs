@@ -71,4 +71,5 @@ pub use read_body::BODY_BYTES_MAX;
 pub use reply::ReplyBody;
 pub use tls_outgoing::{SkipVerification, client_config as tls_client_config, system_roots_pem};
 pub use ui::{UiFile, UiSessionClient, WebUi};
+pub use usage::KubeletScraper;
 pub use user_limiter::UserLimits;

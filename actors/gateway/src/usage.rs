@@ -44,7 +44,7 @@ const CONCURRENT_SCRAPES_MAX: usize = 256;
 type ScrapeError = Box<dyn Error + Send + Sync>;
 
 /// Scrapes kubelets over their nodes' existing connections to the control plane.
-pub(crate) struct KubeletScraper {
+pub struct KubeletScraper {
     /// Weak, because the API owns this scraper and must not keep alive something that depends on the API.
     nodes: Weak<dyn NodeStreams>,
     env: Env,
@@ -64,8 +64,9 @@ struct NodeScrape {
 }
 
 impl KubeletScraper {
-    pub fn new(nodes: &Arc<dyn NodeStreams>, env: Env) -> Self {
-        Self { nodes: Arc::downgrade(nodes), env, scrapes: Mutex::default() }
+    /// The caller must keep `nodes` alive, usually as `ApiServerConfig::node_streams`.
+    pub fn new<N: NodeStreams + 'static>(nodes: &Arc<N>, env: Env) -> Self {
+        Self { nodes: Arc::<N>::downgrade(nodes), env, scrapes: Mutex::default() }
     }
 
     fn slot(&self, node: &str) -> SharedScrape {

@@ -14,7 +14,7 @@ use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
 use kactor_controllers::cluster_dns::ClusterDnsController;
-use kactor_gateway::Pki;
+use kactor_gateway::{KubeletScraper, Pki};
 use kactor_host::control::{TraceEventSink, csr_signer_for};
 use kactor_host::node::startup::LocalControlPlane;
 use kactor_model::meta;
@@ -36,7 +36,7 @@ pub(crate) struct ClusterCopy {
     pub system: ActorSystem,
     pub api: Api,
     pub pki: Arc<Pki>,
-    pub streams: SessionStreams,
+    pub streams: Arc<SessionStreams>,
     pub observer: ControlPlaneObserver,
 }
 
@@ -58,20 +58,25 @@ impl ClusterCopy {
             activity: Arc::new(TraceEventSink::new(system.clone())),
             ..source.api_config(&pki, EncryptionKey::generate(&env, 1))
         };
-        let options = ApiOptions { client_cas: Some(pki.client_cas()), ..ApiOptions::default() };
+        let streams = Arc::new(SessionStreams::new(system.clone()));
+        let mut options =
+            ApiOptions { client_cas: Some(pki.client_cas()), ..ApiOptions::default() };
+        // In a simulated host loss, autoscalers must not react to the usage of hollow nodes.
+        if lost_node.is_none() {
+            options.metrics_source = Some(Arc::new(KubeletScraper::new(&streams, env.clone())));
+        }
         let api = Api::with_options(store.clone(), env.clone(), config, options)?;
         let bootstrapped = api.bootstrap(system.deadline(BOOTSTRAP_TIMEOUT)).await;
         bootstrapped
             .map_err(|it| anyhow!("failed to update the cluster's bootstrap objects: {it}"))?;
 
-        let (streams, observer) =
-            (SessionStreams::new(system.clone()), ControlPlaneObserver::default());
+        let observer = ControlPlaneObserver::default();
         let signing_pki = pki.clone();
         let control_plane = ControlPlane {
             system: system.clone(),
             api: api.clone(),
             members: Arc::new(SingleMember(host.clone())),
-            streams: streams.clone(),
+            streams: SessionStreams::clone(&streams),
             endpoints: ApiEndpoints {
                 records: ClusterRecords::new(store, HOST_NAME.to_owned()),
                 connected_hosts: watch::channel(Arc::default()).1,

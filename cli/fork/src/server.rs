@@ -43,7 +43,7 @@ impl Fork {
         let env = system.env();
         let maintenance = run_maintenance_loop(api.store().clone(), CompactionPolicy::default());
         env.spawn(Executor::Control, maintenance);
-        let node_streams = Arc::new(copy.streams.clone());
+        let node_streams = copy.streams.clone();
         let admin = Arc::new(ForkAdmin { copy, address });
         let api_server = ApiServer::new(ApiServerConfig {
             api,

@@ -19,7 +19,9 @@ use kactor_control::{ApiEndpoints, bootstrap};
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_drivers::driver::Driver;
 use kactor_gateway::pki::CERTIFICATE_LIFETIME;
-use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, Listener, Pki};
+use kactor_gateway::{
+    ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, Listener, Pki,
+};
 use kactor_history::{ChangeFeed, History};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
@@ -150,10 +152,13 @@ impl ControlHost {
             members: replica.members(),
             connections: Arc::downgrade(&local_host.connections),
         };
+        let streams = SessionStreams::new(system.clone());
+        let node_streams = Arc::new(streams.clone());
         let options = ApiOptions {
             client_cas: Some(pki.current().client_cas()),
             keyring_key: Some(pki.current().keyring_key()),
             component_health: Some(Arc::new(health)),
+            metrics_source: Some(Arc::new(KubeletScraper::new(&node_streams, env.clone()))),
             record_authors: config.history.is_some(),
             ..config.access.api_options()?
         };
@@ -203,7 +208,6 @@ impl ControlHost {
         let dataplane = Dataplane::new(env, config);
         let node_dependencies = create_node_dependencies(env, config, &dataplane).await?;
         let container_runtime = node_dependencies.as_ref().map(|it| it.driver.clone());
-        let streams = SessionStreams::new(system.clone());
         let manifest_problems = ManifestProblems::default();
         let ready = Arc::new(AtomicBool::new(false));
         let observer = ControlPlaneObserver::default();
@@ -214,7 +218,7 @@ impl ControlHost {
         let api_server = ApiServer::new(ApiServerConfig {
             api: api.clone(),
             env: env.clone(),
-            node_streams: Arc::new(streams.clone()),
+            node_streams,
             admin_backend: Arc::new(ControlAdminBackend {
                 system: system.clone(),
                 store: store.clone(),

@@ -9,9 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kactor_api::{
-    ActivityRecord, ActivitySink, Api, ApiConfig, EncryptionKey, Endpoint, NullSink, ServiceRange,
-};
+use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, NullSink, ServiceRange};
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash};
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
@@ -24,7 +22,7 @@ use kactor_control::{
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::start::ReconcileHook;
-use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits};
+use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
 use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::message::PeerRole;
@@ -140,13 +138,6 @@ struct StartedLog {
     members: Arc<dyn MembershipControl>,
     /// The openraft replica. `None` for the model log, which has no disk to roll back.
     replica: Option<Arc<Replica>>,
-}
-
-/// Discards the API server's activity records.
-struct NullActivitySink;
-
-impl ActivitySink for NullActivitySink {
-    fn record(&self, _: ActivityRecord) {}
 }
 
 /// Returns a host's advertised address: a unique one in the benchmarking range 198.18.0.0/15.
@@ -272,14 +263,17 @@ impl SimControlHost {
         // The host's own actors are store clients too, so the oracles (invariant checkers) check their results.
         let hooked_store = self.instruments.hooks.store(self.id.as_str(), store.clone());
         let observed = self.observer.observe_store(&hooked_store, location.replica.0);
-        let api = self.create_api(&self.instruments.hooks.api_store(self.id.as_str(), observed))?;
+        let streams = SessionStreams::new(system.clone());
+        let node_streams = Arc::new(streams.clone());
+        let api_store = self.instruments.hooks.api_store(self.id.as_str(), observed);
+        let api =
+            self.create_api(&api_store, KubeletScraper::new(&node_streams, system.env().clone()))?;
         let records = ClusterRecords::new(store.clone(), location.cluster_id.clone());
         let ready = Arc::new(AtomicBool::new(false));
-        let streams = SessionStreams::new(system.clone());
         let api_server = ApiServer::new(ApiServerConfig {
             api: api.clone(),
             env: system.env().clone(),
-            node_streams: Arc::new(streams.clone()),
+            node_streams,
             admin_backend: Arc::new(SimInspection { system: system.clone(), store: store.clone() }),
             cluster_handler: Arc::new(NoJoinHandler),
             health_checks: Vec::new(),
@@ -415,7 +409,7 @@ impl SimControlHost {
         StartedLog { store, members: Arc::new(replica), replica: None }
     }
 
-    fn create_api(&self, store: &Store) -> Result<Api, String> {
+    fn create_api(&self, store: &Store, scraper: KubeletScraper) -> Result<Api, String> {
         let address = address_of(self.id.as_str());
         let config = ApiConfig {
             service_range: SERVICE_CIDR.parse().expect("the range is a constant"),
@@ -425,11 +419,14 @@ impl SimControlHost {
             issuer: ISSUER.to_owned(),
             audiences: vec![ISSUER.to_owned()],
             endpoint: Endpoint { address: address.ip(), port: address.port() },
-            activity: Arc::new(NullActivitySink),
+            activity: Arc::new(NullSink),
             audit: Arc::new(NullSink),
             egress: Arc::new(self.instruments.egress.clone()),
         };
-        Api::new(store.clone(), store.env().clone(), config).map_err(|it| it.to_string())
+        let options =
+            ApiOptions { metrics_source: Some(Arc::new(scraper)), ..ApiOptions::default() };
+        Api::with_options(store.clone(), store.env().clone(), config, options)
+            .map_err(|it| it.to_string())
     }
 
     fn local_host(&self, system: &ActorSystem) -> LocalHost {

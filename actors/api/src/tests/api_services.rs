@@ -64,7 +64,10 @@ async fn bootstrap_creates_api_services_and_auth_config_map() {
 #[tokio::test]
 async fn aggregated_metrics_server_replaces_built_in_metrics() {
     let fixture = ApiFixture::new().await;
-    fixture.api.set_metrics_source(Arc::new(SingleNodeMetrics));
+    let fixture = fixture.with_options(ApiOptions {
+        metrics_source: Some(Arc::new(SingleNodeMetrics)),
+        ..ApiOptions::default()
+    });
     fixture.api.bootstrap(fixture.deadline()).await.unwrap();
     let nodes = || Resource::new("metrics.k8s.io", "v1beta1", "nodes");
     let built_in = send(&fixture, nodes(), Operation::List, None).await;

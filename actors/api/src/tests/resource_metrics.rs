@@ -9,7 +9,9 @@ use kactor_protocol::time::{Deadline, Timestamp};
 use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, item_names};
-use crate::{MetricsSource, NodeUsage, Operation, Options, Resource, UsageSample, User};
+use crate::{
+    ApiOptions, MetricsSource, NodeUsage, Operation, Options, Resource, UsageSample, User,
+};
 
 pub struct SingleNodeMetrics;
 
@@ -72,7 +74,10 @@ async fn serves_node_and_pod_metrics() {
     let unserved = read(&fixture, metrics("nodes"), list, "").await;
     assert_eq!(unserved, "the server could not find the requested resource");
 
-    fixture.api.set_metrics_source(Arc::new(SingleNodeMetrics));
+    let fixture = fixture.with_options(ApiOptions {
+        metrics_source: Some(Arc::new(SingleNodeMetrics)),
+        ..ApiOptions::default()
+    });
     let nodes = read(&fixture, metrics("nodes"), list, "").await;
     assert_eq!(
         (&nodes["kind"], item_names(&nodes)),

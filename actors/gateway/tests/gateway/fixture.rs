@@ -10,8 +10,8 @@ use kactor_api::{
 };
 use kactor_gateway::{
     AdminBackend, ApiServer, ApiServerConfig, ApiServerLimits, CertificateSubject, ClusterHandler,
-    ClusterRequest, ConnectionTimeouts, EgressClient, HostMembership, Listener, Pki, ServingNames,
-    kubeconfig, tls,
+    ClusterRequest, ConnectionTimeouts, EgressClient, HostMembership, KubeletScraper, Listener,
+    Pki, ServingNames, kubeconfig, tls,
 };
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::time::{Deadline, Timestamp};
@@ -177,15 +177,20 @@ impl TestServer {
             audit: audit.clone(),
             egress: Arc::new(egress.clone()),
         };
-        let options = ApiOptions { client_cas: Some(pki.client_cas()), ..options };
+        let pod_server = Arc::new(Mutex::new(None));
+        let node_streams = Arc::new(FakeNode { env: env.clone(), server: pod_server.clone() });
+        let options = ApiOptions {
+            metrics_source: Some(Arc::new(KubeletScraper::new(&node_streams, env.clone()))),
+            client_cas: Some(pki.client_cas()),
+            ..options
+        };
         let api =
             Api::with_options(Store::in_memory(env.clone()), env.clone(), config, options).unwrap();
-        let pod_server = Arc::new(Mutex::new(None));
         let membership = Arc::new(Mutex::new(HostMembership::Member));
         let api_server = ApiServer::new(ApiServerConfig {
             api: api.clone(),
             env: env.clone(),
-            node_streams: Arc::new(FakeNode { env: env.clone(), server: pod_server.clone() }),
+            node_streams,
             admin_backend: Arc::new(FakeAdminBackend),
             cluster_handler: Arc::new(FakeCluster(membership.clone())),
             health_checks: Vec::new(),
