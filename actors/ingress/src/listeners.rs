@@ -195,7 +195,7 @@ impl IngressServer {
         sockets.map(TcpListener::try_clone).collect()
     }
 
-    /// Stops accepting permanently. Idle connections are closed after `linger`, and all others after `grace` more.
+    /// Stops accepting permanently. Idle connections are closed after `linger`, and all others after `linger + grace`.
     pub async fn shut_down(&self, linger: Duration, grace: Duration) {
         let listeners: Vec<ProxyListener> = {
             let mut state = self.state();

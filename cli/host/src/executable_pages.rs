@@ -1,7 +1,7 @@
 //! Unmaps the pages of the executable that startup has touched, so that only those still in use stay mapped.
 //!
-//! Startup reads the whole relocation table and runs much code only once. The pages stay in the page cache, from which
-//! the kernel maps them again when they are used, and reclaims them more readily when they are not.
+//! Startup reads the whole relocation table and runs a lot of code only once. Unmapped pages stay in the page cache,
+//! and the kernel maps them again on the next access. Under memory pressure, they are easier to reclaim.
 
 use std::ops::Range;
 

@@ -35,7 +35,7 @@ impl<'a> YamlSource<'a> {
     }
 
     /// Returns `FILE: line N` for a field path such as `rules[0].level` or `mirrors[docker.io]`. A list item can also
-    /// be named by its text. A field that is absent, or that comes from an alias, has the line of its closest parent.
+    /// be named by its text. If a field is absent or comes from an alias, its closest parent's line number is used.
     pub fn location(&self, field: &str) -> String {
         match self.line(field).or_else(|| self.line("")) {
             Some(line) => format!("{}: line {line}", self.path.display()),

@@ -119,7 +119,7 @@ pub(super) struct BackendResponse {
 
 impl<'a> Attempts<'a> {
     /// For a request that the proxy itself originates, which must be answered within `limit`.
-    pub fn limited(
+    pub fn with_timeout(
         upstreams: &'a Arc<Upstreams>,
         destination: Destination<'a>,
         limit: Duration,

@@ -113,7 +113,7 @@ impl AuthCheck<'_> {
             Some(backend) => Destination::new(backend, &self.server.backend),
             None => self.route_locally(request, &url, &mut head).ok_or(AuthError::NoRoute)?,
         };
-        let attempts = Attempts::limited(self.upstreams, destination, TIMEOUT);
+        let attempts = Attempts::with_timeout(self.upstreams, destination, TIMEOUT);
         attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Status)
     }
 

@@ -150,7 +150,7 @@ impl Forwarder<'_> {
             let counter = RoundRobinCounter::starting_at(state.counter.next());
             let state = BackendState { counter, tls: state.tls.clone(), cookie_values: Vec::new() };
             self.upstreams.env.spawn(self.upstreams.executor, async move {
-                let attempts = Attempts::limited(
+                let attempts = Attempts::with_timeout(
                     &upstreams,
                     Destination::new(&backend, &state),
                     MIRROR_TIMEOUT,
