@@ -1,12 +1,13 @@
-//! Delays the status updates of a starting pod, to batch several startup steps into one API write.
+//! Delays the status updates of a starting or deleted pod, to batch several steps into one API write.
 
 use std::time::Duration;
 
-use kactor_pod::spec::{Container, Pod};
+use kactor_pod::spec::{Container, Pod, RestartPolicy};
 use kactor_pod::state_machine::{
     AttemptState, LifecycleStage, ObservedContainer, ObservedPod, ObservedSandbox, SetupState,
     lifecycle_stage,
 };
+use kactor_pod::status::is_for_generation;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
@@ -17,6 +18,8 @@ const SHORT_DELAY: Duration = Duration::from_millis(100);
 /// The delay for a pod that already shows ContainerCreating and has only made progress since, such as getting its IP
 /// address. On a busy node every step takes longer than `SHORT_DELAY`, and a write for each would add to the load.
 const LONG_DELAY: Duration = Duration::from_secs(2);
+/// The longest time that a deleted pod's status waits for the rest of the teardown.
+const TEARDOWN_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of the delay before the next status write.
 #[derive(Debug, Clone, Copy)]
@@ -48,8 +51,31 @@ impl PodActor {
     }
 }
 
-/// Returns `None` unless the pod is starting. A pod that may be ready or is terminating is reported immediately.
+/// Whether the status of a deleted pod can wait for the next step of its teardown.
+fn can_wait_for_teardown(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> bool {
+    if observed.actions_in_flight.is_empty() {
+        return false;
+    }
+    let is_running = |it: &ObservedContainer| matches!(it.attempt, AttemptState::Running { .. });
+    if !observed.containers.values().any(is_running) {
+        // A crash after the sandbox's removal loses unreported exit codes, and a Job depends on those of its pods.
+        return pod.spec.restart_policy == RestartPolicy::Always
+            && observed.sandbox != ObservedSandbox::Absent;
+    }
+    // The deletion increments the generation, which alone is not worth a write. A loss of readiness must not wait.
+    let sidecars = pod.spec.init_containers.iter().filter(|it| it.is_sidecar());
+    let is_serving = |it: &Container| {
+        observed.containers.get(&it.name).is_some_and(|it| it.ready && is_running(it))
+    };
+    sidecars.chain(&pod.spec.containers).all(is_serving)
+        && !is_for_generation(&published.to_value(), pod)
+}
+
+/// Returns `None` unless the pod is starting or deleted. A starting pod that may be ready is reported immediately.
 fn required_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> Option<Duration> {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return can_wait_for_teardown(pod, observed, published).then_some(TEARDOWN_DELAY);
+    }
     let is_ready = |it: &Container| observed.containers.get(&it.name).is_some_and(|it| it.ready);
     if !published.is_pending()
         || lifecycle_stage(pod, observed) != LifecycleStage::Active
@@ -71,13 +97,38 @@ fn required_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> 
 
 #[cfg(test)]
 mod tests {
+    use kactor_pod::state_machine::ActionTarget;
     use kactor_protocol::time::Timestamp;
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn only_a_starting_pod_is_delayed() {
+    fn deleted_pod_reports_loss_of_readiness_immediately() {
+        let metadata = json!({ "generation": 2, "deletionTimestamp": "2026-01-01T00:00:00Z" });
+        let pod = json!({ "metadata": metadata, "spec": { "containers": [{ "name": "a" }] } });
+        let pod = kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap();
+        for (ready, generation, expected) in
+            [(true, 1, Some(TEARDOWN_DELAY)), (false, 1, None), (true, 2, None)]
+        {
+            let attempt = AttemptState::Running { id: "1".to_owned(), started: Timestamp::EPOCH };
+            let container = ObservedContainer { attempt, ready, ..ObservedContainer::default() };
+            let observed = ObservedPod {
+                containers: [("a".to_owned(), container)].into(),
+                actions_in_flight: [ActionTarget::Container("a".to_owned())].into(),
+                ..ObservedPod::default()
+            };
+            let published = StatusJson::new(&json!({ "observedGeneration": generation }));
+            assert_eq!(
+                required_delay(&pod, &observed, &published),
+                expected,
+                "{ready} {generation}"
+            );
+        }
+    }
+
+    #[test]
+    fn undeleted_pod_is_delayed_only_while_starting() {
         let pod = json!({ "metadata": {}, "spec": { "containers": [{ "name": "a" }] } });
         let pod = kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap();
         let observed = |container: ObservedContainer| ObservedPod {

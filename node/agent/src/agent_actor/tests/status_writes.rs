@@ -37,6 +37,32 @@ fn batches_startup_status_into_one_write_unless_startup_stalls() {
 }
 
 #[test]
+fn batches_teardown_status_into_one_write_unless_exit_codes_matter() {
+    with_simulated_time(async |env, runtime| {
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        for (name, policy, expected) in
+            [("web", "Always", &["False"][..]), ("job", "Never", &["True", "False"])]
+        {
+            let mut pod = pod(name, json!({}), json!({ "restartPolicy": policy }));
+            node.send_pod(&pod).await;
+            pod["status"] = node.wait_for_phase(name, "Running").await;
+            node.api.writes.lock().unwrap().clear();
+            pod["metadata"]["generation"] = json!(2);
+            pod["metadata"]["deletionTimestamp"] =
+                json!(env.wall().plus(Duration::from_secs(30)).to_string());
+            node.send_pod(&pod).await;
+            env.sleep(Duration::from_secs(1)).await;
+            let mut statuses = node.statuses_of(name);
+            assert_eq!(statuses.pop(), Some(Value::Null), "the last write deletes the pod");
+            let has_sandbox = |it| condition(it, "PodReadyToStartContainers")["status"].clone();
+            assert_eq!(statuses.iter().map(has_sandbox).collect::<Vec<_>>(), expected, "{name}");
+            assert_eq!(statuses[0]["phase"], "Failed");
+            assert_eq!(statuses[0]["observedGeneration"], 2);
+        }
+    });
+}
+
+#[test]
 fn restores_a_condition_only_if_it_was_overwritten_after_the_last_write() {
     with_simulated_time(async |env, runtime| {
         let mut web = pod("web", json!({}), json!({}));
