@@ -14,7 +14,6 @@ use futures::StreamExt as _;
 use futures::channel::mpsc;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::ContainerId;
-use kactor_drivers::status::SandboxStatus;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
 use kactor_pod::container_map::ContainerMap;
 use kactor_pod::event::{PodEvent, PodEventCorrelator, normal};
@@ -128,7 +127,6 @@ pub struct PodActor {
     /// Number of volume refreshes in flight.
     n_volume_refreshes: u32,
     events: PodEventCorrelator,
-    sandbox: Option<SandboxStatus>,
     /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
     /// When the node first saw the pod. `None` once it has started, or if it was seen before a restart.
@@ -193,7 +191,6 @@ impl PodActor {
             is_condition_reconcile_scheduled: false,
             n_volume_refreshes: 0,
             events: PodEventCorrelator::default(),
-            sandbox: None,
             has_reported_quarantine: false,
             starting_since,
         }
@@ -247,9 +244,8 @@ impl PodActor {
                         return self.finish(&pod, ctx);
                     }
                 }
-                self.apply_runtime_status(it);
+                self.apply_runtime_status(&pod, it);
                 self.record_start_duration(&pod);
-                self.sync_probes(&pod);
                 self.run_state_machine(&pod, ctx);
             }
             Err(error) => {
@@ -280,7 +276,7 @@ impl PodActor {
         }
     }
 
-    fn apply_runtime_status(&mut self, runtime: PodRuntimeStatus) {
+    fn apply_runtime_status(&mut self, pod: &Pod, runtime: PodRuntimeStatus) {
         if let (Some(recovered), ObservedSandbox::Ready { addresses, .. }) =
             (runtime.addresses, &mut self.observed.sandbox)
         {
@@ -293,7 +289,7 @@ impl PodActor {
                 terminated.message = message;
             }
         }
-        self.sandbox = runtime.sandbox;
+        self.sync_probes(pod, runtime.sandbox.as_ref());
     }
 
     /// Stops the actor after the pod has been cleaned up and deleted.

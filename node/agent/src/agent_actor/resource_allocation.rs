@@ -51,7 +51,8 @@ impl AgentActor {
             None => allocate(&pod, &current, &self.other_active_pods(uid), self.allocatable()),
             pending => apply_unless_pending(pending, &pod, &current),
         };
-        if allocated_pod == *pod { pod } else { Arc::new(allocated_pod) }
+        // `allocated_pod` is a clone, so it has none of the spare capacity that parsing leaves in lists.
+        Arc::new(allocated_pod)
     }
 
     /// With the static CPU policy, returns the CPUs of terminated pods to the shared pool and updates the containers'

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_drivers::spec::ContainerId;
+use kactor_drivers::status::SandboxStatus;
 use kactor_pod::event::PodEvent;
 use kactor_pod::observe;
 use kactor_pod::probes::{ContainerProbes, ProbeChange, ProbeKind, ProbeOutcome};
@@ -20,8 +21,8 @@ use crate::lifecycle::hooks;
 impl PodActor {
     /// Creates the probe state of each running container: fresh for a new attempt, or restored from the pod's status
     /// for one that was probed before an agent restart.
-    pub(super) fn sync_probes(&mut self, pod: &Pod) {
-        let Some(sandbox) = &self.sandbox else { return self.probes.clear() };
+    pub(super) fn sync_probes(&mut self, pod: &Pod, sandbox: Option<&SandboxStatus>) {
+        let Some(sandbox) = sandbox else { return self.probes.clear() };
         let (now, wall) = (self.deps.env.monotonic(), self.deps.env.wall());
         for container in pod.spec.all_containers() {
             let name = &container.name;

@@ -6,7 +6,7 @@ use super::*;
 
 const N_PODS: i64 = 100;
 /// Covers the agent, the pod's actor, its trace events, and the hollow driver with its log file.
-const BYTES_PER_POD_MAX: i64 = 42_000;
+const BYTES_PER_POD_MAX: i64 = 26_000;
 
 /// A pod with a volume of the same shape as the service account token's.
 fn typical_pod(name: &str) -> Value {
@@ -30,6 +30,7 @@ fn running_pod_takes_little_memory() {
             let mut pod = typical_pod(&name);
             node.send_pod(&pod).await;
             pod["status"] = node.wait_for_phase(&name, "Running").await;
+            pod["metadata"]["labels"] = json!({ "changed": "true" });
             node.send_pod(&pod).await;
             env.sleep(Duration::from_millis(200)).await;
             node.api.writes.lock().unwrap().clear();
