@@ -261,7 +261,10 @@ impl ClusterCache {
         let (before, after) = match current {
             Some(it) => {
                 let meta = Meta::parse(key.clone(), it.uid.clone(), it.modified, it.body);
-                let object = Object::parse(Arc::new(meta), it.body);
+                let mut object = Object::parse(Arc::new(meta), it.body);
+                if let Object::Pod(pod) = &mut object {
+                    Arc::make_mut(pod).share_spec(&self.pods);
+                }
                 (graph.insert(object.clone()), Some(object))
             }
             None => (graph.remove(key), None),

@@ -12,7 +12,7 @@ use crate::persistent_volume_claims;
 use crate::quantity::Resources;
 pub use crate::scheduling::PodSpec;
 use crate::stateful_sets::ClaimTemplate;
-use crate::table::Projected;
+use crate::table::{Projected, Table};
 use crate::termination::PodTermination;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,6 +104,16 @@ impl Pod {
             made_claims: json::list(body, "/status/resourceClaimStatuses").to_vec(),
             container_requests: ContainerRequests::parse_all(body),
             own_requests: Resources::parse(json::find(body, "/spec/resources/requests")),
+        }
+    }
+
+    /// Reuses the `spec` of the pod's previous version, or of another replica, if it is equal.
+    pub(crate) fn share_spec(&mut self, pods: &Table<Pod>) {
+        let replica = || pods.first_owned_by(&self.meta.controller()?.uid);
+        if let Some(other) = pods.get(&self.meta.key).or_else(replica)
+            && other.spec == self.spec
+        {
+            self.spec = other.spec.clone();
         }
     }
 

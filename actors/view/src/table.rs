@@ -84,6 +84,11 @@ impl<T: Projected> Table<T> {
         owned.filter(move |it| it.meta().namespace() == namespace)
     }
 
+    /// The first object of any namespace with an owner reference to `uid`.
+    pub(crate) fn first_owned_by(&self, uid: &Uid) -> Option<&Arc<T>> {
+        Some(self.object(self.indexes.owned_by(uid).next()?))
+    }
+
     pub fn on_node(&self, node: &str) -> impl Iterator<Item = &Arc<T>> {
         self.indexes.on_node(node).map(|it| self.object(it))
     }

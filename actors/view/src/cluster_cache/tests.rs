@@ -34,6 +34,21 @@ pod/other/d  owner=rs/web app=web
 }
 
 #[test]
+fn replicas_share_a_spec_only_if_it_is_equal() {
+    let fixture = fixture::parse(
+        "
+rs/web
+pod/a  owner=rs/web node=n1
+pod/b  owner=rs/web
+pod/c  owner=rs/web .spec.priority=7
+",
+    );
+    let specs: Vec<_> = fixture.cache().pods().iter().map(|it| &it.spec).collect();
+    assert!(Arc::ptr_eq(specs[0], specs[1]));
+    assert_eq!((specs[0].priority, specs[2].priority), (0, 7));
+}
+
+#[test]
 fn finds_objects_by_reference() {
     let mut fixture = fixture::parse(
         r#"
