@@ -19,7 +19,8 @@ use crate::egress::ExtensionServer;
 use crate::store_reader::StoreReader;
 
 const PREFIX: &str = "/apiregistration.k8s.io/apiservices/";
-/// Whoever writes an APIService's status chooses the reason, so further reasons are counted as unknown.
+/// Maximum number of distinct outage reasons; any others are counted as unknown. The limit is needed because a client
+/// that writes an APIService's status can set any reason.
 const OUTAGE_REASONS_MAX: usize = 8;
 
 /// A group version that an extension API server serves.

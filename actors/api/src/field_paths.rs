@@ -221,7 +221,7 @@ mod tests {
             for (nth, members) in objects.into_iter().enumerate() {
                 let object: Value = members.into_iter().map(|(name, it)| (name, values[it].clone())).collect();
                 let text = object.to_string();
-                // One text is truncated.
+                // Truncate the fourth input, to cover invalid JSON too.
                 let cursor = || JsonCursor::new(&text.as_bytes()[..text.len() - usize::from(nth == 3)]);
                 prop_assert_eq!(reader.read(cursor()).cloned(), paths.read(cursor()));
             }

@@ -224,7 +224,7 @@ struct ListWriter<'a> {
     format: ResponseFormat,
     rows: RowPrinter<'a>,
     chunks: Vec<BodyChunk>,
-    /// The text of the open chunk, and the stored bodies that belong into it.
+    /// The text of the open chunk, and the stored bodies that will be inserted into it.
     buffer: BytesMut,
     insertions: Vec<(usize, Bytes)>,
     inserted_bytes: usize,

@@ -120,7 +120,8 @@ struct BatchedWatch {
     watch: ObjectWatch,
     /// The highest number of watchers that shared one event, since the last pause.
     n_watchers: u32,
-    /// The watchers of the last event. They are counted at the next event, when most of them have taken the last one.
+    /// Counts the watchers that received the previous event. It is read only when the next event arrives, because by
+    /// then most watchers have received the previous one.
     last_watchers: WatcherCount,
 }
 

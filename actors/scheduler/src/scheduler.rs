@@ -145,8 +145,8 @@ pub struct Scheduler {
     pre_binding: BTreeMap<Key, pre_bind::PreBindEntry>,
     extender_calls: ExtenderCalls,
     seed: u64,
-    /// Whether bindings go to a sandbox. The plugins are shared with the real scheduler, so they then get `unreserve`
-    /// instead of `post_bind`.
+    /// Whether this scheduler runs on a copy of the cluster. It then shares its plugins with the real scheduler, so
+    /// after a binding it calls `unreserve` instead of `post_bind`.
     pub(crate) is_sandbox: bool,
 }
 

@@ -98,7 +98,8 @@ impl NodeCache {
         })
     }
 
-    /// Sends this node only its own object. Hollow nodes ignore summaries, and N of them would receive N × N.
+    /// Sends this node only its own Node object, without the summaries of other nodes. Hollow (simulated) nodes ignore
+    /// those summaries, whose total number grows quadratically with the number of nodes.
     pub fn omit_summaries_for(&self, node: &str) {
         self.state().without_summaries.insert(node.to_owned());
     }

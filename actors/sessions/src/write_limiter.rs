@@ -18,10 +18,12 @@ use tokio::sync::Semaphore;
 const HOST_WRITES_MAX: usize = 128;
 /// How many of a node's writes may run or wait for the host's limit, so that one node cannot fill the queue.
 const NODE_WRITES_MAX: usize = 32;
-/// A write stops counting after this time, so that writes that wait for a webhook do not block the others.
+/// After this time, a running write no longer counts toward the limits, so that writes that wait for a webhook do not
+/// block the others.
 const PERMIT_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The limits that all sessions of a host share. Events have their own, so that a pod's status never waits for them.
+/// The limits that all sessions of a host share. Events have a separate limit, so that pod status updates never wait
+/// behind them.
 #[derive(Clone)]
 pub struct HostWriteLimits {
     pods: Arc<Semaphore>,
@@ -75,7 +77,7 @@ pub(crate) struct WriteLimiter {
 
 impl WriteLimiter {
     /// Runs `write` when the limits allow it. Returns `None` if it was rejected without being started. The wait ends
-    /// well before `deadline`, because a write that times out costs its work twice: the node repeats it.
+    /// well before `deadline`, because the node retries a write that times out, which doubles the work.
     pub async fn run<T>(
         &self,
         clock: &dyn Clock,

@@ -128,7 +128,7 @@ fn to_io_error(error: anyhow::Error) -> std::io::Error {
     std::io::Error::other(format!("{error:#}"))
 }
 
-/// Parses a YAML or JSON file. Returns `None` if it is empty. An error does not quote its lines, which hold passwords.
+/// Parses a YAML or JSON file. Returns `None` if it is empty. Errors never quote the file, which may contain passwords.
 fn parse_yaml<T: DeserializeOwned>(source: YamlSource<'_>) -> anyhow::Result<Option<T>> {
     if text_file::is_blank_yaml(source.text) {
         return Ok(None);

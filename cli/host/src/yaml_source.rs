@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
 
-/// Each lookup parses the file again, so only this many errors of one message get a line.
+/// Each lookup parses the file again, so at most this many errors in a message get a line number.
 const LOCATED_ERRORS_MAX: usize = 20;
 
 /// One document of a file.
@@ -43,7 +43,8 @@ impl<'a> YamlSource<'a> {
         }
     }
 
-    /// Adds the file and the lines to errors of the form `FIELD: CAUSE` or `LIST: "ITEM": CAUSE`, joined by `; `.
+    /// Adds the file name and line numbers to errors of the form `FIELD: CAUSE` or `LIST: "ITEM": CAUSE`, joined by
+    /// `; `.
     pub fn annotate(&self, errors: &dyn Display) -> String {
         let add_line = |error: &str| {
             let line = error.split_once(": ").and_then(|(field, cause)| {

@@ -97,7 +97,8 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
             }
             None => identity,
         };
-        // Only a join tells the cluster's IP families, and an older control host does not check a worker's flags.
+        // A host learns the cluster's IP families only by joining, and an older control host does not check a worker's
+        // flags.
         check_against_cluster(args, identity.as_ref())
             .context("this host joined the cluster but cannot start")?;
         let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);

@@ -9,7 +9,8 @@ use kactor_metrics::{Histogram, MetricType, MetricsPage};
 /// In seconds, as in the kubelet.
 const BUCKETS: &[f64] =
     &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
-/// A pod can name any CSI driver, so further series omit the `:DRIVER` suffix of the plugin name.
+/// Beyond this many series, new ones omit the `:DRIVER` suffix of the plugin name. The limit is needed because a pod
+/// can name any CSI driver.
 const DRIVER_SERIES_MAX: usize = 64;
 
 #[derive(Default)]

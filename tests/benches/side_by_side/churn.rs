@@ -1,5 +1,5 @@
 //! Fills a node with real containers to measure the memory per pod, and churns them to check that kactor's memory and
-//! CPU use stay flat. The baseline of the churn is the kubelet with containerd.
+//! CPU use stay flat. The churn results are compared with those of the kubelet with containerd.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -42,7 +42,7 @@ pub async fn measure() -> Vec<Metric> {
     let Some(cluster) = start_container_host().await else { return Vec::new() };
     let access = ClientAccess::admin(&cluster);
     let kactor = churn(&access, &[cluster.pid()], || usage::processes_of(&cluster)).await;
-    // These results took long to get, and the baseline may fail.
+    // Print kactor's results now, so that they are not lost if the kubelet's run fails.
     print!("{}", table(&kactor));
     drop(cluster);
     let peer = KubeletCluster::run(async |it| {

@@ -24,7 +24,8 @@ use crate::write::WriteContext;
 
 mod batch;
 
-/// Maximum size of a transaction's pods after the first. The rest of the store's limit is left for the keys.
+/// Maximum total size of the pods in one transaction; the first pod is always accepted. The rest of the store's
+/// transaction size limit is left for the keys.
 const BATCH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX / 4 * 3;
 
 /// The pod fields that a binding reads or changes. The rest is not parsed, because parsing would dominate the cost.
@@ -131,7 +132,7 @@ impl Transaction for BindTransaction<'_> {
                 Ok(plan.writes.len() - 1)
             }));
         }
-        // As the transaction's error, this is confirmed against the leader's state before a client sees it.
+        // Fail the whole transaction, so that the error is checked against the leader's state before a client sees it.
         if let [Err(status)] = &results[..] {
             return Err(status.clone());
         }

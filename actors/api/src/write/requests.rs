@@ -17,7 +17,8 @@ use crate::request::{Operation, PatchType, Request, Response};
 
 struct CreateTransaction<'a> {
     context: WriteContext<'a>,
-    /// The first attempt takes the object. Few creates are retried, so decoding again costs less than a copy for each.
+    /// The first commit attempt consumes this object, and a retry decodes the request again. Retries are rare, so that
+    /// is cheaper than cloning the object for every request.
     request_object: Mutex<Option<Value>>,
     uid: Uid,
 }

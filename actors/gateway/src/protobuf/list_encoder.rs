@@ -13,14 +13,14 @@ use super::wire;
 
 /// Messages that are nested deeper are cached only as a whole. Each level holds another copy of the text.
 const DEPTH_MAX: usize = 3;
-/// The later items of a longer list field share one cache.
+/// Maximum number of item caches per list field. In a longer list, the remaining items share one cache.
 const CACHED_ITEMS_MAX: usize = 8;
 /// The cache is cleared after this much JSON, which bounds its size.
 const CACHE_INPUT_BYTES_MAX: usize = 512 << 10;
 
 pub(super) struct ListEncoder {
     cache: MessageCache,
-    /// The JSON that was encoded since the cache was cleared.
+    /// The number of JSON bytes encoded since the cache was cleared.
     input_bytes: usize,
     index: JsonIndex,
 }
@@ -131,7 +131,8 @@ impl MessageCache {
         Some(())
     }
 
-    /// Looks in this message and in those that are inlined into it. The position is one in this message.
+    /// Finds a field in this message or in one that is inlined into it. The returned position is always an index into
+    /// this message's own fields.
     fn find_field(
         &mut self,
         name: &[u8],

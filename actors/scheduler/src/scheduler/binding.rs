@@ -17,8 +17,8 @@ use crate::framework::{PendingPod, Verdict};
 
 /// Maximum number of bindings in one transaction.
 const BATCH_SIZE_MAX: usize = 64;
-/// A transaction has only one trace ID. Fewer waiting pods than this are bound one by one, so that each pod's trace
-/// continues on its node.
+/// Minimum number of waiting pods for batching. With fewer, each pod is bound in its own transaction and keeps its own
+/// trace ID; a batch has only one.
 const BACKLOG_MIN: usize = 8;
 
 /// A pod that the Reserve and Permit plugins accepted, and its node.
@@ -35,8 +35,8 @@ pub(super) struct NodeBindQueue {
     in_flight: Vec<Reservation>,
     /// How many pods of the current transaction have returned to the front of `waiting` after a conflict.
     n_retries: usize,
-    /// How often the batch size is halved. A large batch takes longer to plan, so on a node whose pods change often it
-    /// could conflict forever.
+    /// The number of times to halve the maximum batch size. A large batch takes longer to plan, so on a node whose pods
+    /// change often it could conflict forever.
     n_halvings: u32,
     /// The allocation revision that the last transaction required. The next one waits until the cache shows a different
     /// revision.
@@ -189,7 +189,7 @@ impl Scheduler {
         None
     }
 
-    /// Releases an assumed pod's node, and retries the pod after a backoff.
+    /// Releases the resources that an assumed pod reserved on its node, and retries the pod after a backoff.
     pub(super) fn forget_and_requeue(&mut self, pod: &Key) {
         self.cancel_reservation(pod);
         self.forget_assumed(pod);

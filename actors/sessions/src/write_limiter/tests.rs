@@ -46,7 +46,7 @@ fn deadline() -> Deadline {
 }
 
 impl Fixture {
-    /// Sends pod writes that never finish from a new node.
+    /// Adds a node and has it send pod writes that never finish.
     fn send_stalled_writes(&self, n_writes: usize) -> Vec<PendingWrite<'_>> {
         let limiters = vec![NodeWriteLimiters::new(&self.limits).pods; n_writes];
         let send = |limiter: WriteLimiter| async move {

@@ -41,7 +41,8 @@ impl HostCredentials {
                 let keyring = PullKeyring::from_docker_config(&text);
                 lookup.credentials.extend(keyring.credentials(image));
                 for error in &keyring.errors {
-                    // The error of an entry starts with its key. A syntax error has a line already.
+                    // An error about an entry starts with the entry's key. A syntax error already includes a line
+                    // number.
                     let location = match error.split_once(": ") {
                         Some((key, _)) => {
                             YamlSource::new(path, &text).location(&format!("auths[{key}]"))

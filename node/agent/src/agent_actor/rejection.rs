@@ -1,4 +1,4 @@
-//! Reports a pod that the node does not admit as Failed.
+//! Sets a pod's phase to Failed when the node's admission checks reject it.
 
 use kactor_pod::admission::rejection_event;
 use kactor_pod::termination::TerminationReason;
@@ -64,7 +64,7 @@ impl AgentActor {
                 return;
             }
             ctx.run_later(RETRY_DELAY, move |actor, ctx| {
-                // A pod that has changed meanwhile went through admission again.
+                // Retry only if the pod is unchanged. A changed pod has already gone through admission again.
                 let uid = change.uid.as_str();
                 if actor.pod_objects.get(uid) == change.object.as_ref()
                     && !actor.pods.contains_key(uid)

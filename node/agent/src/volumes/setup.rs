@@ -25,7 +25,7 @@ pub(crate) async fn mount_all(
     let mut volumes = desired_volumes(ctx, pod)?;
     let (mut pvc_sources, local_volumes) = pvc::resolve_all(ctx, pod, &mut volumes).await?;
     let (uid, started) = (&pod.metadata.uid, ctx.env.monotonic());
-    // The plugins must be read first, because mounting replaces the sources.
+    // Determine the plugin names first, because mounting overwrites each volume's `source`.
     let plugins: Vec<_> = volumes.iter().map(|it| plugin_name(&it.source)).collect();
     ctx.metrics.volumes.set_desired(uid, plugins.clone());
     let mount = async {
