@@ -35,7 +35,7 @@ use kactor_transport::{
 };
 
 use self::admin::WorkerAdminHandler;
-use self::cas::WorkerCas;
+use self::ca_files::WorkerCas;
 use self::ingress::IngressPoller;
 use crate::ca_sync::CaSync;
 use crate::ca_sync_actor::CaSyncActor;
@@ -56,7 +56,7 @@ use crate::runtime_kind::RuntimeKind;
 use crate::{host_facts, open_files, release};
 
 mod admin;
-mod cas;
+mod ca_files;
 mod ingress;
 
 /// The running components of a worker.
