@@ -78,44 +78,36 @@ pub fn yaml_message(duplicate_keys: &[FieldProblem]) -> String {
 
 /// Removes nulls and unknown fields, and returns the unknown fields.
 pub fn check_fields(schema: &Schema, value: &mut Value) -> Vec<FieldProblem> {
-    let mut pruner = Pruner { path: FieldPath::default(), problems: Vec::new() };
-    pruner.walk(schema.root(), value);
+    let mut pruner = Pruner { problems: Vec::new() };
+    pruner.walk(schema.root(), value, &LazyPath::Root);
     pruner.problems
 }
 
 struct Pruner {
-    path: FieldPath,
     problems: Vec<FieldProblem>,
 }
 
 impl Pruner {
-    fn walk(&mut self, node: SchemaNode<'_>, value: &mut Value) {
+    fn walk(&mut self, node: SchemaNode<'_>, value: &mut Value, path: &LazyPath<'_>) {
         match (node.shape(), value) {
-            (NodeShape::Struct(fields), Value::Object(object)) => object.retain(|name, value| {
-                self.path.push_field(name);
-                let keep = match fields.field(name) {
-                    None => self.report_unknown(),
+            (NodeShape::Struct(fields), Value::Object(object)) => {
+                object.retain(|name, value| match fields.field(name) {
+                    None => self.report_unknown(&LazyPath::Field(path, name)),
                     Some(field) if value.is_null() => field.node().is_any(),
                     Some(field) => {
-                        self.walk(field.node(), value);
+                        self.walk(field.node(), value, &LazyPath::Field(path, name));
                         true
                     }
-                };
-                self.path.pop();
-                keep
-            }),
+                })
+            }
             (NodeShape::Map(value_node), Value::Object(object)) => {
                 for (name, value) in object {
-                    self.path.push_field(name);
-                    self.walk(value_node, value);
-                    self.path.pop();
+                    self.walk(value_node, value, &LazyPath::Field(path, name));
                 }
             }
             (NodeShape::List(list), Value::Array(items)) => {
                 for (index, item) in items.iter_mut().enumerate() {
-                    self.path.push_index(index);
-                    self.walk(list.items, item);
-                    self.path.pop();
+                    self.walk(list.items, item, &LazyPath::Index(path, index));
                 }
             }
             // A null in a map or a list becomes the zero value.
@@ -124,9 +116,9 @@ impl Pruner {
         }
     }
 
-    fn report_unknown(&mut self) -> bool {
+    fn report_unknown(&mut self, path: &LazyPath<'_>) -> bool {
         if self.problems.len() < PROBLEMS_MAX {
-            let path = self.path.to_string();
+            let path = path.build().to_string();
             self.problems.push(FieldProblem { path, kind: FieldProblemKind::Unknown });
         }
         false
@@ -136,6 +128,31 @@ impl Pruner {
 impl SchemaNode<'_> {
     pub(crate) fn is_any(self) -> bool {
         matches!(self.shape(), NodeShape::Scalar(Scalar::Any))
+    }
+}
+
+/// A path that is linked through the call stack, so that a walk builds no text unless it finds a problem.
+enum LazyPath<'a> {
+    Root,
+    Field(&'a LazyPath<'a>, &'a str),
+    Index(&'a LazyPath<'a>, usize),
+}
+
+impl LazyPath<'_> {
+    fn build(&self) -> FieldPath {
+        match *self {
+            Self::Root => FieldPath::default(),
+            Self::Field(parent, name) => {
+                let mut path = parent.build();
+                path.push_field(name);
+                path
+            }
+            Self::Index(parent, index) => {
+                let mut path = parent.build();
+                path.push_index(index);
+                path
+            }
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! Go names the innermost struct, the field path (without indices or map keys) and the Go type: `json: cannot unmarshal
 //! string into Go struct field DeploymentSpec.spec.replicas of type int32`.
 
-use super::{FieldPath, scalar};
+use super::{LazyPath, scalar};
 use crate::schema::{NodeShape, Schema, SchemaNode};
 use serde_json::Value;
 
@@ -37,27 +37,24 @@ enum GoDecoder {
 }
 
 fn check(schema: &Schema, value: &Value, decoder: GoDecoder) -> Result<(), TypeError> {
-    let mut checker = JsonTypeChecker {
-        decoder,
-        path: FieldPath::default(),
-        fields: Vec::new(),
-        structs: Vec::new(),
-    };
-    checker
-        .walk(schema.root(), value)
-        .map_err(|message| TypeError { path: checker.path.to_string(), message })
+    let mut checker = JsonTypeChecker { decoder, fields: Vec::new(), structs: Vec::new() };
+    checker.walk(schema.root(), value, &LazyPath::Root)
 }
 
 struct JsonTypeChecker<'a> {
     decoder: GoDecoder,
-    path: FieldPath,
     fields: Vec<&'a str>,
     structs: Vec<&'a str>,
 }
 
 impl<'a> JsonTypeChecker<'a> {
-    /// On an error, `path` is left pointing at the invalid value.
-    fn walk(&mut self, node: SchemaNode<'a>, value: &Value) -> Result<(), String> {
+    fn walk(
+        &mut self,
+        node: SchemaNode<'a>,
+        value: &Value,
+        path: &LazyPath<'_>,
+    ) -> Result<(), TypeError> {
+        let invalid = |message| TypeError { path: path.build().to_string(), message };
         match (node.shape(), value) {
             (_, Value::Null) => Ok(()),
             (NodeShape::Struct(fields), Value::Object(object)) => {
@@ -65,9 +62,7 @@ impl<'a> JsonTypeChecker<'a> {
                 for (name, value) in object {
                     let Some(field) = fields.field(name) else { continue };
                     self.fields.push(field.name());
-                    self.path.push_field(name);
-                    self.walk(field.node(), value)?;
-                    self.path.pop();
+                    self.walk(field.node(), value, &LazyPath::Field(path, name))?;
                     self.fields.pop();
                 }
                 self.structs.pop();
@@ -75,27 +70,25 @@ impl<'a> JsonTypeChecker<'a> {
             }
             (NodeShape::Map(value_node), Value::Object(object)) => {
                 for (name, value) in object {
-                    self.path.push_field(name);
-                    self.walk(value_node, value)?;
-                    self.path.pop();
+                    self.walk(value_node, value, &LazyPath::Field(path, name))?;
                 }
                 Ok(())
             }
             (NodeShape::List(list), Value::Array(items)) => {
                 for (index, item) in items.iter().enumerate() {
-                    self.path.push_index(index);
-                    self.walk(list.items, item)?;
-                    self.path.pop();
+                    self.walk(list.items, item, &LazyPath::Index(path, index))?;
                 }
                 Ok(())
             }
             (NodeShape::Scalar(kind), value) => {
                 scalar::check(kind, value).map_err(|error| match error {
-                    scalar::ScalarError::Type(actual_type) => self.mismatch(&actual_type, node),
-                    scalar::ScalarError::Message(message) => message,
+                    scalar::ScalarError::Type(actual_type) => {
+                        invalid(self.mismatch(&actual_type, node))
+                    }
+                    scalar::ScalarError::Message(message) => invalid(message),
                 })
             }
-            (_, value) => Err(self.mismatch(scalar::json_type(value), node)),
+            (_, value) => Err(invalid(self.mismatch(scalar::json_type(value), node))),
         }
     }
 
