@@ -111,13 +111,13 @@ impl ManagedFields {
 
     /// Reads the live object's entries. As upstream, invalid managedFields are treated as empty.
     pub fn from_live(live: Option<&Value>) -> ManagedFields {
-        let entries = live.and_then(|live| live.pointer("/metadata/managedFields"));
+        let entries = live.and_then(|live| live.get("metadata")?.get("managedFields"));
         entries.and_then(ManagedFields::decode).unwrap_or_else(ManagedFields::empty)
     }
 
     /// Reads the request's entries, or else the live object's.
     pub fn from_request(live: Option<&Value>, new: &Value, subresource: &str) -> ManagedFields {
-        let requested = new.pointer("/metadata/managedFields");
+        let requested = new["metadata"].get("managedFields");
         if !subresource.is_empty() {
             return ManagedFields::from_live(live);
         }
@@ -256,6 +256,9 @@ impl ManagedFields {
 
     /// Merges the oldest Update entries of each version until the limit is met.
     pub fn cap_update_entries(&mut self) {
+        if self.entries.len() <= UPDATE_MANAGERS_MAX {
+            return;
+        }
         let mut updaters: Vec<(String, ManagerIdentity)> = self
             .entries
             .iter()
@@ -308,9 +311,9 @@ impl ManagedFields {
     }
 
     /// Writes the entries into an object: appliers first, then by time.
-    pub fn write(&self, object: &mut Value) {
-        let mut entries: Vec<(&ManagerIdentity, &ManagedEntry)> =
-            self.entries.iter().filter(|(_, entry)| !entry.fields.is_empty()).collect();
+    pub fn write(self, object: &mut Value) {
+        let mut entries: Vec<(ManagerIdentity, ManagedEntry)> =
+            self.entries.into_iter().filter(|(_, entry)| !entry.fields.is_empty()).collect();
         entries.sort_by(|(a, x), (b, y)| {
             (a.operation, &x.time, &a.manager, &x.api_version, &a.subresource).cmp(&(
                 b.operation,
@@ -321,7 +324,7 @@ impl ManagedFields {
             ))
         });
         let encoded: Vec<Value> =
-            entries.into_iter().map(|(identity, entry)| entry.encode(identity)).collect();
+            entries.into_iter().map(|(identity, entry)| entry.into_encoded(&identity)).collect();
         if encoded.is_empty() {
             return;
         }
@@ -334,7 +337,7 @@ impl ManagedFields {
 }
 
 impl ManagedEntry {
-    fn encode(&self, identity: &ManagerIdentity) -> Value {
+    fn into_encoded(self, identity: &ManagerIdentity) -> Value {
         let mut entry = json!({
             "manager": identity.manager,
             "operation": match identity.operation {
@@ -344,7 +347,7 @@ impl ManagedEntry {
             "apiVersion": self.api_version,
             "fieldsType": "FieldsV1",
         });
-        entry["fieldsV1"] = self.fields.encode(); // Assigned separately, because `json!` would copy the value.
+        entry["fieldsV1"] = self.fields.into_encoded(); // Assigned separately, because `json!` would copy the value.
         if !self.time.is_empty() {
             entry["time"] = json!(self.time);
         }

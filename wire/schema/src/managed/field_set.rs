@@ -38,7 +38,15 @@ impl PathElement {
 
     /// An element of a list with `x-kubernetes-list-type: map`, by its key fields.
     pub fn key(keys: &Map<String, Value>) -> PathElement {
-        PathElement(format!("k:{}", Value::Object(keys.clone())).into())
+        let keys = serde_json::to_string(keys).expect("serializing a JSON value cannot fail");
+        PathElement(["k:", &keys].concat().into())
+    }
+
+    /// [`PathElement::key`] for the usual case of one string key. Returns `None` if the text needs escaping.
+    pub(super) fn plain_key(name: &str, value: &str) -> Option<PathElement> {
+        let is_plain = |text: &str| text.bytes().all(|it| it >= b' ' && it != b'"' && it != b'\\');
+        (is_plain(name) && is_plain(value))
+            .then(|| PathElement(["k:{\"", name, "\":\"", value, "\"}"].concat().into()))
     }
 
     /// An element of a list with `x-kubernetes-list-type: set`.
@@ -48,11 +56,19 @@ impl PathElement {
 
     /// Parses and canonicalizes an element, so that different spellings of a key are equal.
     fn decode(text: &str) -> Result<PathElement, FieldSetError> {
+        if text.starts_with("f:") {
+            return Ok(PathElement(text.into()));
+        }
+        let pair =
+            text.strip_prefix("k:{\"").and_then(|it| it.strip_suffix("\"}")?.split_once('"'));
+        let plain = pair.and_then(|(name, rest)| Self::plain_key(name, rest.strip_prefix(":\"")?));
+        if let Some(element) = plain {
+            return Ok(element);
+        }
         let invalid = || FieldSetError(format!("{text:?} is not a path element"));
         let (prefix, rest) = text.split_once(':').ok_or_else(invalid)?;
         let json = || serde_json::from_str::<Value>(rest).map_err(|_| invalid());
         match prefix {
-            "f" => Ok(PathElement(text.into())),
             "i" if rest.parse::<i64>().is_ok() => Ok(PathElement(text.into())),
             "v" => Ok(PathElement::value(&json()?)),
             "k" => match json()? {
@@ -112,10 +128,12 @@ impl FieldSet {
 
     /// Writes `fieldsV1`.
     pub fn encode(&self) -> Value {
-        let fields = self.entries.iter();
-        Value::Object(
-            fields.map(|(element, entry)| (element.0.to_string(), entry.encode())).collect(),
-        )
+        self.clone().into_encoded()
+    }
+
+    /// [`FieldSet::encode`] without copying the path elements.
+    pub(super) fn into_encoded(self) -> Value {
+        FieldSetEntry { is_member: false, children: self }.into_encoded()
     }
 
     pub fn union(&self, other: &FieldSet) -> FieldSet {
@@ -283,13 +301,30 @@ impl FieldSetEntry {
         Ok(entry)
     }
 
-    fn encode(&self) -> Value {
-        let mut value = self.children.encode();
-        if let (true, false, Value::Object(fields)) =
-            (self.is_member, self.children.is_empty(), &mut value)
-        {
+    fn into_encoded(self) -> Value {
+        let mut fields = Map::new();
+        if self.is_member && !self.children.is_empty() {
             fields.insert(".".to_owned(), Value::Object(Map::new()));
         }
-        value
+        for (element, entry) in self.children.entries {
+            fields.insert(element.0.into(), entry.into_encoded());
+        }
+        Value::Object(fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_decode_as_with_a_json_parser() {
+        let parts = ["", "a", "é\u{7f}", "\"", "\n", r"\n", r"\u0061", "\\", r#"z":"1","b"#, "\" "];
+        for (name, value) in parts.iter().flat_map(|name| parts.map(|value| (name, value))) {
+            let json = format!(r#"{{"{name}":"{value}"}}"#);
+            let expected = serde_json::from_str::<Value>(&json).map(|it| format!("k:{it}"));
+            let decoded = PathElement::decode(&format!("k:{json}")).map(|it| it.0.into_string());
+            assert_eq!(decoded.ok(), expected.ok(), "{json}");
+        }
     }
 }

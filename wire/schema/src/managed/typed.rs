@@ -47,6 +47,12 @@ fn element_identity(list: ListSchema<'_>, item: &Value) -> Result<PathElement, S
     if list.list_type != ListType::Map {
         return Ok(PathElement::value(item));
     }
+    if let [key] = list.keys
+        && let Some(Value::String(value)) = item.get(&**key)
+        && let Some(element) = PathElement::plain_key(key, value)
+    {
+        return Ok(element);
+    }
     let mut keys = Map::new();
     for key in list.keys {
         let default = || match list.items.shape() {
