@@ -95,7 +95,9 @@ impl ObjectCodec {
     ) -> Result<Value, Status> {
         let storage = storage_of(kind)?;
         let plaintext = self.plaintext(stored)?;
-        let object: Value = serde_json::from_slice(&plaintext).map_err(|error| {
+        // Validating UTF-8 once is faster than validating each string.
+        let text = std::str::from_utf8(&plaintext).map_err(serde::de::Error::custom);
+        let object: Value = text.and_then(serde_json::from_str).map_err(|error| {
             Status::internal(&format!("failed to decode stored object {}: {error}", stored.key))
         })?;
         let mut object = (storage.from_storage)(object);
@@ -200,7 +202,7 @@ pub(crate) fn single_row_table(
 
 pub(crate) fn to_json_bytes(value: &Value) -> Vec<u8> {
     let mut out = Vec::with_capacity(8 << 10);
-    serde_json::to_writer(&mut out, value).expect("serializing a JSON value cannot fail");
+    json::write(&mut out, value);
     // The store keeps most of these buffers, so copy to one of the exact size. `shrink_to_fit` would not do: mimalloc
     // keeps a block that is at least half used.
     out.as_slice().to_vec()

@@ -29,15 +29,23 @@ fn segments(path: &str, separator: u8) -> impl Iterator<Item = &str> {
     })
 }
 
+/// Like `Map::get`, which calls `memcmp` for each key that it passes. A scan rejects most keys by their length.
+fn member<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
+    match map.len() {
+        ..=16 => map.iter().find(|it| it.0 == key).map(|it| it.1),
+        _ => map.get(key),
+    }
+}
+
 /// The value at `path`, which may be an explicit `null`. An empty path is the value itself.
 pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     match path.strip_prefix('/') {
         None if path.is_empty() => Some(value),
-        None => segments(path, b'.').try_fold(value, |it, key| it.get(key)),
+        None => segments(path, b'.').try_fold(value, |it, key| member(it.as_object()?, key)),
         Some(pointer) if pointer.contains('~') => value.pointer(path),
         // `Value::pointer` allocates to unescape each segment, and this runs for every change of every object.
         Some(pointer) => segments(pointer, b'/').try_fold(value, |it, key| match it {
-            Value::Object(map) => map.get(key),
+            Value::Object(map) => member(map, key),
             Value::Array(list) => list.get(key.parse::<usize>().ok()?),
             _ => None,
         }),
@@ -188,6 +196,13 @@ pub fn prune_nulls(value: &mut Value) {
         Value::Array(list) => list.iter_mut().for_each(prune_nulls),
         _ => {}
     }
+}
+
+/// Appends the value as compact JSON. `serde_json::to_writer` is generic, so calling it from this crate compiles it for
+/// speed, even if the caller's crate is optimized for size.
+#[inline(never)]
+pub fn write(out: &mut Vec<u8>, value: &Value) {
+    serde_json::to_writer(out, value).expect("serializing a JSON value cannot fail");
 }
 
 #[cfg(test)]

@@ -341,7 +341,11 @@ impl Scalar {
 impl<'a> StructSchema<'a> {
     pub fn field(self, name: &str) -> Option<FieldSchema<'a>> {
         let fields = &self.definition.fields; // The fields are sorted by name.
-        let index = fields.binary_search_by(|entry| (*entry.name).cmp(name)).ok()?;
+        let index = match fields.len() {
+            // A scan rejects most names by their length, while each step of a binary search calls `memcmp`.
+            ..=64 => fields.iter().position(|entry| *entry.name == *name)?,
+            _ => fields.binary_search_by(|entry| (*entry.name).cmp(name)).ok()?,
+        };
         Some(FieldSchema { table: self.table, entry: &fields[index] })
     }
 
