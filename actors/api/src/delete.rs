@@ -30,6 +30,8 @@ use crate::write::WriteContext;
 
 mod propagation;
 
+const MANAGED_FIELDS: &str = "metadata.managedFields";
+
 /// The parameters of one deletion.
 pub(crate) struct DeleteParams<'a> {
     pub key: &'a Key,
@@ -237,7 +239,7 @@ fn check_deletable(
 fn plan_delete(
     context: &WriteContext<'_>,
     current: &StoredObject,
-    old: Value,
+    mut old: Value,
     deletion: &DeleteParams<'_>,
 ) -> Result<(WritePlan, DeleteResult), Status> {
     let (kind, options) = (context.kind, deletion.options);
@@ -245,6 +247,14 @@ fn plan_delete(
         object,
         is_removed,
         output: AdmissionOutput::default(),
+    };
+    // A deletion neither reads nor changes the managedFields, which are half of most objects, so they are not copied.
+    let managed_fields = json::find_mut(&mut old, MANAGED_FIELDS).map(Value::take);
+    let restore = |mut object| {
+        if let Some(fields) = managed_fields {
+            json::set(&mut object, MANAGED_FIELDS, fields);
+        }
+        object
     };
     let mut new = old.clone();
     let is_marked = (KindRules::of(kind).begin_deletion)(kind, &mut new, context.api.env().wall());
@@ -265,11 +275,18 @@ fn plan_delete(
         }
         // The deletion is already in progress, and nothing has changed.
         if new == old {
-            return Ok((WritePlan::default(), deleted(old, false)));
+            return Ok((WritePlan::default(), deleted(restore(old), false)));
         }
         let precondition =
             Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
-        let put = context.put(&current.key, &mut new.clone(), precondition)?;
+        let mut new = restore(new);
+        let put = match kind.custom {
+            // `put` prunes a custom resource to its storage version, which must not affect the response.
+            Some(_) => context.put(&current.key, &mut new.clone(), precondition)?,
+            None => context.put(&current.key, &mut new, precondition)?,
+        };
+        // `put` removes the resourceVersion, but a dry run returns it.
+        json::copy(&mut new, &old, "metadata.resourceVersion");
         return Ok((WritePlan { guards: Vec::new(), writes: vec![put] }, deleted(new, false)));
     }
     let precondition = Precondition::UidAndRevision(current.value.uid.clone(), current.modified);
@@ -278,11 +295,11 @@ fn plan_delete(
     writes.extend(context.admission(Some(&old)).release_quota()?);
     // Kubernetes sets a pod's `deletionTimestamp` before it removes the pod, even without a grace period, and returns
     // the marked pod.
-    let mut returned = old.clone();
+    let mut returned = if new == old { new } else { old.clone() };
     if kind.strategy.grace_period_seconds.is_some() {
         mark_for_deletion(context, &mut returned, &old, 0);
     }
-    Ok((WritePlan { guards: Vec::new(), writes }, deleted(returned, true)))
+    Ok((WritePlan { guards: Vec::new(), writes }, deleted(restore(returned), true)))
 }
 
 /// Marks the object for deletion, or shortens its grace period if it is already marked.
