@@ -37,6 +37,9 @@ const EXTENDED_SECONDS: u64 = 365 * 24 * 3600;
 const DELETION_LEEWAY: Duration = Duration::from_secs(60);
 const DELETION_TIMESTAMP_FIELD: FieldMask =
     Only(&[("metadata", Only(&[("deletionTimestamp", All)]))]);
+/// The fields that binding a token to a pod reads.
+const BOUND_POD_FIELDS: FieldMask =
+    Only(&[("spec", Only(&[("nodeName", All), ("serviceAccountName", All)]))]);
 
 /// A token's user, and those of the requested audiences that the token is valid for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -308,7 +311,7 @@ impl ServiceAccountTokens {
         Ok(())
     }
 
-    /// Returns a core object and its UID. Secrets are not decrypted, since only their UID is needed.
+    /// Returns a core object's `BOUND_POD_FIELDS` and UID. Secrets are not decrypted, since only their UID is needed.
     fn get_bound_object(
         &self,
         resource: &str,
@@ -319,7 +322,7 @@ impl ServiceAccountTokens {
         let not_found = || Status::not_found(group_resource, name);
         let key = Key::new("", resource, namespace, name).map_err(|_| not_found())?;
         let stored = self.store.get(&key).ok_or_else(not_found)?;
-        let object = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+        let object = BOUND_POD_FIELDS.read(&stored.value.body).unwrap_or_default();
         Ok((object, stored.value.uid.to_string()))
     }
 }

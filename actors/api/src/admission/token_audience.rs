@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::classes;
 use super::deps::AdmissionDeps;
 use crate::authorize::attributes::Attributes;
+use crate::field_mask::parse_without_managed_fields;
 use crate::request::{Request, Resource};
 use crate::store_reader::StoreReader;
 
@@ -80,5 +81,5 @@ fn csi_driver(store: &StoreReader, namespace: &str, pod: &Value, volume: &Value)
 
 fn find(store: &StoreReader, resource: &str, namespace: &str, name: &str) -> Option<Value> {
     let stored = store.get(&Key::new("", resource, namespace, name).ok()?)?;
-    serde_json::from_slice(&stored.value.body).ok()
+    parse_without_managed_fields(&stored.value.body)
 }

@@ -10,6 +10,8 @@ use super::attributes::Attributes;
 use super::decision::AuthorizationDecision;
 use super::node::{self, NodeGraph};
 use super::policy::RbacPolicy;
+use crate::body_layout::BodyLayout;
+use crate::field_paths::IncrementalReader;
 use crate::store_reader::StoreReader;
 
 /// The Node and RBAC authorizers.
@@ -26,6 +28,7 @@ struct NodeGraphCache {
     attachments: MirrorWatch,
     slices: MirrorWatch,
     graph: NodeGraph,
+    pod_reader: IncrementalReader,
 }
 
 impl BuiltinAuthorizers {
@@ -42,6 +45,7 @@ impl BuiltinAuthorizers {
                 attachments: MirrorWatch::new("/storage.k8s.io/volumeattachments/"),
                 slices: MirrorWatch::new("/resource.k8s.io/resourceslices/"),
                 graph: NodeGraph::default(),
+                pod_reader: node::pod_reader(),
             }),
         }
     }
@@ -66,13 +70,15 @@ impl BuiltinAuthorizers {
     /// Runs `query` on the current graph of nodes, pods and volumes.
     pub fn with_nodes<T>(&self, query: impl FnOnce(&NodeGraph) -> T) -> T {
         let mut guard = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
-        let NodeGraphCache { pods, volumes, attachments, slices, graph } = &mut *guard;
+        let NodeGraphCache { pods, volumes, attachments, slices, graph, pod_reader } = &mut *guard;
         self.store.drain(pods, |event| match event {
             MirrorEvent::Reset => graph.clear_pods(),
-            MirrorEvent::Put(it) => match node::POD_REFERENCE_FIELDS.read(&it.value.body) {
-                Ok(pod) => graph.set_pod(it.key.namespace(), it.key.name(), Some(&pod)),
-                Err(_) => graph.set_pod(it.key.namespace(), it.key.name(), None),
-            },
+            MirrorEvent::Put(it) => {
+                let body = &it.value.body;
+                let bound = BodyLayout::of(it, body).filter(|layout| layout.node_name.is_some());
+                let pod = bound.and_then(|layout| pod_reader.read(layout.cursor(body)));
+                graph.set_pod(it.key.namespace(), it.key.name(), pod);
+            }
             MirrorEvent::Delete(key) => graph.set_pod(key.namespace(), key.name(), None),
         });
         self.store.drain(volumes, |event| match event {

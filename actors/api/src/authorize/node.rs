@@ -9,16 +9,40 @@ use kactor_objects::json;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
 use serde_json::Value;
 
-use crate::field_mask::FieldMask::{self, All, AllBut, Nothing, Only};
+use crate::field_mask::FieldMask::{self, All, Only};
+use crate::field_paths::{FieldPaths, IncrementalReader};
 
 mod rules;
 
-/// The pod fields that the graph parses on every pod change.
-pub(super) const POD_REFERENCE_FIELDS: FieldMask = Only(&[
-    ("metadata", Only(&[("name", All)])),
-    ("spec", AllBut(&[("affinity", Nothing), ("tolerations", Nothing)])),
-    ("status", Only(&[("resourceClaimStatuses", All), ("extendedResourceClaimStatus", All)])),
-]);
+/// The pod fields that the graph reads. A volume's fields are listed separately, because the token volumes of replicas
+/// differ only in their names.
+const POD_REFERENCE_FIELDS: &[&str] = &[
+    "metadata.name",
+    "spec.containers",
+    "spec.ephemeralContainers",
+    "spec.imagePullSecrets",
+    "spec.initContainers",
+    "spec.nodeName",
+    "spec.resourceClaims",
+    "spec.serviceAccountName",
+    "spec.volumes.azureFile",
+    "spec.volumes.cephfs",
+    "spec.volumes.cinder",
+    "spec.volumes.configMap",
+    "spec.volumes.csi",
+    "spec.volumes.ephemeral",
+    "spec.volumes.flexVolume",
+    "spec.volumes.iscsi",
+    "spec.volumes.name",
+    "spec.volumes.persistentVolumeClaim",
+    "spec.volumes.projected",
+    "spec.volumes.rbd",
+    "spec.volumes.scaleIO",
+    "spec.volumes.secret",
+    "spec.volumes.storageos",
+    "status.extendedResourceClaimStatus",
+    "status.resourceClaimStatuses",
+];
 /// The fields that the graph parses from a VolumeAttachment or a ResourceSlice.
 pub(super) const NODE_NAME_FIELD: FieldMask = Only(&[("spec", Only(&[("nodeName", All)]))]);
 /// In-tree volume types whose `secretRef` the node reads.
@@ -186,7 +210,12 @@ impl NodeGraph {
     }
 }
 
-/// Returns all objects in the pod's namespace that it references.
+/// Returns a reader for the argument of `NodeGraph::set_pod`. It parses only once what consecutive pods have in common.
+pub(super) fn pod_reader() -> IncrementalReader {
+    IncrementalReader::new(FieldPaths::new(POD_REFERENCE_FIELDS.iter().copied()))
+}
+
+/// Returns all objects in the pod's namespace that it references. Each field must be in `POD_REFERENCE_FIELDS`.
 pub(crate) fn pod_references(pod: &Value) -> BTreeSet<PodReference> {
     let mut references = BTreeSet::new();
     let Some(spec) = pod.get("spec") else {
@@ -252,7 +281,41 @@ mod tests {
 
     use super::*;
     use crate::authorize::attributes::Attributes;
+    use crate::json_text::JsonCursor;
     use crate::request::{Resource, User};
+
+    #[test]
+    fn pod_reader_keeps_every_reference_and_none_of_the_previous_pod() {
+        let secret = json!({"secretRef": {"name": "s"}});
+        let claim = json!({"resourceClaimName": "c"});
+        let volumes = [
+            json!({"secret": {"secretName": "s"}}),
+            json!({"azureFile": {"secretName": "s"}}),
+            json!({"configMap": {"name": "c"}}),
+            json!({"csi": {"nodePublishSecretRef": {"name": "s"}}}),
+            json!({"persistentVolumeClaim": {"claimName": "c"}}),
+            json!({"ephemeral": {}, "name": "v"}),
+            json!({"projected": {"sources": [{"secret": {"name": "s"}}]}}),
+        ];
+        let in_tree = VOLUME_TYPES_WITH_SECRET_REF.map(|it| json!({it: secret}));
+        let volumes = volumes.into_iter().chain(in_tree).map(|it| ("spec.volumes", json!([it])));
+        let mut reader = pod_reader();
+        for (path, value) in volumes.chain([
+            ("spec.serviceAccountName", json!("robot")),
+            ("spec.containers", json!([{"envFrom": [secret]}])),
+            ("spec.initContainers", json!([{"envFrom": [secret]}])),
+            ("spec.ephemeralContainers", json!([{"envFrom": [secret]}])),
+            ("spec.resourceClaims", json!([claim])),
+            ("status.resourceClaimStatuses", json!([claim])),
+            ("status.extendedResourceClaimStatus", claim),
+            ("spec.imagePullSecrets", json!([{"name": "s"}])),
+        ]) {
+            let mut pod = json!({"metadata": {"name": "web"}, "spec": {"nodeName": "n1"}});
+            json::set(&mut pod, path, value);
+            assert_eq!(pod_references(&pod).len(), 1, "{pod}");
+            assert_eq!(reader.read(JsonCursor::new(pod.to_string().as_bytes())), Some(&pod));
+        }
+    }
 
     fn graph() -> NodeGraph {
         let mut graph = NodeGraph::default();
