@@ -191,7 +191,7 @@ impl Executors {
                 .name(name)
                 .spawn({
                     let queue = queue.clone();
-                    move || run_executor(&queue)
+                    move || run_executor(queue)
                 })
                 .expect("failed to start an executor thread");
             (queue, thread)
@@ -217,10 +217,11 @@ impl Executors {
     }
 }
 
-fn run_executor(queue: &SpawnQueue) {
+fn run_executor(queue: Arc<SpawnQueue>) {
     let runtime = event_loop().expect("failed to create an executor's event loop");
     let tasks = tokio::task::LocalSet::new();
-    tasks.block_on(&runtime, async {
+    // A task rather than the root future: waking the root costs an `epoll_wait` call, even from this thread.
+    let spawn_loop = tasks.spawn_local(async move {
         while !queue.stop.load(Ordering::Acquire) {
             let jobs =
                 std::mem::take(&mut *queue.jobs.lock().unwrap_or_else(PoisonError::into_inner));
@@ -230,6 +231,7 @@ fn run_executor(queue: &SpawnQueue) {
             jobs.into_iter().for_each(|job| job());
         }
     });
+    tasks.block_on(&runtime, spawn_loop).expect("an executor's spawn loop panicked");
     drop(tasks); // Drops all tasks here, on their own thread.
 }
 
