@@ -18,6 +18,7 @@ mod system;
 pub mod watch;
 pub mod window;
 
+pub use actix::fut::ActorFuture;
 pub use actor_ref::{ActorRef, Recipient, RequestSender, TELL_WAIT_MAX, UndeliveredMessage};
 pub use cell::Inspect;
 pub use kactor_protocol::ErrorChain;

@@ -4,14 +4,20 @@
 //! Local code uses the `Store` handle, which reaches the log without a mailbox. The actor adds a registry name, state
 //! for `inspect`, the leader's maintenance task, and an orderly shutdown. After a panic it restarts with the same
 //! replica; only a host shutdown stops the replica.
+//!
+//! It runs on the Raft executor, so that a forwarded request does not wait behind controllers or wake another thread.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context as TaskContext, Poll, Waker};
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use kactor_protocol::raft::{CompareStates, ReadIndex};
 use kactor_protocol::store::{Propose, ProposeError};
-use kactor_runtime::env::Executor;
+use kactor_runtime::env::{Executor, LocalFuture};
 use kactor_runtime::prelude::*;
-use kactor_runtime::{ActorStartError, MessageOrigin};
+use kactor_runtime::{ActorFuture, ActorStartError, MessageOrigin};
 use kactor_store::CompactionPolicy;
 
 use crate::replica::Replica;
@@ -24,7 +30,10 @@ const IN_FLIGHT_MAX: usize = 1024;
 
 pub struct StoreActor {
     replica: Arc<Replica>,
-    n_in_flight: usize,
+    /// Not spawned on the actor's context, because actix polls all of those futures whenever one of them is woken.
+    requests: FuturesUnordered<LocalFuture>,
+    /// Wakes `RequestDriver`, which adding to `requests` does not do.
+    driver_waker: Waker,
     shutdown: ShutdownState,
 }
 
@@ -37,7 +46,35 @@ enum ShutdownState {
 
 impl StoreActor {
     pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, n_in_flight: 0, shutdown: ShutdownState::NotStarted }
+        Self {
+            replica,
+            requests: FuturesUnordered::new(),
+            driver_waker: Waker::noop().clone(),
+            shutdown: ShutdownState::NotStarted,
+        }
+    }
+
+    fn spawn_request(&mut self, request: LocalFuture) {
+        self.requests.push(request);
+        self.driver_waker.wake_by_ref();
+    }
+}
+
+/// Polls the in-flight requests for as long as the actor runs.
+struct RequestDriver;
+
+impl ActorFuture<StoreActor> for RequestDriver {
+    type Output = ();
+
+    fn poll(
+        self: Pin<&mut Self>,
+        actor: &mut StoreActor,
+        _: &mut Context<StoreActor>,
+        task: &mut TaskContext<'_>,
+    ) -> Poll<()> {
+        actor.driver_waker.clone_from(task.waker());
+        while actor.requests.poll_next_unpin(task) == Poll::Ready(Some(())) {}
+        Poll::Pending
     }
 }
 
@@ -47,7 +84,7 @@ pub fn start(
     replica: &Arc<Replica>,
 ) -> Result<ActorRef<StoreActor>, ActorStartError> {
     let replica = replica.clone();
-    let child = ChildSpec::new(STORE, Executor::Control).stop_order(StopOrder::Last);
+    let child = ChildSpec::new(STORE, Executor::Raft).stop_order(StopOrder::Last);
     let actor = system.start(child, move || StoreActor::new(replica.clone()))?;
     actor
         .accept_remote_asks::<Propose>()
@@ -63,6 +100,7 @@ impl Actor for StoreActor {
         let replica = self.replica.clone();
         let work = async move { replica.run_maintenance(CompactionPolicy::default()).await };
         ctx.spawn(work.into_actor(self));
+        ctx.spawn(RequestDriver);
     }
 
     /// Keeps running until Raft has stopped, so that waiting for this actor also waits for Raft.
@@ -95,13 +133,12 @@ impl Inspect for StoreActor {
 impl Handler<Ask<Propose>> for StoreActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<Propose>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<Propose>, _: &mut Context<Self>) {
         let Ask { body, trace_context, deadline, reply } = ask;
         annotate(format!("{} writes", body.writes.len()));
-        if self.n_in_flight == IN_FLIGHT_MAX {
+        if self.requests.len() == IN_FLIGHT_MAX {
             return reply.reply(Err(ProposeError::Overloaded));
         }
-        self.n_in_flight += 1;
         // A forwarded proposal is never forwarded again: a follower returns `NotLeader`.
         let is_forwarded = matches!(trace_context.from, MessageOrigin::Peer { .. });
         let replica = self.replica.clone();
@@ -111,47 +148,36 @@ impl Handler<Ask<Propose>> for StoreActor {
                 false => replica.store().propose(body, deadline).await,
             }
         });
-        ctx.spawn(proposed.into_actor(self).map(|response, actor, _| {
-            actor.n_in_flight -= 1;
-            reply.reply(response);
-        }));
+        self.spawn_request(Box::pin(async move { reply.reply(proposed.await) }));
     }
 }
 
 impl Handler<Ask<ReadIndex>> for StoreActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<ReadIndex>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<ReadIndex>, _: &mut Context<Self>) {
         let Ask { trace_context, reply, .. } = ask;
-        if self.n_in_flight == IN_FLIGHT_MAX {
+        if self.requests.len() == IN_FLIGHT_MAX {
             return reply.reject(Rejection::Overloaded);
         }
-        self.n_in_flight += 1;
         let replica = self.replica.clone();
         let confirmed =
             trace_context.propagate(async move { replica.log().read_index_locally().await });
-        ctx.spawn(confirmed.into_actor(self).map(|response, actor, _| {
-            actor.n_in_flight -= 1;
-            reply.reply(response);
-        }));
+        self.spawn_request(Box::pin(async move { reply.reply(confirmed.await) }));
     }
 }
 
 impl Handler<Ask<CompareStates>> for StoreActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<CompareStates>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<CompareStates>, _: &mut Context<Self>) {
         let Ask { trace_context, reply, .. } = ask;
-        if self.n_in_flight == IN_FLIGHT_MAX {
+        if self.requests.len() == IN_FLIGHT_MAX {
             return reply.reject(Rejection::Overloaded);
         }
-        self.n_in_flight += 1;
         let replica = self.replica.clone();
         let compared = trace_context
             .propagate(async move { replica.check_consistency().await.map(Into::into) });
-        ctx.spawn(compared.into_actor(self).map(|response, actor, _| {
-            actor.n_in_flight -= 1;
-            reply.reply(response);
-        }));
+        self.spawn_request(Box::pin(async move { reply.reply(compared.await) }));
     }
 }
