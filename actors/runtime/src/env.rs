@@ -44,7 +44,8 @@ pub enum Executor {
     Raft,
     /// Durable writes, mainly of the Raft write-ahead log. May block in fdatasync.
     Journal,
-    /// Peer connections to other hosts: QUIC packets, encryption and timers.
+    /// Peer connections to other hosts: QUIC packets, encryption and timers. Nothing that may block runs here, because
+    /// it shares Raft's thread on a host with few cores.
     Links,
     /// The API server's HTTP layer (unrelated to the Gateway API). The index is less than `Env::http_executors`.
     Gateway(u8),

@@ -29,7 +29,7 @@ impl BindTimes {
         let bind_times = Self::default();
         let (recorder, store, env) = (bind_times.clone(), store.clone(), store.env().clone());
         let from = store.revision();
-        env.clone().spawn(Executor::Links, async move { recorder.run(&store, &env, from).await });
+        env.clone().spawn(Executor::Node, async move { recorder.run(&store, &env, from).await });
         bind_times
     }
 
@@ -37,7 +37,7 @@ impl BindTimes {
     pub fn from_watch(env: &Env, access: &ClientAccess) -> Self {
         let bind_times = Self::default();
         let (recorder, access, env) = (bind_times.clone(), access.clone(), env.clone());
-        env.clone().spawn(Executor::Links, async move {
+        env.clone().spawn(Executor::Node, async move {
             // If the watch is closed, restart it with a full list.
             while let Ok(connection) = RestConnection::open(&access).await {
                 let path = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName!%3D";

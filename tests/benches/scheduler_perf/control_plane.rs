@@ -86,7 +86,7 @@ impl InProcessControlPlane {
         let alive_nodes = Arc::new(Mutex::new(Vec::<String>::new()));
         let (names, heartbeat_env, heartbeats) =
             (alive_nodes.clone(), env.clone(), sessions.heartbeats.clone());
-        env.spawn(Executor::Links, async move {
+        env.spawn(Executor::Node, async move {
             loop {
                 let now = heartbeat_env.monotonic();
                 for node in names.lock().unwrap_or_else(PoisonError::into_inner).iter() {

@@ -3,6 +3,7 @@
 //! Each executor is one thread with a current-thread tokio runtime and a `LocalSet` (an arbiter in actix terms), so an
 //! actor's context never leaves the thread that created it. Threads start on first use, so a test pays only for the
 //! executors that it uses. `Executor::Blocking` has several threads, because unpacking an image must not delay a mount.
+//! On a host with few cores, `Executor::Links` shares the thread of `Executor::Raft`.
 
 #![expect(
     clippy::disallowed_methods,
@@ -29,6 +30,9 @@ use super::{BoxFuture, Clock, Entropy, Env, Executor, LocalFuture, Spawner, Task
 const BLOCKING_THREADS: usize = 4;
 /// Upper limit on the HTTP executors that `HostRuntime::start` creates. More executors brought no gain in benchmarks.
 const HTTP_EXECUTORS_MAX: usize = 4;
+/// Up to this many cores, peer connections run on Raft's thread. A second thread could rarely run in parallel, and
+/// every Raft message would have to wake it.
+const SHARED_THREAD_CORES_MAX: usize = 2;
 
 /// Owns the executors of a real host. Dropping it drops their tasks at their await points and joins the threads.
 pub struct HostRuntime {
@@ -39,14 +43,23 @@ pub struct HostRuntime {
 impl HostRuntime {
     /// Starts with one HTTP executor per core, at most 4.
     pub fn start() -> HostRuntime {
-        let cores = std::thread::available_parallelism().map_or(1, |it| it.get());
-        let executors = cores.clamp(1, HTTP_EXECUTORS_MAX);
-        Self::with_http_executors(u8::try_from(executors).expect("clamped to 4"))
+        Self::with_cores(std::thread::available_parallelism().map_or(1, |it| it.get()))
+    }
+
+    fn with_cores(cores: usize) -> HostRuntime {
+        let http_executors =
+            u8::try_from(cores.clamp(1, HTTP_EXECUTORS_MAX)).expect("clamped to 4");
+        let links_share_raft_thread = cores <= SHARED_THREAD_CORES_MAX;
+        Self::new(http_executors, Executors { links_share_raft_thread, ..Executors::default() })
     }
 
     pub fn with_http_executors(http_executors: u8) -> HostRuntime {
+        Self::new(http_executors, Executors::default())
+    }
+
+    fn new(http_executors: u8, executors: Executors) -> HostRuntime {
         assert!(http_executors > 0, "Env requires at least one HTTP executor");
-        let executors = Arc::new(Executors::default());
+        let executors = Arc::new(executors);
         let env = Env {
             clock: Arc::new(HostClock { start: Instant::now() }),
             entropy: Arc::new(HostEntropy),
@@ -150,6 +163,7 @@ type Job = Box<dyn FnOnce() + Send>;
 struct Executors {
     threads: Mutex<ExecutorThreads>,
     next_blocking: AtomicUsize,
+    links_share_raft_thread: bool,
 }
 
 #[derive(Default)]
@@ -174,6 +188,10 @@ impl Executors {
 
     /// Returns the executor's queue, starting its thread on first use. Returns `None` after shutdown.
     fn queue(&self, executor: Executor) -> Option<Arc<SpawnQueue>> {
+        let executor = match executor {
+            Executor::Links if self.links_share_raft_thread => Executor::Raft,
+            other => other,
+        };
         let thread_index = match executor {
             Executor::Blocking => {
                 self.next_blocking.fetch_add(1, Ordering::Relaxed) % BLOCKING_THREADS

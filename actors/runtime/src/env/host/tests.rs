@@ -32,6 +32,18 @@ fn each_executor_has_its_own_thread() {
     assert_eq!(seen, ["control-0", "control-0", "raft-0"]);
 }
 
+#[test]
+fn links_share_the_raft_thread_only_with_few_cores() {
+    for (cores, expected) in [(2, "raft-0"), (3, "links-0")] {
+        let runtime = HostRuntime::with_cores(cores);
+        let (sender, names) = event_channel();
+        runtime.env().spawn(Executor::Links, async move {
+            sender.send(std::thread::current().name().unwrap().to_owned()).unwrap();
+        });
+        assert_eq!(recv_with_timeout(&names).unwrap(), expected);
+    }
+}
+
 struct NotifyOnDrop(SyncSender<String>);
 
 impl Drop for NotifyOnDrop {
