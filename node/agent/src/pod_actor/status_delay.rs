@@ -18,7 +18,7 @@ const SHORT_DELAY: Duration = Duration::from_millis(100);
 /// The delay for a pod that already shows ContainerCreating and has only made progress since, such as getting its IP
 /// address. On a busy node every step takes longer than `SHORT_DELAY`, and a write for each would add to the load.
 const LONG_DELAY: Duration = Duration::from_secs(2);
-/// The longest time that a deleted pod's status waits for the rest of the teardown.
+/// The longest time that a deleted pod's status waits for its containers to stop.
 const TEARDOWN_DELAY: Duration = Duration::from_secs(2);
 
 /// The state of the delay before the next status write.
@@ -51,30 +51,33 @@ impl PodActor {
     }
 }
 
-/// Whether the status of a deleted pod can wait for the next step of its teardown.
-fn can_wait_for_teardown(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> bool {
+/// Returns how long the status of a deleted pod may wait for the next step of its teardown.
+fn teardown_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> Option<Duration> {
     if observed.actions_in_flight.is_empty() {
-        return false;
+        return None;
     }
     let is_running = |it: &ObservedContainer| matches!(it.attempt, AttemptState::Running { .. });
     if !observed.containers.values().any(is_running) {
         // A crash after the sandbox's removal loses unreported exit codes, and a Job depends on those of its pods.
-        return pod.spec.restart_policy == RestartPolicy::Always
+        let can_wait = pod.spec.restart_policy == RestartPolicy::Always
             && observed.sandbox != ObservedSandbox::Absent;
+        // Until this status is written, the pod's endpoints count as serving.
+        return can_wait.then_some(SHORT_DELAY);
     }
     // The deletion increments the generation, which alone is not worth a write. A loss of readiness must not wait.
     let sidecars = pod.spec.init_containers.iter().filter(|it| it.is_sidecar());
     let is_serving = |it: &Container| {
         observed.containers.get(&it.name).is_some_and(|it| it.ready && is_running(it))
     };
-    sidecars.chain(&pod.spec.containers).all(is_serving)
-        && !is_for_generation(&published.to_value(), pod)
+    let can_wait = sidecars.chain(&pod.spec.containers).all(is_serving)
+        && !is_for_generation(&published.to_value(), pod);
+    can_wait.then_some(TEARDOWN_DELAY)
 }
 
 /// Returns `None` unless the pod is starting or deleted. A starting pod that may be ready is reported immediately.
 fn required_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> Option<Duration> {
     if pod.metadata.deletion_timestamp.is_some() {
-        return can_wait_for_teardown(pod, observed, published).then_some(TEARDOWN_DELAY);
+        return teardown_delay(pod, observed, published);
     }
     let is_ready = |it: &Container| observed.containers.get(&it.name).is_some_and(|it| it.ready);
     if !published.is_pending()
@@ -125,6 +128,21 @@ mod tests {
                 "{ready} {generation}"
             );
         }
+    }
+
+    #[test]
+    fn stopped_pod_waits_only_briefly_for_sandbox_removal() {
+        let metadata = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" });
+        let spec = json!({ "restartPolicy": "Always", "containers": [{ "name": "a" }] });
+        let pod = json!({ "metadata": metadata, "spec": spec });
+        let pod = kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap();
+        let observed = ObservedPod {
+            sandbox: ObservedSandbox::Dead { id: "1".to_owned() },
+            actions_in_flight: [ActionTarget::Sandbox].into(),
+            ..ObservedPod::default()
+        };
+        let published = StatusJson::new(&json!({ "phase": "Running" }));
+        assert_eq!(required_delay(&pod, &observed, &published), Some(SHORT_DELAY));
     }
 
     #[test]
