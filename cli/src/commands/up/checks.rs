@@ -111,7 +111,8 @@ pub(super) fn preflight(
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
     }
-    if identity.is_some() || args.join.is_none() {
+    // A join can change the role, so with `--join` the control host checks the flags.
+    if args.join.is_none() {
         check_against_cluster(args, identity)?;
     }
     check_networks(args, dir, options.runtime, identity)?;
