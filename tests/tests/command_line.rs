@@ -238,6 +238,24 @@ fn down_and_purge_are_idempotent() {
 }
 
 #[test]
+fn purge_needs_net_admin_only_after_a_real_runtime() {
+    if !is_root() {
+        return skip("dropping a capability needs root");
+    }
+    for (runtime, succeeds) in [(NodeRuntime::Hollow, true), (NodeRuntime::Embedded, false)] {
+        let mut cluster = TestCluster::start(runtime);
+        assert!(cluster.kactor(&["down"]).is_ok() && cluster.wait_exit().success());
+        let mut command = Command::new("setpriv");
+        command.arg("--bounding-set=-net_admin").arg(binary::kactor());
+        command.args(["down", "--purge", "--data-dir"]).arg(cluster.data_dir());
+        let result = process::run(command.env("HOME", cluster.dir()), "");
+        assert_eq!(result.is_ok(), succeeds, "{result:?}");
+        assert_eq!(result.stderr.contains("failed to remove the pod network"), !succeeds);
+        assert_eq!(cluster.data_dir().exists(), !succeeds);
+    }
+}
+
+#[test]
 fn image_commands_name_invalid_input() {
     if !is_root() {
         return skip("containers need root");

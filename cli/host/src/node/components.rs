@@ -245,6 +245,8 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
     let node_id = data_dir_id(dir);
     if nix::unistd::geteuid().is_root() {
         let run_path = run_dir(&node_id);
+        let runtime_dirs = [dir.images(), dir.docker(), dir.cri(), pod_network::network_dir(dir)];
+        let used_real_runtime = runtime_dirs.iter().any(|it| it.exists());
         pod_network::purge(dir)?; // This must run while the pods still have their network namespaces.
         kactor_embedded::purge_node(&node_id, &dir.pods(), &run_path)
             .context("failed to remove pods")?;
@@ -254,7 +256,12 @@ pub fn purge(dir: &DataDir) -> anyhow::Result<()> {
         if dir.cri().exists() {
             purge_cri(dir, &node_id)?;
         }
-        kactor_network::network::purge(&node_id).context("failed to remove the pod network")?;
+        // Simulated pods have no network, and often run where root cannot use nftables, such as in a container.
+        if let Err(error) = kactor_network::network::purge(&node_id)
+            && used_real_runtime
+        {
+            return Err(error).context("failed to remove the pod network");
+        }
         pod_network::remove_records(dir)?;
         if run_path.exists() {
             kactor_runtime::env::tree::remove(&run_path)
