@@ -404,18 +404,22 @@ fn recovers_acknowledged_writes_from_every_crash_point() {
     let jobs = if selection.is_systematic() { JOBS_FULL_RUN } else { JOBS };
     let jobs = std::env::var("KACTOR_SWEEP_JOBS").map_or(jobs, |it| it.parse().unwrap());
     let (queue, reports) = (Mutex::new(queue), Mutex::new(BTreeMap::<&str, CrashReport>::new()));
+    // A skip is reported under the name of its thread.
+    let test_name = std::thread::current().name().unwrap().to_owned();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| {
-                loop {
-                    let next = queue.lock().unwrap().pop_front();
-                    let Some(((name, factory), shard)) = next else { return };
-                    let report = test_crash_points(name, *factory, selection, shard);
-                    println!("{}", format_report(&format!("{name}, shard {shard}"), &report));
-                    let mut reports = reports.lock().unwrap();
-                    reports.entry(*name).or_default().add(report);
-                }
-            });
+            let job =
+                std::thread::Builder::new().name(test_name.clone()).spawn_scoped(scope, || {
+                    loop {
+                        let next = queue.lock().unwrap().pop_front();
+                        let Some(((name, factory), shard)) = next else { return };
+                        let report = test_crash_points(name, *factory, selection, shard);
+                        println!("{}", format_report(&format!("{name}, shard {shard}"), &report));
+                        let mut reports = reports.lock().unwrap();
+                        reports.entry(*name).or_default().add(report);
+                    }
+                });
+            job.unwrap();
         }
     });
     let (mut total, mut failures) = (CrashReport::default(), String::new());
