@@ -34,6 +34,8 @@ pub struct LogReader {
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
     offset: u64,
+    /// Where a tail without `follow` ends. Lines that are appended later would exceed the requested number.
+    tail_end: Option<u64>,
     printer: LogPrinter,
     follow: bool,
 }
@@ -61,9 +63,9 @@ impl LogReader {
             ..LogFilter::default()
         };
         let file = open(env.disk.as_ref(), path)?;
-        let mut offset = 0;
+        let (mut offset, mut len) = (0, 0);
         if let (Some(lines), Some(file)) = (options.tail_lines, &file) {
-            let len = file.len()?;
+            len = file.len()?;
             let search_start = len.saturating_sub(TAIL_BYTES_MAX);
             let bytes = read(
                 file.as_ref(),
@@ -73,7 +75,9 @@ impl LogReader {
             offset = search_start + tail_offset(&bytes, lines) as u64;
         }
         let printer = LogPrinter::new(filter, options.limit_bytes);
-        Ok(Self { env, path: path.to_owned(), file, offset, printer, follow: options.follow })
+        let follow = options.follow;
+        let tail_end = (options.tail_lines.is_some() && !follow).then_some(len);
+        Ok(Self { env, path: path.to_owned(), file, offset, tail_end, printer, follow })
     }
 
     /// Returns the next output chunk, or `None` at the end of the log. With `follow`, the log ends when `has_exited`
@@ -106,7 +110,9 @@ impl LogReader {
         }
         let Some(file) = self.file.clone() else { return Ok(Vec::new()) };
         let mut bytes = read(file.as_ref(), self.offset, STREAM_CHUNK_BYTES_MAX)?;
-        if bytes.is_empty()
+        if let Some(end) = self.tail_end {
+            bytes.truncate(usize::try_from(end - self.offset).unwrap_or(usize::MAX));
+        } else if bytes.is_empty()
             && let Some(next) = self.file_after(file.as_ref())?
         {
             // A last line may have been written between the read and the rotation.
@@ -203,6 +209,19 @@ mod tests {
         assert_eq!(read_available(&mut follower), expected);
         append(41);
         assert_eq!(read_available(&mut follower), "41\n");
+    }
+
+    #[test]
+    fn tail_includes_later_lines_only_with_follow() {
+        let (temp, runtime) = (tempfile::tempdir().unwrap(), HostRuntime::start());
+        let path = temp.path().join("0.log");
+        for (follow, expected) in [(false, "2\n"), (true, "2\n3\n")] {
+            std::fs::write(&path, (1..=2).map(line).collect::<String>()).unwrap();
+            let options = LogOptions { tail_lines: Some(1), follow, ..LogOptions::default() };
+            let mut reader = reader(&runtime, &path, &options);
+            std::fs::write(&path, (1..=3).map(line).collect::<String>()).unwrap();
+            assert_eq!(read_available(&mut reader), expected);
+        }
     }
 
     #[test]
