@@ -26,6 +26,8 @@ pub const MONITORING_PERIOD: Duration = Duration::from_secs(10);
 /// After a slow check, the delay until the next check is the slow check's duration times this factor, so that measuring
 /// large volumes does not keep the disk busy.
 const CHECK_DELAY_FACTOR: u32 = 20;
+/// A check is also slow when the whole host stalls, which must not suspend the storage limits for long.
+const CHECK_DELAY_MAX: Duration = Duration::from_secs(120);
 const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 
 /// A pod's usage of one resource, such as disk space, memory or PIDs.
@@ -105,7 +107,11 @@ pub(crate) async fn check(
         Err(_) => None, // Invalid volumes are reported when they are mounted.
     };
     let elapsed = ctx.env.monotonic().saturating_sub(started);
-    (reason, MONITORING_PERIOD.max(elapsed.saturating_mul(CHECK_DELAY_FACTOR)))
+    (reason, delay_after_check(elapsed))
+}
+
+fn delay_after_check(duration: Duration) -> Duration {
+    duration.saturating_mul(CHECK_DELAY_FACTOR).clamp(MONITORING_PERIOD, CHECK_DELAY_MAX)
 }
 
 /// Measures a pod's storage usage, whether or not it has limits.
@@ -165,6 +171,13 @@ mod tests {
             container("b", limits[1]),
         );
         kactor_pod::spec::parse(json.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn slow_check_delays_the_next_one_up_to_a_limit() {
+        for (seconds, expected) in [(0, 10), (2, 40), (60, 120)] {
+            assert_eq!(delay_after_check(Duration::from_secs(seconds)).as_secs(), expected);
+        }
     }
 
     #[test]
