@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-// Kept for existing scheduler plugins: `Fault` is now `ConfigFieldError`.
+// Deprecated scheduler plugin names: `Fault` is now `ConfigFieldError`.
 #[allow(deprecated)]
 pub use crate::deprecated::Fault;
 

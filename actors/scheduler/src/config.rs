@@ -21,7 +21,7 @@ mod extenders;
 
 use self::extenders::RawExtender;
 
-// Kept for existing scheduler plugins: `Configuration` is now `SchedulerConfiguration`.
+// Deprecated scheduler plugin names: `Configuration` is now `SchedulerConfiguration`.
 #[allow(deprecated)]
 pub use crate::deprecated::Configuration;
 

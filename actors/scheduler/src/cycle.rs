@@ -23,7 +23,7 @@ use crate::profile::Profile;
 // Standard names for variants that keep their old names in the plugin API.
 pub use ScheduleResult::Nowhere as NoFeasibleNode;
 
-// Kept for existing scheduler plugins: `Choice` is now `ScheduleResult`, `Evaluations` is now `EvaluationState`,
+// Deprecated scheduler plugin names: `Choice` is now `ScheduleResult`, `Evaluations` is now `EvaluationState`,
 // `choose` is now `schedule_pod`, `verdict_on` is now `filter_node`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Choice, Evaluations, choose, verdict_on};

@@ -13,7 +13,7 @@ use kactor_view::{
 };
 use serde_json::Value;
 
-// Kept for existing scheduler plugins: `Devices` is now `DeviceCache`, `Offered` is now `SliceDevice`,
+// Deprecated scheduler plugin names: `Devices` is now `DeviceCache`, `Offered` is now `SliceDevice`,
 // `Offers` is now `DeviceInventory`, `search` is now `allocator`, `terms` is now `matching`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Devices, Offered, Offers, search, terms};

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub use self::victims::PodsByNode;
 use crate::framework::{PendingPod, QueueingHint, SCORE_MAX};
 
-// Kept for existing scheduler plugins: `Opinion` is now `ExtenderResult`, `Residents` is now `PodsByNode`,
+// Deprecated scheduler plugin names: `Opinion` is now `ExtenderResult`, `Residents` is now `PodsByNode`,
 // `said_well` is now `check_response_error`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Opinion, Residents, said_well};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-// Kept for existing scheduler plugins: `Refusal` is now `NodeRejection`, `Refusals` is now `FitError`.
+// Deprecated scheduler plugin names: `Refusal` is now `NodeRejection`, `Refusals` is now `FitError`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Refusal, Refusals};
 

@@ -32,7 +32,7 @@ pub use PreFilterResult::{
 };
 pub use PreScoreResult::{Alike as PerClassScore, Ask as PerNodeScore};
 
-// Kept for existing scheduler plugins: `Ask` is now `NodeFilterFn`, `Before` is now `PreBindStatus`,
+// Deprecated scheduler plugin names: `Ask` is now `NodeFilterFn`, `Before` is now `PreBindStatus`,
 // `Change` is now `PreBindPatch`, `Hint` is now `QueueingHint`, `Most` is now `HighestScore`,
 // `Prepared` is now `PreFilterResult`, `Scored` is now `PreScoreResult`, `Seeker` is now `PendingPod`,
 // `normalise_by_largest` is now `normalize_by_max`.

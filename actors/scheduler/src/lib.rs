@@ -47,7 +47,7 @@ pub use scheduler::{BindRequest, Scheduler, SchedulingOutcome};
 #[cfg(feature = "shell")]
 pub use scheduler_actor::start;
 
-// Kept for existing scheduler plugins: `Choice` is now `ScheduleResult`, `Columns` is now `NodeInfoCache`,
+// Deprecated scheduler plugin names: `Choice` is now `ScheduleResult`, `Columns` is now `NodeInfoCache`,
 // `Configuration` is now `SchedulerConfiguration`, `Evaluations` is now `EvaluationState`,
 // `Fault` is now `ConfigFieldError`, `Point` is now `ExtensionPoint`, `Registry` is now `PluginRegistry`,
 // `Told` is now `SchedulingOutcome`, `figures` is now `metrics`, `herds` is now `pod_groups`,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use kactor_view::ClusterCache;
 
-// Kept for existing scheduler plugins: `Figures` is now `SchedulerMetrics`, `Tried` is now `AttemptResult`.
+// Deprecated scheduler plugin names: `Figures` is now `SchedulerMetrics`, `Tried` is now `AttemptResult`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Figures, Tried};
 

@@ -16,7 +16,7 @@ use crate::nominated::NominatedPods;
 use crate::pod_groups::PodGroups;
 use crate::storage::StorageCache;
 
-// Kept for existing scheduler plugins: `Columns` is now `NodeInfoCache`, `Placed` is now `PlacedPod`.
+// Deprecated scheduler plugin names: `Columns` is now `NodeInfoCache`, `Placed` is now `PlacedPod`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Columns, Placed};
 

@@ -11,7 +11,7 @@ use kactor_view::json::fingerprint;
 use kactor_view::scheduling::HOSTNAME;
 use kactor_view::{Labels, Resources, Taint};
 
-// Kept for existing scheduler plugins: `Crowd` is now `NodeClass`, `Looks` is now `NodeClasses`.
+// Deprecated scheduler plugin names: `Crowd` is now `NodeClass`, `Looks` is now `NodeClasses`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Crowd, Looks};
 

@@ -12,7 +12,7 @@ use kactor_view::{Object, ObjectChange, Pod};
 
 use crate::node_cache::{PlacedPod, to_placed_pod};
 
-// Kept for existing scheduler plugins: `Nominated` is now `NominatedPods`.
+// Deprecated scheduler plugin names: `Nominated` is now `NominatedPods`.
 #[allow(deprecated)]
 pub use crate::deprecated::Nominated;
 

@@ -11,7 +11,7 @@ use kactor_view::scheduling::{HOSTNAME, ZONE};
 
 use crate::node_cache::{PlacedPod, decrement};
 
-// Kept for existing scheduler plugins: `Herd` is now `PodGroup`, `Herds` is now `PodGroups`,
+// Deprecated scheduler plugin names: `Herd` is now `PodGroup`, `Herds` is now `PodGroups`,
 // `Places` is now `DomainCounts`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Herd, Herds, Places};

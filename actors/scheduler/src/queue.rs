@@ -11,7 +11,7 @@ use kactor_protocol::store::Key;
 
 use crate::framework::{PendingPod, QueueingHint};
 
-// Kept for existing scheduler plugins: `Queue` is now `SchedulingQueue`.
+// Deprecated scheduler plugin names: `Queue` is now `SchedulingQueue`.
 #[allow(deprecated)]
 pub use crate::deprecated::Queue;
 

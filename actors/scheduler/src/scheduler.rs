@@ -44,7 +44,7 @@ pub use extender_preemption::PreemptionQuery;
 pub use pre_bind::PreBindRequest;
 pub use preemption::PreemptRequest;
 
-// Kept for existing scheduler plugins: `ChangeRequest` is now `PreBindRequest`, `Compared` is now `TopScores`,
+// Deprecated scheduler plugin names: `ChangeRequest` is now `PreBindRequest`, `Compared` is now `TopScores`,
 // `Inquiry` is now `ExtenderQuery`, `RoomInquiry` is now `PreemptionQuery`, `Step` is now `SchedulerStep`,
 // `Told` is now `SchedulingOutcome`.
 #[allow(deprecated)]

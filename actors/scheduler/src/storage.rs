@@ -17,7 +17,7 @@ use kactor_view::{
 pub use self::capacities::CapacityIndex;
 use crate::devices::DeviceCache;
 
-// Kept for existing scheduler plugins: `Capacities` is now `CapacityIndex`, `Storage` is now `StorageCache`.
+// Deprecated scheduler plugin names: `Capacities` is now `CapacityIndex`, `Storage` is now `StorageCache`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Capacities, Storage};
 

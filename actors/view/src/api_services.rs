@@ -8,7 +8,7 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
-// Kept for existing scheduler plugins: `ServerPlace` is now `ServiceReference`.
+// Deprecated scheduler plugin names: `ServerPlace` is now `ServiceReference`.
 #[allow(deprecated)]
 pub use crate::deprecated::ServerPlace;
 

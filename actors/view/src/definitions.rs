@@ -9,7 +9,7 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
-// Kept for existing scheduler plugins: `Names` is now `CrdNames`.
+// Deprecated scheduler plugin names: `Names` is now `CrdNames`.
 #[allow(deprecated)]
 pub use crate::deprecated::Names;
 

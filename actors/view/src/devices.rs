@@ -11,7 +11,7 @@ use crate::table::Projected;
 
 pub use kactor_model::taints::tolerates;
 
-// Kept for existing scheduler plugins: `Reach` is now `DeviceAvailability`.
+// Deprecated scheduler plugin names: `Reach` is now `DeviceAvailability`.
 #[allow(deprecated)]
 pub use crate::deprecated::Reach;
 

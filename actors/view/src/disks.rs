@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::json;
 
-// Kept for existing scheduler plugins: `Disk` is now `InlineDisk`.
+// Deprecated scheduler plugin names: `Disk` is now `InlineDisk`.
 #[allow(deprecated)]
 pub use crate::deprecated::Disk;
 

@@ -88,7 +88,7 @@ pub use table::{Projected, Table};
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};
 
-// Kept for existing scheduler plugins: `Changed` is now `ObjectChange`, `Current` is now `CurrentValue`,
+// Deprecated scheduler plugin names: `Changed` is now `ObjectChange`, `Current` is now `CurrentValue`,
 // `Reign` is now `LeaderEpoch`, `ending` is now `termination`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Changed, Current, Reign, ending};

@@ -11,7 +11,7 @@ use crate::meta::Meta;
 use crate::selector::Selector;
 use crate::table::Projected;
 
-// Kept for existing scheduler plugins: `Group` is now `AddressGroup`, `Groups` is now `AddressGroups`,
+// Deprecated scheduler plugin names: `Group` is now `AddressGroup`, `Groups` is now `AddressGroups`,
 // `Namespaces` is now `NamespaceScope`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Group, Groups, Namespaces};

@@ -18,7 +18,7 @@ pub use kactor_model::Toleration;
 pub use kactor_model::node_affinity::NodeTerm;
 pub use kactor_model::well_known::{HOSTNAME_LABEL as HOSTNAME, ZONE_LABEL as ZONE};
 
-// Kept for existing scheduler plugins: `Unsatisfiable` is now `UnsatisfiableAction`.
+// Deprecated scheduler plugin names: `Unsatisfiable` is now `UnsatisfiableAction`.
 #[allow(deprecated)]
 pub use crate::deprecated::Unsatisfiable;
 

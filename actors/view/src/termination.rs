@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::json;
 
-// Kept for existing scheduler plugins: `Ending` is now `PodTermination`, `Exit` is now `ContainerExitCode`.
+// Deprecated scheduler plugin names: `Ending` is now `PodTermination`, `Exit` is now `ContainerExitCode`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Ending, Exit};
 

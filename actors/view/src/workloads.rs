@@ -13,7 +13,7 @@ use crate::meta::{Condition, Labels, Meta};
 use crate::selector::Selector;
 use crate::table::Projected;
 
-// Kept for existing scheduler plugins: `Strategy` is now `DeploymentStrategy`.
+// Deprecated scheduler plugin names: `Strategy` is now `DeploymentStrategy`.
 #[allow(deprecated)]
 pub use crate::deprecated::Strategy;
 

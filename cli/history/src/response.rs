@@ -102,7 +102,7 @@ pub struct UndoStep {
 #[serde(default)]
 pub struct UndoResponse {
     /// Identifies the planned `steps`. A client repeats the request with this value to apply them, which succeeds only
-    /// if they have not changed since.
+    /// if the server still plans the same steps.
     pub plan: String,
     pub applied: bool,
     /// The change that is undone, without its diff.

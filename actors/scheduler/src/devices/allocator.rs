@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::matching::{self, DeviceSelectors};
 use super::{DeviceCache, DeviceInventory, SliceDevice};
 
-// Kept for existing scheduler plugins: `Found` is now `ClaimAllocation`, `Wishes` is now `DeviceAllocator`.
+// Deprecated scheduler plugin names: `Found` is now `ClaimAllocation`, `Wishes` is now `DeviceAllocator`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Found, Wishes};
 

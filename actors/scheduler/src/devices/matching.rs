@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::SliceDevice;
 
-// Kept for existing scheduler plugins: `Selectors` is now `DeviceSelectors`, `is_plain` is now `is_supported`,
+// Deprecated scheduler plugin names: `Selectors` is now `DeviceSelectors`, `is_plain` is now `is_supported`,
 // `seen` is now `to_cel`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Selectors, is_plain, seen};

@@ -17,7 +17,7 @@ use crate::profile::Profile;
 // Standard names for variants that keep their old names in the plugin API.
 pub use PreemptionResult::{Nowhere as NoCandidate, Room as CandidateFound};
 
-// Kept for existing scheduler plugins: `Attempt` is now `PreemptionContext`, `Preemption` is now `PreemptionResult`,
+// Deprecated scheduler plugin names: `Attempt` is now `PreemptionContext`, `Preemption` is now `PreemptionResult`,
 // `Room` is now `PreemptionCandidate`, `Trial` is now `NodeDryRun`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Attempt, Preemption, Room, Trial};

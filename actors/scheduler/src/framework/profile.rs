@@ -8,7 +8,7 @@ use crate::framework::{
     Bind, Filter, PendingPod, Permit, Plugin, PostFilter, PreBind, Reserve, Score,
 };
 
-// Kept for existing scheduler plugins: `Point` is now `ExtensionPoint`, `Registry` is now `PluginRegistry`.
+// Deprecated scheduler plugin names: `Point` is now `ExtensionPoint`, `Registry` is now `PluginRegistry`.
 #[allow(deprecated)]
 pub use crate::deprecated::{Point, Registry};
 

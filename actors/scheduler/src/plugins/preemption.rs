@@ -27,7 +27,7 @@ use crate::node_cache::{PlacedPod, to_placed_pod};
 
 pub use explain::explain_preemption;
 
-// Kept for existing scheduler plugins: `prospects` is now `explain_preemption`.
+// Deprecated scheduler plugin names: `prospects` is now `explain_preemption`.
 #[allow(deprecated)]
 pub use crate::deprecated::prospects;
 

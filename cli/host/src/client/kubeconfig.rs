@@ -53,7 +53,7 @@ impl<'a> Kubeconfig<'a> {
         })
     }
 
-    /// Reuses the parser for webhook configurations, which are kubeconfig files too.
+    /// Builds the client with the parser for webhook configuration files, which also have the kubeconfig format.
     fn build_client(&self) -> anyhow::Result<ApiClient> {
         let endpoint =
             WebhookEndpoint::parse(&self.document.to_string(), self.path, &text_file::read)?;
