@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use crate::host::{HostRecord, HostRole, KeyHash, KnownHost};
 use crate::join::{
-    ControlCredentials, FORMAT_MAX, JoinReply, JoinRequest, KubeletCredentials,
+    ControlCredentials, FORMAT_MAX, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
     UNPARSABLE_REQUEST_PREFIX,
 };
 use crate::origin::{ClusterOrigin, OriginKind};
@@ -90,6 +90,7 @@ fn request() -> JoinRequest {
         feature_level: 2,
         worker_unsupported_reason: Some("--runtime none has no node".to_owned()),
         kubelet_csr: Some(pem("CERTIFICATE REQUEST", "MIIC")),
+        dry_run: false,
     }
 }
 
@@ -144,4 +145,16 @@ fn join_replies_match_golden_files() {
     let (role, control, kubelet) = (HostRole::Worker, None, Some(kubelet));
     let second = JoinReply { format: 2, role, control, kubelet, ..first };
     check(include_str!("formats/join-reply.2.json"), &second);
+}
+
+#[test]
+fn dry_run_and_preview_match_golden_files() {
+    let dry_run = JoinRequest { csr: String::new(), kubelet_csr: None, dry_run: true, ..request() };
+    check(include_str!("formats/join-dry-run.2.json"), &dry_run);
+    let preview = JoinPreview {
+        role: HostRole::Worker,
+        pod_cidr: "10.61.0.0/16".to_owned(),
+        service_cidr: "10.62.0.0/16".to_owned(),
+    };
+    check(include_str!("formats/join-preview.2.json"), &preview);
 }

@@ -4,6 +4,9 @@
 //! a worker, so that it is rejected before its name is reserved, and a separate CSR for the kubelet serving
 //! certificate. A host sends the latest format that it supports and falls back to the previous one if the handler does
 //! not understand it. The handler responds in the format of the request.
+//!
+//! A host first sends its request as a dry run, and checks its flags against the [`JoinPreview`] in the response. A
+//! handler without dry runs rejects the unknown field, so it never mistakes one for a join.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -29,7 +32,7 @@ pub struct JoinRequest {
     /// The token's credential, `id.secret`.
     pub token: String,
     pub node: HostId,
-    /// CSR for the host's key (PKCS #10, PEM).
+    /// CSR for the host's key (PKCS #10, PEM). Empty in a dry run by a host that has no key yet.
     pub csr: String,
     /// The host's advertised address.
     pub listen: SocketAddr,
@@ -44,6 +47,9 @@ pub struct JoinRequest {
     /// CSR for the kubelet serving certificate, for the same key. Since format 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubelet_csr: Option<String>,
+    /// Asks for the decision without storing it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// The fields that every request format has.
@@ -91,6 +97,15 @@ impl JoinRequest {
         }
         older
     }
+}
+
+/// The response to an accepted dry run: the role that the host would get, and the cluster's CIDRs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JoinPreview {
+    pub role: HostRole,
+    pub pod_cidr: String,
+    pub service_cidr: String,
 }
 
 /// The response to an accepted [`JoinRequest`].

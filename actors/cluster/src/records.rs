@@ -21,7 +21,7 @@ use kactor_store::{MirrorEvent, MirrorWatch, ReadError, Store, StoredObject};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::host::{FIRST_REPLICA, GROUP, HostRecord, Hosts, KeyHash};
+use crate::host::{FIRST_REPLICA, GROUP, HostRecord, HostRole, Hosts, KeyHash};
 use crate::hosts_actor::HostInfo;
 use crate::join_policy::{JoinGrant, JoinRejection, JoinState, JoiningHost, decide_join};
 use crate::origin::ClusterOrigin;
@@ -331,6 +331,27 @@ impl ClusterRecords {
             }
         }
         Err(RecordError::Contended)
+    }
+
+    /// Returns the role that [`Self::join`] would grant now, or its error. Writes nothing.
+    pub async fn preview_join(
+        &self,
+        joining_host: &JoiningHost,
+        token_id: &str,
+        voters: &BTreeSet<ReplicaId>,
+        deadline: Deadline,
+    ) -> Result<HostRole, RecordError> {
+        self.store.read_index(deadline).await?;
+        let token = self.find::<TokenRecord>(&TokenRecord::key(token_id)?)?;
+        let state = JoinState {
+            token: token.as_ref().map(|it| &it.record),
+            hosts: &self.hosts(),
+            voters,
+            feature_level: self.min_level_with_precondition()?.level,
+            cluster: &self.cluster,
+            next_replica: next_replica_id(None), // The ID does not affect the decision.
+        };
+        Ok(decide_join(joining_host, state, self.store.env().wall())?.record.role)
     }
 
     /// Returns the record of the last restore or recovery, or `None` if there was none.

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_cluster::join::{
-    ControlCredentials, FORMAT_MAX, JoinReply, JoinRequest, KubeletCredentials,
+    ControlCredentials, FORMAT_MAX, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
     UNPARSABLE_REQUEST_PREFIX,
 };
 use kactor_cluster::token::Token;
@@ -117,6 +117,57 @@ pub fn check_can_start(
     }
 }
 
+/// Asks what a join would result in, without changing the cluster or the directory. Returns `None` if the control host
+/// is too old to support dry runs.
+pub async fn preview(
+    env: &Env,
+    dir: &DataDir,
+    target: &JoinTarget,
+    options: &JoinOptions,
+) -> anyhow::Result<Option<JoinPreview>> {
+    let address = resolve("--join", &target.host)?;
+    let client = ApiClient::anonymous(address, fetch_ca(address, target).await?.as_bytes())?;
+    let has_key = dir.host_dir().join(HOST_KEY).exists();
+    let key = if has_key { Some(open_key(env, dir).await?) } else { None };
+    let request =
+        JoinRequest { dry_run: true, ..build_request(address, target, options, key.as_ref())? };
+    let response = post_join_request(env, &client, &serde_json::to_value(&request)?).await?;
+    if is_format_unsupported(&response) {
+        return Ok(None);
+    }
+    let response =
+        response.json().with_context(|| format!("{address} rejected the join request"))?;
+    serde_json::from_value(response).map(Some).context("failed to parse the join response")
+}
+
+async fn open_key(env: &Env, dir: &DataDir) -> anyhow::Result<HostKey> {
+    HostKey::open(env, &dir.host_dir(), HOST_KEY).await.context("failed to load the host key")
+}
+
+fn build_request(
+    control_host: SocketAddr,
+    target: &JoinTarget,
+    options: &JoinOptions,
+    key: Option<&HostKey>,
+) -> anyhow::Result<JoinRequest> {
+    let csr = |usage| key.map(|it| it.csr(&options.node, usage)).transpose();
+    Ok(JoinRequest {
+        format: FORMAT_MAX,
+        token: target.token.credential(),
+        node: HostId::new(&options.node)?,
+        csr: csr(RequestedUsage::Client)?.unwrap_or_default(),
+        listen: host_facts::advertised_address(
+            node_ip::narrow_wildcard(options.listen, options.node_ip),
+            host_facts::source_address_for(control_host),
+        ),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        feature_level: release::feature_level_max(),
+        worker_unsupported_reason: options.worker_unsupported_reason.clone(),
+        kubelet_csr: csr(RequestedUsage::Kubelet)?,
+        dry_run: false,
+    })
+}
+
 /// Joins the cluster and saves what the host needs for later starts. The directory must be locked and checked.
 pub async fn join(
     env: &Env,
@@ -127,24 +178,9 @@ pub async fn join(
     let address = resolve("--join", &target.host)?;
     let ca = fetch_ca(address, target).await?;
     write_private(&dir.joining_marker(), target.host.as_bytes())?;
-    let key = HostKey::open(env, &dir.host_dir(), HOST_KEY)
-        .await
-        .context("failed to load the host key")?;
+    let key = open_key(env, dir).await?;
     let client = ApiClient::anonymous(address, ca.as_bytes())?;
-    let request = JoinRequest {
-        format: FORMAT_MAX,
-        token: target.token.credential(),
-        node: HostId::new(&options.node)?,
-        csr: key.csr(&options.node, RequestedUsage::Client)?,
-        listen: host_facts::advertised_address(
-            node_ip::narrow_wildcard(options.listen, options.node_ip),
-            host_facts::source_address_for(address),
-        ),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level: release::feature_level_max(),
-        worker_unsupported_reason: options.worker_unsupported_reason.clone(),
-        kubelet_csr: Some(key.csr(&options.node, RequestedUsage::Kubelet)?),
-    };
+    let request = build_request(address, target, options, Some(&key))?;
     let send = async |request: JoinRequest| {
         post_join_request(env, &client, &serde_json::to_value(&request)?).await
     };
@@ -230,11 +266,15 @@ async fn send_with_fallback(
 ) -> anyhow::Result<ApiResponse> {
     for format in (2..=request.format).rev() {
         let response = send(request.to_format(format)).await?;
-        if response.code != 400 || !response.message().starts_with(UNPARSABLE_REQUEST_PREFIX) {
+        if !is_format_unsupported(&response) {
             return Ok(response);
         }
     }
     send(request.to_format(1)).await
+}
+
+fn is_format_unsupported(response: &ApiResponse) -> bool {
+    response.code == 400 && response.message().starts_with(UNPARSABLE_REQUEST_PREFIX)
 }
 
 /// The file that holds the public id of the token that this host joined with.

@@ -451,15 +451,23 @@ fn check_kubelet_port(saved: Option<u16>, holder: Option<&LockHolder>) -> CheckR
     }
 }
 
-/// Checks that the default pod and Service CIDRs do not overlap the host's networks.
+/// Checks that the cluster's pod and Service CIDRs, or else the default ones, do not overlap the host's networks.
 fn check_networks(dir: &DataDir) -> CheckResult {
-    let host_networks = cidrs::host_networks(&data_dir_id(dir));
-    let identity = HostIdentity::read(dir).ok().flatten().filter(HostIdentity::is_dual_stack);
+    let identity = HostIdentity::read(dir).ok().flatten();
     let (pods, services) = match &identity {
         Some(identity) => (identity.pod_cidr.as_str(), identity.service_cidr.as_str()),
         None => (UpArgs::DEFAULT_POD_CIDR, UpArgs::DEFAULT_SERVICE_CIDR),
     };
-    match cidrs::validate(pods, services, &host_networks) {
+    let mut host_networks = cidrs::host_networks(&data_dir_id(dir));
+    if pod_network::cni_settings(dir).is_some() {
+        // CNI plugins create their own interfaces in the pod CIDR.
+        host_networks = cidrs::excluding_pod_cidrs(pods, host_networks);
+    }
+    let checked = match identity.as_ref().filter(|it| it.has_fixed_cidrs()) {
+        Some(_) => cidrs::validate_fixed(pods, services, &host_networks),
+        None => cidrs::validate(pods, services, &host_networks),
+    };
+    match checked {
         Ok(()) => {
             let message = format!("{pods} for pods and {services} for services are free");
             check_result("networks", CheckVerdict::Pass, message)

@@ -6,11 +6,12 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::FutureExt;
 use kactor_cluster::host::HostRole;
+use kactor_host::blocking::block_on;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::{DataDir, LockHolder, quarantine, reserved_space};
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::logging::otlp;
-use kactor_host::network::{free_port, load_balancer_pool};
+use kactor_host::network::free_port;
 use kactor_host::upgrade::installer::UpgradeRestart;
 use kactor_host::{rejoin, replica};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
@@ -18,17 +19,17 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use self::checks::{
-    check_against_cluster, check_ip_families, check_networks, check_port, preflight,
-};
+use self::checks::{check_port, preflight};
+use self::cluster_checks::{check_against_cluster, check_before_join};
 use self::report::{POLL_INTERVAL, print_line};
-use self::settings::{cluster_cidrs, host_config, join_options, with_peers};
+use self::settings::{host_config, join_options, with_peers};
 use crate::flags::UpArgs;
 use crate::signals::StopSignals;
 use crate::{heap, upgrade_trial};
 
 mod admin_renewal;
 pub(super) mod checks;
+mod cluster_checks;
 mod control;
 mod effective_settings;
 mod report;
@@ -54,20 +55,32 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         (options.listen.port() == 0).then(|| free_port::reserve(options.listen, previous_port));
     let reserved_port = reserved_port.transpose()?;
     options.listen = reserved_port.as_ref().map_or(options.listen, |it| it.address);
-    check_ip_families(args, identity.as_ref())?;
-    preflight(args, &dir, &options, identity.as_ref())?;
-    if let Some(pool) = &args.load_balancer_pool {
-        let (pods, services) = cluster_cidrs(args, identity.as_ref());
-        load_balancer_pool::validate(pool, &pods, &services)?;
-    }
+    preflight(args, &dir, &options)?;
     // Check before taking the lock, so that a rejected directory is left unchanged.
-    replica::check(&Env::host(), &dir)?;
+    let check_env = Env::host();
+    replica::check(&check_env, &dir)?;
     let (pid, listen) = (std::process::id(), options.listen);
     let holder = LockHolder { pid, listen, node: options.node.clone() };
     if dir.lock_holder()?.is_none() {
         check_port(listen)?; // If the kactor process of this directory holds the port, taking the lock reports that instead.
     }
-    reserved_space::release_if_disk_is_full(&Env::host(), &dir);
+    let must_join = worker::must_join(&dir, identity.as_ref(), check_env.wall());
+    let mut join_target =
+        join_target.filter(|it| must_join || worker::has_new_token(&dir, identity.as_ref(), it));
+    if let Some(target) = &join_target {
+        match block_on(join::preview(&check_env, &dir, target, &options)) {
+            Ok(preview) => check_before_join(args, &dir, &options, preview.as_ref())?,
+            Err(error) if must_join => return Err(error),
+            Err(error) => {
+                worker::log_failed_rejoin(&error);
+                join_target = None;
+            }
+        }
+    }
+    if join_target.is_none() {
+        check_against_cluster(args, &dir, &options, identity.as_ref())?;
+    }
+    reserved_space::release_if_disk_is_full(&check_env, &dir);
     let lock = dir.lock(&holder)?;
     dir.check_not_interrupted()?;
     if identity.as_ref().is_some_and(|it| it.joined) {
@@ -83,24 +96,18 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         otlp::start(&env, endpoint, args.monitoring.trace_sample_ratio, &options.node)?;
     }
     let run_host = async {
-        let identity = match join_target {
-            Some(join_target) if worker::must_join(&dir, identity.as_ref(), env.wall()) => {
-                let identity = join_cluster(&env, &dir, &join_target, &options).await?;
-                check_networks(args, &dir, options.runtime, Some(&identity)).context(
-                    "this host joined, but the cluster's CIDRs, which cannot be changed, conflict with \
-                         this host's setup",
-                )?;
-                Some(identity)
-            }
-            Some(join_target) => {
-                worker::rejoin_with_new_token(&env, &dir, &join_target, &options, identity).await?
+        let identity = match &join_target {
+            Some(target) if must_join => Some(join_cluster(&env, &dir, target, &options).await?),
+            Some(target) => {
+                worker::rejoin_with_new_token(&env, &dir, target, &options).await?.or(identity)
             }
             None => identity,
         };
-        // A host learns the cluster's IP families only by joining, and an older control host does not check a worker's
-        // flags.
-        check_against_cluster(args, identity.as_ref())
-            .context("this host joined the cluster but cannot start")?;
+        if join_target.is_some() {
+            // An older control host reveals the role and the CIDRs only in the join response.
+            check_against_cluster(args, &dir, &options, identity.as_ref())
+                .context("this host joined the cluster but cannot start")?;
+        }
         let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
         let env = Env { quarantine: quarantine::open(&env, &dir), ..env.clone() };
         let mut config = host_config(dir, args, options, identity);

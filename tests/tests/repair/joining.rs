@@ -27,6 +27,8 @@ fn joins_blocked_by_hosts_that_never_started_succeed_by_following_the_advice() {
     };
     assert_admitted(&b, &a);
     assert_admitted(&c, &a);
+    let error_without_token = failed_up(&c, &[]);
+    assert!(error_without_token.contains("was interrupted"), "{error_without_token}");
 
     // Two learners are the maximum.
     let error = failed_join(&d, &a, "control");

@@ -18,8 +18,7 @@ fn rejected_host_joins_by_following_the_advice() {
     // The token is used up.
     let mut c = TestCluster::new_stopped(NodeRuntime::None).with_node_name("host-c");
     let error = failed_up(&c, &join_arguments(&single_use_token));
-    let error_without_token = failed_up(&c, &[]);
-    assert!(error_without_token.contains("was interrupted"), "{error_without_token}");
+    assert!(!c.data_dir().exists(), "a rejected join changes nothing");
     let token = follow_advice(&mut a, suggested_command(&error, "kactor token create"));
     join_with(&mut c, &token);
     wait_healthy([&a, &b, &c], 1);

@@ -15,7 +15,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kactor_api::{Api, ServiceRange, Status, StatusReason};
 use kactor_cluster::host::{HostRecord, HostRole, KeyHash, known_hosts};
-use kactor_cluster::join::{ControlCredentials, JoinReply, JoinRequest, KubeletCredentials};
+use kactor_cluster::join::{
+    ControlCredentials, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
+};
 use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_cluster::token::{TokenRecord, TokenRole, split_credential};
@@ -83,12 +85,15 @@ impl ClusterHandler for JoinHandler {
         Box::pin(async move {
             let request = JoinRequest::parse(&body).map_err(Status::bad_request)?;
             let node = request.node.clone();
-            let joined = self.accept_join(request, deadline).await;
-            match &joined {
-                Ok(reply) => tracing::info!(%node, role = %reply.role, "host joined the cluster"),
-                Err(status) => tracing::warn!(%node, %status, "rejected join request"),
+            let log_rejection =
+                |status: &Status| tracing::warn!(%node, %status, "rejected join request");
+            if request.dry_run {
+                let preview = self.preview_join(&request, deadline).await;
+                return Ok(json!(preview.inspect_err(log_rejection)?));
             }
-            let mut response = json!(joined?);
+            let reply = self.accept_join(request, deadline).await.inspect_err(log_rejection)?;
+            tracing::info!(%node, role = %reply.role, "host joined the cluster");
+            let mut response = json!(reply);
             if self.settings != SavedSettings::default() {
                 response[JOIN_RESPONSE_FIELD] = json!(self.settings);
             }
@@ -149,29 +154,39 @@ impl ClusterHandler for JoinHandler {
 }
 
 impl JoinHandler {
+    fn voters(&self) -> BTreeSet<ReplicaId> {
+        self.members.state().voters.into_iter().flatten().collect()
+    }
+
+    async fn preview_join(
+        &self,
+        request: &JoinRequest,
+        deadline: Deadline,
+    ) -> Result<JoinPreview, Status> {
+        let key_hash = match request.csr.is_empty() {
+            true => [0; 32], // Like the key that the host will generate, this matches no record.
+            false => parse_csrs(request).map_err(Status::bad_request)?.0.key_hash(),
+        };
+        let (joining_host, id) =
+            validate_request(request, KeyHash(key_hash)).map_err(Status::bad_request)?;
+        let role = self.records.preview_join(&joining_host, id, &self.voters(), deadline).await;
+        Ok(JoinPreview {
+            role: role.map_err(to_status)?,
+            pod_cidr: self.pod_cidr.clone(),
+            service_cidr: self.service_cidr.clone(),
+        })
+    }
+
     async fn accept_join(
         &self,
         request: JoinRequest,
         deadline: Deadline,
     ) -> Result<JoinReply, Status> {
-        let (host_csr, kubelet) = validate_request(&request).map_err(Status::bad_request)?;
-        let token =
-            split_credential(&request.token).map_err(|it| Status::bad_request(it.to_string()));
-        let (id, secret) = token?;
-        let joining_host = JoiningHost {
-            host: request.node.clone(),
-            key_hash: KeyHash(host_csr.key_hash()),
-            secret_hash: KeyHash::of(secret.as_bytes()),
-            address: request.listen,
-            version: request.version.clone(),
-            feature_level: request.feature_level,
-            worker_unsupported: request
-                .worker_unsupported_reason
-                .map(|it| it.chars().take(REASON_LEN_MAX).collect()),
-        };
-        let voters: BTreeSet<ReplicaId> =
-            self.members.state().voters.into_iter().flatten().collect();
-        let joined = self.records.join(&joining_host, id, &voters, deadline).await;
+        let (host_csr, kubelet) = parse_csrs(&request).map_err(Status::bad_request)?;
+        let key_hash = KeyHash(host_csr.key_hash());
+        let (joining_host, id) =
+            validate_request(&request, key_hash).map_err(Status::bad_request)?;
+        let joined = self.records.join(&joining_host, id, &self.voters(), deadline).await;
         let record = joined.map_err(to_status)?;
         let control = match record.replica {
             Some(replica) => Some(ControlCredentials { replica, keys: self.read_cluster_keys()? }),
@@ -258,9 +273,11 @@ impl JoinHandler {
     }
 }
 
-/// Validates a join request and returns its CSRs: one for the host and optionally one for its kubelet, for the same
-/// key.
-fn validate_request(request: &JoinRequest) -> Result<(HostCsr, Option<HostCsr>), String> {
+/// Validates a join request, and returns the host and the ID of its token.
+fn validate_request(
+    request: &JoinRequest,
+    key_hash: KeyHash,
+) -> Result<(JoiningHost, &str), String> {
     let name = request.node.as_str();
     if let Some(problem) = kactor_objects::names::dns1123_subdomain(name).first() {
         return Err(format!("invalid host name {name:?}: {problem}"));
@@ -273,6 +290,22 @@ fn validate_request(request: &JoinRequest) -> Result<(HostCsr, Option<HostCsr>),
     if request.listen.ip().is_unspecified() || request.listen.port() == 0 {
         return Err(format!("other hosts cannot connect to the address {}", request.listen));
     }
+    let (id, secret) = split_credential(&request.token).map_err(|it| it.to_string())?;
+    let reason = request.worker_unsupported_reason.as_ref();
+    let joining_host = JoiningHost {
+        host: request.node.clone(),
+        key_hash,
+        secret_hash: KeyHash::of(secret.as_bytes()),
+        address: request.listen,
+        version: request.version.clone(),
+        feature_level: request.feature_level,
+        worker_unsupported: reason.map(|it| it.chars().take(REASON_LEN_MAX).collect()),
+    };
+    Ok((joining_host, id))
+}
+
+/// Returns the CSR for the host and optionally one for its kubelet, which must be for the same key.
+fn parse_csrs(request: &JoinRequest) -> Result<(HostCsr, Option<HostCsr>), String> {
     let parse_csr = |it: &str| HostCsr::parse(it).map_err(|it| it.to_string());
     let host_csr = parse_csr(&request.csr)?;
     let kubelet = request.kubelet_csr.as_deref().map(parse_csr).transpose()?;

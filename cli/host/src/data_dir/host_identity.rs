@@ -51,6 +51,11 @@ impl HostIdentity {
         self.joined || self.was_in_multi_host_cluster || self.hosts.len() > 1
     }
 
+    /// Whether the saved pod and Service CIDRs override the flags.
+    pub fn has_fixed_cidrs(&self) -> bool {
+        self.joined || self.was_in_multi_host_cluster || self.is_dual_stack()
+    }
+
     pub fn is_dual_stack(&self) -> bool {
         cidrs::split(&self.service_cidr).1.is_some()
     }

@@ -91,6 +91,7 @@ fn request() -> JoinRequest {
         feature_level: 2,
         worker_unsupported_reason: Some("it has no node".to_owned()),
         kubelet_csr: Some("CSR".to_owned()),
+        dry_run: false,
     }
 }
 

@@ -33,6 +33,15 @@ pub fn parse_pod_cidrs(text: &str) -> anyhow::Result<(Network, Option<Network>)>
     parse(POD_CIDR_FLAG, text, ("10.244.0.0/16", "fd00:10:244::/56"))
 }
 
+fn parse_service_cidrs(text: &str) -> anyhow::Result<(Network, Option<Network>)> {
+    parse(SERVICE_CIDR_FLAG, text, ("10.96.0.0/16", "fd00:10:96::/112"))
+}
+
+/// Checks only that the values of the two flags are CIDRs.
+pub fn validate_syntax(pods: &str, services: &str) -> anyhow::Result<()> {
+    parse_pod_cidrs(pods).and(parse_service_cidrs(services)).map(drop)
+}
+
 fn parse(
     flag: &str,
     text: &str,
@@ -102,8 +111,7 @@ pub fn validate(
     host_networks: &[AttachedNetwork],
 ) -> anyhow::Result<()> {
     let (pods4, pods6) = parse_pod_cidrs(pods)?;
-    let (services4, services6) =
-        parse(SERVICE_CIDR_FLAG, services, ("10.96.0.0/16", "fd00:10:96::/112"))?;
+    let (services4, services6) = parse_service_cidrs(services)?;
     if pods4.prefix > 24 {
         bail!("--pod-cidr {pods4} is too small: each node needs a /24; use a /24 or larger");
     }
@@ -124,6 +132,25 @@ pub fn validate(
                  for example --pod-cidr {pods},fd00:10:244::/56"
         ),
     }
+}
+
+/// Checks the CIDRs of an existing cluster, which no flag can change, against the host's networks.
+pub fn validate_fixed(
+    pods: &str,
+    services: &str,
+    host_networks: &[AttachedNetwork],
+) -> anyhow::Result<()> {
+    for cidr in pods.split(',').chain(services.split(',')).filter_map(Network::parse) {
+        if let Some(it) = host_networks.iter().find(|it| it.network.overlaps(cidr)) {
+            bail!(
+                "the cluster's CIDR {cidr} overlaps {}, this host's network on {}; the CIDR cannot be \
+                 changed, so move that network to another range",
+                it.network,
+                it.interface
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Rejects starting a dual-stack cluster as IPv4-only, as could happen after a restore into an empty directory without

@@ -52,8 +52,7 @@ pub async fn apply(
     let parse_cidrs = || pod_cidr.split(',').map(str::parse).collect::<Result<Vec<Cidr>, _>>();
     let networks = is_on(env, dir, requested).then(parse_cidrs).transpose()?;
     if networks.is_some() {
-        // A joining host learns the CIDRs only now. If one of its own networks overlapped them, it would drop all
-        // traffic from that network.
+        // If one of the host's own networks overlapped the CIDRs, it would drop all traffic from that network.
         let host_networks = cidrs::host_networks(&data_dir_id(dir));
         cidrs::validate(pod_cidr, service_cidr, &host_networks).context(
             "--pod-encryption on would block traffic from a network that this host is connected to",

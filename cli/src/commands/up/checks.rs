@@ -3,65 +3,23 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context, bail};
-use kactor_cluster::host::HostRole;
 use kactor_cluster::token::Token;
 use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::{DataDir, data_dir_id};
+use kactor_host::data_dir::DataDir;
 use kactor_host::join::JoinOptions;
-use kactor_host::network::pod_network::{self, PodNetwork};
-use kactor_host::network::{cidrs, load_balancer_pool, pod_encryption};
+use kactor_host::network::{load_balancer_pool, pod_encryption, pod_network};
 use kactor_host::node::{components, manifests};
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::TLS_SANS_MAX;
 use kactor_runtime::env::Env;
 
-use super::settings::{cluster_cidrs, control_flag_error};
 use crate::commands::doctor;
 use crate::flags::{UpArgs, kubelet};
 use crate::kubeconfig_file;
 
-/// A cluster keeps the IP families that it was created with, because the ranges assigned to nodes cannot change.
-pub(super) fn check_ip_families(
-    args: &UpArgs,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
-    let Some(identity) = identity else { return Ok(()) };
-    for (flag, requested, default_value, existing) in [
-        ("--pod-cidr", &args.pod_cidr, UpArgs::DEFAULT_POD_CIDR, &identity.pod_cidr),
-        (
-            "--service-cidr",
-            &args.service_cidr,
-            UpArgs::DEFAULT_SERVICE_CIDR,
-            &identity.service_cidr,
-        ),
-    ] {
-        if identity.is_dual_stack() && requested != default_value && requested != existing {
-            bail!(
-                "{flag} {requested}: this dual-stack cluster was created with {existing}, and its nodes \
-                     and Services have addresses from that range; omit the flag, or create a new cluster (use \
-                     another --data-dir, or `kactor down --purge`, which deletes this one)"
-            );
-        }
-        if !identity.is_dual_stack() && requested.contains(':') {
-            bail!(
-                "{flag} {requested}: this cluster was created as IPv4-only, and its nodes cannot get a \
-                     second range; omit the IPv6 range, or create a new cluster (use another --data-dir, or \
-                     `kactor down --purge`, which deletes this one)"
-            );
-        }
-    }
-    Ok(())
-}
-
 /// Validates the flags and the host before anything is created. Each error states the problem, its cause and the fix.
-pub(super) fn preflight(
-    args: &UpArgs,
-    dir: &DataDir,
-    options: &JoinOptions,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
+pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> anyhow::Result<()> {
     check_node_name(&options.node)?;
     // Skip this check for an existing host: it cannot change its name, its control plane must still start, and its log
     // shows why the node does not register.
@@ -111,11 +69,8 @@ pub(super) fn preflight(
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
     }
-    // A join can change the role, so with `--join` the control host checks the flags.
-    if args.join.is_none() {
-        check_against_cluster(args, identity)?;
-    }
-    check_networks(args, dir, options.runtime, identity)?;
+    let network = pod_network::validate(dir, args.network, options.runtime)?;
+    pod_encryption::validate(dir, args.pod_encryption, network)?;
     if options.runtime == RuntimeKind::Docker {
         block_on(async {
             Ok(kactor_docker::DockerEngine::connect(&components::docker_socket()?).await?)
@@ -155,49 +110,6 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Rejects flags that conflict with this host's role or the cluster's IP families. A joining host does not know its
-/// role yet, so it sends [`control_flag_error`] to the control host, which then refuses to make it a worker.
-pub(super) fn check_against_cluster(
-    args: &UpArgs,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
-    if identity.is_some_and(|it| it.role == HostRole::Worker)
-        && let Some(error) = control_flag_error(args)
-    {
-        bail!(error);
-    }
-    let (_, services) = cluster_cidrs(args, identity);
-    let has_ipv6_node_ip = args.kubelet.node.node_ip.is_some_and(|it| it.ipv6.is_some());
-    if has_ipv6_node_ip && cidrs::split(&services).1.is_none() {
-        bail!("--node-ip has an IPv6 address, but this cluster is IPv4-only; remove it");
-    }
-    Ok(())
-}
-
-pub(super) fn check_networks(
-    args: &UpArgs,
-    dir: &DataDir,
-    runtime: RuntimeKind,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
-    let (pods, services) = match identity.filter(|it| it.is_dual_stack()) {
-        Some(identity) => (&identity.pod_cidr, &identity.service_cidr),
-        None => (&args.pod_cidr, &args.service_cidr),
-    };
-    let host_networks = match runtime {
-        RuntimeKind::Hollow | RuntimeKind::None => Vec::new(), // These runtimes set up no pod network.
-        _ => cidrs::host_networks(&data_dir_id(dir)),
-    };
-    let network = pod_network::validate(dir, args.network, runtime)?;
-    pod_encryption::validate(dir, args.pod_encryption, network)?;
-    let host_networks = match network {
-        PodNetwork::BuiltIn => host_networks,
-        // CNI plugins create their own interfaces in the pod CIDR.
-        PodNetwork::Cni => cidrs::excluding_pod_cidrs(pods, host_networks),
-    };
-    cidrs::validate(pods, services, &host_networks)
 }
 
 /// An early check, before anything is created. If another process takes the port afterwards, the API server fails to

@@ -66,7 +66,7 @@ pub(super) fn join_options(
 }
 
 /// Returns the error for a worker if it is given a flag that only control hosts take.
-pub(super) fn control_flag_error(args: &UpArgs) -> Option<String> {
+fn control_flag_error(args: &UpArgs) -> Option<String> {
     let flags = [
         ("--tls-san", !args.tls_san.is_empty()),
         ("--manifests", args.manifests.is_some()),
@@ -84,8 +84,7 @@ pub(super) fn control_flag_error(args: &UpArgs) -> Option<String> {
 
 /// Returns the pod and Service CIDRs, which must be the same on all hosts of a cluster.
 pub(super) fn cluster_cidrs(args: &UpArgs, identity: Option<&HostIdentity>) -> (String, String) {
-    let saved =
-        identity.filter(|it| it.joined || it.was_in_multi_host_cluster || it.is_dual_stack());
+    let saved = identity.filter(|it| it.has_fixed_cidrs());
     let pods = saved.map_or(&args.pod_cidr, |it| &it.pod_cidr);
     let services = saved.map_or(&args.service_cidr, |it| &it.service_cidr);
     (pods.clone(), services.clone())

@@ -33,31 +33,36 @@ pub(super) fn must_join(dir: &DataDir, identity: Option<&HostIdentity>, now: Tim
     identity.role == HostRole::Worker && is_expired
 }
 
-/// Lets a worker use a new token to discover the control hosts, for example after a restore on another host.
-///
-/// The token that it originally joined with often remains in its service configuration and is ignored. A failure does
-/// not stop the worker.
+/// Whether a worker was given another token than the one it joined with, which often remains in its service
+/// configuration.
+pub(super) fn has_new_token(
+    dir: &DataDir,
+    identity: Option<&HostIdentity>,
+    target: &JoinTarget,
+) -> bool {
+    identity.is_some_and(|it| it.role == HostRole::Worker) && !target.was_used(dir)
+}
+
+/// Lets a worker use a new token to discover the control hosts, for example after a restore on another host. A failed
+/// join returns `None`, because it does not stop the worker.
 pub(super) async fn rejoin_with_new_token(
     env: &Env,
     dir: &DataDir,
     join_target: &JoinTarget,
     options: &JoinOptions,
-    identity: Option<HostIdentity>,
 ) -> anyhow::Result<Option<HostIdentity>> {
-    let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
-    if !is_worker || join_target.was_used(dir) {
-        return Ok(identity);
+    let joined = join_cluster(env, dir, join_target, options).await;
+    if let Err(error) = &joined {
+        log_failed_rejoin(error);
+        join::remove_marker(dir)?;
     }
-    match join_cluster(env, dir, join_target, options).await {
-        Ok(joined) => Ok(Some(joined)),
-        Err(error) => {
-            tracing::warn!(error = %ErrorChain(&*error),
-                "failed to join with --token; using the previously known control hosts"
-            );
-            join::remove_marker(dir)?;
-            Ok(identity)
-        }
-    }
+    Ok(joined.ok())
+}
+
+pub(super) fn log_failed_rejoin(error: &anyhow::Error) {
+    tracing::warn!(error = %ErrorChain(&**error),
+        "failed to join with --token; using the previously known control hosts"
+    );
 }
 
 pub(super) async fn serve(
