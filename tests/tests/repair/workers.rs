@@ -90,4 +90,15 @@ fn quarantined_pod_and_leftover_node_are_resolved_by_following_the_advice() {
     kubectl.wait_for(&args, |it| it.contains("deleted"));
     assert_eq!(kubectl.ok(&["get", "nodes", "-o", "name"]), "");
     wait_healthy([&a], 1);
+
+    // The data directory is still a worker's, but the new role decides which flags are valid.
+    worker.kill();
+    let [as_worker, as_control] = ["worker", "control"].map(|role| create_token(&a, role));
+    let flags = |token| [join_arguments(token), vec!["--tls-san=api.example.com"]].concat();
+    let error = failed_up(&worker, &flags(&as_worker));
+    assert!(error.contains("--tls-san needs the control plane"), "{error}");
+    worker.spawn_with(&flags(&as_control));
+    worker.wait_ready();
+    assert!(worker.stdout().contains("as a control host"), "{}", worker.output());
+    wait_healthy([&a, &worker], 1);
 }
