@@ -344,6 +344,30 @@ fn wrong_flags_are_usage_errors_that_name_the_flag() {
 }
 
 #[test]
+fn unusable_ports_paths_and_ranges_are_rejected_before_anything_is_created() {
+    let cluster = TestCluster::new_stopped(NodeRuntime::Hollow);
+    let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}";
+    std::fs::write(cluster.dir().join("policy"), policy).unwrap();
+    let assert_rejected = |flags: &str, cause: &str| {
+        let mut command = cluster.up_command();
+        command.current_dir(cluster.dir()).args(flags.split_whitespace());
+        assert_fails(&process::run(&mut command, ""), &[cause]);
+        assert!(!cluster.data_dir().exists(), "{flags} created the data directory");
+    };
+    assert_rejected("--service-cidr=10.96.0.0/30", "between /12 and /28");
+    assert_rejected("--pod-cidr=224.0.0.0/16", "multicast");
+    assert_rejected("--ingress-http-port=443", "are both 443");
+    assert_rejected("--snapshot-dir=policy/a", "policy is not a directory");
+    assert_rejected("--audit-policy=policy --audit-log=policy/a", "policy is not a directory");
+    assert_rejected("--audit-policy=policy --audit-log=.", "found a directory");
+    assert_rejected(&format!("--kubelet-listen=127.0.0.1:{}", cluster.port()), "--kubelet-listen");
+    let _occupying_socket = wait_until("the port is free", || {
+        std::net::UdpSocket::bind(("127.0.0.1", cluster.port())).map_err(|it| it.to_string())
+    });
+    assert_rejected("", "/udp");
+}
+
+#[test]
 fn commands_report_that_kactor_is_not_running() {
     let cluster = TestCluster::new_stopped(NodeRuntime::None);
     let dir = cluster.data_dir();

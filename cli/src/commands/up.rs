@@ -19,7 +19,7 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use self::checks::{check_port, preflight};
+use self::checks::{check_ports, preflight};
 use self::cluster_checks::{check_against_cluster, check_before_join};
 use self::report::{POLL_INTERVAL, print_line};
 use self::settings::{host_config, join_options, with_peers};
@@ -61,8 +61,9 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     replica::check(&check_env, &dir)?;
     let (pid, listen) = (std::process::id(), options.listen);
     let holder = LockHolder { pid, listen, node: options.node.clone() };
+    // If the kactor process of this directory holds the ports, taking the lock reports that instead.
     if dir.lock_holder()?.is_none() {
-        check_port(listen)?; // If the kactor process of this directory holds the port, taking the lock reports that instead.
+        check_ports(args, &dir, &options)?;
     }
     let must_join = worker::must_join(&dir, identity.as_ref(), check_env.wall());
     let mut join_target =

@@ -68,7 +68,8 @@ impl KubeletArgs {
         let mut all_thresholds =
             thresholds::parse_hard(&self.eviction_hard).map_err(flag_error("eviction-hard"))?;
         let soft = thresholds::parse_soft(&self.eviction_soft, &self.eviction_soft_grace_period);
-        all_thresholds.extend(soft.map_err(flag_error("eviction-soft"))?);
+        all_thresholds
+            .extend(soft.map_err(flag_error("eviction-soft or --eviction-soft-grace-period"))?);
         thresholds::apply_minimum_reclaim(&mut all_thresholds, &self.eviction_minimum_reclaim)
             .map_err(flag_error("eviction-minimum-reclaim"))?;
         Ok(KubeletConfig {

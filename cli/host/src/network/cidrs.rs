@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use anyhow::{Context, bail};
+use kactor_api::ServiceRange;
 use kactor_controllers::node_ipam::CidrRange as Network;
 use kactor_network::names::NetworkNames;
 use kactor_protocol::store::Key;
@@ -116,6 +117,15 @@ pub fn validate(
         bail!("--pod-cidr {pods4} is too small: each node needs a /24; use a /24 or larger");
     }
     check_no_overlap(pods4, services4, host_networks)?;
+    split(services)
+        .0
+        .parse::<ServiceRange>()
+        .with_context(|| format!("--service-cidr {services4}"))?;
+    for (flag, network) in [(POD_CIDR_FLAG, pods4), (SERVICE_CIDR_FLAG, services4)] {
+        if network.first.is_multicast() {
+            bail!("{flag} {network} contains multicast addresses; use a private range");
+        }
+    }
     match (pods6, services6) {
         (None, None) => Ok(()),
         (Some(pods), Some(services)) => {

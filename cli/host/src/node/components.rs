@@ -48,7 +48,6 @@ pub fn build_embedded(
     domain: &str,
 ) -> anyhow::Result<(NodeBackends, Arc<NodeNetwork>)> {
     let dir = dirs.data;
-    check_runtime_unchanged(dir, "embedded")?;
     let node_id = data_dir_id(dir);
     let images = ImageStore::open(&dir.images(), ImageStoreLimits::default())
         .with_context(|| format!("failed to open the image store in {}", dir.images().display()))?;
@@ -79,7 +78,6 @@ pub async fn build_docker(
     domain: &str,
 ) -> anyhow::Result<(NodeBackends, Arc<NodeNetwork>)> {
     let dir = dirs.data;
-    check_runtime_unchanged(dir, "docker")?;
     let config = DockerConfig {
         node_id: data_dir_id(dir),
         state_dir: dir.docker(),
@@ -97,7 +95,7 @@ pub async fn build_docker(
 }
 
 /// Rejects a change of runtime while the previous one still has pods, which the new one would not find.
-fn check_runtime_unchanged(dir: &DataDir, requested: &str) -> anyhow::Result<()> {
+pub fn check_runtime_unchanged(dir: &DataDir, requested: &str) -> anyhow::Result<()> {
     let has_embedded_pods =
         std::fs::read_dir(dir.pods().join("pods")).is_ok_and(|mut it| it.next().is_some());
     for (has_pods, location, runtime) in [
@@ -124,7 +122,6 @@ pub async fn build_cri(
     names: (&str, &str, &str),
 ) -> anyhow::Result<(NodeBackends, Arc<NodeNetwork>)> {
     let dir = dirs.data;
-    check_runtime_unchanged(dir, "cri")?;
     let config = CriConfig { node_id: data_dir_id(dir), state_dir: dir.cri(), socket };
     let runtime: Arc<dyn Driver> = Arc::new(CriDriver::start(config, env.clone()).await?);
     let (node_name, service_cidr, domain) = names;

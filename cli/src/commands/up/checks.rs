@@ -1,18 +1,21 @@
 //! Checks the flags of `kactor up` and the host before anything is created.
 
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kactor_cluster::token::Token;
 use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
 use kactor_host::data_dir::DataDir;
 use kactor_host::join::JoinOptions;
-use kactor_host::network::{load_balancer_pool, pod_encryption, pod_network};
-use kactor_host::node::{components, manifests};
+use kactor_host::network::{cidrs, load_balancer_pool, pod_encryption, pod_network};
+use kactor_host::node::{self, components, manifests};
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::TLS_SANS_MAX;
 use kactor_runtime::env::Env;
+use nix::unistd::{AccessFlags, eaccess};
 
 use crate::commands::doctor;
 use crate::flags::{UpArgs, kubelet};
@@ -62,9 +65,11 @@ pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> 
         bail!("--cri-endpoint {endpoint} requires --runtime cri");
     }
     if let Some(file) = &args.kubeconfig {
-        kubeconfig_file::check(file)?;
+        kubeconfig_file::check(file).context("--kubeconfig")?;
     }
     check_values(args, options.runtime)?;
+    check_output_paths(args, options.runtime)?;
+    container_runtime.map(|it| components::check_runtime_unchanged(dir, it)).transpose()?;
     kubelet::validate(&args.kubelet, options.runtime)?;
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
@@ -90,6 +95,11 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     args.node_name.as_deref().map(check_node_name).transpose()?;
     args.token.as_deref().map(str::parse::<Token>).transpose().context("--token")?;
     args.load_balancer_pool.as_deref().map(load_balancer_pool::parse).transpose()?;
+    cidrs::validate_syntax(&args.pod_cidr, &args.service_cidr)?;
+    let port = args.ingress_http_port;
+    if port != 0 && port == args.ingress_https_port {
+        bail!("--ingress-http-port and --ingress-https-port are both {port}; use different ports");
+    }
     args.access.to_config().validate()?;
     args.snapshots.validate()?;
     if let Some(file) = &args.scheduler_config {
@@ -112,12 +122,71 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An early check, before anything is created. If another process takes the port afterwards, the API server fails to
-/// bind and reports that.
-pub(super) fn check_port(listen: SocketAddr) -> anyhow::Result<()> {
-    use std::io::ErrorKind;
-    let cause = match std::net::TcpListener::bind(listen) {
-        Ok(_) => return Ok(()),
+/// Rejects paths that kactor could not write to, without creating them.
+fn check_output_paths(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
+    let has_containers = pod_network::needs_network(runtime);
+    // A directory that is only read-only for now must not keep the host from starting.
+    for (flag, path) in [
+        ("--snapshot-dir", args.snapshots.to_config()?.and_then(|it| it.dir).as_ref()),
+        ("--kubelet-dir", Some(&args.kubelet_dir).filter(|_| has_containers)),
+        ("--host-log-dir", args.kubelet.host_log_dir.as_ref().filter(|_| has_containers)),
+    ] {
+        let Some(path) = path else { continue };
+        let existing = closest_existing(path);
+        ensure!(
+            existing.is_dir(),
+            "{flag} {}: {} is not a directory",
+            path.display(),
+            existing.display()
+        );
+    }
+    let audit_log = args.access.to_config().audit.and_then(|it| it.log);
+    for (flag, path) in [
+        ("--audit-log", audit_log.as_ref().filter(|it| it.as_os_str() != "-")),
+        // An existing kubeconfig is replaced, so its own permissions do not matter.
+        ("--kubeconfig", args.kubeconfig.as_ref().filter(|it| !it.exists())),
+    ] {
+        let Some(path) = path else { continue };
+        check_writable_file(path).with_context(|| format!("{flag} {}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn check_writable_file(path: &Path) -> anyhow::Result<()> {
+    ensure!(!path.is_dir(), "expected a file, found a directory");
+    let existing = closest_existing(path);
+    ensure!(existing == path || existing.is_dir(), "{} is not a directory", existing.display());
+    eaccess(existing, AccessFlags::W_OK)
+        .with_context(|| format!("cannot write to {}", existing.display()))
+}
+
+/// Returns the path if it exists, or else its closest ancestor that does.
+fn closest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."))
+}
+
+/// An early check, before anything is created. If another process takes a port afterwards, its server fails to bind and
+/// reports that.
+pub(super) fn check_ports(
+    args: &UpArgs,
+    dir: &DataDir,
+    options: &JoinOptions,
+) -> anyhow::Result<()> {
+    let listen = options.listen;
+    // This stays open, so that a kubelet address that conflicts with it fails too.
+    let _api = bind_api_port(listen)?;
+    UdpSocket::bind(listen).with_context(|| {
+        format!("failed to listen on {listen}/udp for other hosts; choose another address with --listen IP:PORT")
+    })?;
+    if args.kubelet_listen.is_some() && options.runtime != RuntimeKind::None {
+        node::kubelet::bind(dir, args.kubelet_listen, listen)?;
+    }
+    Ok(())
+}
+
+fn bind_api_port(listen: SocketAddr) -> anyhow::Result<TcpListener> {
+    let cause = match TcpListener::bind(listen) {
+        Ok(listener) => return Ok(listener),
         Err(error) => error,
     };
     let port = listen.port();

@@ -31,7 +31,7 @@ pub(super) fn check_against_cluster(
     let (pods, services) = cluster_cidrs(args, identity);
     let networks = host_networks(args, dir, options, &pods);
     if identity.is_some_and(HostIdentity::has_fixed_cidrs) {
-        check_unused_cidr_flags(args, &pods, &services)?;
+        warn_about_ignored_cidrs(args, &pods, &services);
         cidrs::validate_fixed(&pods, &services, &networks)?;
     } else {
         cidrs::validate(&pods, &services, &networks)?;
@@ -47,7 +47,6 @@ pub(super) fn check_before_join(
     options: &JoinOptions,
     preview: Option<&JoinPreview>,
 ) -> anyhow::Result<()> {
-    cidrs::validate_syntax(&args.pod_cidr, &args.service_cidr)?;
     let Some(JoinPreview { pod_cidr: pods, service_cidr: services, .. }) = preview else {
         return Ok(());
     };
@@ -56,9 +55,7 @@ pub(super) fn check_before_join(
     check_addresses(args, pods, services)
 }
 
-/// Checks the CIDR flags of a host that takes the CIDRs from its cluster.
-fn check_unused_cidr_flags(args: &UpArgs, pods: &str, services: &str) -> anyhow::Result<()> {
-    cidrs::validate_syntax(&args.pod_cidr, &args.service_cidr)?;
+fn warn_about_ignored_cidrs(args: &UpArgs, pods: &str, services: &str) {
     if ![UpArgs::DEFAULT_POD_CIDR, pods].contains(&args.pod_cidr.as_str())
         || ![UpArgs::DEFAULT_SERVICE_CIDR, services].contains(&args.service_cidr.as_str())
     {
@@ -68,7 +65,6 @@ fn check_unused_cidr_flags(args: &UpArgs, pods: &str, services: &str) -> anyhow:
             "ignoring --pod-cidr and --service-cidr; using the cluster's CIDRs"
         );
     }
-    Ok(())
 }
 
 /// A cluster keeps the IP families that it was created with, because the ranges assigned to nodes cannot change.
