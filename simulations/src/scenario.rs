@@ -12,9 +12,7 @@ use serde_json::{Value, json};
 
 use crate::container_runtime::BehaviorRules;
 use crate::duration_range::{DisplayDuration, parse_duration};
-use crate::faults::{
-    Fault, FaultPlan, FaultProfile, FaultTargets, HostFault, HostSelector, TimedFault,
-};
+use crate::faults::{Fault, FaultPlan, FaultProfile, FaultTargets, HostFault, HostSelector};
 use crate::rng::SimRng;
 
 mod cluster_state;
@@ -161,10 +159,11 @@ impl Scenario {
         let error = |message: String| ScenarioError { file: file.to_owned(), message };
         let parsed: ScenarioFile =
             serde_saphyr::from_str(text).map_err(|it| error(it.to_string()))?;
+        let hosts_error = |it: String| error(format!("hosts: {it}"));
         let (n_control, n_workers) = match &parsed.hosts {
             None => DEFAULT_HOSTS,
-            Some(Value::Number(it)) => parse_hosts(&it.to_string()).map_err(error)?,
-            Some(Value::String(it)) => parse_hosts(it).map_err(error)?,
+            Some(Value::Number(it)) => parse_hosts(&it.to_string()).map_err(hosts_error)?,
+            Some(Value::String(it)) => parse_hosts(it).map_err(hosts_error)?,
             Some(_) => return Err(error("hosts: expected a value like \"3+2\"".to_owned())),
         };
         let mut objects = Vec::new();
@@ -172,13 +171,20 @@ impl Scenario {
             let text = read(path).map_err(|it| error(format!("manifests: {it}")))?;
             objects.extend(manifests::parse_file(&path.to_string_lossy(), &text).map_err(error)?);
         }
-        objects.extend(manifests::from_objects("objects", parsed.objects));
+        objects.extend(manifests::from_objects(parsed.objects));
         let (mut faults, mut actions) = (Vec::new(), Vec::new());
+        let mut normalized = Vec::new();
         for text in &parsed.faults {
             let step = ScenarioStep::parse(text, read);
             match step.map_err(|reason| error(format!("faults: \"{text}\": {reason}")))? {
-                ScenarioStep::Fault(fault) => faults.push(fault),
-                ScenarioStep::Action(action) => actions.push(action),
+                ScenarioStep::Fault(fault) => {
+                    normalized.push(fault.to_string());
+                    faults.push(fault);
+                }
+                ScenarioStep::Action(action) => {
+                    normalized.push(action.to_string());
+                    actions.push(action);
+                }
             }
         }
         actions.sort_by_key(|it| it.at);
@@ -204,8 +210,17 @@ impl Scenario {
             expectations: expect.map_err(error)?,
             duration: duration.map_err(|it| error(format!("lasts: {it}")))?.unwrap_or_default(),
         };
-        scenario.check_kinds().map_err(error)?;
-        scenario.check_hosts().map_err(error)?;
+        normalized.extend(scenario.expectations.iter().map(ToString::to_string));
+        // The checks quote a sentence in its normalized form, but only the original can be found in the file.
+        let quote_original = |message: String| {
+            let mut sentences = normalized.iter().zip(parsed.faults.iter().chain(&parsed.expect));
+            let replaced = sentences.find_map(|(normalized, original)| {
+                let (field, cause) = message.split_once(&format!(": \"{normalized}\": "))?;
+                Some(format!("{field}: \"{original}\": {cause}"))
+            });
+            error(replaced.unwrap_or(message))
+        };
+        scenario.check_kinds().and_then(|()| scenario.check_hosts()).map_err(quote_original)?;
         scenario.check_chaos().map_err(error)?;
         Ok(scenario)
     }
@@ -277,11 +292,19 @@ impl Scenario {
     fn check_hosts(&self) -> Result<(), String> {
         let FaultTargets { control_hosts: control, workers } = self.hosts();
         let names: Vec<String> = control.into_iter().chain(workers).collect();
-        let mut named = self.faults.faults.iter().flat_map(|it| it.fault.hosts());
-        match named.find(|host| !names.iter().any(|it| it == host)) {
-            Some(host) => Err(format!("unknown host {host}; the hosts are {}", names.join(", "))),
-            None => self.check_drains().and_then(|()| self.check_restores()),
+        for step in &self.faults.faults {
+            if let Some(host) =
+                step.fault.hosts().into_iter().find(|host| !names.iter().any(|it| it == host))
+            {
+                let names = names.join(", ");
+                return Err(format!(
+                    "faults: \"{step}\": unknown host {host}; the hosts are {names}"
+                ));
+            }
         }
+        self.check_drains()
+            .and_then(|()| self.check_restores())
+            .map_err(|it| format!("faults: {it}"))
     }
 
     fn check_drains(&self) -> Result<(), String> {
@@ -299,24 +322,24 @@ impl Scenario {
     fn check_restores(&self) -> Result<(), String> {
         let workers = self.hosts().workers;
         let mut is_saved = false;
-        for TimedFault { fault, .. } in &self.faults.faults {
-            match fault {
+        for step in &self.faults.faults {
+            match &step.fault {
                 Fault::SaveSnapshot => is_saved = true,
                 Fault::OnHost(_, HostFault::RestoreSnapshot) if !is_saved => {
                     return Err(format!(
-                        "\"{fault}\": no snapshot was saved before this (\"save snapshot\")"
+                        "\"{step}\": no snapshot was saved before this (\"save snapshot\")"
                     ));
                 }
                 Fault::OnHost(HostSelector::Host(host), HostFault::RestoreSnapshot)
                     if workers.contains(host) =>
                 {
-                    return Err(format!("\"{fault}\": cannot restore a snapshot on a worker"));
+                    return Err(format!("\"{step}\": cannot restore a snapshot on a worker"));
                 }
                 Fault::OnHost(HostSelector::Host(host), it)
                     if it.needs_control_host() && workers.contains(host) =>
                 {
                     return Err(format!(
-                        "\"{fault}\": this fault applies only to control hosts, because workers have no store"
+                        "\"{step}\": this fault applies only to control hosts, because workers have no store"
                     ));
                 }
                 _ => {}

@@ -264,10 +264,10 @@ fn mistakes_in_manifests_are_reported_with_file_and_field_before_the_run() {
     let lines: Vec<&str> = output.lines().collect();
     assert!(!passed && lines.len() == 4, "{output}");
     for (line, (object, field)) in lines.iter().zip([
-        ("first.yaml: Deployment web: ", ".spec.replica: field not declared"),
-        ("first.yaml: Service web: ", "spec.ports[0].port"),
-        ("first.yaml: Cart a: ", "spec.size"),
-        ("second.yaml: Deployment web: ", "spec.replicas"),
+        ("first.yaml: line 2: Deployment web: ", ".spec.replica: field not declared"),
+        ("first.yaml: line 12: Service web: ", "spec.ports[0].port"),
+        (": Cart a: ", "spec.size"),
+        ("second.yaml: line 2: Deployment web: ", "spec.replicas"),
     ]) {
         assert!(line.contains(object) && line.contains(field), "{output}");
     }
@@ -276,10 +276,20 @@ fn mistakes_in_manifests_are_reported_with_file_and_field_before_the_run() {
 #[test]
 fn invalid_sentence_is_reported_with_its_line() {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("s.yaml"), "expect:\n- deploy/web stays Pending\n- nonsense\n")
-        .unwrap();
-    let output = text(&sim(dir.path(), &["run", "s.yaml"]));
-    assert!(output.contains("s.yaml: line 3: expect: \"nonsense\""), "{output}");
+    for (scenario, error) in [
+        ("expect:\n- deploy/web stays Pending\n- nonsense", "line 3: expect: \"nonsense\""),
+        (
+            "faults:\n- kill c1\n- at 90s kill c9",
+            "line 3: faults: \"at 90s kill c9\": unknown host",
+        ),
+        ("faults:\n- kill c1\n- restore snapshot on c1", "line 3: faults: \"restore snapshot"),
+        ("name: a\nhosts: 0", "line 2: hosts: invalid"),
+        ("objects:\n- {kind: Pod}", "line 2: objects[0]: object 1 lacks apiVersion"),
+    ] {
+        std::fs::write(dir.path().join("s.yaml"), scenario).unwrap();
+        let output = text(&sim(dir.path(), &["run", "s.yaml"]));
+        assert!(output.contains(&format!("s.yaml: {error}")), "{output}");
+    }
 }
 
 #[test]

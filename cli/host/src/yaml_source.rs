@@ -50,6 +50,10 @@ impl<'a> YamlSource<'a> {
             let line = error.split_once(": ").and_then(|(field, cause)| {
                 match cause.strip_prefix('"').and_then(|it| it.split_once("\": ")) {
                     Some((item, _)) => self.line(&format!("{field}[{item}]")),
+                    // A missing top-level field gets the document's line. A syntax error already has a line.
+                    None if is_field_name(field) && !cause.starts_with("line ") => {
+                        self.line(field).or_else(|| self.line(""))
+                    }
                     None => self.line(field),
                 }
             });
@@ -66,11 +70,7 @@ impl<'a> YamlSource<'a> {
         let (mut n_documents, mut line, mut n_unmatched) = (0, None, field.len().saturating_sub(1));
         for (event, span) in Parser::new_from_str(self.text).map_while(Result::ok) {
             let scalar = match &event {
-                Event::Scalar(text, ScalarStyle::Plain, ..)
-                    if parents.is_empty() && matches!(&**text, "" | "~" | "null") =>
-                {
-                    continue;
-                }
+                _ if parents.is_empty() && is_null(&event) => continue,
                 Event::Scalar(text, ..) => Some(&**text),
                 Event::Alias(_) | Event::SequenceStart(..) | Event::MappingStart(..) => None,
                 Event::SequenceEnd | Event::MappingEnd => {
@@ -115,6 +115,31 @@ impl<'a> Collection<'a> {
     }
 }
 
+/// Yields the prefix for errors about each non-empty document: `line N: `, or nothing once the text is not valid YAML.
+/// The iterator never ends, so that zipping it with the documents drops none.
+pub fn document_prefixes(text: &str) -> impl Iterator<Item = String> {
+    let mut follows_start = false;
+    let prefixes =
+        Parser::new_from_str(text).map_while(Result::ok).filter_map(move |(event, span)| {
+            follows_start |= matches!(event, Event::DocumentStart(..));
+            let is_node = matches!(
+                event,
+                Event::Scalar(..) | Event::SequenceStart(..) | Event::MappingStart(..)
+            );
+            let is_root = is_node && std::mem::take(&mut follows_start);
+            (is_root && !is_null(&event)).then(|| format!("line {}: ", span.start.line()))
+        });
+    prefixes.chain(std::iter::repeat(String::new()))
+}
+
+fn is_null(event: &Event<'_>) -> bool {
+    matches!(event, Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~" | "null"))
+}
+
+fn is_field_name(text: &str) -> bool {
+    text.chars().all(|it| it.is_ascii_alphanumeric() || it == '-')
+}
+
 /// Removes a leading `NAME`, `.NAME` or `[NAME]` from a field path.
 fn strip_name<'a>(field: &'a str, name: &str) -> Option<&'a str> {
     let rest = match field.strip_prefix('[') {
@@ -147,6 +172,11 @@ mod tests {
             let source = YamlSource { path: "f".as_ref(), text: TEXT, document };
             assert_eq!(source.location(field), format!("f: line {line}"), "{field}");
         }
+    }
+
+    #[test]
+    fn finds_the_start_of_each_document() {
+        assert_eq!(Vec::from_iter(document_prefixes(TEXT).take(3)), ["line 3: ", "line 10: ", ""]);
     }
 
     #[test]

@@ -146,15 +146,16 @@ fn load_scenario(source: &ScenarioSource, args: &ScenarioArgs) -> anyhow::Result
             }
             let dir = path.parent().unwrap_or(Path::new("."));
             let read_relative = |relative_path: &Path| text_file::read(&dir.join(relative_path));
+            let locate = |message: &str| YamlSource::new(path, &text).annotate(&message);
             let scenario = Scenario::parse(&path.display().to_string(), &text, &read_relative)
-                .map_err(|it| anyhow!(YamlSource::new(path, &text).annotate(&it.message)))?;
+                .map_err(|it| anyhow!(locate(&it.message)))?;
             if let Err(mut manifest_errors) = check_manifests(&scenario)
                 && let Some(last) = manifest_errors.pop()
             {
                 manifest_errors
                     .iter()
-                    .for_each(|it| eprintln!("kactor: {}", escape(&it.to_string())));
-                return Err(last.into());
+                    .for_each(|it| eprintln!("kactor: {}", escape(&locate(&it.message))));
+                bail!(locate(&last.message));
             }
             scenario
         }

@@ -27,13 +27,16 @@ pub fn run(args: &WhatIfArgs) -> anyhow::Result<ExitCode> {
         None => &args.connect,
     };
     let client = connect.client()?.with_timeout(TIMEOUT);
-    let query = build_query(args, &client.namespace)?;
+    let (query, error_prefixes) = build_query(args, &client.namespace)?;
     let response = block_on(client.post(WHAT_IF_PATH, &serde_json::to_value(&query)?))?;
     if response.message().contains("unknown variant `apply`") {
         bail!("the running kactor is too old for this version of `whatif -f`; upgrade it");
     }
     let json = response.json()?;
-    let result: WhatIfResult = parse(&json)?;
+    let mut result: WhatIfResult = parse(&json)?;
+    for (object, prefix) in result.objects.iter_mut().zip(error_prefixes) {
+        object.error = object.error.take().map(|it| prefix + &it);
+    }
     match connect.output {
         OutputFormat::Json => print::json(&json),
         OutputFormat::Text => print!("{}", render(&result)),
@@ -45,8 +48,10 @@ pub fn run(args: &WhatIfArgs) -> anyhow::Result<ExitCode> {
     Ok(if n_accepted == objects.len() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn build_query(args: &WhatIfArgs, namespace: &str) -> anyhow::Result<WhatIfQuery> {
-    Ok(match &args.change {
+/// Also returns the `FILE: line N: ` of each object to apply.
+fn build_query(args: &WhatIfArgs, namespace: &str) -> anyhow::Result<(WhatIfQuery, Vec<String>)> {
+    let mut error_prefixes = Vec::new();
+    let query = match &args.change {
         Some(WhatIfChange::Drain { node, .. }) => {
             let node = node.strip_prefix("node/").unwrap_or(node).to_owned();
             WhatIfQuery::Drain { node }
@@ -58,14 +63,18 @@ fn build_query(args: &WhatIfArgs, namespace: &str) -> anyhow::Result<WhatIfQuery
         None => {
             let hint = "specify a change: -f FILE, `drain NODE` or `rollout DEPLOYMENT`";
             ensure!(!args.filename.is_empty(), hint);
+            let objects;
+            (objects, error_prefixes) =
+                manifests::read(&args.filename, args.recursive)?.into_iter().unzip();
             WhatIfQuery::Apply(ApplyQuery {
-                objects: manifests::read(&args.filename, args.recursive)?,
+                objects,
                 namespace: namespace.to_owned(),
                 enforce_namespace: args.connect.remote.namespace.is_some(),
                 server_side: args.server_side,
             })
         }
-    })
+    };
+    Ok((query, error_prefixes))
 }
 
 fn render(result: &WhatIfResult) -> String {

@@ -1,14 +1,16 @@
 //! The user's manifests: parsing YAML documents, and resolving their API paths.
 
 use kactor_objects::meta;
+use serde::de::IgnoredAny;
 use serde_json::Value;
+use serde_saphyr::{DuplicateKeyPolicy, Spanned};
 
 use super::kinds::ScenarioKinds;
 
 /// An object to apply.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
-    /// Identifies the object in errors, such as `web.yaml: Deployment web`.
+    /// Identifies the object in errors, such as `web.yaml: line 7: Deployment web`.
     pub location: String,
     pub object: Value,
 }
@@ -17,32 +19,46 @@ pub struct Manifest {
 pub(super) fn parse_file(file: &str, text: &str) -> Result<Vec<Manifest>, String> {
     let documents = kactor_api::yaml::parse_documents(text)
         .map_err(|it| format!("{file}: invalid YAML: {it}"))?;
-    let mut objects = Vec::new();
-    for document in documents {
-        match document {
-            Value::Null => {}
-            Value::Object(ref fields) if meta::kind(&document) == "List" => {
-                let items = fields.get("items").and_then(Value::as_array);
-                objects.extend(items.into_iter().flatten().cloned());
+    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::PassThrough };
+    let starts: Vec<Spanned<IgnoredAny>> =
+        serde_saphyr::from_multiple_with_options(text, options).unwrap_or_default();
+    let mut manifests = Vec::new();
+    for (index, document) in documents.into_iter().enumerate() {
+        let source = match starts.get(index) {
+            Some(start) => format!("{file}: line {}", start.referenced.line()),
+            None => file.to_owned(),
+        };
+        let objects = match document {
+            Value::Null => Vec::new(),
+            list if meta::kind(&list) == "List" => {
+                list["items"].as_array().cloned().unwrap_or_default()
             }
-            other => objects.push(other),
+            object => vec![object],
+        };
+        for object in objects {
+            manifests.push(Manifest::new(&source, manifests.len(), object));
         }
     }
-    Ok(from_objects(file, objects))
+    Ok(manifests)
 }
 
-pub(super) fn from_objects(file: &str, objects: Vec<Value>) -> Vec<Manifest> {
-    let to_manifest = |(index, object): (usize, Value)| {
-        let location = match (meta::kind(&object), meta::name(&object)) {
-            ("", _) | (_, "") => format!("{file}: object {}", index + 1),
-            (kind, name) => format!("{file}: {kind} {}", name.escape_debug()),
-        };
-        Manifest { location, object }
-    };
-    objects.into_iter().enumerate().map(to_manifest).collect()
+/// Converts the `objects` field of a scenario.
+pub(super) fn from_objects(objects: Vec<Value>) -> impl Iterator<Item = Manifest> {
+    objects
+        .into_iter()
+        .enumerate()
+        .map(|(index, it)| Manifest::new(&format!("objects[{index}]"), index, it))
 }
 
 impl Manifest {
+    fn new(source: &str, index: usize, object: Value) -> Self {
+        let location = match (meta::kind(&object), meta::name(&object)) {
+            ("", _) | (_, "") => format!("{source}: object {}", index + 1),
+            (kind, name) => format!("{source}: {kind} {}", name.escape_debug()),
+        };
+        Self { location, object }
+    }
+
     /// Returns the path and query of the request that applies the object.
     pub(super) fn apply_path(&self, kinds: &ScenarioKinds) -> Result<String, String> {
         let Self { location, object } = self;

@@ -106,6 +106,11 @@ fn error_in_file_of_a_flag_names_file_line_and_cause() {
             "clusters:\n- cluster:\n    server: x".to_owned(),
             "line 3: clusters[0].cluster.server: Invalid value",
         ),
+        (
+            "--audit-policy",
+            format!("# a\n{}", header("audit", "Policy")),
+            "line 2: rules: Required",
+        ),
         (webhook, "token: hunter2\na: b: c".to_owned(), "invalid YAML: line 2"),
     ] {
         for bytes in [text.replace('\n', "\r").into_bytes(), as_utf16(&text)] {

@@ -99,7 +99,10 @@ fn manifests_are_applied_updated_and_pruned() {
     wait_for_problems(
         &host,
         "Manifests",
-        &["already defined in 0-broken.yaml", "e.yaml: configmaps/test/e2"],
+        &[
+            "line 7: configmaps/test/z is already defined in 0-broken.yaml",
+            "e.yaml: line 2: configmaps/test/e2",
+        ],
     );
     wait_for_config_maps(&kubectl, "a=two adopted=new d=one e=one z=one");
     assert_eq!(kubectl.field("configmap/d", ".metadata.uid"), uid);

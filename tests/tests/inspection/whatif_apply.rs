@@ -123,6 +123,8 @@ fn agrees_with_kubectl_apply() {
         json!([code, Vec::from_iter(outcomes)]),
         json!([1, ["created", "created", "rejected"]])
     );
+    let text = cluster.kactor(&["whatif", "-f", &file(WIDGET)]).stdout;
+    assert!(text.contains("manifest.yaml: line 14: "), "{text}");
     kubectl.apply(WIDGET.split("---").next().unwrap());
     kubectl.wait_for(&["get", "widgets", "-o", "json"], |it| it.contains("items"));
     compare(&cluster, &kubectl, &["-f", &file(WIDGET)]);

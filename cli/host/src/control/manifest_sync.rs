@@ -76,6 +76,8 @@ struct SyncPlan {
 
 struct PendingObject {
     file: String,
+    /// The prefix of errors, `line N: `.
+    line: String,
     id: ManifestObjectId,
     version: &'static str,
     body: Value,
@@ -148,9 +150,9 @@ impl ManifestSync {
         let mut plan = self.plan(listing, files);
 
         inventory.update(inventory.with_added(&plan.defined), &self.client, &self.host).await?;
-        for PendingObject { file, id, version, body } in std::mem::take(&mut plan.changes) {
+        for PendingObject { file, line, id, version, body } in std::mem::take(&mut plan.changes) {
             if let Err(status) = self.apply(&id, version, body).await {
-                plan.add_error(&self.dir, &file, &format!("{id}: {}", status.message));
+                plan.add_error(&self.dir, &file, &format!("{line}{id}: {}", status.message));
             }
         }
         self.applied =
@@ -185,11 +187,11 @@ impl ManifestSync {
                 Vec::new()
             });
             let has_changed = self.applied.get(&file) != Some(&file_version);
-            for body in objects {
+            for (line, body) in objects {
                 let (id, version) = match identify(&kinds, &body) {
                     Ok(it) => it,
                     Err(error) => {
-                        plan.add_error(&self.dir, &file, &error.to_string());
+                        plan.add_error(&self.dir, &file, &format!("{line}{error}"));
                         plan.is_incomplete = true;
                         continue;
                     }
@@ -199,13 +201,19 @@ impl ManifestSync {
                     plan.add_error(
                         &self.dir,
                         &file,
-                        &format!("{id} is already defined in {other}"),
+                        &format!("{line}{id} is already defined in {other}"),
                     );
                     continue;
                 }
                 first_file.insert(id.clone(), file.clone());
                 if has_changed {
-                    plan.changes.push(PendingObject { file: file.clone(), id, version, body });
+                    plan.changes.push(PendingObject {
+                        file: file.clone(),
+                        line,
+                        id,
+                        version,
+                        body,
+                    });
                 }
             }
         }

@@ -8,7 +8,7 @@ use kactor_agent::ports::{ManifestFiles, StaticPodSource};
 use serde_json::Value;
 
 use crate::text_file;
-use crate::yaml_source::YamlSource;
+use crate::yaml_source::{YamlSource, document_prefixes};
 
 /// A directory of static pod manifests. The files are reread on every call.
 pub struct ManifestDir(pub PathBuf);
@@ -31,18 +31,20 @@ impl StaticPodSource for ManifestDir {
         };
         let mut names = BTreeSet::new();
         for file in files {
-            match read_pods(&file) {
-                Ok(pods) => out.pods.extend(pods),
-                Err(error) => out.errors.push(error),
-            }
-        }
-        for pod in &out.pods {
-            let field = |name: &str| pod["metadata"][name].as_str().unwrap_or("default");
-            let (namespace, name) = (field("namespace"), field("name"));
-            if !names.insert((namespace.to_owned(), name.to_owned())) {
-                let error =
-                    format!("pod {namespace}/{name} is defined twice; using the first definition");
-                out.errors.push(format!("{}: {error}", self.0.display()));
+            let pods = read_pods(&file).unwrap_or_else(|error| {
+                out.errors.push(error);
+                Vec::new()
+            });
+            for (pod, line) in pods {
+                let prefix = format!("{}: {line}", file.display());
+                let field = |name: &str| pod["metadata"][name].as_str().unwrap_or("default");
+                let name = format!("{}/{}", field("namespace"), field("name"));
+                if !names.insert(name.clone()) {
+                    out.errors.push(format!(
+                        "{prefix}pod {name} is defined twice; using the first definition"
+                    ));
+                }
+                out.pods.push(pod);
             }
         }
         out
@@ -63,7 +65,8 @@ fn manifest_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(out)
 }
 
-fn read_pods(file: &Path) -> Result<Vec<Value>, String> {
+/// Returns each pod with the `line N: ` of its document.
+fn read_pods(file: &Path) -> Result<Vec<(Value, String)>, String> {
     let text = text_file::read(file)?;
     let documents = text_file::parse_yaml_documents(&text, file).map_err(|it| it.to_string())?;
     for (document, it) in documents.iter().enumerate() {
@@ -77,7 +80,7 @@ fn read_pods(file: &Path) -> Result<Vec<Value>, String> {
             return Err(format!("{}: metadata.name is required", source.location("metadata.name")));
         }
     }
-    Ok(documents)
+    Ok(documents.into_iter().zip(document_prefixes(&text)).collect())
 }
 
 #[cfg(test)]
@@ -111,7 +114,7 @@ mod tests {
                 "d.yaml: line 2: expected a v1 Pod, found a Deployment",
             ),
             ("apiVersion: v1\nkind: Pod\n", "d.yaml: line 1: metadata.name is required"),
-            (&*pod("one"), "pod default/one is defined twice"),
+            (&*pod("one"), "d.yaml: line 1: pod default/one is defined twice"),
         ] {
             write("d.yaml", text);
             let errors = dir.read().errors;

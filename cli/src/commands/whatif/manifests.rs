@@ -5,14 +5,17 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use kactor_control::what_if::OBJECTS_MAX;
 use kactor_host::text_file;
-use kactor_host::yaml_source::YamlSource;
+use kactor_host::yaml_source::document_prefixes;
 use kactor_model::meta;
 use serde_json::Value;
 
 /// The files that are read from a directory.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
-pub(super) fn read(paths: &[PathBuf], is_recursive: bool) -> anyhow::Result<Vec<Value>> {
+/// An object, and the `FILE: line N: ` of its document.
+type LocatedObject = (Value, String);
+
+pub(super) fn read(paths: &[PathBuf], is_recursive: bool) -> anyhow::Result<Vec<LocatedObject>> {
     let mut objects = Vec::new();
     for path in paths {
         let is_url =
@@ -31,7 +34,11 @@ pub(super) fn read(paths: &[PathBuf], is_recursive: bool) -> anyhow::Result<Vec<
 }
 
 /// Reads the entries in the order of their names. Symlinks to directories are not followed.
-fn read_directory(dir: &Path, is_recursive: bool, objects: &mut Vec<Value>) -> anyhow::Result<()> {
+fn read_directory(
+    dir: &Path,
+    is_recursive: bool,
+    objects: &mut Vec<LocatedObject>,
+) -> anyhow::Result<()> {
     let entries = std::fs::read_dir(dir).and_then(|it| it.collect::<Result<Vec<_>, _>>());
     let mut entries = entries.with_context(|| format!("failed to read {}", dir.display()))?;
     entries.sort_by_key(std::fs::DirEntry::file_name);
@@ -48,7 +55,7 @@ fn read_directory(dir: &Path, is_recursive: bool, objects: &mut Vec<Value>) -> a
     Ok(())
 }
 
-fn read_file(path: &Path, objects: &mut Vec<Value>) -> anyhow::Result<()> {
+fn read_file(path: &Path, objects: &mut Vec<LocatedObject>) -> anyhow::Result<()> {
     let (text, path) = match path == Path::new("-") {
         true => (text_file::read_from(std::io::stdin(), "stdin".as_ref()), "stdin".as_ref()),
         false => (text_file::read(path), path),
@@ -58,7 +65,7 @@ fn read_file(path: &Path, objects: &mut Vec<Value>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn parse(text: &str, path: &Path) -> anyhow::Result<Vec<Value>> {
+fn parse(text: &str, path: &Path) -> anyhow::Result<Vec<LocatedObject>> {
     // A sequence of JSON objects, as `jq` prints it, is not valid YAML.
     let json = text.trim_start().starts_with('{').then(|| {
         serde_json::Deserializer::from_str(text).into_iter().collect::<Result<Vec<Value>, _>>()
@@ -68,10 +75,11 @@ fn parse(text: &str, path: &Path) -> anyhow::Result<Vec<Value>> {
         _ => text_file::parse_yaml_documents(text, path)?,
     };
     let mut objects = Vec::new();
-    for (document, value) in documents.into_iter().enumerate() {
-        let source = YamlSource { path, text, document };
-        flatten(value, &mut objects)
-            .with_context(|| format!("{}: document {}", source.location(""), document + 1))?;
+    for (document, (value, line)) in documents.into_iter().zip(document_prefixes(text)).enumerate()
+    {
+        let (prefix, mut items) = (format!("{}: {line}", path.display()), Vec::new());
+        flatten(value, &mut items).with_context(|| format!("{prefix}document {}", document + 1))?;
+        objects.extend(items.into_iter().map(|it| (it, prefix.clone())));
     }
     Ok(objects)
 }
@@ -125,7 +133,10 @@ mod tests {
             ("a: b: c".to_owned(), Err("f: invalid YAML")),
         ] {
             match (parse(&text, "f".as_ref()).map_err(|it| format!("{it:#}")), expected) {
-                (Ok(objects), Ok(n)) => assert_eq!(objects, vec![POD.parse::<Value>().unwrap(); n]),
+                (Ok(objects), Ok(n)) => {
+                    let objects: Vec<Value> = objects.into_iter().map(|it| it.0).collect();
+                    assert_eq!(objects, vec![POD.parse::<Value>().unwrap(); n]);
+                }
                 (Err(error), Err(start)) => assert!(error.starts_with(start), "{error}"),
                 (result, _) => panic!("{text}: {result:?}"),
             }

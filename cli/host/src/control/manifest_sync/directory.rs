@@ -9,7 +9,7 @@ use kactor_objects::meta;
 use serde_json::Value;
 
 use crate::text_file;
-use crate::yaml_source::YamlSource;
+use crate::yaml_source::{YamlSource, document_prefixes};
 
 const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// As in k3s, `app.yaml.skip` suspends `app.yaml`.
@@ -106,8 +106,8 @@ pub struct ManifestFile {
     /// The path relative to the directory.
     pub name: String,
     pub version: FileFingerprint,
-    /// An error names the file.
-    pub objects: anyhow::Result<Vec<Value>>,
+    /// Each object follows the `line N: ` of its document. An error names the file.
+    pub objects: anyhow::Result<Vec<(String, Value)>>,
 }
 
 /// Parses the files that are present. A file gets an error if it takes the total size or object count over the limit.
@@ -144,12 +144,11 @@ pub fn read(root: &Path, listing: &Listing) -> Vec<ManifestFile> {
     files
 }
 
-fn read_objects(path: &Path) -> anyhow::Result<Vec<Value>> {
+fn read_objects(path: &Path) -> anyhow::Result<Vec<(String, Value)>> {
     let text = text_file::read(path).map_err(anyhow::Error::msg)?;
     let mut objects = Vec::new();
-    for (document, mut value) in
-        text_file::parse_yaml_documents(&text, path)?.into_iter().enumerate()
-    {
+    let documents = text_file::parse_yaml_documents(&text, path)?.into_iter();
+    for (document, (mut value, line)) in documents.zip(document_prefixes(&text)).enumerate() {
         let is_list = meta::kind(&value).ends_with("List") && value["items"].is_array();
         let items = match value.get_mut("items").filter(|_| is_list).map(Value::take) {
             Some(Value::Array(items)) => items,
@@ -162,7 +161,7 @@ fn read_objects(path: &Path) -> anyhow::Result<Vec<Value>> {
                 bail!("{}: {field} {cause}", source.location(field));
             }
         }
-        objects.extend(items);
+        objects.extend(items.into_iter().map(|it| (line.clone(), it)));
     }
     Ok(objects)
 }
