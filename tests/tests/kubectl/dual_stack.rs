@@ -117,8 +117,10 @@ fn allocates_both_families_also_after_restart_without_flags() {
 }
 
 #[test]
-fn ipv4_cluster_cannot_become_dual_stack() {
-    let mut cluster = TestCluster::start(NodeRuntime::None);
+fn ipv4_cluster_keeps_its_cidrs_and_cannot_become_dual_stack() {
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::None);
+    cluster.spawn_with(&["--pod-cidr=10.42.0.0/16", "--service-cidr=10.43.0.0/16"]);
+    cluster.wait_ready();
     let hosts_file = cluster.data_dir().join("hosts.json");
     wait_until("the cluster's CIDRs are persisted", || {
         if hosts_file.exists() { Ok(()) } else { Err(String::new()) }
@@ -127,4 +129,7 @@ fn ipv4_cluster_cannot_become_dual_stack() {
     let dual_stack_flags = ["--pod-cidr", POD_CIDRS, "--service-cidr", SERVICE_CIDRS];
     let result = process::run(cluster.up_command().args(dual_stack_flags), "");
     assert!(!result.is_ok() && result.stderr.contains("IPv4-only"), "{}", result.combined());
+    cluster.restart();
+    let config = cluster.kactor(&["config"]).stdout;
+    assert!(config.contains("10.42.0.0/16") && config.contains("10.43.0.0/16"), "{config}");
 }

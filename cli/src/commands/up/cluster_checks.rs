@@ -36,7 +36,17 @@ pub(super) fn check_against_cluster(
     } else {
         cidrs::validate(&pods, &services, &networks)?;
     }
-    check_addresses(args, &pods, &services)
+    check_addresses(args, &pods, &services)?;
+    if let Some(previous) = identity.filter(|it| it.pod_cidr != pods || it.service_cidr != services)
+    {
+        tracing::warn!(
+            previous_pod_cidr = previous.pod_cidr,
+            previous_service_cidr = previous.service_cidr,
+            "the CIDRs have changed, but existing nodes, Services and other hosts keep the previous ones; \
+             to undo this, restart with the previous values"
+        );
+    }
+    Ok(())
 }
 
 /// Checks a host that is about to join. The control host has already checked the flags against the role. An older

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::bail;
+use kactor_host::admin_api::settings::SettingSource;
 use kactor_host::config::HostConfig;
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::host_identity::HostIdentity;
@@ -84,10 +85,19 @@ fn control_flag_error(args: &UpArgs) -> Option<String> {
 
 /// Returns the pod and Service CIDRs, which must be the same on all hosts of a cluster.
 pub(super) fn cluster_cidrs(args: &UpArgs, identity: Option<&HostIdentity>) -> (String, String) {
-    let saved = identity.filter(|it| it.has_fixed_cidrs());
-    let pods = saved.map_or(&args.pod_cidr, |it| &it.pod_cidr);
-    let services = saved.map_or(&args.service_cidr, |it| &it.service_cidr);
-    (pods.clone(), services.clone())
+    let Some(identity) = identity else {
+        return (args.pod_cidr.clone(), args.service_cidr.clone());
+    };
+    // Nodes and Services keep their addresses, so an omitted flag must not bring back the default range.
+    let choose = |name: &str, requested: &str, saved: &str| {
+        let is_omitted =
+            args.settings.iter().any(|it| it.name == name && it.source == SettingSource::Default);
+        if is_omitted || identity.has_fixed_cidrs() { saved } else { requested }.to_owned()
+    };
+    (
+        choose("pod-cidr", &args.pod_cidr, &identity.pod_cidr),
+        choose("service-cidr", &args.service_cidr, &identity.service_cidr),
+    )
 }
 
 pub(super) fn host_config(
