@@ -64,7 +64,12 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         }
         removal.drain(&client, &other_control_hosts).await?;
         let command = ClusterRequest::Leave { host: Some(name.clone()) };
-        send_cluster_request(&client, &command).await?;
+        // The leader can remove this host before it has seen its own request commit, and then it never responds.
+        if let Err(error) = send_cluster_request(&client, &command).await
+            && !(is_local && removal.is_removed(&client, &other_control_hosts).await)
+        {
+            return Err(error);
+        }
         removal.wait_until_removed(&client, &other_control_hosts).await?;
         removal.delete_node(&client, &other_control_hosts).await?;
         Ok(true)
@@ -258,7 +263,17 @@ impl HostRemoval<'_> {
         Ok(())
     }
 
-    /// Waits until a remaining control host no longer lists the host.
+    /// Whether the first remaining control host that responds no longer lists the host.
+    async fn is_removed(&self, client: &ApiClient, other_control_hosts: &[SocketAddr]) -> bool {
+        for address in other_control_hosts {
+            if let Ok(status) = client.with_address(*address).status().await {
+                let hosts = status.hosts();
+                return !hosts.is_empty() && !hosts.iter().any(|it| it.name == self.name);
+            }
+        }
+        false
+    }
+
     async fn wait_until_removed(
         &self,
         client: &ApiClient,
@@ -266,14 +281,8 @@ impl HostRemoval<'_> {
     ) -> anyhow::Result<()> {
         let mut progress = Progress::new(self.env);
         loop {
-            for address in other_control_hosts {
-                let other = client.with_address(*address);
-                let Ok(status) = other.status().await else { continue };
-                let hosts = status.hosts();
-                if !hosts.is_empty() && !hosts.iter().any(|it| it.name == self.name) {
-                    return Ok(());
-                }
-                break;
+            if self.is_removed(client, other_control_hosts).await {
+                return Ok(());
             }
             if self.env.monotonic() >= self.deadline {
                 bail!(
