@@ -8,6 +8,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use anyhow::{Context, bail};
+use kactor_api::ServiceRange;
 use kactor_controllers::node_ipam::CidrRange as Network;
 use kactor_network::names::NetworkNames;
 use kactor_protocol::store::Key;
@@ -31,6 +32,15 @@ pub fn split(text: &str) -> (&str, Option<&str>) {
 /// Parses the IPv4 and IPv6 pod CIDRs.
 pub fn parse_pod_cidrs(text: &str) -> anyhow::Result<(Network, Option<Network>)> {
     parse(POD_CIDR_FLAG, text, ("10.244.0.0/16", "fd00:10:244::/56"))
+}
+
+fn parse_service_cidrs(text: &str) -> anyhow::Result<(Network, Option<Network>)> {
+    parse(SERVICE_CIDR_FLAG, text, ("10.96.0.0/16", "fd00:10:96::/112"))
+}
+
+/// Checks only that the values of the two flags are CIDRs.
+pub fn validate_syntax(pods: &str, services: &str) -> anyhow::Result<()> {
+    parse_pod_cidrs(pods).and(parse_service_cidrs(services)).map(drop)
 }
 
 fn parse(
@@ -102,12 +112,20 @@ pub fn validate(
     host_networks: &[AttachedNetwork],
 ) -> anyhow::Result<()> {
     let (pods4, pods6) = parse_pod_cidrs(pods)?;
-    let (services4, services6) =
-        parse(SERVICE_CIDR_FLAG, services, ("10.96.0.0/16", "fd00:10:96::/112"))?;
+    let (services4, services6) = parse_service_cidrs(services)?;
     if pods4.prefix > 24 {
         bail!("--pod-cidr {pods4} is too small: each node needs a /24; use a /24 or larger");
     }
     check_no_overlap(pods4, services4, host_networks)?;
+    split(services)
+        .0
+        .parse::<ServiceRange>()
+        .with_context(|| format!("--service-cidr {services4}"))?;
+    for (flag, network) in [(POD_CIDR_FLAG, pods4), (SERVICE_CIDR_FLAG, services4)] {
+        if network.first.is_multicast() {
+            bail!("{flag} {network} contains multicast addresses; use a private range");
+        }
+    }
     match (pods6, services6) {
         (None, None) => Ok(()),
         (Some(pods), Some(services)) => {
@@ -124,6 +142,25 @@ pub fn validate(
                  for example --pod-cidr {pods},fd00:10:244::/56"
         ),
     }
+}
+
+/// Checks the CIDRs of an existing cluster, which no flag can change, against the host's networks.
+pub fn validate_fixed(
+    pods: &str,
+    services: &str,
+    host_networks: &[AttachedNetwork],
+) -> anyhow::Result<()> {
+    for cidr in pods.split(',').chain(services.split(',')).filter_map(Network::parse) {
+        if let Some(it) = host_networks.iter().find(|it| it.network.overlaps(cidr)) {
+            bail!(
+                "the cluster's CIDR {cidr} overlaps {}, this host's network on {}; the CIDR cannot be \
+                 changed, so move that network to another range",
+                it.network,
+                it.interface
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Rejects starting a dual-stack cluster as IPv4-only, as could happen after a restore into an empty directory without

@@ -1,67 +1,28 @@
 //! Checks the flags of `kactor up` and the host before anything is created.
 
-use std::net::SocketAddr;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
 
-use anyhow::{Context, bail};
-use kactor_cluster::host::HostRole;
+use anyhow::{Context, bail, ensure};
 use kactor_cluster::token::Token;
 use kactor_host::blocking::block_on;
 use kactor_host::control::scheduler_config;
-use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::{DataDir, data_dir_id};
+use kactor_host::data_dir::DataDir;
 use kactor_host::join::JoinOptions;
-use kactor_host::network::pod_network::{self, PodNetwork};
-use kactor_host::network::{cidrs, load_balancer_pool, pod_encryption};
-use kactor_host::node::{components, manifests};
+use kactor_host::network::{cidrs, load_balancer_pool, pod_encryption, pod_network};
+use kactor_host::node::{self, components, manifests};
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::TLS_SANS_MAX;
 use kactor_runtime::env::Env;
+use nix::unistd::{AccessFlags, eaccess};
 
-use super::settings::{cluster_cidrs, control_flag_error};
 use crate::commands::doctor;
 use crate::flags::{UpArgs, kubelet};
 use crate::kubeconfig_file;
 
-/// A cluster keeps the IP families that it was created with, because the ranges assigned to nodes cannot change.
-pub(super) fn check_ip_families(
-    args: &UpArgs,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
-    let Some(identity) = identity else { return Ok(()) };
-    for (flag, requested, default_value, existing) in [
-        ("--pod-cidr", &args.pod_cidr, UpArgs::DEFAULT_POD_CIDR, &identity.pod_cidr),
-        (
-            "--service-cidr",
-            &args.service_cidr,
-            UpArgs::DEFAULT_SERVICE_CIDR,
-            &identity.service_cidr,
-        ),
-    ] {
-        if identity.is_dual_stack() && requested != default_value && requested != existing {
-            bail!(
-                "{flag} {requested}: this dual-stack cluster was created with {existing}, and its nodes \
-                     and Services have addresses from that range; omit the flag, or create a new cluster (use \
-                     another --data-dir, or `kactor down --purge`, which deletes this one)"
-            );
-        }
-        if !identity.is_dual_stack() && requested.contains(':') {
-            bail!(
-                "{flag} {requested}: this cluster was created as IPv4-only, and its nodes cannot get a \
-                     second range; omit the IPv6 range, or create a new cluster (use another --data-dir, or \
-                     `kactor down --purge`, which deletes this one)"
-            );
-        }
-    }
-    Ok(())
-}
-
 /// Validates the flags and the host before anything is created. Each error states the problem, its cause and the fix.
-pub(super) fn preflight(
-    args: &UpArgs,
-    dir: &DataDir,
-    options: &JoinOptions,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
+pub(super) fn preflight(args: &UpArgs, dir: &DataDir, options: &JoinOptions) -> anyhow::Result<()> {
     check_node_name(&options.node)?;
     // Skip this check for an existing host: it cannot change its name, its control plane must still start, and its log
     // shows why the node does not register.
@@ -104,18 +65,17 @@ pub(super) fn preflight(
         bail!("--cri-endpoint {endpoint} requires --runtime cri");
     }
     if let Some(file) = &args.kubeconfig {
-        kubeconfig_file::check(file)?;
+        kubeconfig_file::check(file).context("--kubeconfig")?;
     }
     check_values(args, options.runtime)?;
+    check_output_paths(args, options.runtime)?;
+    container_runtime.map(|it| components::check_runtime_unchanged(dir, it)).transpose()?;
     kubelet::validate(&args.kubelet, options.runtime)?;
     if let Some(node_ip) = options.node_ip {
         node_ip.validate(options.listen)?;
     }
-    // A join can change the role, so with `--join` the control host checks the flags.
-    if args.join.is_none() {
-        check_against_cluster(args, identity)?;
-    }
-    check_networks(args, dir, options.runtime, identity)?;
+    let network = pod_network::validate(dir, args.network, options.runtime)?;
+    pod_encryption::validate(dir, args.pod_encryption, network)?;
     if options.runtime == RuntimeKind::Docker {
         block_on(async {
             Ok(kactor_docker::DockerEngine::connect(&components::docker_socket()?).await?)
@@ -135,6 +95,11 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     args.node_name.as_deref().map(check_node_name).transpose()?;
     args.token.as_deref().map(str::parse::<Token>).transpose().context("--token")?;
     args.load_balancer_pool.as_deref().map(load_balancer_pool::parse).transpose()?;
+    cidrs::validate_syntax(&args.pod_cidr, &args.service_cidr)?;
+    let port = args.ingress_http_port;
+    if port != 0 && port == args.ingress_https_port {
+        bail!("--ingress-http-port and --ingress-https-port are both {port}; use different ports");
+    }
     args.access.to_config().validate()?;
     args.snapshots.validate()?;
     if let Some(file) = &args.scheduler_config {
@@ -157,55 +122,71 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Rejects flags that conflict with this host's role or the cluster's IP families. A joining host does not know its
-/// role yet, so it sends [`control_flag_error`] to the control host, which then refuses to make it a worker.
-pub(super) fn check_against_cluster(
-    args: &UpArgs,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
-    if identity.is_some_and(|it| it.role == HostRole::Worker)
-        && let Some(error) = control_flag_error(args)
-    {
-        bail!(error);
+/// Rejects paths that kactor could not write to, without creating them.
+fn check_output_paths(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
+    let has_containers = pod_network::needs_network(runtime);
+    // A directory that is only read-only for now must not keep the host from starting.
+    for (flag, path) in [
+        ("--snapshot-dir", args.snapshots.to_config()?.and_then(|it| it.dir).as_ref()),
+        ("--kubelet-dir", Some(&args.kubelet_dir).filter(|_| has_containers)),
+        ("--host-log-dir", args.kubelet.host_log_dir.as_ref().filter(|_| has_containers)),
+    ] {
+        let Some(path) = path else { continue };
+        let existing = closest_existing(path);
+        ensure!(
+            existing.is_dir(),
+            "{flag} {}: {} is not a directory",
+            path.display(),
+            existing.display()
+        );
     }
-    let (_, services) = cluster_cidrs(args, identity);
-    let has_ipv6_node_ip = args.kubelet.node.node_ip.is_some_and(|it| it.ipv6.is_some());
-    if has_ipv6_node_ip && cidrs::split(&services).1.is_none() {
-        bail!("--node-ip has an IPv6 address, but this cluster is IPv4-only; remove it");
+    let audit_log = args.access.to_config().audit.and_then(|it| it.log);
+    for (flag, path) in [
+        ("--audit-log", audit_log.as_ref().filter(|it| it.as_os_str() != "-")),
+        // An existing kubeconfig is replaced, so its own permissions do not matter.
+        ("--kubeconfig", args.kubeconfig.as_ref().filter(|it| !it.exists())),
+    ] {
+        let Some(path) = path else { continue };
+        check_writable_file(path).with_context(|| format!("{flag} {}", path.display()))?;
     }
     Ok(())
 }
 
-pub(super) fn check_networks(
-    args: &UpArgs,
-    dir: &DataDir,
-    runtime: RuntimeKind,
-    identity: Option<&HostIdentity>,
-) -> anyhow::Result<()> {
-    let (pods, services) = match identity.filter(|it| it.is_dual_stack()) {
-        Some(identity) => (&identity.pod_cidr, &identity.service_cidr),
-        None => (&args.pod_cidr, &args.service_cidr),
-    };
-    let host_networks = match runtime {
-        RuntimeKind::Hollow | RuntimeKind::None => Vec::new(), // These runtimes set up no pod network.
-        _ => cidrs::host_networks(&data_dir_id(dir)),
-    };
-    let network = pod_network::validate(dir, args.network, runtime)?;
-    pod_encryption::validate(dir, args.pod_encryption, network)?;
-    let host_networks = match network {
-        PodNetwork::BuiltIn => host_networks,
-        // CNI plugins create their own interfaces in the pod CIDR.
-        PodNetwork::Cni => cidrs::excluding_pod_cidrs(pods, host_networks),
-    };
-    cidrs::validate(pods, services, &host_networks)
+fn check_writable_file(path: &Path) -> anyhow::Result<()> {
+    ensure!(!path.is_dir(), "expected a file, found a directory");
+    let existing = closest_existing(path);
+    ensure!(existing == path || existing.is_dir(), "{} is not a directory", existing.display());
+    eaccess(existing, AccessFlags::W_OK)
+        .with_context(|| format!("cannot write to {}", existing.display()))
 }
 
-/// An early check, before anything is created. If another process takes the port afterwards, the API server fails to
-/// bind and reports that.
-pub(super) fn check_port(listen: SocketAddr) -> anyhow::Result<()> {
-    use std::io::ErrorKind;
-    let cause = match std::net::TcpListener::bind(listen) {
-        Ok(_) => return Ok(()),
+/// Returns the path if it exists, or else its closest ancestor that does.
+fn closest_existing(path: &Path) -> &Path {
+    path.ancestors().find(|it| it.exists()).unwrap_or(Path::new("."))
+}
+
+/// An early check, before anything is created. If another process takes a port afterwards, its server fails to bind and
+/// reports that.
+pub(super) fn check_ports(
+    args: &UpArgs,
+    dir: &DataDir,
+    options: &JoinOptions,
+) -> anyhow::Result<()> {
+    let listen = options.listen;
+    // This stays open, so that a kubelet address that conflicts with it fails too.
+    let _api = bind_api_port(listen)?;
+    UdpSocket::bind(listen).with_context(|| {
+        format!("failed to listen on {listen}/udp for other hosts; choose another address with --listen IP:PORT")
+    })?;
+    if args.kubelet_listen.is_some() && options.runtime != RuntimeKind::None {
+        node::kubelet::bind(dir, args.kubelet_listen, listen)?;
+    }
+    Ok(())
+}
+
+fn bind_api_port(listen: SocketAddr) -> anyhow::Result<TcpListener> {
+    let cause = match TcpListener::bind(listen) {
+        Ok(listener) => return Ok(listener),
         Err(error) => error,
     };
     let port = listen.port();
