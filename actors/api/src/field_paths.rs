@@ -139,8 +139,12 @@ impl SourceText {
                 if n_skipped == self.skipped.len() {
                     self.skipped.push(Vec::new());
                 }
-                cursor.skip_value()?;
-                self.skipped[n_skipped] = cursor.text_since(member_start).to_vec();
+                let (earlier, name) =
+                    (&mut self.skipped[n_skipped], cursor.text_since(member_start));
+                if !earlier.strip_prefix(name).is_some_and(|it| cursor.consume_similar_value(it)) {
+                    cursor.skip_value()?;
+                }
+                cursor.text_since(member_start).clone_into(earlier);
                 n_skipped += 1;
                 continue;
             };
@@ -152,7 +156,7 @@ impl SourceText {
                 };
                 let start = cursor.offset();
                 child.update(paths, member, cursor)?;
-                child.text = cursor.text_since(start).to_vec();
+                cursor.text_since(start).clone_into(&mut child.text);
             }
             child.is_present = true;
         }

@@ -40,15 +40,43 @@ impl<'a> JsonCursor<'a> {
 
     /// Inside an object or array, moves past `value` if it is next. It must be a complete value or member, or empty.
     pub fn consume_value(&mut self, value: &[u8]) -> bool {
-        let end = self.offset + value.len();
-        // Without the delimiter, a number would match a longer one.
-        let is_next = !value.is_empty()
-            && matches!(self.text.get(end), Some(b',' | b'}' | b']'))
-            && self.text[self.offset..end] == *value;
+        let is_next = self.peek_value(value.len()) == Some(value);
         if is_next {
-            self.offset = end;
+            self.offset += value.len();
         }
         is_next
+    }
+
+    /// Like `consume_value`, but letters and digits may differ, as in generated names. They cannot move a value's end.
+    pub(crate) fn consume_similar_value(&mut self, value: &[u8]) -> bool {
+        let is_similar = |a: &[u8], b: &[u8]| {
+            a.iter()
+                .zip(b)
+                .all(|(a, b)| a == b || a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric())
+        };
+        let Some(text) = self.peek_value(value.len()) else { return false };
+        let (text, earlier) = (text.as_chunks::<8>(), value.as_chunks::<8>());
+        let is_next = text.0.iter().zip(earlier.0).all(|(a, b)| a == b || is_similar(a, b))
+            && is_similar(text.1, earlier.1);
+        if is_next {
+            self.offset += value.len();
+        }
+        is_next
+    }
+
+    /// Returns the next `len` bytes if there are any and a delimiter follows them. Without the delimiter, a number
+    /// would match a longer one.
+    #[inline]
+    pub fn peek_value(&self, len: usize) -> Option<&'a [u8]> {
+        let end = self.offset + len;
+        (len > 0 && matches!(self.text.get(end), Some(b',' | b'}' | b']')))
+            .then(|| &self.text[self.offset..end])
+    }
+
+    /// At a string, moves past it if it has no escapes.
+    pub fn consume_unescaped_string(&mut self) -> bool {
+        let end = next_quote_or_backslash(self.text, self.offset + 1);
+        end.filter(|it| self.text[*it] == b'"').inspect(|it| self.offset = it + 1).is_some()
     }
 
     /// Moves past text that the caller has read by other means.
@@ -133,6 +161,11 @@ pub(crate) fn closing_quote(text: &[u8], opening_quote: usize) -> Option<usize> 
     }
 }
 
+/// Whether this text, which follows an opening quote, neither ends the string nor contains an escape.
+pub fn is_unescaped(text: &[u8]) -> bool {
+    next_quote_or_backslash(text, 0).is_none()
+}
+
 /// Tests eight bytes at a time. Most strings are too short for a call to `memchr` to pay off.
 #[inline]
 pub(crate) fn next_quote_or_backslash(text: &[u8], mut offset: usize) -> Option<usize> {
@@ -176,6 +209,21 @@ pub(crate) mod tests {
                     .prop_map(|it| it.into_iter().collect()),
             ]
         })
+    }
+
+    #[test]
+    fn similar_value_may_differ_only_in_letters_and_digits() {
+        for (text, expected) in [
+            (r#"["abcdefgh",12],"#, true),
+            (r#"["a1cdefgX",34]}"#, true),
+            (r#"["a"],["gh",12],"#, false),
+            (r#"["abcdefgh"],1],"#, false),
+            (r#"["abcdefg\",12],"],"#, false),
+        ] {
+            let mut cursor = JsonCursor::new(text.as_bytes());
+            assert_eq!(cursor.consume_similar_value(br#"["abcdefgh",12]"#), expected, "{text}");
+            assert_eq!(cursor.offset(), if expected { 15 } else { 0 });
+        }
     }
 
     proptest! {

@@ -105,7 +105,7 @@ pub use go_duration::parse_go_duration;
 pub use internal_keys::{INTERNAL_GROUP, allocation_key};
 pub use items::ListItems;
 pub use json_index::{JsonIndex, JsonNode, JsonType};
-pub use json_text::JsonCursor;
+pub use json_text::{JsonCursor, is_unescaped};
 pub use kactor_objects::status::{Status, StatusReason};
 pub use key_rotation::{RotatedKey, RotationProgress, RotationStep};
 pub use keyring::{KeyringError, RotationPhase};

@@ -80,6 +80,26 @@ fn list_item_keeps_nothing_of_earlier_items() {
     assert_list_equals_single_items(type_of("v1", "Pod").unwrap(), &pods.each_ref());
 }
 
+#[test]
+fn list_items_that_differ_in_strings_equal_single_items() {
+    let pod = |texts: &[String; 4]| {
+        let [name, uid, volume, path] = texts;
+        let mounts = vec![json!({"mountPath": "/".repeat(117), "name": volume}); 10];
+        json!({
+            "metadata": {"generateName": uid, "name": name, "uid": uid},
+            "spec": {
+                "containers": [{"name": "a", "volumeMounts": mounts}],
+                "volumes": [{"hostPath": {"path": path}, "name": volume}],
+            },
+        })
+    };
+    // An escape is as long in JSON as two letters, but shorter in protobuf.
+    let text = prop_oneof![6 => "[ab]{2}", 1 => "[a\"\\\\é]{0,2}"];
+    proptest!(ProptestConfig::with_cases(32), |(texts in prop::array::uniform12(prop::array::uniform4(text)))| {
+        assert_list_equals_single_items(type_of("v1", "Pod").unwrap(), &texts.each_ref().map(pod).each_ref());
+    });
+}
+
 /// `ListEncoder` relies on this.
 #[test]
 fn inlined_fields_are_messages_that_repeat_no_name() {
