@@ -24,11 +24,11 @@ use kactor_api::Status;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
-use rustls::ServerConfig;
+use rustls::{CipherSuite, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 
 use crate::reply::{self, ReplyBody};
 use crate::tls::{ClientCertChecker, ClientIdentity};
@@ -174,7 +174,7 @@ impl Listener {
         let connections = Arc::new(Semaphore::new(connections_max));
         let accept = Acceptor {
             env: env.clone(),
-            tls: TlsAcceptor::from(tls.0),
+            tls: tls.0,
             client_verifier: tls.1.clone(),
             handler,
             connections: Arc::clone(&connections),
@@ -217,7 +217,7 @@ impl Listener {
 
 struct Acceptor {
     env: Env,
-    tls: TlsAcceptor,
+    tls: Arc<ServerConfig>,
     client_verifier: ClientCertChecker,
     handler: Arc<dyn HttpHandler>,
     /// The connections that still speak HTTP, which draining waits for. `limiter` also counts the upgraded ones.
@@ -284,7 +284,7 @@ impl Acceptor {
         slot: ConnectionSlot,
     ) {
         let (env, updated_config) = (self.env.clone(), self.client_verifier.updated_config());
-        let tls = updated_config.map_or_else(|| self.tls.clone(), TlsAcceptor::from);
+        let tls = updated_config.unwrap_or_else(|| Arc::clone(&self.tls));
         let (client_verifier, draining) = (self.client_verifier.clone(), self.draining.clone());
         let handler: Arc<dyn HttpHandler> = match slot.exceeded_limit() {
             Some(limit) => Arc::new(TooManyConnections { limit }),
@@ -295,7 +295,7 @@ impl Acceptor {
             let Ok(_permit) = connections.acquire_owned().await else { return };
             let activity = slot.activity();
             let served = async {
-                let handshake = pin!(tls_handshake(stream, slot, tls));
+                let handshake = Box::pin(tls_handshake(stream, slot, tls));
                 let stream = match select(handshake, env.sleep(HANDSHAKE_TIMEOUT)).await {
                     Either::Left((Ok(stream), _)) => stream,
                     Either::Left((Err(error), _)) => {
@@ -329,9 +329,18 @@ type Stream = tokio_rustls::server::TlsStream<CountedSocket>;
 async fn tls_handshake(
     stream: StdStream,
     slot: ConnectionSlot,
-    tls: TlsAcceptor,
+    mut tls: Arc<ServerConfig>,
 ) -> io::Result<Stream> {
-    tls.accept(slot.attach(TcpStream::from_std(stream)?)).await
+    let socket = slot.attach(TcpStream::from_std(stream)?);
+    let handshake = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+    // Like kube-apiserver, prefer AES-128 to the slower AES-256. Other preferences are honored: a client without AES
+    // instructions puts ChaCha20 first.
+    if handshake.client_hello().cipher_suites().first()
+        == Some(&CipherSuite::TLS13_AES_256_GCM_SHA384)
+    {
+        Arc::make_mut(&mut tls).ignore_client_order = true;
+    }
+    handshake.into_stream(tls).await
 }
 
 /// Serves a connection that exceeds its address's limit: responds with 429 once and closes.
