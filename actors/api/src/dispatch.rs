@@ -4,6 +4,8 @@
 //! A rejection at any step is a `Status` and is recorded (`outcome.rs`), so that `kactor why` can show which request
 //! was rejected and who sent it.
 
+use std::pin::pin;
+
 use futures::future::BoxFuture;
 use kactor_objects::registry::{Kind, Storage, Subresource, SubresourceAccess, Verb};
 use kactor_objects::status::{Status, StatusReason};
@@ -80,7 +82,8 @@ impl Api {
             .instrument(span.clone())
             .await;
         let outcome = match decision.to_result(&attributes) {
-            Ok(()) => self.dispatch(&request).instrument(span.clone()).await,
+            // Pinned, so that `instrument` does not copy the large future.
+            Ok(()) => pin!(self.dispatch(&request)).instrument(span.clone()).await,
             Err(status) => Err(status),
         };
         span.in_scope(|| self.record_outcome(started_at, &request, Some(&decision), &outcome));

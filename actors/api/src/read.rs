@@ -4,7 +4,7 @@
 //! retained history. Stored bodies go into the response as text, and only the fields that a selector or a Table's cells
 //! need are parsed. The response is a sequence of chunks, so a list of ten thousand pods is never one buffer.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use kactor_objects::json;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
@@ -18,7 +18,7 @@ use crate::api::Api;
 use crate::body_chunk::BodyChunk;
 use crate::body_layout::BodyLayout;
 use crate::continue_token::ContinueToken;
-use crate::representation::{storage_of, to_json_bytes};
+use crate::representation::{is_served_as_stored, storage_of, to_json_bytes};
 use crate::request::{ApiResponseBody, Request, Response, ResponseFormat};
 use crate::resource_version::{self, ReadAt, RequestedVersion};
 use crate::selection::Selection;
@@ -27,8 +27,9 @@ use crate::table_rows::RowPrinter;
 
 /// Number of objects read from the store at a time.
 const PAGE_LEN: usize = 500;
-/// A response chunk is closed once it reaches this size.
-const CHUNK_BYTES: usize = 64 << 10;
+/// A response chunk is closed once it reaches this size. With its last item, it usually still fits into the 64 KiB that
+/// TLS writes to the socket at a time.
+const CHUNK_BYTES: usize = 56 << 10;
 /// A response refers to a stored body only if it uses all but this many bytes of it. A reference keeps the whole body
 /// alive, but only the response's length counts against the user's memory limit.
 const UNUSED_BYTES_MAX: usize = 128;
@@ -174,18 +175,26 @@ impl Api {
             return Ok(None);
         }
         let limit = if limit == 0 { usize::MAX } else { limit };
-        let mut n_selected = 0;
+        let needs_only_bodies = list.format == ResponseFormat::Object
+            && !selection.has_selector()
+            && is_served_as_stored(list.kind);
         loop {
-            let page_len = PAGE_LEN.min(limit - n_selected);
-            let mut page = selection
-                .scan(self.store(), after.as_ref(), page_len, revision)
-                .map_err(|_| expired_error())?;
-            self.converter().convert(list.kind, &mut page.items).await?;
-            for stored in &page.items {
-                n_selected += usize::from(list.add(stored, selection)?);
+            let page_len = PAGE_LEN.min(limit - list.n_items);
+            if needs_only_bodies {
+                let page = selection.scan_bodies(self.store(), after.as_ref(), page_len, revision);
+                let page = page.ok_or_else(&expired_error)?;
+                page.bodies.into_iter().for_each(|(body, modified)| list.add_body(body, modified));
+                after = page.resume_after;
+            } else {
+                let mut page = selection
+                    .scan(self.store(), after.as_ref(), page_len, revision)
+                    .map_err(|_| expired_error())?;
+                self.converter().convert(list.kind, &mut page.items).await?;
+                // Each object is dropped while it is still in the CPU's cache.
+                page.items.into_iter().try_for_each(|it| list.add(&it, selection))?;
+                after = page.resume_after;
             }
-            after = page.resume_after;
-            if after.is_none() || n_selected == limit {
+            if after.is_none() || list.n_items == limit {
                 return Ok(after);
             }
         }
@@ -225,7 +234,7 @@ struct ListWriter<'a> {
     rows: RowPrinter<'a>,
     chunks: Vec<BodyChunk>,
     /// The text of the open chunk, and the stored bodies that will be inserted into it.
-    buffer: BytesMut,
+    buffer: Vec<u8>,
     insertions: Vec<(usize, Bytes)>,
     inserted_bytes: usize,
     n_items: usize,
@@ -240,26 +249,26 @@ impl<'a> ListWriter<'a> {
             format,
             rows,
             chunks: Vec::new(),
-            buffer: BytesMut::new(),
+            buffer: Vec::new(),
             insertions: Vec::new(),
             inserted_bytes: 0,
             n_items: 0,
         }
     }
 
-    /// Adds the object if it is selected, and returns whether it was.
-    fn add(&mut self, stored: &StoredObject, selection: &Selection) -> Result<bool, Status> {
+    /// Adds the object if it is selected.
+    fn add(&mut self, stored: &StoredObject, selection: &Selection) -> Result<(), Status> {
         let revision = stored.modified;
         if let Some(body) = self.api.codec().verbatim_body(self.kind, stored)? {
             match selection.matches_body(stored, &body) {
-                Some(false) => return Ok(false),
-                Some(true) if self.add_verbatim(stored, &body).is_some() => return Ok(true),
+                Some(false) => return Ok(()),
+                Some(true) if self.add_verbatim(stored, &body).is_some() => return Ok(()),
                 _ => {}
             }
         }
         let mut object = self.api.codec().decode_object(self.kind, stored, revision)?;
         if !selection.matches(&object) {
-            return Ok(false);
+            return Ok(());
         }
         match self.format {
             ResponseFormat::Object => {
@@ -268,35 +277,27 @@ impl<'a> ListWriter<'a> {
                     json::remove(&mut object, "apiVersion");
                     json::remove(&mut object, "kind");
                 }
-                self.begin_item().put_slice(&to_json_bytes(&object));
+                self.begin_item().extend_from_slice(&to_json_bytes(&object));
             }
             ResponseFormat::Metadata => {
                 let item =
                     to_json_bytes(&table::partial_object_metadata(&object, "meta.k8s.io/v1"));
-                self.begin_item().put_slice(&item);
+                self.begin_item().extend_from_slice(&item);
             }
             ResponseFormat::Table(include) => {
                 let now = self.api.env().wall();
                 let row = to_json_bytes(&table::row(self.kind, &object, include, now));
-                self.begin_item().put_slice(&row);
+                self.begin_item().extend_from_slice(&row);
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Adds an object by copying its stored text. Adds nothing and returns `None` if the body is malformed.
     fn add_verbatim(&mut self, stored: &StoredObject, body: &Bytes) -> Option<()> {
         let revision = stored.modified;
         match self.format {
-            ResponseFormat::Object => {
-                let rest = splice::append_item_head(self.begin_item(), body, revision);
-                if rest <= UNUSED_BYTES_MAX {
-                    self.inserted_bytes += body.len() - rest;
-                    self.insertions.push((self.buffer.len(), body.slice(rest..)));
-                } else {
-                    self.buffer.put_slice(&body[rest..]);
-                }
-            }
+            ResponseFormat::Object => self.add_body(body.clone(), revision),
             ResponseFormat::Metadata => {
                 let metadata = BodyLayout::of(stored, body)?.metadata(body);
                 splice::append_partial_metadata(self.begin_item(), metadata, revision);
@@ -309,13 +310,24 @@ impl<'a> ListWriter<'a> {
         Some(())
     }
 
+    fn add_body(&mut self, mut body: Bytes, revision: Revision) {
+        let rest = splice::append_item_head(self.begin_item(), &body, revision);
+        body.advance(rest);
+        if rest <= UNUSED_BYTES_MAX {
+            self.inserted_bytes += body.len();
+            self.insertions.push((self.buffer.len(), body));
+        } else {
+            self.buffer.extend_from_slice(&body);
+        }
+    }
+
     /// Returns the buffer to which the next item must be appended.
-    fn begin_item(&mut self) -> &mut BytesMut {
+    fn begin_item(&mut self) -> &mut Vec<u8> {
         if self.buffer.len() + self.inserted_bytes >= CHUNK_BYTES {
             self.close_chunk();
         }
         if self.n_items > 0 {
-            self.buffer.put_u8(b',');
+            self.buffer.push(b',');
         }
         self.n_items += 1;
         &mut self.buffer
@@ -331,7 +343,7 @@ impl<'a> ListWriter<'a> {
 
     fn finish(mut self, metadata: Value) -> ApiResponseBody {
         self.chunks.insert(0, Bytes::from(self.list_prefix(metadata)).into());
-        self.buffer.put_slice(b"]}");
+        self.buffer.extend_from_slice(b"]}");
         self.close_chunk();
         ApiResponseBody::new(self.chunks)
     }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kactor_objects::custom::CustomResourceInfo;
 use kactor_objects::registry::{Kind, StorageInfo as StorageDescriptor};
 use kactor_objects::status::Status;
@@ -31,7 +31,22 @@ use crate::splice;
 const ENCRYPTED_RESOURCES: &[(&str, &str)] = &[("", "secrets")];
 
 pub(crate) fn is_encrypted(stored: &StorageDescriptor) -> bool {
-    ENCRYPTED_RESOURCES.contains(&(stored.group, stored.resource))
+    ENCRYPTED_RESOURCES.iter().any(|it| it.1 == stored.resource && it.0 == stored.group)
+}
+
+/// Whether the kind's decrypted bodies need no change other than adding the revision.
+fn is_verbatim(kind: &Kind, storage: &StorageDescriptor) -> bool {
+    let is_storage_version = match storage.api_version.strip_suffix(kind.version) {
+        Some(prefix) if kind.group.is_empty() => prefix.is_empty(),
+        Some(prefix) => prefix.strip_suffix('/') == Some(kind.group),
+        None => false,
+    };
+    kind.custom.is_none() && is_storage_version && storage.kind == kind.kind
+}
+
+/// Whether `ObjectCodec::verbatim_body` would return the kind's bodies as they are stored.
+pub(crate) fn is_served_as_stored(kind: &Kind) -> bool {
+    kind.storage_info().is_some_and(|it| is_verbatim(kind, it) && !is_encrypted(it))
 }
 
 /// The API version of `meta.k8s.io` objects in responses.
@@ -79,11 +94,7 @@ impl ObjectCodec {
         kind: &Kind,
         stored: &StoredObject,
     ) -> Result<Option<Bytes>, Status> {
-        let storage = storage_of(kind)?;
-        let is_verbatim = kind.custom.is_none()
-            && storage.api_version == kind.api_version()
-            && storage.kind == kind.kind;
-        is_verbatim.then(|| self.plaintext(stored)).transpose()
+        is_verbatim(kind, storage_of(kind)?).then(|| self.plaintext(stored)).transpose()
     }
 
     /// Decodes the object into a JSON value in the requested version, with its resourceVersion.
@@ -150,9 +161,9 @@ impl ObjectCodec {
         if let Some(body) = self.verbatim_body(kind, stored)?
             && let Some(layout) = BodyLayout::of(stored, &body)
         {
-            let mut out = BytesMut::new();
+            let mut out = Vec::new();
             splice::append_partial_metadata(&mut out, layout.metadata(&body), revision);
-            return Ok(out.freeze());
+            return Ok(Bytes::from(out));
         }
         let object = self.decode_object(kind, stored, revision)?;
         Ok(self.encode_as(kind, &object, ResponseFormat::Metadata))
@@ -229,6 +240,15 @@ impl EncodingKey {
         let Kind { group, version, .. } = *kind;
         let custom = CrdIdentity(kind.custom.clone());
         Self { key: key.clone(), revision, group, version, format, custom }
+    }
+
+    /// Whether `new` would return this key for the same revision of the same object.
+    pub fn is_for(&self, kind: &Kind, format: ResponseFormat) -> bool {
+        // With AVX-512, `memcmp` takes 200 ns for the dangling pointer of an empty string, such as the core group.
+        let is_same_group = std::ptr::eq(self.group, kind.group) || self.group == kind.group;
+        is_same_group
+            && (self.version, self.format) == (kind.version, format)
+            && self.custom.address() == kind.custom.as_ref().map(Arc::as_ptr)
     }
 }
 

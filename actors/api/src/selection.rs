@@ -2,6 +2,7 @@
 //!
 //! Authorization used the URL's namespace and name, so selectors may only narrow that scope.
 
+use bytes::Bytes;
 use kactor_objects::fields::{FieldOperator, FieldRequirement, FieldSelector};
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::meta;
@@ -28,6 +29,12 @@ pub(crate) struct Selection {
     fields: FieldSelector,
     /// The parts of an object that `fields` reads.
     field_paths: FieldPaths,
+}
+
+/// A `ScanPage` with only the body and the revision of each object.
+pub(crate) struct BodyPage {
+    pub bodies: Vec<(Bytes, Revision)>,
+    pub resume_after: Option<Key>,
 }
 
 impl Selection {
@@ -105,6 +112,29 @@ impl Selection {
             Some(node) => store.scan_by_index(&self.prefix, node, after, limit, revision),
             None => store.scan(&self.prefix, after, limit, revision),
         }
+    }
+
+    /// Returns one page of all bodies under the prefix, or `None` if the revision has been compacted. Each costs one
+    /// cache miss, where `scan` has one for every reference count of the object.
+    pub fn scan_bodies(
+        &self,
+        store: &Store,
+        after: Option<&Key>,
+        limit: usize,
+        revision: Revision,
+    ) -> Option<BodyPage> {
+        let state = store.shared_state().read();
+        if revision < state.compacted() {
+            return None;
+        }
+        let mut objects = state.objects_at(&self.prefix, after, revision);
+        let mut bodies = Vec::with_capacity(limit);
+        let last = objects
+            .by_ref()
+            .inspect(|it| bodies.push((it.value.body.clone(), it.modified)))
+            .nth(limit - 1);
+        let resume_after = last.filter(|_| objects.next().is_some()).map(|it| it.key.clone());
+        Some(BodyPage { bodies, resume_after })
     }
 
     /// Returns the total body size of the current page that `scan` would return, and the key to continue after.

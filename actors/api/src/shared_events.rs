@@ -6,17 +6,19 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_store::Change;
 
 use crate::representation::EncodingKey;
+use crate::request::ResponseFormat;
 use crate::watch_event::{EventType, WatchEvent};
 
 /// An event is detached from its change once this many bytes of events have been encoded after it.
 const ATTACHED_BYTES_MAX: usize = 32 << 20;
 
 /// The events of one change. Watchers differ in selector, API version and format, so there can be several.
-type ChangeEvents = Mutex<Vec<(EncodingKey, WatchEvent)>>;
+type ChangeEvents = Mutex<Vec<(EncodingKey, Arc<WatchEvent>)>>;
 
 #[derive(Default)]
 pub(crate) struct SharedEvents {
@@ -35,21 +37,21 @@ impl SharedEvents {
         &self,
         change: &Change,
         event_type: EventType,
-        key: EncodingKey,
+        (kind, format): (&Kind, ResponseFormat),
         encode: impl FnOnce() -> Result<WatchEvent, Status>,
-    ) -> Result<WatchEvent, Status> {
+    ) -> Result<Arc<WatchEvent>, Status> {
         let shared: &Arc<ChangeEvents> = change.derived.get_or_init(Arc::default);
         // The lock is held while encoding, so that watchers on other threads wait instead of repeating the work.
         let mut events = lock(shared);
         if let Some((_, event)) =
-            events.iter().find(|it| it.1.event_type == event_type && it.0 == key)
+            events.iter().find(|it| it.1.event_type == event_type && it.0.is_for(kind, format))
         {
             event.watchers.increment();
             return Ok(event.clone());
         }
-        let event = encode()?;
+        let event = Arc::new(encode()?);
         event.watchers.increment();
-        events.push((key, event.clone()));
+        events.push((EncodingKey::new(kind, &change.key, change.revision, format), event.clone()));
         drop(events);
         // A protobuf frame of about the same size may be added later.
         lock(&self.recent).push(shared, 2 * event.object.len());
@@ -79,13 +81,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
-    use kactor_objects::registry::Kind;
     use kactor_protocol::ids::Revision;
     use kactor_protocol::store::Key;
     use kactor_store::DerivedData;
 
     use super::*;
-    use crate::request::ResponseFormat;
 
     fn new_change() -> Change {
         let (key, derived) = (Key::parse("//pods/a/b").unwrap(), DerivedData::default());
@@ -93,11 +93,11 @@ mod tests {
     }
 
     /// Returns the event, and whether it had to be encoded.
-    fn get(shared: &SharedEvents, change: &Change, len: usize) -> (WatchEvent, bool) {
+    fn get(shared: &SharedEvents, change: &Change, len: usize) -> (Arc<WatchEvent>, bool) {
         let (event_type, revision) = (EventType::Added, change.revision);
-        let key = EncodingKey::new(&Kind::DEFAULT, &change.key, revision, ResponseFormat::Object);
+        let encoding = (&Kind::DEFAULT, ResponseFormat::Object);
         let mut is_encoded = false;
-        let event = shared.get_or_encode(change, event_type, key, || {
+        let event = shared.get_or_encode(change, event_type, encoding, || {
             is_encoded = true;
             Ok(WatchEvent::new(event_type, &vec![b'1'; len], revision))
         });
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn event_is_freed_with_its_change() {
         let (shared, change) = (SharedEvents::default(), new_change());
-        let object = get(&shared, &change, 10).0.object;
+        let object = get(&shared, &change, 10).0.object.clone();
         assert!(!get(&shared, &change, 10).1);
         assert!(!object.is_unique());
         drop(change);

@@ -4,18 +4,16 @@
 //! `metadata.resourceVersion`. The revision is inserted at the start of `metadata`. The search for `metadata` skips
 //! nested values byte by byte; in nearly all kinds it directly follows `apiVersion` and `kind`.
 
-use std::fmt::Write;
-
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use kactor_protocol::ids::Revision;
 
 use crate::json_text::{JsonCursor, closing_quote};
 
 /// Returns the body with its revision inserted.
 pub fn with_revision(body: &Bytes, revision: Revision) -> Bytes {
-    let mut out = BytesMut::with_capacity(body.len() + 48);
+    let mut out = Vec::with_capacity(body.len() + 48);
     append_object(&mut out, body, revision);
-    out.freeze()
+    Bytes::from(out)
 }
 
 /// Like `with_revision`, but keeps the keys of `metadata` sorted, so that the result is canonical too.
@@ -23,11 +21,12 @@ pub fn with_sorted_revision(body: &Bytes, revision: Revision) -> Bytes {
     let Some(offset) = end_of_members_before_revision(body) else {
         return with_revision(body, revision);
     };
-    let mut out = BytesMut::with_capacity(body.len() + 48);
-    out.put_slice(&body[..offset]);
-    write!(out, ",\"resourceVersion\":\"{revision}\"").expect("the buffer grows as needed");
-    out.put_slice(&body[offset..]);
-    out.freeze()
+    let mut out = Vec::with_capacity(body.len() + 48);
+    out.extend_from_slice(&body[..offset]);
+    out.push(b',');
+    append_revision_member(&mut out, revision);
+    out.extend_from_slice(&body[offset..]);
+    Bytes::from(out)
 }
 
 /// Returns the offset after the last member of `metadata` that sorts before `resourceVersion`, if there is one.
@@ -42,37 +41,46 @@ fn end_of_members_before_revision(body: &[u8]) -> Option<usize> {
 }
 
 /// Appends the body with its revision inserted.
-pub fn append_object(out: &mut BytesMut, body: &[u8], revision: Revision) {
+pub fn append_object(out: &mut Vec<u8>, body: &[u8], revision: Revision) {
     let rest = append_head(out, body, 0, revision);
-    out.put_slice(&body[rest..]);
+    out.extend_from_slice(&body[rest..]);
 }
 
 /// Appends the body from the top-level member at `start` up to and including the inserted revision, and returns the
 /// offset of the rest. Appends nothing for a body without `metadata`.
-fn append_head(out: &mut BytesMut, body: &[u8], start: usize, revision: Revision) -> usize {
+fn append_head(out: &mut Vec<u8>, body: &[u8], start: usize, revision: Revision) -> usize {
     const KEY: &[u8] = b"\"metadata\":{";
     let Some(offset) = member_start(body, start, KEY).map(|it| it + KEY.len()) else {
         return start;
     };
-    out.put_slice(&body[start..offset]);
+    out.extend_from_slice(&body[start..offset]);
     append_revision(out, revision, &body[offset..]);
     offset
 }
 
 /// Appends the `PartialObjectMetadata` of an object, given the text of its `metadata`.
-pub fn append_partial_metadata(out: &mut BytesMut, metadata: &[u8], revision: Revision) {
-    out.put_slice(br#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":{"#);
+pub fn append_partial_metadata(out: &mut Vec<u8>, metadata: &[u8], revision: Revision) {
+    out.extend_from_slice(
+        br#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":{"#,
+    );
     append_revision(out, revision, &metadata[1..]);
-    out.put_slice(&metadata[1..]);
-    out.put_u8(b'}');
+    out.extend_from_slice(&metadata[1..]);
+    out.push(b'}');
 }
 
 /// Appends the revision as the first member of `metadata`. `rest` is the text that follows the opening brace.
-fn append_revision(out: &mut BytesMut, revision: Revision, rest: &[u8]) {
-    write!(out, "\"resourceVersion\":\"{revision}\"").expect("the buffer grows as needed");
+fn append_revision(out: &mut Vec<u8>, revision: Revision, rest: &[u8]) {
+    append_revision_member(out, revision);
     if rest.first() != Some(&b'}') {
-        out.put_u8(b',');
+        out.push(b',');
     }
+}
+
+fn append_revision_member(out: &mut Vec<u8>, revision: Revision) {
+    out.extend_from_slice(b"\"resourceVersion\":\"");
+    // This is faster than `write!`.
+    serde_json::to_writer(&mut *out, &revision.0).expect("the buffer grows as needed");
+    out.push(b'"');
 }
 
 /// Appends the body as a list item, with its revision and without `apiVersion` and `kind`. Kubernetes omits them there,
@@ -80,14 +88,14 @@ fn append_revision(out: &mut BytesMut, revision: Revision, rest: &[u8]) {
 /// ended, so the body is scanned once.
 ///
 /// Stops after the revision, and returns the offset from which the body must follow unchanged.
-pub fn append_item_head(out: &mut BytesMut, body: &[u8], revision: Revision) -> usize {
+pub fn append_item_head(out: &mut Vec<u8>, body: &[u8], revision: Revision) -> usize {
     let mut start = 0;
     for key in [&b"\"apiVersion\":\""[..], &b"\"kind\":\""[..]] {
         let Some(offset) = member_start(body, start, key) else { continue };
         let end = closing_quote(body, offset + key.len() - 1).map(|it| it + 1);
         // `apiVersion` and `kind` precede `metadata`, so a comma follows them.
         if let Some(end) = end.filter(|it| body.get(*it) == Some(&b',')) {
-            out.put_slice(&body[start..offset]);
+            out.extend_from_slice(&body[start..offset]);
             start = end + 1;
         }
     }
@@ -127,9 +135,9 @@ mod tests {
     use super::*;
     use crate::json_text::tests::any_json;
 
-    fn append_item(out: &mut BytesMut, body: &[u8], revision: Revision) {
+    fn append_item(out: &mut Vec<u8>, body: &[u8], revision: Revision) {
         let rest = append_item_head(out, body, revision);
-        out.put_slice(&body[rest..]);
+        out.extend_from_slice(&body[rest..]);
     }
 
     fn spliced(object: &Value) -> Value {
@@ -166,7 +174,7 @@ mod tests {
                 json!({"metadata": {"kind": "X", "resourceVersion": "7"}}),
             ),
         ] {
-            let mut out = BytesMut::new();
+            let mut out = Vec::new();
             append_item(&mut out, &serde_json::to_vec(&object).unwrap(), Revision(7));
             assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), expected);
         }
@@ -197,7 +205,7 @@ mod tests {
             let body = Bytes::from(body);
             prop_assert!(with_revision(&body, Revision(1)).len() >= body.len());
             prop_assert!(with_sorted_revision(&body, Revision(1)).len() >= body.len());
-            append_item(&mut BytesMut::new(), &body, Revision(1));
+            append_item(&mut Vec::new(), &body, Revision(1));
         }
     }
 }

@@ -3,12 +3,11 @@
 //!
 //! The result equals `kactor_objects::table::row`, which is used for objects that must be decoded anyway.
 
-use bytes::{BufMut, BytesMut};
+use kactor_objects::json;
 use kactor_objects::registry::Kind;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::time::Timestamp;
 use kactor_store::StoredObject;
-use serde::Serialize;
 use serde_json::Value;
 
 use crate::body_layout::BodyLayout;
@@ -25,7 +24,7 @@ pub(crate) struct RowPrinter<'a> {
 }
 
 pub(crate) struct TableRow<'a> {
-    cells: Vec<Value>,
+    cells: Value,
     conditions: Option<Value>,
     body: &'a [u8],
     metadata: &'a [u8],
@@ -46,7 +45,7 @@ impl<'a> RowPrinter<'a> {
             _ => self.fields.read(layout.cursor(body))?,
         };
         Some(TableRow {
-            cells: self.kind.cells(object, self.now),
+            cells: Value::from(self.kind.cells(object, self.now)),
             conditions: (self.kind.row_conditions)(object),
             body,
             metadata: layout.metadata(body),
@@ -56,25 +55,21 @@ impl<'a> RowPrinter<'a> {
 }
 
 impl TableRow<'_> {
-    pub fn append_to(&self, out: &mut BytesMut, include: IncludeObject) {
-        out.put_slice(br#"{"cells":"#);
-        append_json(out, &self.cells);
+    pub fn append_to(&self, out: &mut Vec<u8>, include: IncludeObject) {
+        out.extend_from_slice(br#"{"cells":"#);
+        json::write(out, &self.cells);
         if let Some(conditions) = &self.conditions {
-            out.put_slice(br#","conditions":"#);
-            append_json(out, conditions);
+            out.extend_from_slice(br#","conditions":"#);
+            json::write(out, conditions);
         }
-        out.put_slice(br#","object":"#);
+        out.extend_from_slice(br#","object":"#);
         match include {
-            IncludeObject::None => out.put_slice(b"null"),
+            IncludeObject::None => out.extend_from_slice(b"null"),
             IncludeObject::Metadata => {
                 splice::append_partial_metadata(out, self.metadata, self.revision);
             }
             IncludeObject::Object => splice::append_object(out, self.body, self.revision),
         }
-        out.put_u8(b'}');
+        out.push(b'}');
     }
-}
-
-fn append_json(out: &mut BytesMut, value: &impl Serialize) {
-    serde_json::to_writer(out.writer(), value).expect("serializing a JSON value cannot fail");
 }

@@ -32,7 +32,7 @@ use crate::authorize::attributes::Attributes;
 use crate::conversion::conversion_webhook;
 use crate::dispatch::request_span;
 use crate::invalid_field::invalid_options;
-use crate::representation::{EncodingKey, is_encrypted, single_row_table, to_json_bytes};
+use crate::representation::{is_encrypted, is_served_as_stored, single_row_table, to_json_bytes};
 use crate::request::{
     Bookmarks, IncludeObject, InitialEvents, ResponseFormat, VersionMatch, WatchRequest,
 };
@@ -67,7 +67,7 @@ pub struct ObjectWatch {
     unsent: VecDeque<StoredObject>,
     /// A change that is waiting for webhook conversion.
     unconverted: Option<Arc<Change>>,
-    ready_events: VecDeque<WatchEvent>,
+    ready_events: VecDeque<Arc<WatchEvent>>,
     /// The revision up to which all changes have been processed.
     processed_revision: Revision,
     expires_at: Duration,
@@ -259,8 +259,26 @@ impl Api {
 impl ObjectWatch {
     /// Returns the next event, or `None` when the watch has ended. Cancel-safe.
     pub async fn next(&mut self) -> Option<WatchEvent> {
+        self.next_shared().await.map(Arc::unwrap_or_clone)
+    }
+
+    /// Returns the next change's event, if it has already arrived and needs no conversion. Registers no waker.
+    pub fn try_next(&mut self) -> Option<Arc<WatchEvent>> {
+        while self.ready_events.is_empty()
+            && !self.is_finished
+            && self.initial.is_none()
+            && self.unconverted.is_none()
+        {
+            let item = self.changes.next().now_or_never()?;
+            self.handle_item(item);
+        }
+        self.ready_events.pop_front()
+    }
+
+    /// Like `next`, but does not clone an event that other watchers share.
+    pub async fn next_shared(&mut self) -> Option<Arc<WatchEvent>> {
         loop {
-            if let Some(event) = self.ready_events.pop_front() {
+            if let Some(event) = self.try_next() {
                 return Some(event);
             }
             if self.is_finished {
@@ -269,7 +287,7 @@ impl ObjectWatch {
             if let Some(stored) = self.unsent.pop_front() {
                 if self.selects(&stored) {
                     let event = self.encode(EventType::Added, &stored, stored.modified);
-                    self.push(event);
+                    self.push(event.map(Arc::new));
                 } else if self.unsent.is_empty()
                     && self.initial.as_ref().is_some_and(|it| !it.is_fully_loaded)
                 {
@@ -279,18 +297,15 @@ impl ObjectWatch {
                 continue;
             }
             if self.initial.is_some() {
-                self.load_initial_page().await;
+                Box::pin(self.load_initial_page()).await;
                 continue;
             }
             if let Some(change) = self.unconverted.clone() {
-                self.convert_and_handle_change(&change).await;
+                Box::pin(self.convert_and_handle_change(&change)).await;
                 continue;
             }
             if self.watched_kind.is_removed {
-                match self.changes.next().now_or_never() {
-                    Some(item) => self.handle_item(item),
-                    None => self.is_finished = true,
-                }
+                self.is_finished = true;
                 continue;
             }
             let timer =
@@ -339,7 +354,7 @@ impl ObjectWatch {
         self.next_bookmark_at = now + BOOKMARK_INTERVAL;
         if self.bookmarks == Bookmarks::Allow {
             let event = self.bookmark(self.processed_revision, false);
-            self.ready_events.push_back(event);
+            self.ready_events.push_back(Arc::new(event));
         }
     }
 
@@ -360,7 +375,7 @@ impl ObjectWatch {
         self.is_finished = true;
         let object = to_json_bytes(&status.to_json());
         let event = WatchEvent::new(EventType::Error, &object, self.processed_revision);
-        self.ready_events.push_back(event);
+        self.ready_events.push_back(Arc::new(event));
     }
 
     /// Loads the next page of the initial state. If canceled during a webhook call, the page is loaded again.
@@ -372,7 +387,7 @@ impl ObjectWatch {
             self.initial = None;
             if initial.sends_bookmark {
                 let event = self.bookmark(initial.revision, true);
-                self.ready_events.push_back(event);
+                self.ready_events.push_back(Arc::new(event));
             }
             return;
         }
@@ -438,12 +453,11 @@ impl ObjectWatch {
         let is_shared = !matches!(self.format, ResponseFormat::Table(_))
             && !kind.storage_info().is_some_and(is_encrypted);
         let event = if is_shared {
-            let key = EncodingKey::new(kind, &change.key, change.revision, self.format);
-            self.api.clone().shared_events().get_or_encode(change, event_type, key, || {
+            self.api.shared_events().get_or_encode(change, event_type, (kind, self.format), || {
                 self.encode(event_type, stored, change.revision)
             })
         } else {
-            self.encode(event_type, stored, change.revision)
+            self.encode(event_type, stored, change.revision).map(Arc::new)
         };
         self.push(event);
     }
@@ -453,16 +467,19 @@ impl ObjectWatch {
             return true;
         }
         let (codec, kind) = (self.api.codec(), &self.watched_kind.kind);
-        if let Ok(Some(body)) = codec.verbatim_body(kind, stored)
-            && let Some(is_selected) = self.selection.matches_body(stored, &body)
-        {
-            return is_selected;
-        }
-        codec.decode_cached(kind, stored).is_ok_and(|it| self.selection.matches(&it))
+        let is_selected = if is_served_as_stored(kind) {
+            self.selection.matches_body(stored, &stored.value.body)
+        } else {
+            let body = codec.verbatim_body(kind, stored).ok().flatten();
+            body.and_then(|it| self.selection.matches_body(stored, &it))
+        };
+        is_selected.unwrap_or_else(|| {
+            codec.decode_cached(kind, stored).is_ok_and(|it| self.selection.matches(&it))
+        })
     }
 
     fn encode(
-        &mut self,
+        &self,
         event_type: EventType,
         stored: &StoredObject,
         revision: Revision,
@@ -473,8 +490,7 @@ impl ObjectWatch {
             ResponseFormat::Metadata => codec.encode_metadata(kind, stored, revision)?,
             ResponseFormat::Table(include) => {
                 let object = codec.decode_object(kind, stored, revision)?;
-                let columns = std::mem::replace(&mut self.columns, ColumnDefinitions::Omitted);
-                let now = self.api.env().wall();
+                let (now, columns) = (self.api.env().wall(), self.columns);
                 Bytes::from(to_json_bytes(&single_row_table(kind, &object, include, now, columns)))
             }
         };
@@ -483,7 +499,8 @@ impl ObjectWatch {
         Ok(event)
     }
 
-    fn push(&mut self, event: Result<WatchEvent, Status>) {
+    fn push(&mut self, event: Result<Arc<WatchEvent>, Status>) {
+        self.columns = ColumnDefinitions::Omitted; // Only the first Table has them.
         match event {
             Ok(event) => self.ready_events.push_back(event),
             Err(status) => self.fail(&status),

@@ -79,12 +79,12 @@ impl WatchEvent {
     }
 
     /// Returns the event as one line of the response: `{"type":"ADDED","object":{…}}` and a newline.
-    pub fn to_line(&self) -> Bytes {
-        self.line.clone()
+    pub fn line(&self) -> &Bytes {
+        &self.line
     }
 
     /// Returns the event's protobuf frame. Of all watchers that share the event, only the first calls `encode`.
-    pub fn protobuf_frame(&self, encode: impl FnOnce(&Self) -> Option<Bytes>) -> Option<Bytes> {
-        self.protobuf_frame.get_or_init(|| encode(self)).clone()
+    pub fn protobuf_frame(&self, encode: impl FnOnce(&Self) -> Option<Bytes>) -> Option<&Bytes> {
+        self.protobuf_frame.get_or_init(|| encode(self)).as_ref()
     }
 }

@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_api::{Api, Attributes, Resource, Status};
+use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
@@ -69,6 +71,7 @@ pub struct ApiServer {
     pub(crate) ui_tokens: UiTokens,
     pub(crate) listener: OnceLock<Weak<Listener>>,
     front_proxy: watch::Sender<Option<Arc<FrontProxy>>>,
+    next_trace_id: AtomicU64,
 }
 
 impl ApiServer {
@@ -79,6 +82,7 @@ impl ApiServer {
             work_estimator: WorkEstimator::default(),
             user_limiter: PerUserLimiter::new(&config.env, config.limits.user),
             bulk_executors: BulkExecutors::new(&config.env),
+            next_trace_id: AtomicU64::new(config.env.random_u64()),
             api: config.api,
             env: config.env,
             node_streams: config.node_streams,
@@ -119,6 +123,12 @@ impl ApiServer {
     /// Makes `/readyz` return 500. Requests are still served until the listener drains.
     pub fn drain(&self) {
         self.health.drain();
+    }
+
+    /// Trace IDs must be unique but not secret, so they need no system call for random bytes. An odd step from a random
+    /// start visits every number once, and this step (2^64 divided by the golden ratio) spreads them evenly.
+    pub(crate) fn next_trace_id(&self) -> TraceId {
+        TraceId(self.next_trace_id.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed))
     }
 
     /// Authorizes `verb` on the resource.

@@ -63,7 +63,7 @@ pub async fn authenticate(
     let Some(token) = token else {
         return Ok(User::anonymous());
     };
-    match api.authenticate(&token, &api.config().audiences, deadline).await {
+    match Box::pin(api.authenticate(&token, &api.config().audiences, deadline)).await {
         Ok(verified) => Ok(verified.user),
         Err(error) => {
             tracing::info!(%error, "rejected a bearer token");
@@ -121,6 +121,9 @@ const IMPERSONATE_EXTRA: &str = "impersonate-extra-";
 
 /// Returns the user that the request wants to impersonate, if any.
 pub fn impersonated_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
+    if !headers.keys().any(|it| it.as_str().starts_with("impersonate-")) {
+        return Ok(None);
+    }
     let text = |it: &HeaderValue| it.to_str().unwrap_or_default().to_owned();
     let name = headers.get(&IMPERSONATE_USER).map(text).unwrap_or_default();
     let mut target = User { name, ..User::default() };

@@ -26,7 +26,7 @@ pub(crate) struct HttpRequest {
     pub reservation: Arc<UserReservation>,
     /// Held until the request is complete.
     pub audit: Option<Arc<RequestAudit>>,
-    /// The original request, which is needed to upgrade the connection.
+    /// The original request without its headers, which is needed to upgrade the connection.
     pub http: Request<()>,
 }
 

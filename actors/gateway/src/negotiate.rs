@@ -154,7 +154,7 @@ pub fn negotiate(
     headers: &HeaderMap,
     query: &Query,
     shape: ResponseShape,
-    protobuf_support: ProtobufSupport,
+    protobuf_support: impl Fn() -> ProtobufSupport,
 ) -> Result<NegotiatedFormat, Status> {
     let clauses = accept_clauses(headers);
     let plain = NegotiatedFormat {
@@ -179,7 +179,7 @@ pub fn negotiate(
                 shape != ResponseShape::Review && encoding != Encoding::Protobuf
             }
             ResponseFormat::Object => {
-                encoding != Encoding::Protobuf || protobuf_support == ProtobufSupport::Object
+                encoding != Encoding::Protobuf || protobuf_support() == ProtobufSupport::Object
             }
             ResponseFormat::Metadata => true,
         };

@@ -6,6 +6,9 @@
 //! Requests without a body to read (`discovery`, `watch`, `upgrade`) are authorized while they hold
 //! their APF seat. Nothing here knows about specific kinds. Every outcome is a [`Reply`] with an audit ID. A panic
 //! while handling a request fails only that request with a 500, never the others on its connection.
+//!
+//! Each request allocates and copies the pipeline's future, which is as large as its largest branch. Rare branches are
+//! therefore boxed, and large futures are pinned before they are wrapped.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -20,7 +23,6 @@ use kactor_api::request::{GROUP_NODES, USER_ANONYMOUS};
 use kactor_api::{
     Attributes, Caller, FlowClassification, Resource, Status, User, parse_go_duration,
 };
-use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use tracing::Instrument;
 
@@ -85,13 +87,16 @@ impl ApiServer {
         let (is_full_list, acquired) =
             (WorkEstimator::is_full_list(&class, &query), RequestResources::default());
         let context = (&*audit_id, &class, &acquired);
-        let work = self.authenticate_and_dispatch(
-            (http, request_body.clone()),
-            connection,
-            (route, query),
-            context,
-        );
-        let mut reply = match AssertUnwindSafe(work).catch_unwind().await {
+        let outcome = {
+            let work = pin!(self.authenticate_and_dispatch(
+                (http, request_body.clone()),
+                connection,
+                (route, query),
+                context
+            ));
+            AssertUnwindSafe(work).catch_unwind().await
+        };
+        let mut reply = match outcome {
             Ok(Ok(reply)) => {
                 if is_full_list && reply.status() == StatusCode::OK {
                     self.work_estimator.record_list_size(&class.labels, reply.body().bytes_len());
@@ -226,7 +231,7 @@ impl ApiServer {
             user_agent: agent.unwrap_or_default().to_owned(),
             audit_id: audit_id.to_owned(),
             origin,
-            trace: TraceId(self.env.random_u64()),
+            trace: self.next_trace_id(),
             leader_epoch: None,
         };
         // The query string is not logged, because for exec requests it contains the command.
@@ -250,7 +255,15 @@ impl ApiServer {
             let impersonated = match authn::impersonated_user(http.headers())? {
                 Some(target_user) => {
                     let request = authn::attributes(&caller.user, &http, &route, &query);
-                    Some(self.api.impersonate_for(&caller, &request, &target_user, deadline).await?)
+                    Some(
+                        Box::pin(self.api.impersonate_for(
+                            &caller,
+                            &request,
+                            &target_user,
+                            deadline,
+                        ))
+                        .await?,
+                    )
                 }
                 None => None,
             };
@@ -262,19 +275,19 @@ impl ApiServer {
             let reservation =
                 Arc::new(self.reserve_for_user(&caller.user, &connection, &route, class)?);
             let _ = acquired.reservation.set(Arc::clone(&reservation));
-            let request = HttpRequest {
+            let request = Box::new(HttpRequest {
                 method: http.method().clone(),
                 path: http.uri().path().to_owned(),
                 deadline: self.deadline(&query, kind)?,
                 query,
-                headers: http.headers().clone(),
+                headers: std::mem::take(http.headers_mut()),
                 caller,
                 connection,
                 body,
                 reservation,
                 audit,
                 http,
-            };
+            });
             // kactor's own endpoints, such as an image import, have no time limit.
             let is_bounded =
                 kind != RequestKind::LongRunning && !matches!(route, ApiRoute::SystemEndpoint(_));
@@ -337,7 +350,7 @@ impl ApiServer {
     async fn dispatch_with_seat(
         self: &Arc<Self>,
         route: ApiRoute,
-        request: HttpRequest,
+        request: Box<HttpRequest>,
         claim: Option<SeatClaim>,
         seat: &OnceLock<Seat>,
     ) -> Result<Reply, Status> {
@@ -354,11 +367,11 @@ impl ApiServer {
             let _ = seat.set(acquired_seat);
         }
         if let Some(prepared) = prepared {
-            return resources::handle(self, request, prepared).await;
+            return resources::handle(self, &request, prepared).await;
         }
         let (reservation, is_read) =
             (Arc::clone(&request.reservation), request.method == Method::GET);
-        let reply = self.dispatch(route, request).await?;
+        let reply = Box::pin(self.dispatch(route, *request)).await?;
         // The size of a discovery or OpenAPI response is not known until it is generated.
         if is_read && !reply.body().is_stream() {
             reservation.try_set_bytes(reply.body().bytes_len())?;

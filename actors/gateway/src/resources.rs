@@ -117,7 +117,7 @@ pub(crate) async fn prepare(
     };
     api_server.api.authorize_early(&request).await?;
     check_namespace(api_server, resource, operation)?;
-    let (shape, protobuf_support) = (response_shape(resource), protobuf_support_of(resource));
+    let (shape, protobuf_support) = (response_shape(resource), || protobuf_support_of(resource));
     let negotiated =
         negotiate::negotiate(&http_request.headers, &http_request.query, shape, protobuf_support)?;
     if matches!(operation, Operation::Get | Operation::List) {
@@ -162,13 +162,13 @@ fn check_namespace(
 
 pub(crate) async fn handle(
     api_server: &ApiServer,
-    http_request: HttpRequest,
+    http_request: &HttpRequest,
     prepared: PreparedRequest,
 ) -> Result<Reply, Status> {
     let PreparedRequest { mut request, content_type, encoding, stored_bytes } = prepared;
     let operation = request.operation;
     let body_bytes = match operation.is_write() {
-        true => api_server.read_body(&http_request).await?,
+        true => api_server.read_body(http_request).await?,
         false => Bytes::new(),
     };
     // A delete may have no body, and then any content type. Other empty bodies are rejected by the API.
@@ -179,7 +179,7 @@ pub(crate) async fn handle(
     // The CEL rules of a custom resource can be expensive even for a small object.
     let is_expensive = stored_bytes + body_bytes.len() > INLINE_BYTES_MAX
         || (operation.is_write() && is_custom(&request.resource));
-    let (api, reservation) = (api_server.api.clone(), http_request.reservation);
+    let (api, reservation) = (api_server.api.clone(), Arc::clone(&http_request.reservation));
     let work = async move {
         let mut decode_warnings = Vec::new();
         request.body =
@@ -198,7 +198,7 @@ pub(crate) async fn handle(
         Ok::<Reply, Status>(reply)
     };
     match is_expensive {
-        true => api_server.bulk_executors.run(&http_request.caller.user.name, work).await,
+        true => api_server.bulk_executors.run(&http_request.caller.user.name, Box::pin(work)).await,
         false => work.await,
     }
 }

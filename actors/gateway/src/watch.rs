@@ -3,6 +3,7 @@
 //! Reference: k8s.io/apiserver pkg/endpoints/handlers/watch.go.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,13 +33,16 @@ const BATCHING_WATCHERS_MIN: u32 = 100;
 /// About twice the CPU time of a write.
 const PAUSE_PER_WATCHER: Duration = Duration::from_micros(50);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Events that have already arrived are joined into one chunk of the response until it has this size. Each chunk has a
+/// fixed cost in the server and in the client, and hyper writes at most 16 of them at a time.
+const CHUNK_BYTES: usize = 16 << 10;
 
 pub(crate) async fn serve(
     api_server: &ApiServer,
     http_request: HttpRequest,
     resource: Resource,
 ) -> Result<Reply, Status> {
-    let protobuf_support = protobuf_support_of(&resource);
+    let protobuf_support = || protobuf_support_of(&resource);
     let negotiated = negotiate::negotiate(
         &http_request.headers,
         &http_request.query,
@@ -65,7 +69,9 @@ pub(crate) async fn serve(
     let is_websocket =
         accept_websocket(&http_request.headers, &mut reply).map_err(handshake_error_status)?;
     let watch = api_server.api.watch(request).await?;
-    let frames = frames(api_server.env.clone(), watch, negotiated.encoding);
+    // A WebSocket message holds exactly one event.
+    let chunk_bytes = if is_websocket { 0 } else { CHUNK_BYTES };
+    let frames = frames(api_server.env.clone(), watch, negotiated.encoding, chunk_bytes);
     let frames = http_request.reservation.limit_frames(frames);
     if !is_websocket {
         *reply.body_mut() = ReplyBody::stream(frames);
@@ -95,21 +101,23 @@ fn accept_websocket(headers: &HeaderMap, reply: &mut Reply) -> Result<bool, Http
     Ok(true)
 }
 
-fn frames(env: Env, watch: ObjectWatch, encoding: Encoding) -> impl Stream<Item = Bytes> + Send {
+fn frames(
+    env: Env,
+    watch: ObjectWatch,
+    encoding: Encoding,
+    chunk_bytes: usize,
+) -> impl Stream<Item = Bytes> + Send {
     stream::unfold(
         Box::new(BatchedWatch {
             env,
             watch,
             n_watchers: 0,
             last_watchers: WatcherCount::default(),
+            has_failed: false,
         }),
         move |mut watch| async move {
-            let event = watch.next().await?;
-            let frame = match encoding {
-                Encoding::Protobuf => event.protobuf_frame(encode_protobuf_frame)?,
-                _ => event.to_line(),
-            };
-            Some((frame, watch))
+            let first = watch.next().await?;
+            Some((watch.join_ready(first, encoding, chunk_bytes)?, watch))
         },
     )
 }
@@ -123,11 +131,16 @@ struct BatchedWatch {
     /// Counts the watchers that received the previous event. It is read only when the next event arrives, because by
     /// then most watchers have received the previous one.
     last_watchers: WatcherCount,
+    /// Whether an event could not be encoded. The watch ends after the events before it.
+    has_failed: bool,
 }
 
 impl BatchedWatch {
-    async fn next(&mut self) -> Option<WatchEvent> {
-        let mut next = pin!(self.watch.next());
+    async fn next(&mut self) -> Option<Arc<WatchEvent>> {
+        if self.has_failed {
+            return None;
+        }
+        let mut next = pin!(self.watch.next_shared());
         let mut ready = None;
         if self.n_watchers >= BATCHING_WATCHERS_MIN {
             // This poll registers no waker, so new events do not wake the connection during the pause.
@@ -142,8 +155,42 @@ impl BatchedWatch {
             None => next.await?,
         };
         self.n_watchers = self.n_watchers.max(self.last_watchers.get());
-        self.last_watchers = event.watchers.clone();
         Some(event)
+    }
+
+    /// Returns the frame of `event`, followed by those of the events that have already arrived.
+    fn join_ready(
+        &mut self,
+        mut event: Arc<WatchEvent>,
+        encoding: Encoding,
+        chunk_bytes: usize,
+    ) -> Option<Bytes> {
+        let mut chunk = Vec::new();
+        while let Some(frame) = frame_of(&event, encoding) {
+            let has_room = chunk.len() + frame.len() < chunk_bytes;
+            let Some(next) = has_room.then(|| self.watch.try_next()).flatten() else {
+                self.last_watchers = event.watchers.clone();
+                // `concat` leaves no spare capacity, which the user's memory limit would not count.
+                return Some(if chunk.is_empty() {
+                    frame.clone()
+                } else {
+                    [&chunk[..], frame].concat().into()
+                });
+            };
+            chunk.reserve(chunk_bytes - chunk.len());
+            chunk.extend_from_slice(frame);
+            self.n_watchers = self.n_watchers.max(event.watchers.get());
+            event = next;
+        }
+        self.has_failed = true;
+        (!chunk.is_empty()).then(|| chunk.into())
+    }
+}
+
+fn frame_of(event: &WatchEvent, encoding: Encoding) -> Option<&Bytes> {
+    match encoding {
+        Encoding::Protobuf => event.protobuf_frame(encode_protobuf_frame),
+        _ => Some(event.line()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests that reads served directly from the stored JSON bytes give the same results as reads of parsed objects.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kactor_objects::registry::{Kind, registry};
 use kactor_objects::{json, meta, table};
 use kactor_protocol::ids::{Revision, Uid};
@@ -52,7 +52,7 @@ fn assert_same_rows(kind: &Kind, object: Value) {
     let (stored, object) = store(kind, object);
     let row = RowPrinter::new(kind, NOW).row(&stored, &stored.value.body).unwrap();
     for include in [IncludeObject::None, IncludeObject::Metadata, IncludeObject::Object] {
-        let mut text = BytesMut::new();
+        let mut text = Vec::new();
         row.append_to(&mut text, include);
         let expected = table::row(kind, &object, include, NOW);
         assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), expected, "{}", kind.kind);
@@ -234,8 +234,9 @@ async fn watchers_share_an_event_only_if_type_and_format_are_equal() {
     }
     let summaries: Vec<String> = events.iter().map(event_summary).collect();
     assert_eq!(summaries, ["MODIFIED a", "MODIFIED a", "DELETED a", "MODIFIED a"]);
-    assert_eq!(events[0].to_line().as_ptr(), events[1].to_line().as_ptr());
-    let frame_of = |nth: u8| events[usize::from(nth)].protobuf_frame(|_| Some(vec![nth].into()));
+    assert_eq!(events[0].line().as_ptr(), events[1].line().as_ptr());
+    let frame_of =
+        |nth: u8| events[usize::from(nth)].protobuf_frame(|_| Some(vec![nth].into())).cloned();
     assert_eq!([0, 1, 2, 3].map(|nth| frame_of(nth).unwrap()[0]), [0, 0, 2, 3]);
     let object = |nth: usize| serde_json::from_slice::<Value>(&events[nth].object).unwrap();
     assert_eq!(object(0), patched);

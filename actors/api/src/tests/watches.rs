@@ -36,8 +36,8 @@ async fn sends_initial_objects_then_changes() {
     let last: Value = serde_json::from_slice(&deleted.object).unwrap();
     assert_eq!(last["data"]["k"], "2", "a DELETED event has the object's last state");
     assert!(
-        deleted.to_line().starts_with(br#"{"type":"DELETED","object":{"#)
-            && deleted.to_line().ends_with(b"}\n")
+        deleted.line().starts_with(br#"{"type":"DELETED","object":{"#)
+            && deleted.line().ends_with(b"}\n")
     );
 }
 

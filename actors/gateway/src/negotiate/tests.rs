@@ -25,7 +25,7 @@ fn negotiate_with(
     accept: &str,
     shape: ResponseShape,
 ) -> Result<(Encoding, ResponseFormat), u16> {
-    negotiate(&with_accept(accept), &Query::default(), shape, protobuf_support)
+    negotiate(&with_accept(accept), &Query::default(), shape, || protobuf_support)
         .map(|it| (it.encoding, it.response_format))
         .map_err(|it| it.code)
 }
@@ -146,7 +146,7 @@ fn interactive_clients_get_indented_json() {
         let mut headers = HeaderMap::new();
         headers.insert(http::header::USER_AGENT, HeaderValue::from_static(agent));
         let parsed = Query::parse(query);
-        negotiate(&headers, &parsed, ResponseShape::Single, ProtobufSupport::Object)
+        negotiate(&headers, &parsed, ResponseShape::Single, || ProtobufSupport::Object)
             .unwrap()
             .encoding
     };

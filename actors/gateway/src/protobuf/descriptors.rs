@@ -179,11 +179,13 @@ pub(super) fn type_of(api_version: &str, kind: &str) -> Option<&'static ProtoDes
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let (group_prefix, domain) = group.split_once('.').unwrap_or((group, "k8s.io"));
     let is_built_in = domain == "k8s.io" || domain.ends_with(".k8s.io");
-    let names = [format!("k8s.io/api/{group_prefix}/{version}.{kind}"), format!("{META}.{kind}")];
-    names.into_iter().skip(usize::from(!is_built_in)).find_map(|it| {
-        let index = TYPES.binary_search_by(|descriptor| descriptor.name.cmp(&it)).ok()?;
-        Some(&TYPES[index])
-    })
+    let find = |parts: &[&str]| {
+        let name = parts.concat();
+        TYPES.binary_search_by(|it| it.name.cmp(&name)).ok().map(|index| &TYPES[index])
+    };
+    let in_group =
+        is_built_in.then(|| find(&["k8s.io/api/", group_prefix, "/", version, ".", kind]));
+    in_group.flatten().or_else(|| find(&[META, ".", kind]))
 }
 
 /// The descriptor of `ListMeta`.

@@ -14,8 +14,8 @@ use super::wire::{self, WireValue};
 const MAGIC: &[u8] = b"k8s\0";
 /// `contentEncoding` and `contentType`, fields 3 and 4, which Go writes although they are empty.
 const TRAILER: &[u8] = b"\x1a\0\x22\0";
-/// A list is split into chunks of about this size.
-const CHUNK_BYTES: usize = 64 << 10;
+/// A list is split into chunks of about this size, a little less than TLS writes to the socket at a time.
+const CHUNK_BYTES: usize = 56 << 10;
 
 /// A decoded body, with warnings about unknown fields.
 #[derive(Debug, Clone, PartialEq)]

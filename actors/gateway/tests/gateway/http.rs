@@ -15,6 +15,7 @@ use kactor_gateway::{
     ApiServerLimits, CertificateSubject, HostMembership, Pki, TlsIdentity, rotation,
 };
 use kactor_runtime::env::{Env, Executor, HostRuntime};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
@@ -61,12 +62,19 @@ impl TestResponse {
 }
 
 fn tls(fixture: &TestServer, identity: Option<&TlsIdentity>) -> Arc<rustls::ClientConfig> {
+    tls_with_provider(fixture, identity, rustls::crypto::ring::default_provider())
+}
+
+fn tls_with_provider(
+    fixture: &TestServer,
+    identity: Option<&TlsIdentity>,
+    provider: CryptoProvider,
+) -> Arc<rustls::ClientConfig> {
     let mut roots = rustls::RootCertStore::empty();
     for it in CertificateDer::pem_slice_iter(fixture.pki.ca_pem().as_bytes()) {
         roots.add(it.unwrap()).unwrap();
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = rustls::ClientConfig::builder_with_provider(provider)
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
@@ -422,6 +430,40 @@ fn hundreds_of_watches_share_connection_with_other_requests() {
             it.starts_with("apiserver_longrunning_requests") && it.contains("configmaps")
         });
         assert!(open.unwrap().ends_with(" 300"), "{open:?}");
+
+        // Events that have already arrived share a chunk.
+        let first = client.get(&format!("{CONFIG_MAPS}/a")).await.json();
+        let version = first["metadata"]["resourceVersion"].as_str().unwrap();
+        let path = format!("{CONFIG_MAPS}?watch=1&resourceVersion={version}");
+        let mut watch = client.start_request(get(&path), "").await.into_body();
+        let chunk = watch.frame().await.unwrap().unwrap().into_data().unwrap();
+        let events = chunk.split_inclusive(|it| *it == b'\n').map(serde_json::from_slice::<Value>);
+        let names: Vec<Value> =
+            events.map(|it| it.unwrap()["object"]["metadata"]["name"].take()).collect();
+        assert_eq!(names, [json!("b"), json!("c")]);
+    });
+}
+
+#[test]
+fn aes_128_is_preferred_to_aes_256_but_not_to_chacha20() {
+    use rustls::crypto::ring::cipher_suite::{
+        TLS13_AES_128_GCM_SHA256 as AES_128, TLS13_AES_256_GCM_SHA384 as AES_256,
+        TLS13_CHACHA20_POLY1305_SHA256 as CHACHA20,
+    };
+    with_server(ApiServerLimits::default(), async |fixture| {
+        for (cipher_suites, expected) in [
+            (vec![AES_256, CHACHA20, AES_128], AES_128),
+            (vec![AES_256], AES_256),
+            (vec![CHACHA20, AES_128], CHACHA20),
+        ] {
+            let provider =
+                CryptoProvider { cipher_suites, ..rustls::crypto::ring::default_provider() };
+            let connector =
+                tokio_rustls::TlsConnector::from(tls_with_provider(fixture, None, provider));
+            let socket = tokio::net::TcpStream::connect(fixture.address).await.unwrap();
+            let stream = connector.connect("localhost".try_into().unwrap(), socket).await.unwrap();
+            assert_eq!(stream.get_ref().1.negotiated_cipher_suite(), Some(expected));
+        }
     });
 }
 
