@@ -276,7 +276,13 @@ impl AgentActor {
 
     fn start_all_watches(&mut self, ctx: &mut Context<Self>) {
         for watch_kind in WATCH_KINDS {
-            self.start_watch(watch_kind, ctx);
+            let is_for_network = matches!(
+                watch_kind,
+                NodeWatchKind::Policies | NodeWatchKind::Services | NodeWatchKind::EndpointSlices
+            );
+            if !is_for_network || self.network.uses_objects() {
+                self.start_watch(watch_kind, ctx);
+            }
         }
     }
 

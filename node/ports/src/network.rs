@@ -76,7 +76,7 @@ pub trait NetworkWatchSink: Send + Sync {
     fn configure(&self, pod_cidr: &str) -> Result<(), String>;
     /// Starts a relist: objects that are not listed before `complete_relist` no longer exist.
     fn begin_relist(&self, _watch_kind: NodeWatchKind) {}
-    /// Whether `object_changed` has any effect. If not, the agent neither parses objects for it nor calls it.
+    /// Whether `object_changed` has any effect. If not, the agent neither watches nor parses objects for it.
     fn uses_objects(&self) -> bool {
         true
     }

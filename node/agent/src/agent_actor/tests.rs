@@ -34,6 +34,7 @@ mod terminations;
 #[derive(Default)]
 struct FakeControlPlane {
     writes: Mutex<Vec<(String, Value)>>,
+    watches: Mutex<Vec<NodeWatchKind>>,
     request_gate: tokio::sync::RwLock<()>,
     node_object: Mutex<Value>,
     /// The `resourceVersion` in the replies to writes.
@@ -70,7 +71,11 @@ impl ControlPlaneClient for FakeControlPlane {
 
 #[async_trait]
 impl SessionClient for FakeControlPlane {
-    async fn start_watch(&self, _: StartNodeWatch) -> Result<StartNodeWatchReply, NoResponseError> {
+    async fn start_watch(
+        &self,
+        request: StartNodeWatch,
+    ) -> Result<StartNodeWatchReply, NoResponseError> {
+        self.watches.lock().unwrap().push(request.watch);
         Ok(StartNodeWatchReply::Relist)
     }
 

@@ -1,4 +1,4 @@
-//! Asserts limits on the memory that a node holds for each running pod, and on what a hollow node allocates.
+//! Asserts limits on the memory that a node holds for each running pod, and on what a hollow node watches.
 
 use kactor_counting_allocator::HeapUsage;
 
@@ -42,18 +42,12 @@ fn running_pod_takes_little_memory() {
 }
 
 #[test]
-fn hollow_node_does_not_parse_endpoint_slices() {
-    const N_ENDPOINTS: usize = 4000;
+fn hollow_node_starts_no_network_watches() {
     with_simulated_time(async |env, runtime| {
-        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
-        env.sleep(Duration::from_secs(1)).await; // Registration must not be counted.
-        let slices = [json!({
-            "metadata": { "namespace": "default", "name": "web", "uid": "web" },
-            "endpoints": vec![json!({ "addresses": ["10.0.0.1"] }); N_ENDPOINTS],
-        })];
-        let before = HeapUsage::of_this_thread().n_allocations;
-        node.send_watch_batch(NodeWatchKind::EndpointSlices, BatchKind::Continue, &slices).await;
-        let used = HeapUsage::of_this_thread().n_allocations - before;
-        assert!(used < N_ENDPOINTS as i64, "{used} allocations");
+        let node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        env.sleep(Duration::from_secs(1)).await;
+        let mut watches = node.api.watches.lock().unwrap();
+        watches.sort();
+        assert_eq!(*watches, [NodeWatchKind::Pods, NodeWatchKind::Nodes, NodeWatchKind::Volumes]);
     });
 }
