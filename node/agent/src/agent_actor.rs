@@ -70,7 +70,7 @@ const RUNTIME_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const POD_MAILBOX_CAPACITY: u32 = 16;
 
 pub struct AgentActor {
-    deps: AgentDependencies,
+    deps: Arc<AgentDependencies>,
     system: ActorSystem,
     name: String,
     session: Arc<dyn SessionClient>,
@@ -128,7 +128,7 @@ impl AgentActor {
         let n_reserved_cpus = deps.kubelet_config.n_reserved_cpus();
         let options = deps.kubelet_config.node.clone();
         Self {
-            deps,
+            deps: Arc::new(deps),
             system,
             name,
             session,

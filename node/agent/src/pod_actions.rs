@@ -69,24 +69,32 @@ pub async fn perform_action(
     task: &ActionTask,
     mut events: ActionEventSender,
 ) -> ActionOutcome {
+    // The large futures are boxed, so that an action that waits for the API server holds only its own state.
     match &task.action {
-        PodSyncAction::MountVolumes => mount(deps, task, &mut events).await,
+        PodSyncAction::MountVolumes => Box::pin(mount(deps, task, &mut events)).await,
         PodSyncAction::UnmountVolumes => unmount(deps, task, &mut events).await,
-        PodSyncAction::CreateSandbox => create_sandbox(deps, task, &mut events).await,
+        PodSyncAction::CreateSandbox => Box::pin(create_sandbox(deps, task, &mut events)).await,
         PodSyncAction::RemoveSandbox => remove_sandbox(deps, task, &mut events).await,
         PodSyncAction::EnsureImage { container } => {
             let images = deps.image_context();
-            let outcome = ensure_image(&images, &task.pod, container, &mut events).await;
-            image_volumes::ensure(&images, &task.pod, outcome, &mut events).await
+            let outcome = Box::pin(ensure_image(&images, &task.pod, container, &mut events)).await;
+            Box::pin(image_volumes::ensure(&images, &task.pod, outcome, &mut events)).await
         }
         PodSyncAction::Start { container, attempt } => {
-            start_container(deps, task, container, *attempt, &mut events).await
+            Box::pin(start_container(deps, task, container, *attempt, &mut events)).await
         }
         PodSyncAction::Stop { container, grace, .. } => {
             let kill_at = task.kill_at.clone();
             let kill_at =
                 kill_at.unwrap_or_else(|| KillDeadline::after(deps.env.monotonic(), *grace));
-            stop_container(&deps.lifecycle_context(), task, container, &kill_at, &mut events).await
+            Box::pin(stop_container(
+                &deps.lifecycle_context(),
+                task,
+                container,
+                &kill_at,
+                &mut events,
+            ))
+            .await
         }
         PodSyncAction::Resize { container } => {
             resize_container(deps.driver.as_ref(), &task.pod, container).await

@@ -100,7 +100,7 @@ impl ActorMessage for PodFinished {
 }
 
 pub struct PodActor {
-    deps: AgentDependencies,
+    deps: Arc<AgentDependencies>,
     system: ActorSystem,
     agent: Recipient<PodFinished>,
     desired: Option<UpdatePod>,
@@ -143,7 +143,7 @@ enum SyncState {
 
 impl PodActor {
     pub fn new(
-        deps: AgentDependencies,
+        deps: Arc<AgentDependencies>,
         system: ActorSystem,
         agent: Recipient<PodFinished>,
         desired: UpdatePod,
@@ -337,6 +337,11 @@ impl PodActor {
             .map(|it| it.saturating_sub(self.deps.env.monotonic()).max(Duration::from_millis(1)));
         self.set_timer([resync_in, next_probe_in].into_iter().flatten().min(), ctx);
         self.report_status(ctx);
+        // A B-tree keeps its last node when its entries are removed one by one, and most pods are idle for long.
+        if self.observed.actions_in_flight.is_empty() && self.action_tasks.is_empty() {
+            self.observed.actions_in_flight.clear();
+            self.action_tasks.clear();
+        }
     }
 
     fn set_timer(&mut self, delay: Option<Duration>, ctx: &mut Context<Self>) {

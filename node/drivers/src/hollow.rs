@@ -53,7 +53,8 @@ pub struct HollowDriver {
 
 #[derive(Default)]
 struct HollowState {
-    sandboxes: BTreeMap<SandboxId, SandboxStatus>,
+    /// Boxed, because a B-tree node has room for eleven values and is often half empty.
+    sandboxes: BTreeMap<SandboxId, Box<SandboxStatus>>,
     ipv4_range: Option<(Ipv4Addr, u32)>,
     /// The first address of the IPv6 range in a dual-stack cluster.
     ipv6_network: Option<Ipv6Addr>,
@@ -349,7 +350,7 @@ impl Driver for HollowDriver {
             addresses,
             containers: Vec::new(),
         };
-        inner.sandboxes.insert(spec.id.clone(), status.clone());
+        inner.sandboxes.insert(spec.id.clone(), Box::new(status.clone()));
         Ok(status)
     }
 
@@ -359,14 +360,14 @@ impl Driver for HollowDriver {
     }
 
     async fn list(&self) -> Result<Vec<SandboxStatus>, DriverError> {
-        Ok(self.inner().sandboxes.values().cloned().collect())
+        Ok(self.inner().sandboxes.values().map(|it| SandboxStatus::clone(it)).collect())
     }
 
     async fn sandbox(&self, id: &SandboxId) -> Result<SandboxStatus, DriverError> {
         self.inner()
             .sandboxes
             .get(id)
-            .cloned()
+            .map(|it| SandboxStatus::clone(it))
             .ok_or_else(|| DriverError::SandboxNotFound(id.clone()))
     }
 

@@ -24,7 +24,8 @@ const RESEND_INTERVAL_MS: u64 = 10_000;
 /// Deduplicates and rate-limits one pod's events.
 #[derive(Debug, Default)]
 pub struct PodEventCorrelator {
-    recorded: BTreeMap<(&'static str, String), RecordedEvent>,
+    /// Oldest first.
+    recorded: Vec<RecordedEvent>,
     n_created: u64,
     /// The last backoff that was reported, by container.
     last_back_offs: BTreeMap<String, String>,
@@ -33,6 +34,8 @@ pub struct PodEventCorrelator {
 
 #[derive(Debug, Clone)]
 struct RecordedEvent {
+    reason: &'static str,
+    message: String,
     name: String,
     count: u64,
     first_seen: Timestamp,
@@ -64,8 +67,9 @@ impl PodEventCorrelator {
         now: Timestamp,
         name_suffix: u64,
     ) -> EventRequest {
-        let key = (event.reason, event.message.clone());
-        if let Some(recorded) = self.recorded.get_mut(&key) {
+        let is_same =
+            |it: &&mut RecordedEvent| it.reason == event.reason && it.message == event.message;
+        if let Some(recorded) = self.recorded.iter_mut().find(is_same) {
             recorded.count += 1;
             if now.0.saturating_sub(recorded.last_sent.0) < RESEND_INTERVAL_MS {
                 return EventRequest::Suppressed;
@@ -78,19 +82,19 @@ impl PodEventCorrelator {
             return EventRequest::Patch { name: recorded.name.clone(), patch, event };
         }
         if self.recorded.len() >= RECORDED_EVENTS_MAX {
-            let oldest = self
-                .recorded
-                .iter()
-                .min_by_key(|(_, event)| event.first_seen)
-                .map(|(key, _)| key.clone());
-            oldest.and_then(|key| self.recorded.remove(&key));
+            self.recorded.remove(0);
         }
         let suffix = (self.n_created & 0xff) << 8 | (name_suffix & 0xff);
         self.n_created += 1;
         let name = format!("{}.{:x}{suffix:04x}", pod.metadata.name, now.0);
-        let recorded =
-            RecordedEvent { name: name.clone(), count: 1, first_seen: now, last_sent: now };
-        self.recorded.insert(key, recorded);
+        self.recorded.push(RecordedEvent {
+            reason: event.reason,
+            message: event.message.clone(),
+            name: name.clone(),
+            count: 1,
+            first_seen: now,
+            last_sent: now,
+        });
         EventRequest::Create(build_event(pod, node, event, now, &name))
     }
 }

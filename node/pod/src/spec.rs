@@ -329,10 +329,10 @@ pub struct Container {
     pub volume_mounts: Vec<VolumeMount>,
     #[serde(default)]
     pub volume_devices: Vec<VolumeDevice>,
-    pub liveness_probe: Option<Probe>,
-    pub readiness_probe: Option<Probe>,
-    pub startup_probe: Option<Probe>,
-    pub lifecycle: Option<Lifecycle>,
+    pub liveness_probe: Option<Box<Probe>>,
+    pub readiness_probe: Option<Box<Probe>>,
+    pub startup_probe: Option<Box<Probe>>,
+    pub lifecycle: Option<Box<Lifecycle>>,
     #[serde(default = "default_termination_message_path")]
     pub termination_message_path: String,
     #[serde(default)]

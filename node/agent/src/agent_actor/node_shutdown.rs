@@ -1,6 +1,8 @@
 //! The agent's part of graceful node shutdown: it marks the node NotReady, stops admitting pods, and lists the existing
 //! ones.
 
+use std::sync::Arc;
+
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::prelude::*;
 
@@ -25,7 +27,7 @@ pub struct ShutdownProgress {
     pub pods: Vec<ShutdownPod>,
     /// Set until the pod watch has synced. `pods` may then be incomplete, and the caller uses these dependencies to
     /// find other running pods through the container runtime.
-    pub deps_if_unsynced: Option<AgentDependencies>,
+    pub deps_if_unsynced: Option<Arc<AgentDependencies>>,
 }
 
 pub struct ShutdownPod {

@@ -2,6 +2,7 @@
 //! scheduler may have seen a newer one; the Node is fetched from the API server first.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::SandboxId;
@@ -99,7 +100,7 @@ enum NodeLookupError {
 /// Fetches the node's current labels and taints. Returns `None` if the pod already has a sandbox: the agent started it
 /// before a restart but could not report that.
 async fn fetch_node_constraints(
-    deps: AgentDependencies,
+    deps: Arc<AgentDependencies>,
     node: ApiTarget,
     uid: String,
 ) -> Result<Option<NodeConstraints>, NodeLookupError> {

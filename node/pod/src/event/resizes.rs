@@ -13,8 +13,8 @@ use crate::state_machine::{AttemptState, LifecycleStage, ObservedPod, lifecycle_
 
 #[derive(Debug, Default)]
 pub(super) struct ResizeTracker {
-    /// The last observed generation and its resources.
-    last_seen: Option<(u64, Value)>,
+    /// The last observed generation and its resources as JSON text, which is much smaller than a tree.
+    last_seen: Option<(u64, String)>,
     /// Whether a resize was pending when `last_seen` was recorded.
     was_pending: bool,
     /// While a resize is in progress, the containers that it affects.
@@ -35,7 +35,7 @@ impl ResizeTracker {
         let is_same_generation =
             self.last_seen.as_ref().is_some_and(|(last, _)| *last == generation);
         if !is_same_generation || was_pending != is_pending {
-            let desired = resource_summary(pod);
+            let desired = resource_summary(pod).to_string();
             let previous = self.last_seen.replace((generation, desired.clone()));
             if previous.is_some_and(|(_, it)| it != desired) {
                 self.in_progress = Some(BTreeSet::new());
@@ -57,7 +57,8 @@ impl ResizeTracker {
     }
 
     fn message(&self, verb: &str) -> String {
-        let (generation, mut details) = self.last_seen.clone().unwrap_or_default();
+        let (generation, resources) = self.last_seen.clone().unwrap_or_default();
+        let mut details: Value = serde_json::from_str(&resources).unwrap_or_default();
         details["generation"] = json!(generation);
         format!("Pod resize {verb}: {details}")
     }
