@@ -296,6 +296,7 @@ impl PodActor {
     fn finish(&mut self, pod: &Pod, ctx: &mut Context<Self>) {
         let uid = pod.metadata.uid.clone();
         self.deps.tokens.remove_pod(&uid);
+        self.deps.probe_counts.remove_pod(&uid);
         self.desired = None;
         let sent = self.agent.tell(PodFinished { uid });
         ctx.spawn(sent.into_actor(self).map(|_, _, ctx: &mut Context<Self>| ctx.stop()));

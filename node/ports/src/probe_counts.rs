@@ -40,6 +40,11 @@ impl ProbeCounts {
         }
     }
 
+    pub fn remove_pod(&self, uid: &str) {
+        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        series.retain(|(pod, _, _), _| pod.0 != uid);
+    }
+
     /// Returns the counts of the pods for which `exists` is true, and drops all others.
     pub fn snapshot(
         &self,

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{ContainerState, Driver, SandboxId};
 use kactor_pod::downward::NodeValues;
-use kactor_ports::{ControlPlaneClient, TerminationCounts};
+use kactor_ports::{ControlPlaneClient, ProbeCounts, TerminationCounts};
 use kactor_protocol::node::BatchKind;
 use kactor_protocol::{HostId, Incarnation, Revision};
 use kactor_runtime::LocalDelivery;
@@ -94,6 +94,7 @@ struct TestNode {
     runtime: Arc<HollowDriver>,
     api: Arc<FakeControlPlane>,
     terminations: Arc<TerminationCounts>,
+    probes: Arc<ProbeCounts>,
     restore_epoch: u64,
     revision: u64,
 }
@@ -172,6 +173,7 @@ impl TestNode {
             ..backends.agent_dependencies(env, api.clone(), config)
         };
         let terminations = deps.termination_counts.clone();
+        let probes = deps.probe_counts.clone();
         let (identity, session) = ((system.clone(), AGENT.to_owned()), api.clone());
         let machine_info = Arc::new(MachineInfo { cpus: 12, ..MachineInfo::default() });
         let factory = move || {
@@ -188,7 +190,17 @@ impl TestNode {
             .start(ChildSpec::new(AGENT, Executor::Node).with_mailbox_capacity(64), factory)
             .unwrap();
         let (env, runtime) = (env.clone(), runtime.clone());
-        Self { env, system, agent, runtime, api, terminations, restore_epoch: 1, revision: 0 }
+        Self {
+            env,
+            system,
+            agent,
+            runtime,
+            api,
+            terminations,
+            probes,
+            restore_epoch: 1,
+            revision: 0,
+        }
     }
 
     async fn send_watch_batch(

@@ -51,3 +51,17 @@ fn hollow_node_starts_no_network_watches() {
         assert_eq!(*watches, [NodeWatchKind::Pods, NodeWatchKind::Nodes, NodeWatchKind::Volumes]);
     });
 }
+
+#[test]
+fn drops_probe_counts_of_deleted_pod_without_a_scrape() {
+    with_simulated_time(async |env, runtime| {
+        let probe = json!({ "readinessProbe": { "tcpSocket": { "port": 80 } } });
+        let mut pods = [pod("web", probe, json!({}))];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        node.wait_until("a probe", async || node.probes.snapshot(|_| true).pop()).await;
+        pods[0]["metadata"]["deletionTimestamp"] = json!(env.wall().to_string());
+        node.send_pod(&pods[0]).await;
+        let is_empty = async || node.probes.snapshot(|_| true).is_empty().then_some(());
+        node.wait_until("the counts to be dropped", is_empty).await;
+    });
+}
