@@ -21,7 +21,8 @@ use crate::huge_pages;
 use crate::limits::get_quantity;
 use crate::requests::{pod_requests, qos_class};
 use crate::spec::{
-    Container, Pod, SeLinuxOptions, SeccompProfile, SupplementalGroupsPolicy, VolumeMount,
+    Container, Pod, SeLinuxOptions, SeccompProfile, SupplementalGroupsPolicy, VolumeList,
+    VolumeMount,
 };
 
 /// The CFS period in microseconds (cfs_period_us); the Kubernetes default.
@@ -290,17 +291,15 @@ fn mount_source(
 /// Whether the volume is read-only regardless of the mount: volumes populated from the API server (the volume plugins'
 /// GetAttributes), image volumes, and read-only PVCs.
 fn is_read_only(pod: &Pod, volume: &str) -> bool {
-    const KINDS: [&str; 5] = ["configMap", "secret", "downwardAPI", "projected", "image"];
-    let entry = pod.spec.volumes.find(volume);
-    entry.is_some_and(|it| {
-        it["persistentVolumeClaim"]["readOnly"] == true
-            || KINDS.iter().any(|kind| !it[*kind].is_null())
-    })
+    let volumes = &pod.spec.volumes;
+    volumes.names_of(VolumeList::PROJECTED_KINDS).any(|it| it == volume)
+        || is_image(pod, volume)
+        || volumes.find(volume).is_some_and(|it| it["persistentVolumeClaim"]["readOnly"] == true)
 }
 
 /// Image volumes are mounted noexec (KEP-4639).
 fn is_image(pod: &Pod, volume: &str) -> bool {
-    pod.spec.volumes.find(volume).is_some_and(|it| !it["image"].is_null())
+    pod.spec.volumes.names_of(&["image"]).any(|it| it == volume)
 }
 
 /// Normalizes a `mountPath` as runtimes do: absolute, without `.`, `..` or repeated slashes.

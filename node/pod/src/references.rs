@@ -63,7 +63,7 @@ pub fn has_projected_metadata_changed(old: &Pod, new: &Pod) -> bool {
 }
 
 /// Whether a volume exposes the pod's mutable metadata: its labels or annotations.
-fn exposes_mutable_metadata(volumes: &[Volume]) -> bool {
+pub fn exposes_mutable_metadata(volumes: &[Volume]) -> bool {
     let is_mutable = |item: &DownwardFile| {
         let path = item.field_ref.as_ref().map_or("", |it| it.field_path.as_str());
         path.starts_with("metadata.labels") || path.starts_with("metadata.annotations")

@@ -66,6 +66,9 @@ async fn pull_all(
 }
 
 fn mounted_by(pod: &Pod, container: &Container) -> Result<Vec<Volume>, ImageVolumeError> {
+    if pod.spec.volumes.names_of(&["image"]).next().is_none() {
+        return Ok(Vec::new());
+    }
     let mut volumes = pod.spec.volumes.parse()?;
     volumes.retain(|volume| container.volume_mounts.iter().any(|it| it.name == volume.name));
     Ok(volumes)

@@ -66,6 +66,9 @@ impl PodLogs {
 
     /// Removes the logs of the attempts before `first_kept`.
     pub async fn remove_attempts_before(&self, pod: &Metadata, container: &str, first_kept: u32) {
+        if first_kept == 0 {
+            return;
+        }
         let dir = self.pod_dir(pod).join(container);
         self.run_removal(dir, move |disk, dir| {
             for name in disk.list(dir)? {

@@ -16,7 +16,8 @@ use crate::status_json::StatusJson;
 /// Most pods whose images are present are ready within this time.
 const SHORT_DELAY: Duration = Duration::from_millis(100);
 /// The delay for a pod that already shows ContainerCreating and has only made progress since, such as getting its IP
-/// address. On a busy node every step takes longer than `SHORT_DELAY`, and a write for each would add to the load.
+/// address, and for a pod that waits for the API server. On a busy node every step takes longer than `SHORT_DELAY`, and
+/// a write for each would add to the load.
 const LONG_DELAY: Duration = Duration::from_secs(2);
 /// The longest time that a deleted pod's status waits for its containers to stop.
 const TEARDOWN_DELAY: Duration = Duration::from_secs(2);
@@ -91,7 +92,11 @@ fn required_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> 
             || it.create_failure.is_some()
             || matches!(it.image, SetupState::Failed { .. })
     };
-    let is_significant = !published.has_start_time()
+    // These volumes wait only for the API server. If it is slow, another write for each pod would slow it further.
+    let awaits_api = observed.volumes == SetupState::Absent
+        && !pod.spec.volumes.is_empty()
+        && pod.spec.volumes.are_all_projected();
+    let is_significant = !(published.has_start_time() || awaits_api)
         || matches!(observed.volumes, SetupState::Failed { .. })
         || matches!(observed.sandbox, ObservedSandbox::Failed { .. })
         || observed.containers.values().any(has_started_or_failed);

@@ -8,11 +8,9 @@ use std::path::Path;
 
 use kactor_drivers::spec::{Mount, MountSource};
 use kactor_pod::container_spec::normalize_path;
-use kactor_pod::spec::{Container, Pod};
+use kactor_pod::spec::{Container, Pod, VolumeList};
 
 use crate::volumes::backend::{NestedMount, VolumeBackend, VolumeBackendError};
-
-const READ_ONLY_VOLUME_TYPES: [&str; 4] = ["configMap", "secret", "downwardAPI", "projected"];
 
 /// Creates the mount points that the container's `mounts` need.
 pub(crate) async fn prepare(
@@ -28,10 +26,7 @@ pub(crate) async fn prepare(
 }
 
 fn find_nested_mounts(pod: &Pod, container: &Container, mounts: &[Mount]) -> Vec<NestedMount> {
-    let volumes = pod.spec.volumes.to_values();
-    let volumes =
-        volumes.iter().filter(|it| READ_ONLY_VOLUME_TYPES.iter().any(|kind| !it[*kind].is_null()));
-    let volumes: BTreeSet<&str> = volumes.filter_map(|it| it["name"].as_str()).collect();
+    let volumes: BTreeSet<&str> = pod.spec.volumes.names_of(VolumeList::PROJECTED_KINDS).collect();
     let read_only = container.volume_mounts.iter().filter(|it| volumes.contains(it.name.as_str()));
     let read_only: BTreeSet<String> = read_only.map(|it| normalize_path(&it.mount_path)).collect();
     let sources: BTreeMap<&str, &MountSource> =

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use kactor_pod::references::{self, PodReferences};
 use kactor_pod::spec::Pod;
-use kactor_pod::state_machine::ObservedPod;
+use kactor_pod::state_machine::{AttemptState, ObservedPod, SetupState};
 use kactor_pod::{huge_pages, limits};
 use kactor_volumes::content::{PodSizeLimiter, VolumePayload};
 use kactor_volumes::volume_spec;
@@ -125,7 +125,22 @@ pub(crate) async fn sync_volumes(
 ) -> Result<(BTreeMap<String, PathBuf>, Option<PodVolumeError>), PodVolumeError> {
     let mut volumes = desired_volumes(ctx, pod)?;
     pvc::apply_resolved(&observed.pvc_sources, &mut volumes);
+    // The first containers use the files that `mount_all` has just written, as with the kubelet. A label that changed
+    // during that mount triggered no refresh, so volumes that expose labels are always rebuilt.
+    if is_first_start(observed) && !references::exposes_mutable_metadata(&volumes) {
+        return Ok((ctx.volumes.mount(pod, &volumes, BTreeMap::new(), "").await?, None));
+    }
     set_up_volumes(ctx, pod, observed, &volumes).await
+}
+
+/// Whether the volumes are mounted and no container has tried to start yet.
+fn is_first_start(observed: &ObservedPod) -> bool {
+    observed.volumes == SetupState::Ready
+        && observed.containers.values().all(|it| {
+            it.attempt == AttemptState::NotStarted
+                && it.restarts == 0
+                && it.create_failure.is_none()
+        })
 }
 
 async fn set_up_volumes(

@@ -12,6 +12,8 @@ pub struct VolumeList(Box<[VolumeJson]>);
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct VolumeJson {
     name: Box<str>,
+    /// The field that holds the volume's source, such as `emptyDir`.
+    kind: Box<str>,
     json: Box<str>,
 }
 
@@ -21,7 +23,16 @@ impl VolumeJson {
     }
 }
 
+fn kind_of(volume: &Value) -> &str {
+    let mut fields = volume.as_object().into_iter().flatten();
+    let source = fields.find(|(_, value)| value.is_object());
+    source.map_or("", |(key, _)| key.as_str())
+}
+
 impl VolumeList {
+    /// The kinds of volumes whose files come from the API server.
+    pub const PROJECTED_KINDS: &[&str] = &["configMap", "secret", "downwardAPI", "projected"];
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -30,7 +41,17 @@ impl VolumeList {
         self.0.iter().find(|it| *it.name == *name).map(VolumeJson::to_value)
     }
 
-    pub fn to_values(&self) -> Vec<Value> {
+    /// Returns the names of the volumes of these kinds, such as `emptyDir`, without parsing them.
+    pub fn names_of(&self, kinds: &[&str]) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|it| kinds.contains(&&*it.kind)).map(|it| &*it.name)
+    }
+
+    /// Whether the files of every volume come from the API server.
+    pub fn are_all_projected(&self) -> bool {
+        self.names_of(Self::PROJECTED_KINDS).count() == self.0.len()
+    }
+
+    fn to_values(&self) -> Vec<Value> {
         self.0.iter().map(VolumeJson::to_value).collect()
     }
 
@@ -47,6 +68,7 @@ impl<'de> Deserialize<'de> for VolumeList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let to_text = |it: Value| VolumeJson {
             name: it["name"].as_str().unwrap_or_default().into(),
+            kind: kind_of(&it).into(),
             json: it.to_string().into(),
         };
         Ok(Self(Vec::<Value>::deserialize(deserializer)?.into_iter().map(to_text).collect()))
@@ -68,6 +90,7 @@ mod tests {
         let list: VolumeList = serde_json::from_value(json!(volumes)).unwrap();
         assert_eq!(list.to_values(), volumes);
         assert_eq!((list.find("a").as_ref(), list.find("c")), (Some(&volumes[1]), None));
+        assert_eq!(list.names_of(&["hostPath"]).collect::<Vec<_>>(), ["a"]);
         assert_eq!(list.parse().unwrap(), volume_spec::parse(&volumes).unwrap());
     }
 }

@@ -125,3 +125,20 @@ fn retries_a_rejection_unless_the_pod_was_admitted_meanwhile() {
         assert_eq!(writes.iter().filter(|it| it.1["reason"] == "OutOfcpu").count(), 1, "Events");
     });
 }
+
+#[test]
+fn slow_api_server_gets_one_read_and_one_status_write_per_pod() {
+    with_simulated_time(async |env, runtime| {
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        let api = node.api.clone();
+        let gate = api.request_gate.write().await;
+        let volumes = json!({ "volumes": [{ "name": "v", "configMap": { "name": "settings" } }] });
+        node.send_pod(&pod("web", json!({}), volumes)).await;
+        env.sleep(Duration::from_secs(1)).await;
+        drop(gate);
+        node.settle().await;
+        let phases: Vec<_> = node.statuses_of("web").iter().map(|it| it["phase"].clone()).collect();
+        assert_eq!(phases, ["Running"]);
+        assert_eq!(api.writes.lock().unwrap().iter().filter(|it| it.0 == "settings").count(), 1);
+    });
+}
