@@ -27,8 +27,6 @@ use kactor_pod::state_machine::{
     PodSyncAction, SetupState, compute_pod_actions, is_awaiting_post_start, is_past_deadline,
     lifecycle_stage,
 };
-use kactor_pod::status::adopt_reason_and_message;
-use kactor_pod::status::conditions::merge_foreign_conditions;
 use kactor_pod::status::recovery::{recover_containers, start_time};
 use kactor_pod::termination::TerminationReason;
 use kactor_protocol::ErrorChain;
@@ -541,25 +539,21 @@ impl Handler<Tell<UpdatePod>> for PodActor {
     type Result = ();
 
     fn handle(&mut self, tell: Tell<UpdatePod>, ctx: &mut Context<Self>) {
-        if self.desired.is_none() {
+        let Some(old) = self.pod() else {
             return; // The pod was already deleted. The agent starts a new actor for a new pod with this name.
-        }
-        // Adopt the conditions that other components own. The kubelet's own conditions keep their published values.
-        let from_api = tell.body.status.to_value();
-        if let Some(conditions) = from_api.get("conditions") {
-            let mut published = self.published_status.to_value();
-            merge_foreign_conditions(&mut published, conditions);
-            adopt_reason_and_message(&mut published, &from_api);
-            self.published_status = StatusJson::new(&published);
-        }
-        let previous = self.pod();
+        };
+        let (new, position) = (tell.body.pod.clone(), tell.body.position);
         self.desired = Some(tell.body);
+        // Most updates only repeat this actor's last write. During a write, the status is examined after the reply.
+        let has_new_status = !self.is_status_write_in_flight
+            && (self.adopt_foreign_status() || Some(position) != self.last_write);
+        if !has_new_status && Arc::ptr_eq(&old, &new) {
+            return;
+        }
         self.reconcile_conditions(ctx);
-        if let (Some(old), Some(new)) = (previous, self.pod()) {
-            delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
-            if has_projected_metadata_changed(&old, &new) {
-                self.refresh_volumes(ctx);
-            }
+        delay_image_restarts(&mut self.observed, &old, &new, self.deps.env.wall());
+        if has_projected_metadata_changed(&old, &new) {
+            self.refresh_volumes(ctx);
         }
         self.sync(ctx);
     }

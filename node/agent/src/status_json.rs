@@ -2,6 +2,7 @@
 //! large.
 
 use bytes::Bytes;
+use kactor_pod::spec::Pod;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -21,6 +22,7 @@ pub struct StatusJson {
 struct Summary {
     phase: Phase,
     start_time: Option<IgnoredAny>,
+    observed_generation: i64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -33,9 +35,16 @@ enum Phase {
     Other,
 }
 
+impl PartialEq for StatusJson {
+    fn eq(&self, other: &Self) -> bool {
+        self.json == other.json
+    }
+}
+
 impl StatusJson {
     pub fn new(status: &Value) -> Self {
-        Self::from_json(status.to_string().into_bytes().into_boxed_slice().into())
+        let json = serde_json::to_vec(status).expect("a JSON value can be printed");
+        Self::from_json(json.into_boxed_slice().into())
     }
 
     /// Returns the status within a pod's JSON, without copying it.
@@ -51,7 +60,7 @@ impl StatusJson {
         }
     }
 
-    fn from_json(json: Bytes) -> Self {
+    pub fn from_json(json: Bytes) -> Self {
         Self { summary: serde_json::from_slice(&json).unwrap_or_default(), json }
     }
 
@@ -62,6 +71,11 @@ impl StatusJson {
     /// Whether a node has reported on the pod.
     pub fn has_start_time(&self) -> bool {
         self.summary.start_time.is_some()
+    }
+
+    /// Whether the status was computed from the pod's current generation.
+    pub fn is_for_generation(&self, pod: &Pod) -> bool {
+        u64::try_from(self.summary.observed_generation) == Ok(pod.metadata.generation)
     }
 
     /// Whether the phase is Succeeded or Failed.

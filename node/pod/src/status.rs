@@ -115,11 +115,6 @@ fn hide_pending_post_start<'a>(pod: &Pod, observed: &'a ObservedPod) -> Cow<'a, 
     visible
 }
 
-/// Whether the status was computed from the pod's current generation.
-pub fn is_for_generation(status: &Value, pod: &Pod) -> bool {
-    status["observedGeneration"].as_u64().unwrap_or(0) == pod.metadata.generation
-}
-
 /// Copies the `reason` and `message` that the API server holds into `published`, the status that the node last wrote.
 /// Values that other clients wrote then differ from the next computed status, so they are overwritten.
 pub fn adopt_reason_and_message(published: &mut Value, from_api: &Value) {
@@ -448,7 +443,6 @@ fn conditions(
             if changed { json!(now.to_string()) } else { existing["lastTransitionTime"].clone() };
         let mut condition =
             json!({ "type": update.kind, "status": status, "lastTransitionTime": transition_time });
-        condition["lastProbeTime"] = Value::Null;
         if pod.metadata.generation > 0 {
             condition["observedGeneration"] = json!(pod.metadata.generation);
         }

@@ -1,15 +1,16 @@
 //! Reports a pod's status and Events to the API server.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_pod::admission::is_terminal;
 use kactor_pod::event::{EventRequest, PodEvent};
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{LifecycleStage, lifecycle_stage};
-use kactor_pod::status::conditions::overwritten_conditions;
+use kactor_pod::status::conditions::{merge_foreign_conditions, overwritten_conditions};
 use kactor_pod::status::patch::status_patch;
 use kactor_pod::status::recovery::reports_all_final_exits;
-use kactor_pod::status::{StatusHostInfo, generate_pod_status, is_for_generation};
+use kactor_pod::status::{StatusHostInfo, adopt_reason_and_message, generate_pod_status};
 use kactor_protocol::Revision;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi, WatchPosition};
 use kactor_runtime::prelude::*;
@@ -90,8 +91,7 @@ impl PodActor {
     /// Whether a pod sync is in progress and the published status is for an older generation of the spec. The pod is
     /// reconciled again when that sync finishes.
     pub(super) fn is_syncing_new_spec(&self, pod: &Pod) -> bool {
-        self.sync_state != SyncState::Idle
-            && !is_for_generation(&self.published_status.to_value(), pod)
+        self.sync_state != SyncState::Idle && !self.published_status.is_for_generation(pod)
     }
 
     /// Patches the pod's status if it has changed, with one request in flight at a time.
@@ -124,7 +124,8 @@ impl PodActor {
         if let Some(fields) = patch.as_object_mut() {
             fields.remove("resourceClaimStatuses"); // The control plane owns this field and may have a newer value.
         }
-        let body = json!({ "metadata": { "uid": pod.metadata.uid }, "status": patch });
+        let mut body = json!({ "metadata": { "uid": pod.metadata.uid } });
+        body["status"] = patch;
         let target = ApiTarget {
             group: String::new(),
             version: "v1".to_owned(),
@@ -137,22 +138,40 @@ impl PodActor {
         let call = CallApi { verb, target, options: vec![], body: body.to_string().into() };
         let control_plane = self.deps.control_plane.clone();
         let request = async move { control_plane.call(call).await };
+        let observed = self.observed.clone();
         ctx.spawn(request.into_actor(self).map(move |reply, actor, ctx| {
             actor.is_status_write_in_flight = false;
+            // The position of an update that arrived during the write.
+            let update = actor.desired.as_ref().map(|it| it.position).filter(|it| *it != position);
             match reply {
                 Ok(reply) if reply.code < 300 => {
                     let was_holding_sandbox = actor.has_unreported_exits(&pod);
                     actor.published_status = status;
                     let revision = revision_of(&reply.body).unwrap_or(position.revision);
                     actor.last_write = Some(WatchPosition { revision, ..position });
-                    actor.report_status(ctx);
+                    // An update from before the write is followed by a newer one.
+                    let has_adopted = update >= actor.last_write && actor.adopt_foreign_status();
+                    // A readiness gate can name a condition that this write has set.
+                    let has_same_inputs = pod.spec.readiness_gates.is_empty()
+                        && actor.pod().is_some_and(|it| Arc::ptr_eq(&it, &pod))
+                        && actor.observed == observed
+                        && actor.deps.addresses.get() == host_info.addresses;
+                    if has_adopted || !has_same_inputs {
+                        actor.report_status(ctx);
+                    }
                     if was_holding_sandbox {
                         actor.sync(ctx);
                     }
                 }
-                // The Pod was deleted or replaced, which the pod watch will also report.
-                Ok(reply) if reply.code == 404 || reply.code == 409 => {}
-                _ => drop(ctx.run_later(STATUS_RETRY_DELAY, |actor, ctx| actor.report_status(ctx))),
+                failure => {
+                    if update.is_some() {
+                        actor.adopt_foreign_status();
+                    }
+                    // With 404 or 409 the Pod was deleted or replaced, which the pod watch will also report.
+                    if !failure.is_ok_and(|it| it.code == 404 || it.code == 409) {
+                        ctx.run_later(STATUS_RETRY_DELAY, |actor, ctx| actor.report_status(ctx));
+                    }
+                }
             }
             actor.reconcile_conditions(ctx);
             if actor.final_status == FinalStatus::InFlight && !actor.is_status_write_in_flight {
@@ -160,6 +179,23 @@ impl PodActor {
                 actor.sync(ctx);
             }
         }));
+    }
+
+    /// Copies what other components own from the latest update into `published_status`. The kubelet's own conditions
+    /// keep their published values. Returns `false` if there was certainly nothing new.
+    pub(super) fn adopt_foreign_status(&mut self) -> bool {
+        let Some(desired) = &self.desired else { return false };
+        if desired.status == self.published_status {
+            self.published_status = desired.status.clone(); // Frees the second copy of the text.
+            return false;
+        }
+        let from_api = desired.status.to_value();
+        let Some(conditions) = from_api.get("conditions") else { return false };
+        let mut published = self.published_status.to_value();
+        merge_foreign_conditions(&mut published, conditions);
+        adopt_reason_and_message(&mut published, &from_api);
+        self.published_status = StatusJson::new(&published);
+        true
     }
 
     /// Sends the terminal status once and returns whether that has finished. A failed update does not block the
@@ -203,6 +239,7 @@ impl PodActor {
     /// write is in flight its revision is unknown, so the check is repeated after the reply.
     fn overwritten_conditions(&self) -> Vec<Value> {
         match &self.desired {
+            Some(it) if it.status == self.published_status => Vec::new(),
             Some(it) if !self.is_status_write_in_flight && Some(it.position) > self.last_write => {
                 let (published, from_api) =
                     (self.published_status.to_value(), it.status.to_value());

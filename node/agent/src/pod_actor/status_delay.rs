@@ -7,7 +7,6 @@ use kactor_pod::state_machine::{
     AttemptState, LifecycleStage, ObservedContainer, ObservedPod, ObservedSandbox, SetupState,
     lifecycle_stage,
 };
-use kactor_pod::status::is_for_generation;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;
@@ -70,8 +69,8 @@ fn teardown_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> 
     let is_serving = |it: &Container| {
         observed.containers.get(&it.name).is_some_and(|it| it.ready && is_running(it))
     };
-    let can_wait = sidecars.chain(&pod.spec.containers).all(is_serving)
-        && !is_for_generation(&published.to_value(), pod);
+    let can_wait =
+        sidecars.chain(&pod.spec.containers).all(is_serving) && !published.is_for_generation(pod);
     can_wait.then_some(TEARDOWN_DELAY)
 }
 

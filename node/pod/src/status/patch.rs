@@ -10,12 +10,12 @@ use crate::status::conditions::delete_directives;
 /// Returns the patch from `published` to `desired`, preserving conditions that other components have written meanwhile.
 pub fn status_patch(published: &Value, desired: &Value) -> Value {
     let mut patch = desired.clone();
-    clear_stale_reason(published, &mut patch);
+    clear_stale_fields(published, &mut patch);
     if let Some(conditions) = patch.get_mut("conditions").and_then(Value::as_array_mut) {
         for it in conditions.iter_mut() {
             let mut previous = published["conditions"].as_array().into_iter().flatten();
             if let Some(previous) = previous.find(|existing| existing["type"] == it["type"]) {
-                clear_stale_reason(previous, it);
+                clear_stale_fields(previous, it);
             }
         }
         conditions.extend(delete_directives(&published["conditions"], &desired["conditions"]));
@@ -30,9 +30,9 @@ pub fn status_patch(published: &Value, desired: &Value) -> Value {
     patch
 }
 
-/// Sets `reason` and `message` to null if they no longer apply.
-fn clear_stale_reason(previous: &Value, current: &mut Value) {
-    for key in ["reason", "message"] {
+/// Sets optional fields to null if they no longer apply.
+fn clear_stale_fields(previous: &Value, current: &mut Value) {
+    for key in ["reason", "message", "lastProbeTime"] {
         if previous.get(key).is_some() && current.get(key).is_none() {
             current[key] = Value::Null;
         }

@@ -293,9 +293,7 @@ fn reports_observed_generation() {
     let mut pod = pod(ONE_CONTAINER);
     let status = compute_status(&pod, &with_container(running(), 0), &json!({}));
     assert!(status.get("observedGeneration").is_none(), "the generation is not tracked");
-    assert!(is_for_generation(&status, &pod));
     pod.metadata.generation = 4;
-    assert!(!is_for_generation(&status, &pod));
     let scheduled = json!({ "type": "PodScheduled", "status": "True", "observedGeneration": 1 });
     let status =
         compute_status(&pod, &with_container(running(), 0), &json!({ "conditions": [scheduled] }));

@@ -142,3 +142,22 @@ fn slow_api_server_gets_one_read_and_one_status_write_per_pod() {
         assert_eq!(api.writes.lock().unwrap().iter().filter(|it| it.0 == "settings").count(), 1);
     });
 }
+
+#[test]
+fn sees_readiness_gate_that_arrives_before_the_reply_to_a_write() {
+    with_simulated_time(async |env, runtime| {
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        let api = node.api.clone();
+        let gate = api.request_gate.write().await;
+        let mut web =
+            pod("web", json!({}), json!({ "readinessGates": [{ "conditionType": "lb" }] }));
+        node.send_pod(&web).await;
+        node.settle().await;
+        web["status"] = json!({ "conditions": [{ "type": "lb", "status": "True" }] });
+        node.send_pod(&web).await;
+        node.settle().await;
+        drop(gate);
+        node.settle().await;
+        assert_eq!(condition(node.statuses_of("web").last().unwrap(), "Ready")["status"], "True");
+    });
+}
