@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_pod::admission::admit;
 use kactor_pod::admission::placement::NodeConstraints;
-use kactor_pod::spec::{self, Metadata, Pod};
+use kactor_pod::spec::{Metadata, Pod};
 use kactor_pod::termination::{TerminationReason, shutdown_rejection};
 use kactor_ports::{NetworkWatchSink, NoResponseError, SessionClient};
 use kactor_protocol::ErrorChain;
@@ -28,7 +28,7 @@ use kactor_runtime::prelude::*;
 use serde_json::{Value, json};
 
 use crate::agent_actor::housekeeping::Housekeeping;
-use crate::agent_actor::pod_entry::{LatestUpdate, PodEntry};
+use crate::agent_actor::pod_entry::{LatestUpdate, PodEntry, PodVersion};
 use crate::agent_actor::runtime_events::RuntimeEvent;
 use crate::agent_actor::watch_state::{BatchOutcome, NodeWatchState};
 use crate::api::ApiCallError;
@@ -308,15 +308,14 @@ impl AgentActor {
             return self.pod_deleted(&change, ctx);
         };
         self.pod_objects.insert(uid.clone(), json.clone());
-        let status = StatusJson::of_pod(json);
-        match spec::parse(json) {
-            Ok(pod) => self.add_or_update_pod(change.clone(), Arc::new(pod), status, ctx),
+        match self.parse_pod(json) {
+            Ok(version) => self.add_or_update_pod(change, version, ctx),
             Err(reason) if !self.pods.contains_key(&uid) => {
                 let rejection = TerminationReason {
                     reason: "PodFeatureUnsupported".to_owned(),
                     message: reason.to_string(),
                 };
-                self.reject_pod(&change, &status, &rejection, ctx);
+                self.reject_pod(&change, &StatusJson::of_pod(json), &rejection, ctx);
             }
             // A running pod whose spec can no longer be parsed keeps running unchanged.
             Err(reason) => self.system.record_trace_event(
@@ -329,14 +328,14 @@ impl AgentActor {
     fn add_or_update_pod(
         &mut self,
         change: NodeWatchChange,
-        pod: Arc<Pod>,
-        status: StatusJson,
+        PodVersion { pod, spec_json, status }: PodVersion,
         ctx: &mut Context<Self>,
     ) {
         let uid = pod.metadata.uid.clone();
         let position =
             WatchPosition { restore_epoch: self.restore_epoch, revision: change.revision };
-        if self.pods.contains_key(&uid) {
+        if let Some(entry) = self.pods.get_mut(&uid) {
+            entry.spec_json = spec_json;
             let pod = self.with_allocated_resources(pod, &status);
             self.update_pod(UpdatePod { pod, status, position }, ctx);
             return self.retry_pending_resizes(ctx);
@@ -373,10 +372,11 @@ impl AgentActor {
         }
         let pod = if started { self.with_allocated_resources(pod, &status) } else { pod };
         // A clone has none of the spare capacity that parsing leaves in lists.
-        self.start_pod_actor(key, UpdatePod { pod: Arc::new(Pod::clone(&pod)), status, position });
+        let pod = Arc::new(Pod::clone(&pod));
+        self.start_pod_actor(key, spec_json, UpdatePod { pod, status, position });
     }
 
-    fn start_pod_actor(&mut self, key: (String, String), update: UpdatePod) {
+    fn start_pod_actor(&mut self, key: (String, String), spec_json: Bytes, update: UpdatePod) {
         let Some(self_ref) = self.self_ref.clone() else { return };
         let (pod, is_terminal) = (update.pod.clone(), update.status.is_terminal());
         let uid = pod.metadata.uid.clone();
@@ -392,7 +392,7 @@ impl AgentActor {
             move || PodActor::new(deps.clone(), system.clone(), on_finished.clone(), update.get());
         match self.system.start(child, factory) {
             Ok(actor) => {
-                drop(self.pods.insert(uid, PodEntry { key, actor, pod, is_terminal, latest }))
+                self.pods.insert(uid, PodEntry { key, actor, pod, spec_json, is_terminal, latest });
             }
             Err(error) => {
                 tracing::error!(
