@@ -56,19 +56,23 @@ pub fn to_api_request(node: &str, call: CallApi, trace: TraceId, deadline: Deadl
     Request { caller, resource: to_resource(&call.target), operation, options, body, deadline }
 }
 
-/// Executes a node's request.
+/// Executes a node's request. It is boxed because each nested future of a queued write would reserve space for it.
 ///
 /// A node polls for a VolumeAttachment before it exists and keeps waiting on 404. The Node authorizer forbids reading
 /// an attachment that does not belong to the node yet, so that 403 is returned as 404, which reveals nothing more.
-pub(crate) async fn handle(api: &Api, request: Request, limiter: Option<WriteLimiter>) -> ApiReply {
+pub(crate) async fn handle(
+    api: &Api,
+    request: Box<Request>,
+    limiter: Option<WriteLimiter>,
+) -> ApiReply {
     let awaits_attachment =
         request.operation == Operation::Get && request.resource.resource == "volumeattachments";
     let result = match limiter {
-        None => api.handle(request).await,
+        None => api.handle(*request).await,
         Some(limiter) => {
             let deadline = request.deadline;
             // `Api::handle` allocates a large future, so it is not called while the write is queued.
-            let write = async { api.handle(request).await };
+            let write = async { api.handle(*request).await };
             limiter.run(&*api.env().clock, deadline, write).await.unwrap_or_else(|| {
                 Err(Status::too_many_requests(
                     "too many writes from nodes are queued; try again later",

@@ -143,6 +143,7 @@ impl Handler<Ask<CallApi>> for SessionActor {
         let reply_by = ask.deadline.min(self.call_deadline());
         let limiter = self.write_limiters.for_call(&ask.body);
         let request = call::to_api_request(&self.node, ask.body, ask.trace_context.trace, reply_by);
+        let request = Box::new(request);
         let api = self.context.api.clone();
         let env = api.env().clone();
         let handled =
