@@ -1,4 +1,4 @@
-//! Asserts limits on the memory that a node holds for each running pod, and on what a hollow node allocates.
+//! Asserts limits on the memory that a node holds for each running pod, and on what a hollow node watches.
 
 use kactor_counting_allocator::HeapUsage;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const N_PODS: i64 = 100;
 /// Covers the agent, the pod's actor, its trace events, and the hollow driver with its log file.
-const BYTES_PER_POD_MAX: i64 = 26_000;
+const BYTES_PER_POD_MAX: i64 = 20_000;
 
 /// A pod with a volume of the same shape as the service account token's.
 fn typical_pod(name: &str) -> Value {
@@ -42,18 +42,26 @@ fn running_pod_takes_little_memory() {
 }
 
 #[test]
-fn hollow_node_does_not_parse_endpoint_slices() {
-    const N_ENDPOINTS: usize = 4000;
+fn hollow_node_starts_no_network_watches() {
     with_simulated_time(async |env, runtime| {
-        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
-        env.sleep(Duration::from_secs(1)).await; // Registration must not be counted.
-        let slices = [json!({
-            "metadata": { "namespace": "default", "name": "web", "uid": "web" },
-            "endpoints": vec![json!({ "addresses": ["10.0.0.1"] }); N_ENDPOINTS],
-        })];
-        let before = HeapUsage::of_this_thread().n_allocations;
-        node.send_watch_batch(NodeWatchKind::EndpointSlices, BatchKind::Continue, &slices).await;
-        let used = HeapUsage::of_this_thread().n_allocations - before;
-        assert!(used < N_ENDPOINTS as i64, "{used} allocations");
+        let node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
+        env.sleep(Duration::from_secs(1)).await;
+        let mut watches = node.api.watches.lock().unwrap();
+        watches.sort();
+        assert_eq!(*watches, [NodeWatchKind::Pods, NodeWatchKind::Nodes, NodeWatchKind::Volumes]);
+    });
+}
+
+#[test]
+fn drops_probe_counts_of_deleted_pod_without_a_scrape() {
+    with_simulated_time(async |env, runtime| {
+        let probe = json!({ "readinessProbe": { "tcpSocket": { "port": 80 } } });
+        let mut pods = [pod("web", probe, json!({}))];
+        let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &pods).await;
+        node.wait_until("a probe", async || node.probes.snapshot(|_| true).pop()).await;
+        pods[0]["metadata"]["deletionTimestamp"] = json!(env.wall().to_string());
+        node.send_pod(&pods[0]).await;
+        let is_empty = async || node.probes.snapshot(|_| true).is_empty().then_some(());
+        node.wait_until("the counts to be dropped", is_empty).await;
     });
 }
