@@ -320,6 +320,14 @@ impl ConnectionManager {
         priority: Priority,
         (dialer, first_stream): (HostId, Option<FirstStream>),
     ) {
+        // Admitting a restarted peer closes its old connections, whose tasks may not have run since. Taking over from
+        // one would make the new process wait for the end of a stream that was sent to the old one.
+        if let Ok(current) = self.channel(&identity.host, priority)
+            && let Some(reason) = current.connection.close_reason()
+        {
+            let reason = reason.to_string();
+            self.on_connection_closed(&current.connection, &identity.host, priority, &reason);
+        }
         let half_close = Arc::new(HalfCloseState::default());
         let is_new_host = {
             let mut peers = self.peers();

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -14,7 +14,7 @@ use kactor_protocol::frame::{Frame, FrameHeader, FrameKind};
 use kactor_protocol::ids::{EnvelopeId, MessageTypeId, TraceId};
 use kactor_quic::{
     CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, Credentials, PeerHandler,
-    Priority,
+    Priority, TransportRuntime,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -175,16 +175,48 @@ pub fn start_host(
     credentials: Credentials,
     bind_address: &str,
 ) -> TestHost {
+    start_host_on(Arc::new(quinn::TokioRuntime), name, boot_id, credentials, bind_address)
+}
+
+/// A runtime on which the five-second wait for a missing stream never ends, so that a host that relies on it hangs.
+pub struct WithoutStreamTimeout(Instant);
+
+#[expect(clippy::disallowed_methods, reason = "this takes the place of Env")]
+impl WithoutStreamTimeout {
+    pub fn runtime() -> Arc<dyn quinn::Runtime> {
+        kactor_quic::quinn_runtime(Arc::new(Self(Instant::now())))
+    }
+}
+
+impl TransportRuntime for WithoutStreamTimeout {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        quinn::Runtime::spawn(&quinn::TokioRuntime, task);
+    }
+
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn sleep_until(&self, deadline: Duration) -> BoxFuture<'static, ()> {
+        match deadline.saturating_sub(self.now()) {
+            delay if delay > Duration::from_secs(4) => Box::pin(std::future::pending()),
+            delay => Box::pin(tokio::time::sleep(delay)),
+        }
+    }
+}
+
+pub fn start_host_on(
+    runtime: Arc<dyn quinn::Runtime>,
+    name: &str,
+    boot_id: u64,
+    credentials: Credentials,
+    bind_address: &str,
+) -> TestHost {
     let handler = RecordingHandler::new();
     let socket = UdpSocket::bind(bind_address).unwrap();
     let address = socket.local_addr().unwrap();
-    let config = ConnectionManagerConfig {
-        host: host(name),
-        boot_id,
-        credentials,
-        socket,
-        runtime: Arc::new(quinn::TokioRuntime),
-    };
+    let config =
+        ConnectionManagerConfig { host: host(name), boot_id, credentials, socket, runtime };
     TestHost { manager: ConnectionManager::new(config, handler.clone()).unwrap(), handler, address }
 }
 

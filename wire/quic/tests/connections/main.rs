@@ -12,9 +12,11 @@ use std::sync::Arc;
 
 use kactor_protocol::frame::{FrameKind, Rejection};
 use kactor_quic::{PeerSendError, Priority};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
-use crate::fixture::{Ca, TIMEOUT, frame, host, new_host, start_host};
+use crate::fixture::{
+    Ca, TIMEOUT, WithoutStreamTimeout, frame, host, new_host, start_host, start_host_on,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_dial_lets_both_hosts_ask_at_both_priorities() {
@@ -112,8 +114,10 @@ async fn reports_host_loss_once_and_fails_pending_ask_as_lost() {
 
 /// The killed process does not close its connections, and it restarts before the idle timeout.
 #[test]
-fn asks_to_killed_process_fail_when_it_restarts() {
-    let (surviving_runtime, killed_runtime) = (Runtime::new().unwrap(), Runtime::new().unwrap());
+fn restart_fails_asks_to_killed_process_and_does_not_wait_for_its_streams() {
+    // As in production, one thread runs all connections.
+    let surviving_runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let killed_runtime = Runtime::new().unwrap();
     let ca = Ca::new();
     let a = surviving_runtime.block_on(async { new_host("a", &ca) });
     let _b = killed_runtime.block_on(async {
@@ -128,8 +132,9 @@ fn asks_to_killed_process_fail_when_it_restarts() {
     });
     surviving_runtime.block_on(a.ask("b", Priority::Bulk, 3, b"there"));
     killed_runtime.shutdown_background();
-    let _restarted = surviving_runtime.block_on(async {
-        let restarted = start_host("b", 2, ca.credentials("b"), "127.0.0.1:0");
+    let restarted = surviving_runtime.block_on(async {
+        let runtime = WithoutStreamTimeout::runtime();
+        let restarted = start_host_on(runtime, "b", 2, ca.credentials("b"), "127.0.0.1:0");
         restarted.dial("a", a.address);
         restarted
     });
@@ -137,6 +142,12 @@ fn asks_to_killed_process_fail_when_it_restarts() {
         surviving_runtime.block_on(async { tokio::time::timeout(TIMEOUT, unanswered).await });
     let result = result.expect("the pending ask fails").unwrap();
     assert!(matches!(result, Err(PeerSendError::Lost { .. })), "{result:?}");
+    surviving_runtime.block_on(async {
+        restarted.wait_for_live("a", true).await;
+        for priority in Priority::ALL {
+            assert_eq!(restarted.ask("a", priority, 1, b"back").await.1, "back");
+        }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
