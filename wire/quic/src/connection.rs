@@ -132,6 +132,11 @@ pub(crate) async fn write_frames(mut writer: WriterState) -> bool {
     }
     let mut burst = Vec::with_capacity(BURST_FRAMES);
     while let Some(first) = writer.queue.recv().await {
+        // Let the tasks that are ready queue their frames, such as a Raft commit and the reply to its proposer. A
+        // second packet would also make the peer send a separate acknowledgment.
+        if writer.queue.len() < BURST_FRAMES {
+            tokio::task::yield_now().await;
+        }
         let mut n_bytes = first.frame.len();
         burst.push(first);
         while burst.len() < BURST_FRAMES && n_bytes < BURST_BYTES {
