@@ -18,6 +18,7 @@ use kactor_protocol::store::{Precondition, Propose, ProposeError, Retry, Write};
 use kactor_protocol::time::Deadline;
 use kactor_state::{Command, CommandOutcome};
 use kactor_store::ReadError;
+use openraft::async_runtime::WatchReceiver;
 
 use crate::raft_log::RaftLog;
 
@@ -79,7 +80,10 @@ impl RaftLog {
         let retry_deadline = self.retry_deadline(deadline);
         let mut is_indeterminate = false;
         loop {
-            let attempt = self.submit_once(&command, deadline).await;
+            let attempt = match self.is_follower() {
+                true => self.submit_in_batch(command.clone(), deadline).await,
+                false => self.submit_once(&command, deadline).await,
+            };
             match attempt {
                 ForwardAttempt::Done(result) if is_indeterminate => {
                     return resolve_resent_write(result);
@@ -103,6 +107,22 @@ impl RaftLog {
             }
             self.env.sleep(LEADER_POLL_INTERVAL).await;
         }
+    }
+
+    fn is_follower(&self) -> bool {
+        self.raft.server_metrics().borrow_watched().current_leader.is_some_and(|it| it != self.id.0)
+    }
+
+    /// Makes one attempt in the next batch, at the replica that is the leader by then.
+    async fn submit_in_batch(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
+        let log = self.weak_self.upgrade().expect("the caller holds a reference");
+        let attempt = async move { log.submit_once(&command, deadline).await };
+        let attempt = self.forward_batcher.run(attempt).await;
+        attempt.unwrap_or(ForwardAttempt::Done(Err(ProposeError::Stopped)))
     }
 
     async fn submit_once(

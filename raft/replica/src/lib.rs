@@ -15,6 +15,7 @@ mod disk_failure;
 mod disk_space;
 mod follower_health;
 mod forward;
+mod forward_batcher;
 mod idle_ticks;
 mod installed_snapshot;
 pub mod journal;

@@ -5,8 +5,8 @@
 //! applied locally, and for as long as a quorum responds.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -30,6 +30,7 @@ use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
+use crate::forward_batcher::ForwardBatcher;
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease::{self, LeaseStatus};
 use crate::network::AckTracker;
@@ -60,6 +61,9 @@ const CAPACITY_WAIT_MARGIN: Duration = Duration::from_millis(50);
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 pub(crate) struct RaftLog {
+    /// Lets the methods of `Log`, which take `&self`, pass work to `forward_batcher`.
+    pub weak_self: Weak<RaftLog>,
+    pub forward_batcher: ForwardBatcher,
     pub id: ReplicaId,
     /// This replica's host name. Empty if it is not reachable by other hosts.
     pub host: String,

@@ -32,6 +32,7 @@ use crate::data_dir::{self, DataDirError, ReplicaIdentity};
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
+use crate::forward_batcher::ForwardBatcher;
 use crate::idle_ticks::pause_ticks_while_alone;
 use crate::journal::{JournalError, RecoveredLog, SEGMENT_BYTES};
 use crate::journal_writer::JournalWriter;
@@ -219,7 +220,10 @@ impl Replica {
         let raft = start_raft(&env, &config, log_store, state_machine.clone(), clients).await?;
         let id = ReplicaId(config.identity.replica);
         let now_ms = u64::try_from(env.monotonic().as_millis()).unwrap_or(u64::MAX);
-        let log = Arc::new(RaftLog {
+        let (forward_batcher, forward_task) = ForwardBatcher::new(env.clone());
+        let log = Arc::new_cyclic(|weak_self| RaftLog {
+            weak_self: weak_self.clone(),
+            forward_batcher,
             id,
             host: config.host,
             cluster,
@@ -245,6 +249,7 @@ impl Replica {
         let rpc_handler = Arc::new(RpcHandler { log: log.clone(), snapshots });
         let store = Store::new(env.clone(), shared_state, log.clone());
         let tasks = vec![
+            env.spawn(Executor::Raft, forward_task),
             env.spawn(Executor::Raft, confirm_with_voters(log.clone())),
             env.spawn(Executor::Raft, watch_leadership(log.clone())),
             env.spawn(Executor::Raft, checkpoint_when_due(log.clone())),

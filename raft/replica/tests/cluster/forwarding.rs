@@ -1,9 +1,11 @@
 //! Tests that every replica serves writes and consistent reads by forwarding to the leader.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::{FutureExt, poll};
 use kactor_protocol::store::{
     CommitResult, Precondition, Propose, ProposeError, Write, WriteEffect,
 };
@@ -23,6 +25,50 @@ fn follower_reads_its_own_writes() {
                 cluster.store(3).get(&key(&name)).expect("the write is applied on the follower");
             assert_eq!(object.modified, committed.outcomes[0].revision);
         }
+    });
+}
+
+#[test]
+fn concurrent_writes_share_syncs_and_keep_their_own_outcomes() {
+    run(8, |cluster| async move {
+        cluster.start_three().await;
+        cluster.write(3, "a7", b"old").await.unwrap();
+        cluster.net.set_latency(&host_of(1), &host_of(3), Duration::from_millis(50));
+        let n_syncs_before = cluster.store(1).status().n_syncs;
+        let create = async |nth: u64| {
+            cluster.world.sleep(Duration::from_millis(nth)).await;
+            let name = format!("a{nth}");
+            let proposal = Propose::single_write(put(&name, Precondition::Absent, b"new"));
+            let result = cluster.store(3).propose(proposal, cluster.deadline(3, 30)).await;
+            let stored = cluster.store(3).get(&key(&name)).expect("the follower has applied it");
+            match nth {
+                7 => assert_eq!(result, Err(ProposeError::Exists { key: key(&name) })),
+                _ => assert_eq!(result.unwrap().outcomes[0].revision, stored.modified),
+            }
+        };
+        futures::future::join_all((0..40).map(create)).await;
+        let n_syncs = cluster.store(1).status().n_syncs - n_syncs_before;
+        assert!(n_syncs <= 10, "40 writes took {n_syncs} syncs");
+    });
+}
+
+#[test]
+fn unanswered_write_does_not_block_others_and_canceled_write_is_not_sent() {
+    run(9, |cluster| async move {
+        cluster.start_three().await;
+        cluster.net.partition_one_way(&host_of(1), &host_of(3));
+        let wait_committed = async |name| {
+            cluster.wait_until("the write is committed", || cluster.body(1, name).is_some()).await;
+        };
+        let mut first = pin!(cluster.write(3, "first", b"1"));
+        assert!(poll!(&mut first).is_pending());
+        wait_committed("first").await;
+        assert!(cluster.write(3, "canceled", b"1").now_or_never().is_none());
+        let mut second = pin!(cluster.write(3, "second", b"1"));
+        assert!(poll!(&mut second).is_pending());
+        wait_committed("second").await;
+        assert!(poll!(&mut first).is_pending(), "the first write still waits for its response");
+        assert_eq!(cluster.body(1, "canceled"), None);
     });
 }
 

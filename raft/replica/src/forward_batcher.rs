@@ -1,0 +1,73 @@
+//! Sends a follower's concurrent writes to the leader together, like Nagle's algorithm: a write is sent immediately if
+//! none is in flight, and otherwise waits briefly for those in flight.
+//!
+//! The writes of a batch start in one poll on the Raft executor. They therefore share QUIC packets, an append, a sync
+//! on each replica and the wakeups of all threads involved. Each is still its own message, with its own deadline, trace
+//! and outcome.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::future::{Either, select};
+use futures::stream::FuturesUnordered;
+use kactor_runtime::env::{BoxFuture, Env};
+use kactor_runtime::{TraceContext, current_trace};
+use tokio::sync::{mpsc, oneshot};
+
+/// How long after a batch the next one starts at the latest, so that a slow or lost write does not block others.
+const BATCH_INTERVAL_MAX: Duration = Duration::from_millis(10);
+/// Queue capacity, and therefore the size limit of a batch. Callers wait when the queue is full.
+const QUEUE_LEN: usize = 1024;
+
+pub(crate) struct ForwardBatcher {
+    queue: mpsc::Sender<BoxFuture<()>>,
+}
+
+impl ForwardBatcher {
+    /// Returns the batcher and its task, which the caller must spawn.
+    pub fn new(env: Env) -> (Self, impl Future<Output = ()>) {
+        let (queue, receiver) = mpsc::channel(QUEUE_LEN);
+        (Self { queue }, run_batches(env, receiver))
+    }
+
+    /// Runs `write` in the next batch. Dropping the future cancels it. Returns `None` if the task has stopped.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        write: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let write = TraceContext::resume(current_trace().0, write);
+        let (mut sender, result) = oneshot::channel();
+        let job = async move {
+            let output = match select(pin!(sender.closed()), write).await {
+                Either::Left(_) => return,
+                Either::Right((output, _)) => output,
+            };
+            let _ = sender.send(output); // The caller may have stopped waiting.
+        };
+        self.queue.send(Box::pin(job)).await.ok()?;
+        result.await.ok()
+    }
+}
+
+async fn run_batches(env: Env, mut queue: mpsc::Receiver<BoxFuture<()>>) {
+    // Bounded by the store's limit on concurrent proposals.
+    let mut in_flight = FuturesUnordered::new();
+    let mut next_batch_at = Duration::ZERO;
+    loop {
+        let first = match select(pin!(finish_all(&mut in_flight)), pin!(queue.recv())).await {
+            Either::Left(((), first)) => first.await,
+            Either::Right((first, _)) => first,
+        };
+        let Some(first) = first else { return };
+        // The queue is not polled meanwhile, so further writes do not wake this thread.
+        select(pin!(finish_all(&mut in_flight)), env.clock.sleep_until(next_batch_at)).await;
+        in_flight.push(first);
+        in_flight.extend((1..QUEUE_LEN).map_while(|_| queue.try_recv().ok()));
+        next_batch_at = env.monotonic() + BATCH_INTERVAL_MAX;
+    }
+}
+
+async fn finish_all(in_flight: &mut FuturesUnordered<BoxFuture<()>>) {
+    while in_flight.next().await.is_some() {}
+}
