@@ -25,15 +25,10 @@ pub(crate) struct RaftCoreExited {
 
 /// Waits for the Raft core to exit and reports the failure. Abort this task before an orderly shutdown.
 pub(crate) async fn watch_for_core_exit(log: Arc<RaftLog>) {
-    let mut metrics = log.raft.metrics();
-    let reported = loop {
-        if let Err(fatal) = &metrics.borrow_watched().running_state {
-            break Some(fatal.clone());
-        }
-        if metrics.changed().await.is_err() {
-            break None;
-        }
-    };
+    // The core closes this channel when it exits. Unlike the full metrics, it does not change with every write.
+    let mut server_metrics = log.raft.server_metrics();
+    while server_metrics.changed().await.is_ok() {}
+    let reported = log.raft.metrics().borrow_watched().running_state.clone().err();
     if log.progress.apply_failure().is_some() {
         return;
     }

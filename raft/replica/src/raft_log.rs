@@ -96,6 +96,7 @@ pub(crate) struct RaftLog {
 /// responds.
 pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
     let mut metrics = log.raft.metrics();
+    let mut server_metrics = log.raft.server_metrics();
     let mut started_epoch: Option<(u64, LeaderEpoch)> = None;
     let mut host_recorded_term: Option<u64> = None;
     let mut retired = pin!(log.rollback_detector.wait_retired());
@@ -115,10 +116,8 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
             (lease, leader) = lease_status(&metrics.borrow_watched());
             lease.is_leader &= log.rollback_detector.retirement_reason().is_none();
         }
-        log.shared_state.set_leadership(LeadershipState {
-            leader,
-            local_epoch: lease.active_epoch(started_epoch),
-        });
+        let local_epoch = lease.active_epoch(started_epoch);
+        log.shared_state.set_leadership(LeadershipState { leader, local_epoch });
         if lease.is_leader && host_recorded_term != Some(lease.term) {
             host_recorded_term = Some(lease.term);
             let log = log.clone();
@@ -135,9 +134,16 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
                 false => std::future::pending().await,
             }
         };
+        // The full metrics change several times per write. Only a leader that waits for a quorum needs them.
+        let changed = async {
+            match lease.is_leader && local_epoch.is_none() {
+                true => metrics.changed().await,
+                false => server_metrics.changed().await,
+            }
+        };
         let is_running = tokio::select! {
             biased;
-            is_running = metrics.changed() => is_running.is_ok(),
+            is_running = changed => is_running.is_ok(),
             () = &mut retired, if !is_retired => {
                 is_retired = true;
                 true
