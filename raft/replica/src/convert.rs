@@ -60,7 +60,7 @@ pub(crate) fn append_to_wire(
     header: RaftHeader,
     request: AppendEntriesRequest<TypeConfig>,
 ) -> Result<AppendEntries, ConvertError> {
-    let record = |entry: Entry| Ok(codec::encode(&JournalRecord::Entry((&entry).into()))?);
+    let record = |entry: Entry| Ok(codec::encode(&JournalRecord::Entry(entry.into()))?);
     Ok(AppendEntries {
         header,
         vote: vote_to_wire(&request.vote),

@@ -133,7 +133,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut log = self.log();
             for entry in entries {
-                records.push(JournalRecord::Entry((&entry).into()));
+                records.push(JournalRecord::Entry(entry.clone().into()));
                 log.entries.insert(entry.log_id.index, entry);
             }
         }

@@ -114,12 +114,12 @@ impl From<MembershipRecord> for Membership {
     }
 }
 
-impl From<&Entry> for EntryRecord {
-    fn from(entry: &Entry) -> Self {
-        let payload = match &entry.payload {
+impl From<Entry> for EntryRecord {
+    fn from(entry: Entry) -> Self {
+        let payload = match entry.payload {
             EntryPayload::Blank => PayloadRecord::Blank,
-            EntryPayload::Normal(command) => PayloadRecord::Command(command.0.clone()),
-            EntryPayload::Membership(it) => PayloadRecord::Membership(it.into()),
+            EntryPayload::Normal(command) => PayloadRecord::Command(command.0),
+            EntryPayload::Membership(it) => PayloadRecord::Membership((&it).into()),
         };
         Self { id: entry.log_id.into(), payload }
     }

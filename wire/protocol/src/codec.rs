@@ -12,6 +12,9 @@ use serde::de::DeserializeOwned;
 
 /// Maximum size of an encoded value. A transaction with one maximum-size object fits with room to spare.
 pub const CODEC_BYTES_MAX: usize = 8 << 20;
+/// Extra capacity whenever the output grows. Most values are one object body between a few short fields, which would
+/// otherwise cause several reallocations and a second copy of the body.
+const SPARE_BYTES: usize = 160;
 
 const FORMAT: bincode::config::Configuration<
     bincode::config::LittleEndian,
@@ -68,6 +71,9 @@ impl io::Write for BoundedWriter {
         if self.bytes.len() + data.len() > CODEC_BYTES_MAX {
             self.overflowed = true;
             return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        if self.bytes.capacity() - self.bytes.len() < data.len() {
+            self.bytes.reserve(data.len() + SPARE_BYTES);
         }
         self.bytes.extend_from_slice(data);
         Ok(data.len())

@@ -99,12 +99,10 @@ fn validate_key(text: &str) -> Result<(), KeyError> {
     if text.len() > KEY_BYTES_MAX {
         return Err(KeyError::TooLong { len_bytes: text.len() });
     }
-    let parts: [&str; 5] = match text.split('/').collect::<Vec<_>>().try_into() {
-        Ok(parts) => parts,
-        Err(_) => return Err(KeyError::Malformed { key: text.into() }),
-    };
-    let [before, _, resource, _, name] = parts;
-    let well_formed = before.is_empty() && !resource.is_empty() && !name.is_empty();
+    // `str::split` is slow on short text.
+    let mut parts = text.as_bytes().split(|it| *it == b'/');
+    let lengths: [Option<usize>; 6] = std::array::from_fn(|_| parts.next().map(<[u8]>::len));
+    let well_formed = matches!(lengths, [Some(0), _group, Some(1..), _namespace, Some(1..), None]);
     if well_formed && !text.contains(char::is_control) {
         Ok(())
     } else {
