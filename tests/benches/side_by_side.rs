@@ -38,6 +38,8 @@ mod ready;
 mod rollout;
 #[path = "side_by_side/scheduler.rs"]
 mod scheduler;
+#[path = "side_by_side/store.rs"]
+mod store;
 #[path = "side_by_side/stub_kubelet.rs"]
 mod stub_kubelet;
 #[path = "side_by_side/updates.rs"]
@@ -58,6 +60,10 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::metric::{Goal, Metric, Unit};
+
+/// kactor's allocator, for the replicas that `store` runs in this process.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// The benchmarks ("parts") that run if none is named. `definitions` measures CRDs.
@@ -122,7 +128,11 @@ async fn run(part: &str) -> Vec<Metric> {
         "rollout" => rollout::measure().await,
         "api" => api::measure().await,
         "writes" => writes::measure(1).await,
-        "three-hosts" => writes::measure(3).await,
+        "three-hosts" => {
+            let mut metrics = writes::measure(3).await;
+            metrics.push(writes::measure_store().await);
+            metrics
+        }
         "failover" => writes::measure_failover().await,
         "scheduler" => scheduler::measure(),
         "start" => ready::measure_startup().await,

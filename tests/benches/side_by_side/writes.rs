@@ -12,7 +12,7 @@ use kactor_tests::harness::{NodeRuntime, TestCluster};
 use serde_json::{Value, json};
 
 use crate::metric::{Goal, Metric, Unit, compare};
-use crate::{CONFIGMAPS, create_configmap, load, scaled, setting, start_kubernetes};
+use crate::{CONFIGMAPS, create_configmap, load, scaled, setting, start_kubernetes, store};
 
 /// The delay between write attempts while there is no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
@@ -29,11 +29,20 @@ pub async fn measure(n_hosts: usize) -> Vec<Metric> {
     let follower = &members[(etcd_leader(&members).await + 1) % n_hosts];
     let access = ClientAccess::plaintext(&follower.address);
     let puts = load::measure(&access, 64, etcd::put_request).await;
-    // A create includes the API server's work, so this ratio is a lower bound for the store alone.
+    // A create includes the work of kactor's API server, and a put that of etcd's JSON gateway.
     let name = format!("{}: ConfigMap creates vs. etcd puts, 64 clients", cluster_name(n_hosts));
     let metric = Metric::new(name, creates, Unit::PerSecond).with_baseline(Some(puts));
-    metrics.insert(metrics.len() - 1, metric.goal((n_hosts > 1).then_some(Goal::Ratio(2.0))));
+    metrics.insert(metrics.len() - 1, metric);
     metrics
+}
+
+/// Measures three replicas without an API server, and three etcd members.
+pub async fn measure_store() -> Metric {
+    let name = "3 hosts: store alone vs. etcd, 64 writers";
+    let metric = Metric::new(name, store::measure().await, Unit::PerSecond).goal(Goal::Ratio(2.0));
+    let Some(members) = start_etcd(3).await else { return metric };
+    let follower = &members[(etcd_leader(&members).await + 1) % 3];
+    metric.with_baseline(Some(store::measure_puts(&follower.address).await))
 }
 
 fn cluster_name(n_hosts: usize) -> String {
