@@ -5,12 +5,13 @@
 //! on each replica and the wakeups of all threads involved. Each is still its own message, with its own deadline, trace
 //! and outcome.
 
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::{Either, select};
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use kactor_runtime::env::{BoxFuture, Env};
 use kactor_runtime::{TraceContext, current_trace};
 use tokio::sync::{mpsc, oneshot};
@@ -37,6 +38,8 @@ impl ForwardBatcher {
         write: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let write = TraceContext::resume(current_trace().0, write);
+        // A panic belongs to the caller, and must not end the task that all writes share.
+        let write = AssertUnwindSafe(write).catch_unwind();
         let (mut sender, result) = oneshot::channel();
         let job = async move {
             let output = match select(pin!(sender.closed()), write).await {
@@ -46,7 +49,7 @@ impl ForwardBatcher {
             let _ = sender.send(output); // The caller may have stopped waiting.
         };
         self.queue.send(Box::pin(job)).await.ok()?;
-        result.await.ok()
+        Some(result.await.ok()?.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 }
 
