@@ -5,8 +5,8 @@
 //! applied locally, and for as long as a quorum responds.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -30,6 +30,7 @@ use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
+use crate::forward_batcher::ForwardBatcher;
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease::{self, LeaseStatus};
 use crate::network::AckTracker;
@@ -60,6 +61,9 @@ const CAPACITY_WAIT_MARGIN: Duration = Duration::from_millis(50);
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 pub(crate) struct RaftLog {
+    /// Lets the methods of `Log`, which take `&self`, pass work to `forward_batcher`.
+    pub weak_self: Weak<RaftLog>,
+    pub forward_batcher: ForwardBatcher,
     pub id: ReplicaId,
     /// This replica's host name. Empty if it is not reachable by other hosts.
     pub host: String,
@@ -92,6 +96,7 @@ pub(crate) struct RaftLog {
 /// responds.
 pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
     let mut metrics = log.raft.metrics();
+    let mut server_metrics = log.raft.server_metrics();
     let mut started_epoch: Option<(u64, LeaderEpoch)> = None;
     let mut host_recorded_term: Option<u64> = None;
     let mut retired = pin!(log.rollback_detector.wait_retired());
@@ -111,10 +116,8 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
             (lease, leader) = lease_status(&metrics.borrow_watched());
             lease.is_leader &= log.rollback_detector.retirement_reason().is_none();
         }
-        log.shared_state.set_leadership(LeadershipState {
-            leader,
-            local_epoch: lease.active_epoch(started_epoch),
-        });
+        let local_epoch = lease.active_epoch(started_epoch);
+        log.shared_state.set_leadership(LeadershipState { leader, local_epoch });
         if lease.is_leader && host_recorded_term != Some(lease.term) {
             host_recorded_term = Some(lease.term);
             let log = log.clone();
@@ -131,9 +134,16 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
                 false => std::future::pending().await,
             }
         };
+        // The full metrics change several times per write. Only a leader that waits for a quorum needs them.
+        let changed = async {
+            match lease.is_leader && local_epoch.is_none() {
+                true => metrics.changed().await,
+                false => server_metrics.changed().await,
+            }
+        };
         let is_running = tokio::select! {
             biased;
-            is_running = metrics.changed() => is_running.is_ok(),
+            is_running = changed => is_running.is_ok(),
             () = &mut retired, if !is_retired => {
                 is_retired = true;
                 true
