@@ -197,7 +197,15 @@ struct ObjectGraph {
 impl ObjectGraph {
     fn insert(&mut self, object: Object) -> Option<Object> {
         let meta = object.meta().clone();
-        let before = self.remove(&meta.key);
+        let before = self.objects.insert(meta.key.clone(), object);
+        if let Some(old) = before.as_ref().map(Object::meta) {
+            if (&old.uid, &old.owners) == (&meta.uid, &meta.owners)
+                && (&old.api_version, &old.kind) == (&meta.api_version, &meta.kind)
+            {
+                return before;
+            }
+            self.unindex(old);
+        }
         for owner in &meta.owners {
             self.dependents.entry(owner.uid.clone()).or_default().insert(meta.key.clone());
         }
@@ -207,13 +215,17 @@ impl ObjectGraph {
             let version = kinds::version_of(&meta.api_version).to_owned();
             self.custom_resources.insert(kind, (meta.key.resource().to_owned(), version));
         }
-        self.objects.insert(meta.key.clone(), object);
         before
     }
 
     fn remove(&mut self, key: &Key) -> Option<Object> {
         let object = self.objects.remove(key)?;
-        let meta = object.meta();
+        self.unindex(object.meta());
+        Some(object)
+    }
+
+    fn unindex(&mut self, meta: &Meta) {
+        let key = &meta.key;
         for owner in &meta.owners {
             if let Some(keys) = self.dependents.get_mut(&owner.uid) {
                 keys.remove(key);
@@ -225,7 +237,6 @@ impl ObjectGraph {
         if self.by_uid.get(&meta.uid) == Some(key) {
             self.by_uid.remove(&meta.uid);
         }
-        Some(object)
     }
 }
 

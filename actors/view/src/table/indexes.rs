@@ -35,10 +35,10 @@ pub(super) struct IndexedFields<'a> {
 }
 
 impl IndexedFields<'_> {
+    /// Ignores the node and the terminal state, which change in the life of every pod.
     fn has_same_index_keys(&self, other: &IndexedFields<'_>) -> bool {
         let (a, b) = (self.meta, other.meta);
         (&a.owners, &a.labels, a.created) == (&b.owners, &b.labels, b.created)
-            && (self.node, self.is_terminal) == (other.node, other.is_terminal)
             && self.referents == other.referents
     }
 
@@ -118,7 +118,13 @@ impl TableIndexes {
         fields: &IndexedFields<'_>,
     ) {
         match before {
-            Some(before) if before.has_same_index_keys(fields) => return,
+            Some(before) if before.has_same_index_keys(fields) => {
+                if (before.node, before.is_terminal) != (fields.node, fields.is_terminal) {
+                    self.remove_placement(&before);
+                    self.insert_placement(slot, fields);
+                }
+                return;
+            }
             Some(before) => self.remove(&before),
             None => {}
         }
@@ -126,19 +132,24 @@ impl TableIndexes {
         for owner in &fields.meta.owners {
             self.by_owner.entry(owner.uid.clone()).or_default().insert(key.clone(), slot);
         }
-        if let Some(node) = fields.node {
-            self.by_node.entry(node.into()).or_default().insert(key.clone(), slot);
-        }
         for index_key in fields.label_keys() {
             self.by_label.entry(index_key).or_default().insert(key.clone(), slot);
         }
         for index_key in fields.referent_keys() {
             self.by_referent.entry(index_key).or_default().insert(key.clone(), slot);
         }
+        self.insert_placement(slot, fields);
+        self.by_key.insert(key.clone(), slot);
+    }
+
+    fn insert_placement(&mut self, slot: ObjectSlot, fields: &IndexedFields<'_>) {
+        let key = &fields.meta.key;
+        if let Some(node) = fields.node {
+            self.by_node.entry(node.into()).or_default().insert(key.clone(), slot);
+        }
         if fields.is_terminal {
             self.terminal.insert((fields.meta.created, key.clone()), slot);
         }
-        self.by_key.insert(key.clone(), slot);
     }
 
     pub fn remove(&mut self, fields: &IndexedFields<'_>) {
@@ -147,14 +158,19 @@ impl TableIndexes {
         for owner in &fields.meta.owners {
             unindex(&mut self.by_owner, &owner.uid, key);
         }
-        if let Some(node) = fields.node {
-            unindex(&mut self.by_node, &node.into(), key);
-        }
         for index_key in fields.label_keys() {
             unindex(&mut self.by_label, &index_key, key);
         }
         for index_key in fields.referent_keys() {
             unindex(&mut self.by_referent, &index_key, key);
+        }
+        self.remove_placement(fields);
+    }
+
+    fn remove_placement(&mut self, fields: &IndexedFields<'_>) {
+        let key = &fields.meta.key;
+        if let Some(node) = fields.node {
+            unindex(&mut self.by_node, &node.into(), key);
         }
         self.terminal.remove(&(fields.meta.created, key.clone()));
     }
