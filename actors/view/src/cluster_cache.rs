@@ -299,11 +299,8 @@ impl ClusterCache {
             Some(Object::Pod(_)) => {
                 let (key, previous_uid) =
                     (change.key.clone(), before.map(|it| it.meta().uid.clone()));
-                Arc::make_mut(&mut self.pod_changes).push(PodChange {
-                    revision,
-                    key,
-                    previous_uid,
-                });
+                let change = PodChange { revision, key, previous_uid };
+                Arc::make_mut(&mut self.pod_changes).push(change, self.pods.len());
             }
             Some(Object::Node(_)) if zone_of(before) != zone_of(change.after.as_ref()) => {
                 self.node_zones_revision = revision;

@@ -10,6 +10,10 @@ use kactor_protocol::{Revision, Uid};
 
 /// A reconcile may be delayed by one second. This covers that delay at several thousand changes per second.
 const CHANGES_MAX: usize = 8192;
+/// The log shrinks with the number of pods, so that it does not keep the keys of deleted pods in memory. With few pods,
+/// starting over is cheap.
+const CHANGES_PER_POD_MAX: usize = 4;
+const CHANGES_MIN: usize = 256;
 
 /// The creation, update or deletion of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,8 +36,8 @@ impl PodChangeLog {
         Self { changes: VecDeque::new(), complete_after: revision }
     }
 
-    pub fn push(&mut self, change: PodChange) {
-        if self.changes.len() == CHANGES_MAX
+    pub fn push(&mut self, change: PodChange, n_pods: usize) {
+        while self.changes.len() >= (n_pods * CHANGES_PER_POD_MAX).clamp(CHANGES_MIN, CHANGES_MAX)
             && let Some(oldest) = self.changes.pop_front()
         {
             self.complete_after = oldest.revision;
@@ -60,9 +64,11 @@ mod tests {
         assert_eq!((n_after(&log, 4), n_after(&log, 5)), (None, Some(0)));
         let key = key_of("pod/a");
         for revision in (6..).take(CHANGES_MAX + 1).map(Revision) {
-            log.push(PodChange { revision, key: key.clone(), previous_uid: None });
+            log.push(PodChange { revision, key: key.clone(), previous_uid: None }, CHANGES_MAX);
         }
         assert_eq!((n_after(&log, 5), n_after(&log, 6)), (None, Some(CHANGES_MAX)));
+        log.push(PodChange { revision: Revision(10_000), key, previous_uid: None }, 0);
+        assert_eq!((n_after(&log, 7), log.changes.len()), (None, CHANGES_MIN));
     }
 
     #[test]

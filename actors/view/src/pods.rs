@@ -109,9 +109,12 @@ impl Pod {
 
     /// Reuses the `spec` of the pod's previous version, or of another replica, if it is equal.
     pub(crate) fn share_spec(&mut self, pods: &Table<Pod>) {
-        let replica = || pods.first_owned_by(&self.meta.controller()?.uid);
-        if let Some(other) = pods.get(&self.meta.key).or_else(replica)
-            && other.spec == self.spec
+        // Replicas have adjacent names. Several are tried, because their zone labels and so their fingerprints differ.
+        const CANDIDATES_MAX: usize = 8;
+        let is_equal =
+            |it: &&Arc<Pod>| it.spec.fingerprint == self.spec.fingerprint && it.spec == self.spec;
+        if let Some(other) =
+            pods.descending_from(&self.meta.key).take(CANDIDATES_MAX).find(is_equal)
         {
             self.spec = other.spec.clone();
         }

@@ -139,8 +139,11 @@ pub struct PodSpec {
 impl PodSpec {
     pub fn parse(namespace: &str, labels: &Labels, body: &Value) -> Self {
         let required = node_affinity::required_terms(body);
-        let parse_terms =
-            |kind: &str, requirement: &str| pod_terms(body, namespace, kind, requirement);
+        let has_affinity = json::find(body, "/spec/affinity").is_some();
+        let parse_terms = |kind: &str, requirement: &str| match has_affinity {
+            true => pod_terms(body, namespace, kind, requirement),
+            false => Vec::new(),
+        };
         let is_host_network = json::is_true(body, "/spec/hostNetwork");
         Self {
             scheduler_name: json::opt_text(body, "/spec/schedulerName")

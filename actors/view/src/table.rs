@@ -84,9 +84,9 @@ impl<T: Projected> Table<T> {
         owned.filter(move |it| it.meta().namespace() == namespace)
     }
 
-    /// The first object of any namespace with an owner reference to `uid`.
-    pub(crate) fn first_owned_by(&self, uid: &Uid) -> Option<&Arc<T>> {
-        Some(self.object(self.indexes.owned_by(uid).next()?))
+    /// The object with this key, if there is one, and then those with smaller keys in descending order.
+    pub(crate) fn descending_from(&self, key: &Key) -> impl Iterator<Item = &Arc<T>> {
+        self.indexes.descending_from(key).map(|it| self.object(it))
     }
 
     pub fn on_node(&self, node: &str) -> impl Iterator<Item = &Arc<T>> {

@@ -71,6 +71,10 @@ impl TableIndexes {
         slots(Some(&self.by_key))
     }
 
+    pub fn descending_from(&self, key: &Key) -> impl Iterator<Item = ObjectSlot> {
+        self.by_key.range::<Key, _>(..=key).rev().map(|it| *it.1)
+    }
+
     pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = ObjectSlot> {
         // A table holds a single resource, so the first key has the prefix of all keys.
         let start = self.by_key.keys().next().map_or_else(String::new, |first| {
