@@ -1,8 +1,11 @@
 //! The reflector: keeps a control host's cache up to date from the store's watch, and notifies subscribers of changes.
 //!
-//! Leaders and followers both cache every object; leadership only enables writes. Each subscriber has a bounded buffer
+//! Leaders and followers cache the same objects; leadership only enables writes. Each subscriber has a bounded buffer
 //! of changes. If it overflows, the subscriber gets a full resync, which is always safe because controllers are
 //! level-triggered.
+//!
+//! Events outnumber all other objects and outlive their pods, so they are cached only if the garbage collector or the
+//! namespace controller has to see them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
@@ -10,11 +13,12 @@ use std::task::Poll;
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision};
 use kactor_runtime::watch;
-use kactor_store::{Store, StoredObject, WatchClosed, WatchItem};
+use kactor_store::{Change, Store, StoredObject, WatchClosed, WatchItem};
 use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::cluster_cache::{ClusterCache, CurrentValue, ObjectChange};
+use crate::json;
 use crate::watches::Watches;
 
 /// Maximum number of changes buffered for one subscriber.
@@ -24,6 +28,8 @@ const BUFFERED_CHANGES_MAX: usize = 8192;
 const CHANGES_BEFORE_YIELD_MAX: usize = 512;
 /// Page size for a full list of the store.
 const PAGE_LEN: usize = 512;
+const EVENTS_PREFIX: &str = "//events/";
+const NAMESPACES_PREFIX: &str = "//namespaces/";
 
 /// Decodes a stored value to JSON, or returns `None` if it is unreadable. The code that starts the control plane
 /// supplies it, because that code has the encryption keys.
@@ -135,38 +141,85 @@ impl SharedCache {
             };
             let Ok(mut watch) = store.watch("/", revision) else { continue };
             let mut n_applied = 0;
-            let closed = loop {
+            loop {
                 n_applied += 1;
                 if n_applied % CHANGES_BEFORE_YIELD_MAX == 0 {
                     yield_now().await;
                 }
                 match watch.next().await {
                     Ok(WatchItem::Change(change)) => {
-                        self.apply(change.revision, &change.key, change.current.as_ref(), &decode);
+                        if self.handle_change(&change, &store, &decode).await.is_none() {
+                            break;
+                        }
                     }
                     Ok(WatchItem::Progress(revision)) => self.advance(revision),
                     Err(WatchClosed::Slow) => watch.resume(),
-                    Err(closed) => break closed,
+                    Err(WatchClosed::Stopped) => return,
+                    Err(_) => break,
                 }
-            };
-            if closed == WatchClosed::Stopped {
-                return;
             }
+        }
+    }
+
+    /// Returns `None` if the change's revision was compacted, and the cache must be rebuilt.
+    async fn handle_change(&self, change: &Change, store: &Store, decode: &DecodeFn) -> Option<()> {
+        let (revision, key, current) = (change.revision, &change.key, change.current.as_ref());
+        if is_event(key) && self.snapshot().meta(key).is_none() {
+            let mut versions = change.previous.iter().chain(current);
+            if !versions.any(|it| is_event_needed(it, &self.snapshot())) {
+                self.advance(revision);
+                return Some(());
+            }
+            self.add_silently(change.previous.as_slice(), decode);
+        } else if key.as_str().starts_with(NAMESPACES_PREFIX)
+            && !is_namespace_terminating(key.name(), &self.snapshot())
+            && let Some(namespace) = current.and_then(|it| decode(it))
+            && json::time(&namespace, "/metadata/deletionTimestamp").is_some()
+        {
+            // The Events come first, so that the terminating Namespace never appears empty while it has some.
+            let (prefix, mut last_key) = (Key::namespace_prefix("", "events", key.name()), None);
+            loop {
+                let page = store.scan(&prefix, last_key.as_ref(), PAGE_LEN, revision).ok()?;
+                self.add_silently(&page.items, decode);
+                last_key = page.resume_after;
+                if last_key.is_none() {
+                    break;
+                }
+                yield_now().await;
+            }
+        }
+        self.apply(revision, key, current, decode);
+        Some(())
+    }
+
+    /// Adds objects that were left out of the cache. They have not changed, so subscribers are not notified.
+    fn add_silently(&self, objects: &[StoredObject], decode: &DecodeFn) {
+        let mut cache = lock(&self.shared.cache);
+        let revision = cache.revision();
+        for stored in objects {
+            apply_stored(Arc::make_mut(&mut cache), revision, &stored.key, Some(stored), decode);
         }
     }
 
     fn relist(&self, store: &Store, decode: &DecodeFn) -> Option<Revision> {
         let revision = store.revision();
         let mut cache = ClusterCache::default();
-        let mut last_key: Option<Key> = None;
-        loop {
-            let page = store.scan("/", last_key.as_ref(), PAGE_LEN, revision).ok()?;
-            for stored in &page.items {
-                apply_stored(&mut cache, revision, &stored.key, Some(stored), decode);
-            }
-            last_key = page.resume_after;
-            if last_key.is_none() {
-                break;
+        // Events come last, because the other objects determine which of them are needed.
+        for prefix in ["/", EVENTS_PREFIX] {
+            let mut last_key: Option<Key> = None;
+            loop {
+                let page = store.scan(prefix, last_key.as_ref(), PAGE_LEN, revision).ok()?;
+                for stored in &page.items {
+                    if !is_event(&stored.key)
+                        || (prefix == EVENTS_PREFIX && is_event_needed(stored, &cache))
+                    {
+                        apply_stored(&mut cache, revision, &stored.key, Some(stored), decode);
+                    }
+                }
+                last_key = page.resume_after;
+                if last_key.is_none() {
+                    break;
+                }
             }
         }
         cache.advance(revision);
@@ -215,6 +268,24 @@ impl SharedCache {
         Arc::make_mut(&mut lock(&self.shared.cache)).advance(revision);
         self.shared.revision.send_replace(revision);
     }
+}
+
+fn is_event(key: &Key) -> bool {
+    key.as_str().starts_with(EVENTS_PREFIX)
+}
+
+/// Searches the Event's text instead of parsing it. A false match only costs memory.
+fn is_event_needed(event: &StoredObject, cache: &ClusterCache) -> bool {
+    let text = std::str::from_utf8(&event.value.body).unwrap_or_default();
+    text.contains("ownerReferences")
+        || text.contains("finalizers")
+        || cache.dependents(&event.value.uid).next().is_some()
+        || is_namespace_terminating(event.key.namespace(), cache)
+}
+
+fn is_namespace_terminating(name: &str, cache: &ClusterCache) -> bool {
+    let key = Key::new("", "namespaces", "", name);
+    key.is_ok_and(|it| cache.namespaces().get(&it).is_some_and(|it| it.meta.is_terminating()))
 }
 
 /// Lets the executor's other tasks run.

@@ -7,6 +7,7 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod certificates;
+mod events;
 mod fixture;
 mod lifecycle;
 mod nodes;
