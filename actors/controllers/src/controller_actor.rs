@@ -22,7 +22,7 @@ use kactor_view::events::writer::EventWriter;
 use kactor_view::leader::{
     Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
 };
-use kactor_view::reflector::SharedCache;
+use kactor_view::reflector::{SharedCache, WakeFilter};
 use kactor_view::watches::Watches;
 use kactor_view::{ClusterCache, ObjectChange};
 use serde_json::json;
@@ -199,6 +199,16 @@ impl ControllerActor {
             last_plan: String::new(),
             last_panic: None,
         }
+    }
+
+    /// Accepts the changes for which `enqueue` has work. About twenty controllers watch pods, and a message to each of
+    /// them costs much more than finding that it is not affected.
+    fn wake_filter(&self) -> WakeFilter {
+        let (controller, system) = (self.entry.controller.clone(), self.context.system.clone());
+        Arc::new(move |change, cache| {
+            let is_affected = || !controller.affected_keys(change, cache).is_empty();
+            change.after.is_none() || system.run_step(is_affected).unwrap_or(true)
+        })
     }
 
     /// Enqueues the keys that the change affects.
@@ -454,6 +464,7 @@ impl Actor for ControllerActor {
             &self.context.cache,
             self.context.api.store(),
             self.entry.watches,
+            Some(self.wake_filter()),
         );
         ctx.spawn(subscription.into_actor(self));
         ctx.spawn(self.requests.run(&this, Executor::Control).into_actor(self));

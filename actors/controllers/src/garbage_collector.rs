@@ -32,13 +32,20 @@ impl Controller for GarbageCollector {
         let mut keys = Vec::new();
         for state in change.states() {
             let meta = state.meta();
+            let mut may_be_garbage = false;
+            for reference in &meta.owners {
+                let owner = cache.by_uid(&reference.uid);
+                may_be_garbage |=
+                    owner.is_none_or(|it| it.is_terminating() || !is_in_scope(meta, it));
+                // Terminating owners may be waiting for this object.
+                keys.extend(owner.filter(|it| it.is_terminating()).map(|it| it.key.clone()));
+            }
             let waits_for_dependents = meta.has_finalizer(ORPHAN) || meta.has_finalizer(FOREGROUND);
-            if !meta.owners.is_empty() || (meta.is_terminating() && waits_for_dependents) {
+            let has_work =
+                if meta.is_terminating() { waits_for_dependents } else { may_be_garbage };
+            if has_work {
                 keys.push(meta.key.clone());
             }
-            // Terminating owners may be waiting for this object.
-            let owners = meta.owners.iter().filter_map(|it| cache.by_uid(&it.uid));
-            keys.extend(owners.filter(|it| it.is_terminating()).map(|it| it.key.clone()));
         }
         let still_exists =
             |it: &Meta| change.after.as_ref().is_some_and(|new| new.meta().uid == it.uid);
@@ -106,10 +113,11 @@ fn dependents_in_scope<'a>(
     owner: &'a Meta,
     cache: &'a ClusterCache,
 ) -> impl Iterator<Item = &'a Arc<Meta>> {
-    let namespace = owner.namespace();
-    cache
-        .dependents(&owner.uid)
-        .filter(move |it| namespace.is_empty() || it.namespace() == namespace)
+    cache.dependents(&owner.uid).filter(move |it| is_in_scope(it, owner))
+}
+
+fn is_in_scope(dependent: &Meta, owner: &Meta) -> bool {
+    owner.namespace().is_empty() || owner.namespace() == dependent.namespace()
 }
 
 fn remove_finalizer(plan: &mut Plan, object: &Meta, finalizer: &str) {
@@ -211,11 +219,8 @@ fn unblocking_patch(object: &Meta) -> Value {
 
 fn classify_owner(reference: &OwnerRef, object: &Meta, ctx: &ReconcileContext<'_>) -> OwnerState {
     let owner = ctx.cache.by_uid(&reference.uid);
-    let is_reachable = |it: &&Arc<Meta>| {
-        it.key.namespace().is_empty() || it.key.namespace() == object.key.namespace()
-    };
     // An owner in another namespace does not count. The name is looked up in the object's own namespace instead.
-    if let Some(owner) = owner.filter(is_reachable) {
+    if let Some(owner) = owner.filter(|it| is_in_scope(object, it)) {
         let waits_for_dependents = owner.is_terminating() && owner.has_finalizer(FOREGROUND);
         // A waiting owner only affects dependents that block its deletion; the others treat it as existing until it is
         // gone.

@@ -50,7 +50,7 @@ impl Controller for NodeLifecycleController {
     const WATCHES: Watches = Watches::Only(&[watches::NODES, watches::LEASES, watches::PODS]);
     type KeyState = ObservedHeartbeat;
 
-    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         match change.object() {
             Some(Object::Node(node)) => vec![node.meta.key.clone()],
             Some(Object::Lease(lease)) if lease.meta.namespace() == "kube-node-lease" => {
@@ -59,7 +59,10 @@ impl Controller for NodeLifecycleController {
             // A pod that becomes ready on a not-ready node must be marked too.
             Some(Object::Pod(pod)) if change.after.is_some() && pod.is_ready() => {
                 let node = pod.node.as_deref().and_then(|it| Key::new("", "nodes", "", it).ok());
-                node.into_iter().collect()
+                let is_not_ready = |key: &Key| {
+                    cache.nodes().get(key).and_then(|it| it.ready()).is_some_and(|it| !it.is_true())
+                };
+                node.filter(is_not_ready).into_iter().collect()
             }
             _ => Vec::new(),
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_view::reflector::{ChangeBatch, SharedCache};
+use kactor_view::watches::{self, Watches};
 use kactor_view::{ClusterCache, Object, ObjectChange};
 
 use crate::node_taints;
@@ -33,7 +34,7 @@ pub struct NodeLifecycleMetrics {
 impl NodeLifecycleMetrics {
     /// Counts evictions until the host stops. Evictions during a resync are not counted.
     pub async fn count_evictions(self, cache: SharedCache) {
-        let changes = cache.subscribe();
+        let changes = cache.subscribe_to(Watches::Only(&[watches::NODES]));
         loop {
             if let ChangeBatch::Changes(batch) = changes.next().await {
                 self.record_changes(&batch);

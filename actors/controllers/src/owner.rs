@@ -152,6 +152,9 @@ pub(crate) fn owner_keys<T: Projected>(
     owner_table: &Table<T>,
     selector: impl Fn(&T) -> &Selector,
 ) -> Vec<Key> {
+    if owner_table.is_empty() {
+        return Vec::new();
+    }
     let Some(owner) = object.controller() else {
         let owners = owner_table.in_namespace(object.namespace());
         let adopters = owners.filter(|it| selector(it).matches(&object.labels));

@@ -44,8 +44,12 @@ impl Controller for PodGarbageCollector {
         };
         match change.object() {
             Some(Object::Pod(pod)) if change.after.is_some() => {
-                let is_orphaned = pod.node.as_deref().is_some_and(|it| is_node_missing(it, cache));
-                let candidate = (is_orphaned || pod.meta.is_terminating()).then_some(pod);
+                let is_candidate = match pod.node.as_deref() {
+                    None => pod.meta.is_terminating(),
+                    Some(node) => node_of(node, cache)
+                        .is_none_or(|it| pod.meta.is_terminating() && is_out_of_service(it)),
+                };
+                let candidate = is_candidate.then_some(pod);
                 let surplus = pod.is_terminal().then(|| self.surplus(cache)).into_iter().flatten();
                 candidate.into_iter().chain(surplus).map(|it| it.meta.key.clone()).collect()
             }

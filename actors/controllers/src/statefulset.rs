@@ -40,7 +40,8 @@ impl Controller for StatefulSetController {
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
-        if owner::is_irrelevant_to_counts(change) {
+        let is_pod = matches!(change.object(), Some(Object::Pod(_)));
+        if (is_pod && cache.stateful_sets().is_empty()) || owner::is_irrelevant_to_counts(change) {
             return keys;
         }
         for state in change.states() {

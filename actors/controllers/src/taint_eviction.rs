@@ -32,7 +32,11 @@ impl Controller for TaintEvictionController {
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         match change.object() {
-            Some(Object::Pod(pod)) if pod.node.is_some() => vec![pod.meta.key.clone()],
+            Some(Object::Pod(pod)) => {
+                let mut taints = node_of(pod, cache).into_iter().flat_map(|it| &it.taints);
+                let may_be_evicted = taints.any(|it| it.effect == TaintEffect::NoExecute);
+                may_be_evicted.then(|| pod.meta.key.clone()).into_iter().collect()
+            }
             Some(Object::Node(node)) => {
                 let taints_of = |it: &Option<Object>| match it {
                     Some(Object::Node(node)) => node.taints.clone(),

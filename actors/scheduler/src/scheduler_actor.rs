@@ -490,7 +490,7 @@ impl Actor for SchedulerActor {
         let this: ActorRef<Self> =
             self.context.system.find(NAME).expect("a running actor is registered");
         let subscription =
-            subscribe_actor(&this, &self.context.cache, self.context.api.store(), WATCHES);
+            subscribe_actor(&this, &self.context.cache, self.context.api.store(), WATCHES, None);
         ctx.spawn(subscription.into_actor(self));
         // Requests cost more than scheduling decisions, so they run on another executor.
         ctx.spawn(self.requests.run(&this, Executor::Api).into_actor(self));

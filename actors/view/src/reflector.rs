@@ -35,6 +35,9 @@ const NAMESPACES_PREFIX: &str = "//namespaces/";
 /// supplies it, because that code has the encryption keys.
 pub type DecodeFn = Arc<dyn Fn(&StoredObject) -> Option<Value> + Send + Sync>;
 
+/// Whether a change is worth waking a subscriber for, given the cache that includes it. It must not panic.
+pub type WakeFilter = Arc<dyn Fn(&ObjectChange, &ClusterCache) -> bool + Send + Sync>;
+
 /// The changes since a subscriber's last call.
 #[derive(Debug)]
 pub enum ChangeBatch {
@@ -58,6 +61,7 @@ struct SharedCacheState {
 #[derive(Default)]
 struct SubscriberBuffer {
     watches: Watches,
+    filter: Option<WakeFilter>,
     pending: Mutex<PendingChanges>,
     ready: Notify,
 }
@@ -126,7 +130,17 @@ impl SharedCache {
 
     /// Like `subscribe`, for some resources only.
     pub fn subscribe_to(&self, watches: Watches) -> CacheSubscription {
-        let buffer = Arc::new(SubscriberBuffer { watches, ..SubscriberBuffer::default() });
+        self.subscribe_filtered(watches, None)
+    }
+
+    /// Like `subscribe_to`, but may omit the changes that `filter` rejects. While the subscriber has other changes to
+    /// process, the filter is not called.
+    pub fn subscribe_filtered(
+        &self,
+        watches: Watches,
+        filter: Option<WakeFilter>,
+    ) -> CacheSubscription {
+        let buffer = Arc::new(SubscriberBuffer { watches, filter, ..SubscriberBuffer::default() });
         lock(&buffer.pending).needs_resync = true;
         buffer.ready.notify_one();
         lock(&self.shared.subscribers).push(buffer.clone());
@@ -246,20 +260,26 @@ impl SharedCache {
             let mut cache = lock(&self.shared.cache);
             apply_stored(Arc::make_mut(&mut cache), revision, key, current, decode)
         };
-        let (group, resource) = (key.group(), key.resource());
+        let (group, resource, cache) = (key.group(), key.resource(), self.snapshot());
         for buffer in lock(&self.shared.subscribers).iter() {
             if !buffer.watches.includes_resource(group, resource) {
                 continue;
             }
             let mut pending = lock(&buffer.pending);
-            if pending.changes.len() == BUFFERED_CHANGES_MAX {
-                pending.changes.clear();
-                pending.needs_resync = true;
+            if pending.needs_resync {
+                continue;
             }
-            if !pending.needs_resync {
+            if pending.changes.is_empty() {
+                if buffer.filter.as_ref().is_some_and(|it| !it(&change, &cache)) {
+                    continue;
+                }
+                buffer.ready.notify_one();
+            }
+            if pending.changes.len() == BUFFERED_CHANGES_MAX {
+                *pending = PendingChanges { changes: Vec::new(), needs_resync: true };
+            } else {
                 pending.changes.push(change.clone());
             }
-            buffer.ready.notify_one();
         }
         self.shared.revision.send_replace(revision);
     }

@@ -3,12 +3,17 @@
 //! In the actor's JSON state, `reign` is the leader epoch, `passes` is the number of reconciles, and `remembered` is
 //! the number of keys with in-memory state.
 
+use std::sync::Arc;
+
 use kactor_api::{Operation, PatchType, Status};
 use kactor_controllers::controller::{Controller, ReconcileContext};
+use kactor_controllers::garbage_collector::GarbageCollector;
 use kactor_controllers::plan::Plan;
 use kactor_controllers::start::{self, ControllerContext};
+use kactor_controllers::taint_eviction::TaintEvictionController;
 use kactor_protocol::store::Key;
 use kactor_store::LeadershipState;
+use kactor_view::reflector::{ChangeBatch, WakeFilter};
 use kactor_view::watches::{self, Watches};
 use kactor_view::{ClusterCache, ObjectChange};
 use serde_json::{Value, json};
@@ -115,5 +120,29 @@ fn panic_retries_key_and_does_not_affect_others() {
         let merge = Operation::Patch(PatchType::Merge);
         cluster.request(merge, "configmaps/default/bad", Some(fix)).await.unwrap();
         cluster.wait_until("configmaps/default/bad", is_seen).await;
+    });
+}
+
+#[test]
+fn pod_with_healthy_node_and_owner_is_not_reconciled() {
+    let fixture = kactor_view::fixture::parse("node/n\nrs/web\npod/a owner=rs/web node=n");
+    let (cache, key) = (fixture.cache(), kactor_view::fixture::key_of("pod/a"));
+    let change = ObjectChange::added(cache.object(&key).unwrap().clone());
+    assert_eq!(GarbageCollector.affected_keys(&change, cache), []);
+    assert_eq!(TaintEvictionController.affected_keys(&change, cache), []);
+}
+
+#[test]
+fn idle_subscriber_does_not_receive_filtered_changes() {
+    block_on(async |cluster| {
+        cluster.cache.wait_for_revision(cluster.api.store().revision()).await;
+        let filter: WakeFilter = Arc::new(|change, _| change.key.name() == "b");
+        let subscription = cluster.cache.subscribe_filtered(Watches::All, Some(filter));
+        assert!(matches!(subscription.next().await, ChangeBatch::Resync));
+        for name in ["a", "b"] {
+            cluster.create("configmaps/default", json!({"metadata": {"name": name}})).await;
+        }
+        let batch = subscription.next().await;
+        assert!(matches!(batch, ChangeBatch::Changes(it) if it[0].key.name() == "b"));
     });
 }

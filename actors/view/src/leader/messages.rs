@@ -12,7 +12,7 @@ use kactor_store::Store;
 
 use super::batch::{AckOnDrop, Batch, BatchItem, Traced, send, send_items};
 use crate::cluster_cache::{ClusterCache, ObjectChange};
-use crate::reflector::{ChangeBatch, SharedCache};
+use crate::reflector::{ChangeBatch, SharedCache, WakeFilter};
 use crate::watches::Watches;
 
 /// The name of the actor that updates the cache. Traces show it as the sender of these messages.
@@ -83,6 +83,7 @@ pub fn subscribe_actor<A>(
     cache: &SharedCache,
     store: &Store,
     watches: Watches,
+    filter: Option<WakeFilter>,
 ) -> impl Future<Output = ()> + use<A>
 where
     A: Inspect
@@ -94,6 +95,7 @@ where
         cache: cache.clone(),
         store: store.clone(),
         watches,
+        filter,
         leadership: actor.recipient::<LeadershipChanged>(),
         resyncs: actor.recipient::<Resync>(),
         changes: actor.recipient::<Batch<ObjectChange>>(),
@@ -105,6 +107,7 @@ struct ActorSubscription {
     cache: SharedCache,
     store: Store,
     watches: Watches,
+    filter: Option<WakeFilter>,
     leadership: Recipient<LeadershipChanged>,
     resyncs: Recipient<Resync>,
     changes: Recipient<Batch<ObjectChange>>,
@@ -140,7 +143,7 @@ impl ActorSubscription {
 
     /// Returns when the actor has stopped.
     async fn forward_changes(&self) -> Option<()> {
-        let subscription = self.cache.subscribe_to(self.watches);
+        let subscription = self.cache.subscribe_filtered(self.watches, self.filter.clone());
         loop {
             match subscription.next().await {
                 ChangeBatch::Resync => {
