@@ -11,6 +11,8 @@ mod api_client;
 pub mod api_services;
 pub mod attach_detach;
 pub mod attributes_class_protection;
+#[cfg(feature = "shell")]
+mod cached_fields;
 pub mod certificate_requests;
 pub mod cluster_dns;
 pub mod clusterrole_aggregation;

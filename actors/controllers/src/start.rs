@@ -19,7 +19,7 @@ use crate::controller_actor::{ControllerActor, ControllerEntry, ReporterAccounts
 pub use crate::controller_actor::{ControllerContext, NodeLiveness, ReconcileHook};
 use crate::queue_metrics::WorkQueueMetrics;
 pub use crate::table::ControllersConfig;
-use crate::{table, token_secrets};
+use crate::{cached_fields, table, token_secrets};
 
 /// The trace ID of the Event writer's requests.
 const UNTRACED: TraceId = TraceId::NONE;
@@ -43,7 +43,7 @@ pub fn cache_decoder(api: &Api) -> DecodeFn {
     Arc::new(move |stored: &StoredObject| {
         let value = &stored.value;
         if stored.key.resource() != "secrets" || !stored.key.group().is_empty() {
-            return kactor_api::parse_without_managed_fields(&value.body);
+            return cached_fields::parse(&stored.key, &value.body);
         }
         let plaintext = api.decrypt_stored(stored)?;
         let mut secret: Value = serde_json::from_slice(&plaintext).ok()?;

@@ -65,6 +65,11 @@ macro_rules! projections {
                 }
             }
 
+            /// Whether `parse` reads the body of the object with this key.
+            pub fn has_projection(key: &Key) -> bool {
+                matches!((key.group(), key.resource()), $(($group, $resource))|*)
+            }
+
             pub fn meta(&self) -> &Arc<Meta> {
                 match self {
                     $(Self::$kind(it) => &it.meta,)*

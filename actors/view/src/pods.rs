@@ -1,4 +1,6 @@
 //! Pod projection. The fields that affect scheduling are in `PodSpec`.
+//!
+//! The cache parses only the fields of a pod that `actors/controllers/src/cached_fields.rs` selects.
 
 use std::sync::Arc;
 
