@@ -16,8 +16,9 @@ use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner;
 use crate::plan::{Plan, PlanOperation, PropagationPolicy, SendMode};
 
-/// Maximum number of deletions per reconcile. Observing them triggers the next reconcile.
-const DELETES_PER_RECONCILE_MAX: usize = 200;
+/// Limits of the batch of deletions in one reconcile. Observing them triggers the next reconcile.
+const DELETE_BATCH_MIN: usize = 200;
+const DELETE_BATCH_MAX: usize = 10_000;
 const FINALIZER: &str = "kubernetes";
 /// Conditions (type, reason, message) that clients expect but that are always false here: no discovery is needed, and
 /// failed deletions are retried.
@@ -80,7 +81,9 @@ impl Controller for NamespaceController {
         let current_batch: Vec<&Arc<Meta>> =
             contents.iter().copied().filter(|it| !has_pods || is_pod(it)).collect();
         let to_delete = current_batch.iter().filter(|it| !it.is_terminating());
-        for object in to_delete.take(DELETES_PER_RECONCILE_MAX) {
+        // Each reconcile visits all contents, so batches of a fixed size would take quadratic time.
+        let batch_len = (contents.len() / 10).clamp(DELETE_BATCH_MIN, DELETE_BATCH_MAX);
+        for object in to_delete.take(batch_len) {
             plan.delete_with(object, Some(PropagationPolicy::Background), None);
         }
         sync_status(&mut plan, namespace, &current_batch, ctx);
@@ -146,9 +149,13 @@ fn sync_status(
 ) {
     let mut by_resource: BTreeMap<String, usize> = BTreeMap::new();
     let mut by_finalizer: BTreeMap<&str, usize> = BTreeMap::new();
+    fn resource_of(object: &Meta) -> [&str; 2] {
+        [object.key.resource(), object.key.group()]
+    }
+    for objects in contents.chunk_by(|a, b| resource_of(a) == resource_of(b)) {
+        by_resource.insert(resource_of(objects[0]).join("."), objects.len());
+    }
     for object in contents {
-        let name = format!("{}.{}", object.key.resource(), object.key.group());
-        *by_resource.entry(name).or_insert(0) += 1;
         for finalizer in &object.finalizers {
             *by_finalizer.entry(finalizer).or_insert(0) += 1;
         }
