@@ -386,12 +386,9 @@ impl SchedulerActor {
                 self.record_attempt(&pod, AttemptResult::Scheduled, started_at);
                 let message =
                     format!("Successfully assigned {}/{} to {node}", pod.namespace(), pod.name());
-                self.record_event(&ObjectEvent::new(
-                    &pod,
-                    EventSeverity::Normal,
-                    "Scheduled",
-                    message,
-                ));
+                let event = ObjectEvent::new(&pod, EventSeverity::Normal, "Scheduled", message);
+                self.explain_event(&event);
+                self.context.events.record_unique(&self.reporter_of(&pod), &event);
             }
             SchedulingOutcome::Unschedulable { pod, uid, refusals: fit_error, nominated } => {
                 let (message, by_node) = (fit_error.to_string(), fit_error.describe_by_node());

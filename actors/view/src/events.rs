@@ -136,7 +136,7 @@ impl EventCorrelator {
             self.n_dropped += 1;
             return None;
         }
-        self.evict_old_entries(now);
+        self.evict_old_entries();
         self.sequence += 1;
         let sequence = self.sequence;
         let group =
@@ -172,6 +172,21 @@ impl EventCorrelator {
         Some(EventWrite::Create { key, body })
     }
 
+    /// Like `record`, for an event that happens only once in the life of its object, and so need not be remembered.
+    pub fn record_unique(
+        &mut self,
+        reporter: &str,
+        event: &ObjectEvent,
+        regarding: &InvolvedObject,
+        now: Timestamp,
+    ) -> EventWrite {
+        self.sequence += 1;
+        let key = event_key(&event.object, now, self.sequence);
+        let body =
+            event_body(&key, reporter, event, regarding, (&truncate_message(&event.message), now));
+        EventWrite::Create { key, body }
+    }
+
     /// Forgets an Event that no longer exists, so that the next occurrence creates a new one.
     pub fn forget_event(&mut self, key: &Key) {
         for similar in self.groups.values_mut() {
@@ -196,16 +211,18 @@ impl EventCorrelator {
         has_token
     }
 
-    fn evict_old_entries(&mut self, now: Timestamp) {
-        if self.groups.len() >= CACHE_ENTRIES_MAX {
-            self.groups.retain(|_, it| now.since(it.last_seen) <= AGGREGATION_WINDOW);
-        }
-        while self.groups.len() >= CACHE_ENTRIES_MAX {
-            self.groups.pop_first();
-        }
-        while self.buckets.len() >= CACHE_ENTRIES_MAX {
-            self.buckets.pop_first();
-        }
+    fn evict_old_entries(&mut self) {
+        evict_if_full(&mut self.groups, |it| it.last_seen);
+        evict_if_full(&mut self.buckets, |it| it.refilled_at);
+    }
+}
+
+/// Evicts the least recently used quarter at once, so that a full cache is not searched for every event.
+fn evict_if_full<K: Ord, V>(cache: &mut BTreeMap<K, V>, used_at: fn(&V) -> Timestamp) {
+    if cache.len() >= CACHE_ENTRIES_MAX {
+        let mut times: Vec<u64> = cache.values().map(|it| used_at(it).0).collect();
+        times.sort_unstable();
+        cache.retain(|_, it| used_at(it).0 > times[CACHE_ENTRIES_MAX / 4]);
     }
 }
 
@@ -327,6 +344,23 @@ mod tests {
         assert_eq!((n_written, correlator.n_dropped()), (25, 75));
         assert!(record(&mut correlator, "x", 301).is_some());
         assert!(record(&mut correlator, "x", 301).is_none());
+    }
+
+    #[test]
+    fn full_cache_keeps_recent_events() {
+        let mut correlator = EventCorrelator::default();
+        record(&mut correlator, "x", 10);
+        for nth in 0..CACHE_ENTRIES_MAX as u64 {
+            let event = ObjectEvent::new(
+                &key_of(&format!("pod/b{nth}")),
+                EventSeverity::Normal,
+                "Pulled",
+                "x",
+            );
+            correlator.record("me", &event, &involved_object(), Timestamp(nth));
+        }
+        assert!(correlator.groups.len().max(correlator.buckets.len()) < CACHE_ENTRIES_MAX);
+        assert!(matches!(record(&mut correlator, "x", 11), Some(EventWrite::Increment { .. })));
     }
 
     #[test]

@@ -32,6 +32,7 @@ struct QueuedEvent {
     reporter: Arc<str>,
     event: ObjectEvent,
     regarding: InvolvedObject,
+    is_unique: bool,
 }
 
 /// Records Kubernetes Events. Clones share the queue.
@@ -52,6 +53,15 @@ impl EventWriter {
 
     /// Queues the event, unless its severity is `Trace` or its object does not exist.
     pub fn record(&self, reporter: &Arc<str>, event: &ObjectEvent) {
+        self.enqueue(reporter, event, false);
+    }
+
+    /// Like `record`, for an event that happens only once in the life of its object. It is not deduplicated.
+    pub fn record_unique(&self, reporter: &Arc<str>, event: &ObjectEvent) {
+        self.enqueue(reporter, event, true);
+    }
+
+    fn enqueue(&self, reporter: &Arc<str>, event: &ObjectEvent, is_unique: bool) {
         if event.severity == EventSeverity::Trace {
             return;
         }
@@ -62,7 +72,8 @@ impl EventWriter {
             uid: meta.uid.clone(),
             resource_version: meta.revision.to_string(),
         };
-        let queued = QueuedEvent { reporter: reporter.clone(), event: event.clone(), regarding };
+        let queued =
+            QueuedEvent { reporter: reporter.clone(), event: event.clone(), regarding, is_unique };
         if self.queue.try_send(queued).is_err() {
             self.n_dropped.fetch_add(1, Ordering::Relaxed);
         }
@@ -76,7 +87,12 @@ impl EventWriter {
 
 async fn write_events(env: Env, mut receiver: mpsc::Receiver<QueuedEvent>, write: EventWriteFn) {
     let mut correlator = EventCorrelator::default();
-    while let Some(QueuedEvent { reporter, event, regarding }) = receiver.recv().await {
+    while let Some(QueuedEvent { reporter, event, regarding, is_unique }) = receiver.recv().await {
+        if is_unique {
+            let event_write = correlator.record_unique(&reporter, &event, &regarding, env.wall());
+            write(reporter, event_write).await;
+            continue;
+        }
         let Some(event_write) = correlator.record(&reporter, &event, &regarding, env.wall()) else {
             continue;
         };
