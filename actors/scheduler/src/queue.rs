@@ -4,7 +4,8 @@
 //! five minutes. A requeued pod still waits out its backoff, which by default starts at 1 s and doubles with each
 //! attempt up to 10 s, as in Kubernetes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::store::Key;
@@ -53,7 +54,7 @@ enum QueueState {
 
 #[derive(Debug)]
 struct QueuedPod {
-    pod: PendingPod,
+    pod: Arc<PendingPod>,
     state: QueueState,
     attempts: u32,
     last_attempt_at: Duration,
@@ -62,7 +63,11 @@ struct QueuedPod {
 /// Indexes the pods by state, so that a step's cost does not depend on the queue length.
 #[derive(Debug, Default)]
 struct QueueIndex {
-    active: BTreeSet<Key>,
+    n_active: usize,
+    /// The pods that became active, or changed while active, since the last `take`.
+    unsorted: BTreeMap<Key, Arc<PendingPod>>,
+    /// The other active pods in scheduling order, and stale entries of pods that have since changed or left that state.
+    sorted: VecDeque<Arc<PendingPod>>,
     /// Pods that become active at a known time, ordered by that time.
     by_time: BTreeSet<(Duration, Key)>,
     /// Unschedulable pods, grouped by the plugins that rejected them, so that a hint is checked once per group.
@@ -74,7 +79,8 @@ impl QueueIndex {
     fn insert(&mut self, key: &Key, entry: &QueuedPod) {
         match (&entry.state, entry.active_at(self.back_off)) {
             (QueueState::Active, _) => {
-                self.active.insert(key.clone());
+                self.n_active += 1;
+                self.unsorted.insert(key.clone(), entry.pod.clone());
             }
             (state, Some(active_at)) => {
                 self.by_time.insert((active_at, key.clone()));
@@ -89,7 +95,8 @@ impl QueueIndex {
     fn remove(&mut self, key: &Key, entry: &QueuedPod) {
         match (&entry.state, entry.active_at(self.back_off)) {
             (QueueState::Active, _) => {
-                self.active.remove(key);
+                self.n_active -= 1;
+                self.unsorted.remove(key);
             }
             (state, Some(active_at)) => {
                 self.by_time.remove(&(active_at, key.clone()));
@@ -123,11 +130,11 @@ impl SchedulingQueue {
 
     /// Adds or updates a pending pod. A change of its spec or labels requeues it if it is unschedulable.
     pub fn put(&mut self, pod: PendingPod) {
-        let key = pod.key.clone();
-        match self.pods.get_mut(&key) {
+        let (key, pod) = (pod.key.clone(), Arc::new(pod));
+        match self.pods.get(&key) {
             Some(existing) if existing.pod.uid == pod.uid => {
                 let is_same = existing.pod.spec == pod.spec && existing.pod.labels == pod.labels;
-                existing.pod = pod;
+                self.update(&key, |it| it.pod = pod);
                 if !is_same {
                     self.requeue_if_unschedulable(&key);
                 }
@@ -145,7 +152,7 @@ impl SchedulingQueue {
     pub fn remove(&mut self, key: &Key) -> Option<PendingPod> {
         let entry = self.pods.remove(key)?;
         self.index.remove(key, &entry);
-        Some(entry.pod)
+        Some(Arc::unwrap_or_clone(entry.pod))
     }
 
     /// Updates an entry and keeps the index consistent. All state transitions go through here.
@@ -158,7 +165,7 @@ impl SchedulingQueue {
     }
 
     pub fn get(&self, key: &Key) -> Option<&PendingPod> {
-        self.pods.get(key).map(|it| &it.pod)
+        self.pods.get(key).map(|it| &*it.pod)
     }
 
     pub fn len(&self) -> usize {
@@ -171,12 +178,13 @@ impl SchedulingQueue {
 
     /// The number of active, backing off, unschedulable and in-flight pods.
     pub fn counts(&self) -> [usize; 4] {
-        let (n_active, n_timed) = (self.index.active.len(), self.index.by_time.len());
+        let (n_active, n_timed) = (self.index.n_active, self.index.by_time.len());
         let n_unschedulable: usize = self.index.unschedulable.values().map(BTreeSet::len).sum();
         [n_active, n_timed - n_unschedulable, n_unschedulable, self.pods.len() - n_active - n_timed]
     }
 
-    /// Takes up to `max` active pods, ordered by `compare`, and marks them as in flight.
+    /// Takes up to `max` active pods, ordered by `compare`, and marks them as in flight. Each pod is sorted
+    /// once, so every call must pass the same order.
     pub fn take(
         &mut self,
         now: Duration,
@@ -184,15 +192,23 @@ impl SchedulingQueue {
         compare: impl Fn(&PendingPod, &PendingPod) -> std::cmp::Ordering,
     ) -> Vec<PendingPod> {
         self.activate_due_pods(now);
-        let ready = self.index.active.iter().filter_map(|it| self.pods.get(it));
-        let mut ready: Vec<&PendingPod> = ready.map(|it| &it.pod).collect();
-        if ready.len() > max {
-            ready.select_nth_unstable_by(max, |a, b| compare(a, b));
-            ready.truncate(max);
+        let QueueIndex { n_active, unsorted, sorted, .. } = &mut self.index;
+        if sorted.len() > 2 * *n_active {
+            sorted.retain(|it| is_active(&self.pods, it));
         }
-        ready.sort_by(|a, b| compare(a, b));
-        let taken: Vec<PendingPod> = ready.into_iter().cloned().collect();
-        for pod in &taken {
+        let mut added: Vec<_> = std::mem::take(unsorted).into_values().collect();
+        added.sort_by(|a, b| compare(a, b));
+        for pod in added {
+            sorted.insert(sorted.partition_point(|it| compare(it, &pod).is_le()), pod);
+        }
+        let mut taken = Vec::new();
+        while taken.len() < max
+            && let Some(pod) = self.index.sorted.pop_front()
+        {
+            if !is_active(&self.pods, &pod) {
+                continue;
+            }
+            taken.push(PendingPod::clone(&pod));
             self.update(&pod.key, |entry| {
                 entry.state = QueueState::InFlight;
                 entry.attempts += 1;
@@ -234,7 +250,7 @@ impl SchedulingQueue {
 
     /// The next time at which a pod becomes active without an event.
     pub fn next_deadline(&self) -> Option<Duration> {
-        match self.index.active.is_empty() {
+        match self.index.n_active == 0 {
             true => self.index.by_time.first().map(|it| it.0),
             false => Some(Duration::ZERO),
         }
@@ -247,6 +263,11 @@ impl SchedulingQueue {
             self.update(&key, |it| it.state = QueueState::Active);
         }
     }
+}
+
+/// Whether `pod` is the current version of an active pod.
+fn is_active(pods: &BTreeMap<Key, QueuedPod>, pod: &Arc<PendingPod>) -> bool {
+    pods.get(&pod.key).is_some_and(|it| it.state == QueueState::Active && Arc::ptr_eq(&it.pod, pod))
 }
 
 impl QueuedPod {
@@ -290,6 +311,20 @@ mod tests {
         let (mut queue, profile) =
             build_queue("pod/a created=5\npod/b created=3\npod/c created=9 .spec.priority=10");
         assert_eq!(take(&mut queue, &profile, secs(0)), ["c", "b", "a"]);
+    }
+
+    #[test]
+    fn sorts_each_pod_once_and_follows_changes() {
+        let (mut queue, profile) = build_queue("pod/a\npod/b\npod/c\npod/d\npod/e");
+        queue.take(secs(0), 1, |a, b| profile.compare(a, b));
+        assert_eq!(queue.take(secs(0), 1, |_, _| panic!("sorted again"))[0].key.name(), "b");
+        queue.remove(&fixture::key_of("pod/d"));
+        for pod in fixture::parse("pod/c created=99\npod/f .spec.priority=1").cache().pods().iter()
+        {
+            queue.put(PendingPod::new(pod, Vec::new()));
+        }
+        assert_eq!(take(&mut queue, &profile, secs(0)), ["f", "e", "c"]);
+        assert_eq!(queue.counts(), [0, 0, 0, 5]);
     }
 
     #[test]
