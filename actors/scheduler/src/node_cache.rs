@@ -176,7 +176,20 @@ impl NodeInfoCache {
 
     /// Assumes the pod on the node, where it uses resources until the cluster cache shows otherwise.
     pub fn assume(&mut self, pod: &Pod, node: &str) {
-        self.place(to_placed_pod(pod), node);
+        let placed = PlacedPod {
+            key: pod.meta.key.clone(),
+            spec: pod.spec.clone(),
+            labels: self.herds.shared_labels(pod),
+            is_terminating: pod.meta.is_terminating(),
+        };
+        // Neither the binding of an assumed pod nor most status updates change what is counted.
+        let is_same = |it: &PlacedPod| {
+            (&it.spec, &it.labels, it.is_terminating)
+                == (&placed.spec, &placed.labels, placed.is_terminating)
+        };
+        if !self.index_of(node).and_then(|it| self.pods[it].get(&placed.key)).is_some_and(is_same) {
+            self.place(placed, node);
+        }
     }
 
     /// Undoes `forget`.
@@ -310,7 +323,7 @@ impl NodeInfoCache {
 
     fn upsert_pod(&mut self, pod: &Pod) {
         match &pod.node {
-            Some(node) if !pod.is_terminal() => self.place(to_placed_pod(pod), node),
+            Some(node) if !pod.is_terminal() => self.assume(pod, node),
             Some(_) => self.remove_pod(&pod.meta.key),
             None => {} // the pod may be assumed on a node, with its binding in flight
         }
@@ -318,9 +331,10 @@ impl NodeInfoCache {
 
     fn place(&mut self, pod: PlacedPod, node: &str) {
         self.remove_pod(&pod.key);
-        let name: Arc<str> = node.into();
+        let index = self.index_of(node);
+        let name = index.map_or_else(|| node.into(), |it| self.name(it).clone());
         self.placed.insert(pod.key.clone(), name.clone());
-        match self.index_of(node) {
+        match index {
             Some(index) => self.add_pod_to_node(index, pod),
             None => {
                 self.on_missing_nodes.entry(name).or_default().insert(pod.key.clone(), pod);
@@ -417,6 +431,13 @@ mod tests {
             let expected =
                 nodes.nodes().map(|it| (it, count_on_node(it))).filter(|it| it.1 > 0).collect();
             assert_eq!(nodes.count_matching_pods("default", has_label), expected);
+            let selector =
+                kactor_view::Selector::default().and_equal(&[("app".into(), label.into())].into());
+            let groups = nodes.pod_groups();
+            assert_eq!(
+                groups.selected("default", &[&selector]).len(),
+                groups.matching("default", has_label).count()
+            );
         }
         let (mut grouped, mut n_with_affinity) = (BTreeMap::<usize, usize>::new(), 0);
         for group in nodes.pod_groups().iter() {

@@ -5,9 +5,11 @@
 //! grows with the number of pod templates, not with the number of pods or nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use kactor_view::Labels;
+use kactor_view::json::extend_fingerprint;
 use kactor_view::scheduling::{HOSTNAME, ZONE};
+use kactor_view::{Labels, Pod, Selector};
 
 use crate::node_cache::{PlacedPod, decrement};
 
@@ -60,11 +62,20 @@ fn group_key(pod: &PlacedPod) -> GroupKey {
     (pod.spec.fingerprint, pod.is_terminating)
 }
 
+/// Hashes each label together with the namespace. A collision only adds a candidate to `PodGroups::selected`.
+fn label_hashes(namespace: &str, labels: &Labels) -> impl Iterator<Item = u64> {
+    labels.iter().map(move |(label, value)| {
+        [namespace, label, value].iter().fold(0, |hash, it| extend_fingerprint(hash, it.as_bytes()))
+    })
+}
+
 #[derive(Debug, Default)]
 pub struct PodGroups {
     by_key: BTreeMap<GroupKey, PodGroup>,
     /// The groups that have pod affinity or anti-affinity terms.
     with_affinity_terms: BTreeSet<GroupKey>,
+    /// The groups by their `label_hashes`.
+    by_label: BTreeMap<u64, BTreeSet<GroupKey>>,
     tracked_keys: BTreeSet<Box<str>>,
 }
 
@@ -89,6 +100,36 @@ impl PodGroups {
         in_namespace.filter(move |it| matches(&it.representative().labels))
     }
 
+    /// The non-terminating groups in the namespace that match all selectors. Unlike `matching`, this visits only the
+    /// groups with the rarest of the required labels.
+    pub(crate) fn selected<'a>(
+        &'a self,
+        namespace: &str,
+        selectors: &[&Selector],
+    ) -> Vec<&'a PodGroup> {
+        let matches = |group: &&PodGroup| {
+            let pod = group.representative();
+            !pod.is_terminating
+                && pod.key.namespace() == namespace
+                && selectors.iter().all(|it| it.matches(&pod.labels))
+        };
+        let hashes = selectors.iter().flat_map(|it| label_hashes(namespace, it.equalities()));
+        match hashes.map(|it| self.by_label.get(&it)).min_by_key(|it| it.map(BTreeSet::len)) {
+            Some(keys) => {
+                keys.into_iter().flatten().map(|it| &self.by_key[it]).filter(matches).collect()
+            }
+            None => self.iter().filter(matches).collect(),
+        }
+    }
+
+    /// Returns the pod's labels, shared with its group if that exists.
+    pub(crate) fn shared_labels(&self, pod: &Pod) -> Arc<Labels> {
+        let group = self.by_key.get(&(pod.spec.fingerprint, pod.meta.is_terminating()));
+        let shared =
+            group.map(|it| &it.representative().labels).filter(|it| ***it == pod.meta.labels);
+        shared.cloned().unwrap_or_else(|| Arc::new(pod.meta.labels.clone()))
+    }
+
     /// Starts tracking a topology key. `labels` are the labels of all nodes.
     pub fn track(&mut self, topology_key: &str, labels: &[Labels]) {
         let is_allowed =
@@ -110,6 +151,11 @@ impl PodGroups {
             nodes: BTreeMap::new(),
             domains: tracked_keys.iter().map(|it| (it.clone(), DomainCounts::new())).collect(),
         });
+        if group.nodes.is_empty() {
+            for hash in label_hashes(pod.key.namespace(), &pod.labels) {
+                self.by_label.entry(hash).or_default().insert(key);
+            }
+        }
         *group.nodes.entry(node).or_insert(0) += 1;
         for (topology_key, domains) in &mut group.domains {
             let Some(domain) = labels[node].get(&**topology_key) else { continue };
@@ -136,6 +182,14 @@ impl PodGroups {
             }
         }
         if group.nodes.is_empty() {
+            let indexed = group.representative();
+            for hash in label_hashes(indexed.key.namespace(), &indexed.labels) {
+                let keys = self.by_label.entry(hash).or_default();
+                keys.remove(&key);
+                if keys.is_empty() {
+                    self.by_label.remove(&hash);
+                }
+            }
             self.by_key.remove(&key);
             self.with_affinity_terms.remove(&key);
         }

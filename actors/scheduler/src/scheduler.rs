@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
-use kactor_view::{ClusterCache, Object, ObjectChange, Pod, Selector};
+use kactor_view::{ClusterCache, Labels, Object, ObjectChange, Pod, Selector};
 use serde_json::Value;
 
 use crate::config::SchedulerConfiguration;
@@ -200,7 +200,11 @@ impl Scheduler {
     /// Applies changes from the cache, in order.
     pub fn apply_changes(&mut self, changes: &[ObjectChange], cache: &ClusterCache) {
         for change in changes {
-            let was_assumed = self.nodes.node_of(&change.key).is_some();
+            let may_leave_node = change
+                .after
+                .as_ref()
+                .is_none_or(|it| it.as_pod().is_some_and(|it| it.is_terminal()));
+            let was_assumed = may_leave_node && self.nodes.node_of(&change.key).is_some();
             let was_nominated = self.nodes.nominated.node_of(&change.key).is_some();
             let mut hint = self.queueing_hint_for(change);
             self.nodes.apply(change);
@@ -255,10 +259,10 @@ impl Scheduler {
         if StorageCache::is_relevant(change) {
             return StorageCache::may_help(change).then_some(QueueingHint::StorageChanged);
         }
-        let node_of = |it: &Option<Object>| {
+        fn node_of(it: &Option<Object>) -> Option<(&str, &Labels)> {
             let pod = it.as_ref().and_then(Object::as_pod).filter(|it| !it.is_terminal());
-            pod.and_then(|it| Some((it.node.clone()?, it.meta.labels.clone())))
-        };
+            pod.and_then(|it| Some((it.node.as_deref()?, &it.meta.labels)))
+        }
         match (&change.before, &change.after) {
             (None, Some(Object::Node(_))) => Some(QueueingHint::NodeAdded),
             (Some(Object::Node(a)), Some(Object::Node(b))) => {

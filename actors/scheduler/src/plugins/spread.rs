@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_view::scheduling::{HOSTNAME, SpreadConstraint, UnsatisfiableAction, ZONE};
-use kactor_view::{Labels, PodSpec, Selector};
+use kactor_view::{PodSpec, Selector};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -276,10 +276,9 @@ fn groups_if_any_host_is_empty<'a>(
 ) -> Option<Vec<&'a DomainCounts>> {
     const SAMPLES_PER_CLASS: usize = 8;
     let classes = nodes.current_node_classes().filter(|_| constraint.topology_key == HOSTNAME)?;
-    let groups =
-        nodes.pod_groups().matching(pod.key.namespace(), |it| constraint.selector.matches(it));
+    let groups = nodes.pod_groups().selected(pod.key.namespace(), &[&constraint.selector]);
     let groups: Vec<&DomainCounts> =
-        groups.map(|it| it.domains(HOSTNAME)).collect::<Option<_>>()?;
+        groups.into_iter().map(|it| it.domains(HOSTNAME)).collect::<Option<_>>()?;
     let is_empty = |node: usize| {
         let labels = &nodes.labels[node];
         hard_constraints.iter().all(|it| labels.contains_key(&it.topology_key))
@@ -314,9 +313,7 @@ fn count_by_class<'a>(
         }
         by_domain.entry(domain).or_insert(0);
     }
-    for group in
-        nodes.pod_groups().matching(pod.key.namespace(), |it| constraint.selector.matches(it))
-    {
+    for group in nodes.pod_groups().selected(pod.key.namespace(), &[&constraint.selector]) {
         add_domain_counts(&mut by_domain, group.domains(&constraint.topology_key)?);
     }
     Some(by_domain)
@@ -359,12 +356,6 @@ struct SoftConstraint<'a> {
     /// Whether the constraint is in the pod's spec. Such constraints exclude nodes without the topology label; the
     /// system defaults do not.
     is_explicit: bool,
-}
-
-impl SoftConstraint<'_> {
-    fn matches(&self, labels: &Labels) -> bool {
-        self.selectors.iter().all(|it| it.matches(labels))
-    }
 }
 
 fn soft_constraints(pod: &PendingPod) -> Vec<SoftConstraint<'_>> {
@@ -416,9 +407,7 @@ impl Score for PodTopologySpread {
                     by_domain.entry(domain).or_insert(0);
                 }
             }
-            for group in
-                nodes.pod_groups().matching(pod.key.namespace(), |it| constraint.matches(it))
-            {
+            for group in nodes.pod_groups().selected(pod.key.namespace(), &constraint.selectors) {
                 if let Some(domains) = group.domains(constraint.topology_key) {
                     add_domain_counts(&mut by_domain, domains);
                     continue;

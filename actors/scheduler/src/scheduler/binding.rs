@@ -125,7 +125,7 @@ impl Scheduler {
             return false;
         };
         self.nodes.forget(&pending_pod.key);
-        if self.nodes.n_nodes() > cycle::FEASIBLE_NODES_MIN {
+        if self.nodes.n_nodes() > cycle::FEASIBLE_NODES_MIN && !pending_pod.spec.spread.is_empty() {
             // Without current node classes, topology spreading would have to count the pods on every node.
             self.nodes.refresh_node_classes(pending_pod.topology_labels());
         }
