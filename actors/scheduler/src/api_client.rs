@@ -29,11 +29,30 @@ pub(crate) struct SchedulerClient {
 }
 
 impl SchedulerClient {
-    /// Binds pods to one node in one transaction, with a precondition on the revision of the node's allocation key (an
-    /// internal object that every binding to the node writes). Returns each outcome with its error message, which is
-    /// empty on success.
+    /// Binds pods, with a precondition on the revision of each node's allocation key (an internal object that every
+    /// binding to the node writes). The requests for a node must be adjacent. Returns each outcome with its error
+    /// message, which is empty on success.
     pub(crate) async fn bind(&self, requests: &[BindRequest]) -> Vec<(BindOutcome, String)> {
-        let Some(first) = requests.first() else { return Vec::new() };
+        let mut results = self.bind_in_one_transaction(requests).await;
+        let mut start = 0;
+        for for_node in requests.chunk_by(|a, b| a.node == b.node) {
+            let range = start..start + for_node.len();
+            start = range.end;
+            // If the node has not changed, the conflict may be due to other nodes, whose pods filled the transaction.
+            let conflict = BindOutcome::Conflict { allocation: for_node[0].allocation };
+            if for_node.len() < requests.len()
+                && results[range.clone()].iter().any(|it| it.0 == conflict)
+            {
+                results[range].clone_from_slice(&self.bind_in_one_transaction(for_node).await);
+            }
+        }
+        results
+    }
+
+    async fn bind_in_one_transaction(
+        &self,
+        requests: &[BindRequest],
+    ) -> Vec<(BindOutcome, String)> {
         if let [request @ BindRequest { binder: Some(extender), .. }] = requests {
             match self.bind_via_extender(extender, request).await {
                 Ok(()) => return vec![(BindOutcome::Bound, String::new())],
@@ -44,11 +63,11 @@ impl SchedulerClient {
                 Err(error) => return vec![(BindOutcome::Failed, error)],
             }
         }
-        let Some(key) = allocation_key(&first.node) else {
-            let error = format!("invalid node name {}", first.node);
-            return vec![(BindOutcome::Failed, error); requests.len()];
+        let keys: Option<Vec<Key>> = requests.iter().map(|it| allocation_key(&it.node)).collect();
+        let Some(keys) = keys else {
+            return vec![(BindOutcome::Failed, "invalid node name".to_owned()); requests.len()];
         };
-        let to_api_request = |request: &BindRequest| {
+        let to_api_request = |(request, key): (&BindRequest, &Key)| {
             let precondition = match request.allocation {
                 Some(revision) => Guard::Revision { key: key.clone(), revision },
                 None => Guard::Absent { key: key.clone() },
@@ -57,8 +76,9 @@ impl SchedulerClient {
             let resource = pod_subresource(&request.pod, "binding");
             self.build_request(resource, Operation::Create, options, request.body.clone())
         };
-        let responses = self.api.bind_batch(requests.iter().map(to_api_request).collect()).await;
-        let outcomes = responses.into_iter().map(|response| match response {
+        let responses =
+            self.api.bind_batch(requests.iter().zip(&keys).map(to_api_request).collect()).await;
+        let outcomes = responses.into_iter().zip(keys).map(|(response, key)| match response {
             Ok(_) => (BindOutcome::Bound, String::new()),
             Err(status) if status.code == 409 => {
                 // The API returns a conflict only after the local store shows the conflicting write, so this read

@@ -28,7 +28,7 @@ pub(crate) struct SendRequest {
 }
 
 pub(crate) enum PodRequest {
-    /// One or more bindings to the same node. `started_at` is the start of the scheduling pass that chose the node.
+    /// The bindings of one transaction. `started_at` is the start of the scheduling pass that chose the node.
     Bind {
         requests: Vec<BindRequest>,
         started_at: Duration,
@@ -154,7 +154,7 @@ impl BatchItem for SendRequest {
         match &self.request {
             PodRequest::Bind { requests, .. } => match requests.len() - 1 {
                 0 => write!(f, "bind {pod} to {}", requests[0].node),
-                n_more => write!(f, "bind {pod} and {n_more} more to {}", requests[0].node),
+                n_more => write!(f, "bind {pod} to {}, and {n_more} more", requests[0].node),
             },
             PodRequest::PreBind(_) => write!(f, "pre-bind {pod}"),
             PodRequest::Preempt { request, .. } => {

@@ -63,6 +63,11 @@ const WATCHES: Watches = Watches::Only(&[
 const BINDINGS_MAX: usize = 256;
 const PREEMPTIONS_MAX: usize = 64;
 const STATUS_UPDATES_MAX: usize = 16;
+/// If bindings to at least this many nodes are ready at once, they share transactions. Otherwise each node has its own
+/// transaction, and so its own trace.
+const NODE_BACKLOG_MIN: usize = 8;
+/// Maximum number of bindings in a transaction for several nodes.
+const SHARED_BATCH_MAX: usize = 32;
 
 /// Starts the scheduler actor and returns its metrics. It only schedules while this host is the leader.
 pub fn start(
@@ -100,6 +105,26 @@ struct SchedulerContext {
     metrics: SchedulerMetrics,
 }
 
+/// The bindings of one transaction, and the start time of the step that produced the first of them.
+type BindBatch = (Vec<BindRequest>, Duration);
+
+/// Combines the batches of different nodes, because a log entry costs about as much as a binding.
+fn merge_batches(mut batches: Vec<BindBatch>) -> Vec<BindBatch> {
+    if batches.len() >= NODE_BACKLOG_MIN {
+        batches.dedup_by(|(next, _), (merged, _)| {
+            // An extender writes the binding itself.
+            let can_merge = merged.len() + next.len() <= SHARED_BATCH_MAX
+                && merged[0].binder.is_none()
+                && next[0].binder.is_none();
+            if can_merge {
+                merged.append(next);
+            }
+            can_merge
+        });
+    }
+    batches
+}
+
 /// The status update and Event for an unschedulable pod.
 struct UnschedulableUpdate {
     uid: Uid,
@@ -117,8 +142,8 @@ struct SchedulerActor {
     generation: u64,
     timer: Option<SpawnHandle>,
     paused_until: Duration,
-    /// The queued bindings by node, each with the start time of the step that chose the node.
-    bindings: Outbox<Arc<str>, (Vec<BindRequest>, Duration)>,
+    /// The queued bindings by node.
+    bindings: Outbox<Arc<str>, BindBatch>,
     preemptions: Outbox<Uid, PreemptRequest>,
     status_updates: Outbox<Key, UnschedulableUpdate>,
     requests: RequestActorHandle<SendRequest>,
@@ -248,7 +273,8 @@ impl SchedulerActor {
         if self.leader_epoch.is_none() {
             return; // Without a leader epoch, the writes would not be fenced.
         }
-        while let Some((requests, started_at)) = self.bindings.take_batch(|it| it.0.len()) {
+        let by_node = std::iter::from_fn(|| self.bindings.take_batch(|it| it.0.len())).collect();
+        for (requests, started_at) in merge_batches(by_node) {
             self.send(PodRequest::Bind { requests, started_at });
         }
         while let Some(UnschedulableUpdate { uid, event, nominated }) = self.status_updates.take() {
