@@ -13,8 +13,8 @@ use kactor_tests::harness::{ClientAccess, RestConnection};
 
 use crate::config::text;
 
-/// This byte sequence only occurs in a bound Pod; in `managedFields` the field name is followed by a map.
-const NODE_NAME_FIELD: &[u8] = br#""nodeName":""#;
+/// This text only occurs in a bound Pod; in `managedFields` the field name is followed by a map.
+const NODE_NAME_FIELD: &str = r#""nodeName":""#;
 /// A wait fails if no Pod is bound for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -61,7 +61,7 @@ impl BindTimes {
                         from = change.revision;
                         let Some(pod) = &change.current else { continue };
                         let body = &pod.value.body;
-                        if body.windows(NODE_NAME_FIELD.len()).any(|it| it == NODE_NAME_FIELD) {
+                        if std::str::from_utf8(body).is_ok_and(|it| it.contains(NODE_NAME_FIELD)) {
                             let name = qualified_name(change.key.namespace(), change.key.name());
                             self.times().entry(name).or_insert_with(|| env.monotonic());
                         }
