@@ -34,16 +34,14 @@ impl SchedulerClient {
     /// message, which is empty on success.
     pub(crate) async fn bind(&self, requests: &[BindRequest]) -> Vec<(BindOutcome, String)> {
         let mut results = self.bind_in_one_transaction(requests).await;
-        let mut start = 0;
+        let mut remaining = &mut results[..];
         for for_node in requests.chunk_by(|a, b| a.node == b.node) {
-            let range = start..start + for_node.len();
-            start = range.end;
+            let node_results;
+            (node_results, remaining) = remaining.split_at_mut(for_node.len());
             // If the node has not changed, the conflict may be due to other nodes, whose pods filled the transaction.
             let conflict = BindOutcome::Conflict { allocation: for_node[0].allocation };
-            if for_node.len() < requests.len()
-                && results[range.clone()].iter().any(|it| it.0 == conflict)
-            {
-                results[range].clone_from_slice(&self.bind_in_one_transaction(for_node).await);
+            if for_node.len() < requests.len() && node_results.iter().all(|it| it.0 == conflict) {
+                node_results.clone_from_slice(&self.bind_in_one_transaction(for_node).await);
             }
         }
         results

@@ -592,3 +592,28 @@ impl Inspect for SchedulerActor {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kactor_view::fixture::key_of;
+
+    use super::*;
+
+    #[test]
+    fn merges_whole_nodes_and_only_in_a_backlog() {
+        let request = BindRequest {
+            pod: key_of("pod/a"),
+            uid: "u".into(),
+            node: "n".into(),
+            body: Value::Null,
+            allocation: None,
+            binder: None,
+        };
+        let merge = |sizes: &[usize]| -> Vec<usize> {
+            let batches = sizes.iter().map(|it| (vec![request.clone(); *it], Duration::ZERO));
+            merge_batches(batches.collect()).iter().map(|it| it.0.len()).collect()
+        };
+        assert_eq!(merge(&[1; 7]), [1; 7]);
+        assert_eq!(merge(&[1, 1, 29, 2, 64, 1, 1, 1]), [31, 2, 64, 3]);
+    }
+}
