@@ -179,12 +179,10 @@ impl SharedCache {
     async fn handle_change(&self, change: &Change, store: &Store, decode: &DecodeFn) -> Option<()> {
         let (revision, key, current) = (change.revision, &change.key, change.current.as_ref());
         if is_event(key) && self.snapshot().meta(key).is_none() {
-            let mut versions = change.previous.iter().chain(current);
-            if !versions.any(|it| is_event_needed(it, &self.snapshot())) {
+            if !current.is_some_and(|it| is_event_needed(it, &self.snapshot())) {
                 self.advance(revision);
                 return Some(());
             }
-            self.add_silently(change.previous.as_slice(), decode);
         } else if key.as_str().starts_with(NAMESPACES_PREFIX)
             && !is_namespace_terminating(key.name(), &self.snapshot())
             && let Some(namespace) = current.and_then(|it| decode(it))
@@ -218,7 +216,7 @@ impl SharedCache {
     fn relist(&self, store: &Store, decode: &DecodeFn) -> Option<Revision> {
         let revision = store.revision();
         let mut cache = ClusterCache::default();
-        // Events come last, because the other objects determine which of them are needed.
+        // Events come last, because the Namespaces determine which of them are needed.
         for prefix in ["/", EVENTS_PREFIX] {
             let mut last_key: Option<Key> = None;
             loop {
@@ -299,7 +297,6 @@ fn is_event_needed(event: &StoredObject, cache: &ClusterCache) -> bool {
     let text = std::str::from_utf8(&event.value.body).unwrap_or_default();
     text.contains("ownerReferences")
         || text.contains("finalizers")
-        || cache.dependents(&event.value.uid).next().is_some()
         || is_namespace_terminating(event.key.namespace(), cache)
 }
 

@@ -36,19 +36,12 @@ fn caches_events_only_in_terminating_namespace() {
 }
 
 #[test]
-fn collects_event_whose_owner_is_an_uncached_event() {
+fn collects_event_whose_owner_is_gone() {
     block_on(async |cluster| {
         cluster.start_all();
-        cluster.wait_until("serviceaccounts/default/default", Result::is_ok).await;
-        cluster.create("events/default", event("default", &json!({"name": "a"}))).await;
-        let owner = cluster.wait_until("events/default/a", Result::is_ok).await;
-        let owner = json!({"apiVersion": "v1", "kind": "Event", "name": "a", "uid": owner["metadata"]["uid"]});
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "gone"});
         let metadata = json!({"name": "b", "ownerReferences": [owner]});
         cluster.create("events/default", event("default", &metadata)).await;
-        let has_read_owner =
-            |it: &Value| it["lastPlan"].to_string().contains("get event/a") && it["inFlight"] == 0;
-        cluster.wait_for_state("controller/garbage-collector", has_read_owner).await;
-        cluster.request(Operation::Delete, "events/default/a", None).await.unwrap();
         cluster.wait_until("events/default", |it| items(it).is_empty()).await;
     });
 }
