@@ -251,12 +251,17 @@ node/n
     #[test]
     fn requeues_only_deletion_candidates() {
         let gc = PodGarbageCollector { terminated_pods_max: 1 };
-        let cluster = "node/n ready=Unknown\npod/a node=n\npod/b node=n phase=Failed";
+        let cluster = &format!(
+            "node/n ready=Unknown\npod/a node=n\npod/b node=n phase=Failed
+            node/out ready=Unknown taint={OUT_OF_SERVICE}:NoExecute"
+        );
         for (change, expected) in [
             ("node/n ready=Unknown@9", &[][..]),
             ("pod/a node=n ready", &[]),
             (&*format!("node/n ready=Unknown taint={OUT_OF_SERVICE}:NoExecute"), &["a", "b"]),
-            ("pod/a node=n deleting=5", &["a"]),
+            ("pod/a node=n deleting=5", &[]),
+            ("pod/c node=out deleting=5", &["c"]),
+            ("pod/c deleting=5", &["c"]),
             ("pod/c node=gone", &["c"]),
             ("pod/c node=n phase=Succeeded created=5", &["b"]),
         ] {
