@@ -15,7 +15,8 @@ use kactor_runtime::prelude::*;
 use kactor_view::ObjectChange;
 use kactor_view::events::writer::EventWriter;
 use kactor_view::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
-use kactor_view::reflector::ChangeBatch;
+use kactor_view::reflector::{ChangeBatch, WakeFilter};
+use kactor_view::watches::Watches;
 use serde_json::{Value, json};
 
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
@@ -97,7 +98,9 @@ async fn forward_changes(
     workers: IngressWorkers,
 ) -> Option<()> {
     let view = ActorName::new("view").expect("the name is valid");
-    let (subscription, store) = (config.cache.subscribe(), config.api.store());
+    let filter: WakeFilter = Arc::new(|change, _| IngressController::is_watched(change));
+    let (subscription, store) =
+        (config.cache.subscribe_filtered(Watches::All, Some(filter)), config.api.store());
     config.cache.wait_for_revision(store.revision()).await;
     let forward_batch = async |batch| {
         let ChangeBatch::Changes(changes) = batch else {
