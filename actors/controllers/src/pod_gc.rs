@@ -44,8 +44,12 @@ impl Controller for PodGarbageCollector {
         };
         match change.object() {
             Some(Object::Pod(pod)) if change.after.is_some() => {
-                let is_orphaned = pod.node.as_deref().is_some_and(|it| is_node_missing(it, cache));
-                let candidate = (is_orphaned || pod.meta.is_terminating()).then_some(pod);
+                let is_candidate = match pod.node.as_deref() {
+                    None => pod.meta.is_terminating(),
+                    Some(node) => node_of(node, cache)
+                        .is_none_or(|it| pod.meta.is_terminating() && is_out_of_service(it)),
+                };
+                let candidate = is_candidate.then_some(pod);
                 let surplus = pod.is_terminal().then(|| self.surplus(cache)).into_iter().flatten();
                 candidate.into_iter().chain(surplus).map(|it| it.meta.key.clone()).collect()
             }
@@ -247,12 +251,17 @@ node/n
     #[test]
     fn requeues_only_deletion_candidates() {
         let gc = PodGarbageCollector { terminated_pods_max: 1 };
-        let cluster = "node/n ready=Unknown\npod/a node=n\npod/b node=n phase=Failed";
+        let cluster = &format!(
+            "node/n ready=Unknown\npod/a node=n\npod/b node=n phase=Failed
+            node/out ready=Unknown taint={OUT_OF_SERVICE}:NoExecute"
+        );
         for (change, expected) in [
             ("node/n ready=Unknown@9", &[][..]),
             ("pod/a node=n ready", &[]),
             (&*format!("node/n ready=Unknown taint={OUT_OF_SERVICE}:NoExecute"), &["a", "b"]),
-            ("pod/a node=n deleting=5", &["a"]),
+            ("pod/a node=n deleting=5", &[]),
+            ("pod/c node=out deleting=5", &["c"]),
+            ("pod/c deleting=5", &["c"]),
             ("pod/c node=gone", &["c"]),
             ("pod/c node=n phase=Succeeded created=5", &["b"]),
         ] {
