@@ -277,6 +277,9 @@ impl Mailbox {
         }
         let Some((envelope, permit)) = queue.messages.pop_front() else {
             queue.waker = Some(waker.clone());
+            // Most actors are idle, and must not keep the buffers of their largest burst.
+            queue.messages.shrink_to_fit();
+            queue.position_by_key.clear();
             return None;
         };
         let position = queue.dequeued;

@@ -4,7 +4,7 @@
 //! here as dead letters.
 
 use std::any::TypeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,6 +67,8 @@ struct ActorSystemInner {
 #[derive(Default)]
 struct ActorRegistry {
     actors: BTreeMap<ActorName, Arc<ActorCell>>,
+    /// By parent. Every actor that stops looks up its children, which must not take a scan of all actors.
+    children: BTreeMap<ActorName, BTreeSet<ActorName>>,
     watches: BTreeMap<ActorName, Vec<Recipient<ActorDown>>>,
     peer_watches: BTreeMap<HostId, Vec<Recipient<PeerDown>>>,
 }
@@ -232,10 +234,11 @@ impl ActorSystem {
             if registry.actors.contains_key(&name) {
                 return Err(ActorStartError::NameTaken { name });
             }
-            if let Some(parent) = parent
-                && !registry.actors.contains_key(&parent)
-            {
-                return Err(ActorStartError::NoParent { name, parent });
+            if let Some(parent) = parent {
+                if !registry.actors.contains_key(&parent) {
+                    return Err(ActorStartError::NoParent { name, parent });
+                }
+                registry.children.entry(parent).or_default().insert(name.clone());
             }
             registry.actors.insert(name, cell.clone());
         }
@@ -317,8 +320,9 @@ impl ActorSystem {
     }
 
     pub(crate) fn children(&self, parent: &ActorName) -> Vec<Arc<ActorCell>> {
-        let is_child = |it: &Arc<ActorCell>| it.info.parent.as_ref() == Some(parent);
-        self.entries("").into_iter().filter(is_child).collect()
+        let registry = self.registry();
+        let names = registry.children.get(parent).into_iter().flatten();
+        names.filter_map(|it| registry.actors.get(it).cloned()).collect()
     }
 
     /// Notifies `watcher` once when the named actor is gone, or immediately if it does not exist.
@@ -407,7 +411,15 @@ impl ActorSystem {
     pub(crate) fn unregister(&self, address: &ActorAddress, reason: DownReason) {
         let watchers = {
             let mut registry = self.registry();
-            registry.actors.remove(&address.name);
+            if let Some(cell) = registry.actors.remove(&address.name)
+                && let Some(parent) = &cell.info.parent
+                && let Some(siblings) = registry.children.get_mut(parent)
+            {
+                siblings.remove(&address.name);
+                if siblings.is_empty() {
+                    registry.children.remove(parent);
+                }
+            }
             registry.watches.remove(&address.name).unwrap_or_default()
         };
         for watcher in watchers {
