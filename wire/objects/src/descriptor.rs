@@ -434,7 +434,8 @@ pub struct Registry {
     by_kind: BTreeMap<KindKey, usize>,
 }
 
-/// A group, a version, and a resource or kind.
+/// A resource or kind, a version and a group. The group is last because it is often empty, and with AVX-512 `memcmp`
+/// takes 200 ns for the dangling pointer of an empty string.
 type KindKey = (&'static str, &'static str, &'static str);
 
 impl Registry {
@@ -447,9 +448,9 @@ impl Registry {
         });
         let indexed = || kinds.iter().enumerate();
         let by_resource =
-            indexed().map(|(index, it)| ((it.group, it.version, it.resource), index)).collect();
+            indexed().map(|(index, it)| ((it.resource, it.version, it.group), index)).collect();
         let by_kind =
-            indexed().map(|(index, it)| ((it.group, it.version, it.kind), index)).collect();
+            indexed().map(|(index, it)| ((it.kind, it.version, it.group), index)).collect();
         Self { kinds, by_resource, by_kind }
     }
 
@@ -459,11 +460,11 @@ impl Registry {
     }
 
     pub fn by_resource(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
-        self.by_resource.get(&(group, version, resource)).map(|index| &self.kinds[*index])
+        self.by_resource.get(&(resource, version, group)).map(|index| &self.kinds[*index])
     }
 
     pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<Kind>> {
-        self.by_kind.get(&(group, version, kind)).map(|index| &self.kinds[*index])
+        self.by_kind.get(&(kind, version, group)).map(|index| &self.kinds[*index])
     }
 
     /// Looks up a kind by an object's `apiVersion` and `kind`.

@@ -45,7 +45,7 @@ pub(crate) struct AdmissionContext<'a> {
 
 impl AdmissionContext<'_> {
     pub fn is_kind(&self, group: &str, kind: &str) -> bool {
-        self.kind.group == group && self.kind.kind == kind
+        self.kind.kind == kind && self.kind.group == group
     }
 
     pub fn forbid(&self, name: &str, message: &str) -> Status {
