@@ -68,11 +68,19 @@ pub fn row_conditions(pod: &Value) -> Option<Value> {
     Some(json!([{"type": "Completed", "status": "True", "reason": phase, "message": message}]))
 }
 
-fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
+/// A pod with its `spec` and `status` looked up once, because a row reads about twenty of their fields.
+struct PodParts<'a> {
+    object: &'a Value,
+    spec: &'a Value,
+    status: &'a Value,
+}
+
+fn cells(object: &Value, now: Timestamp) -> Vec<Value> {
+    let pod = &PodParts { object, spec: &object["spec"], status: &object["status"] };
     let summary = summarize(pod);
-    let ip = match json::list(pod, "status.podIPs").first() {
+    let ip = match json::list(pod.status, "podIPs").first() {
         Some(it) => json::text(it, "ip"),
-        None => json::text(pod, "status.podIP"),
+        None => json::text(pod.status, "podIP"),
     };
     let restarts = match (summary.n_restarts, summary.last_restart) {
         (0, _) | (_, None) => summary.n_restarts.to_string(),
@@ -81,14 +89,14 @@ fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
         }
     };
     vec![
-        json!(meta::name(pod)),
-        json!(format!("{}/{}", summary.n_ready, summary.n_containers)),
-        json!(summary.reason),
-        json!(restarts),
-        printer::age(pod, now),
+        json!(meta::name(pod.object)),
+        Value::from(format!("{}/{}", summary.n_ready, summary.n_containers)),
+        Value::from(summary.reason),
+        Value::from(restarts),
+        printer::age(pod.object, now),
         printer::or_none(ip),
-        printer::or_none(json::text(pod, "spec.nodeName")),
-        printer::or_none(json::text(pod, "status.nominatedNodeName")),
+        printer::or_none(json::text(pod.spec, "nodeName")),
+        printer::or_none(json::text(pod.status, "nominatedNodeName")),
         readiness_gates_cell(pod),
     ]
 }
@@ -110,15 +118,15 @@ impl PodRowSummary {
     }
 }
 
-fn summarize(pod: &Value) -> PodRowSummary {
-    let sidecars = json::list(pod, "spec.initContainers").iter().filter(|it| is_sidecar(it));
+fn summarize(pod: &PodParts<'_>) -> PodRowSummary {
+    let sidecars = json::list(pod.spec, "initContainers").iter().filter(|it| is_sidecar(it));
     let sidecars: BTreeSet<&str> = sidecars.map(|it| json::text(it, "name")).collect();
-    let reason = match json::text(pod, "status.reason") {
-        "" => json::text(pod, "status.phase"),
+    let reason = match json::text(pod.status, "reason") {
+        "" => json::text(pod.status, "phase"),
         reason => reason,
     };
     let mut summary = PodRowSummary {
-        n_containers: json::list(pod, "spec.containers").len() + sidecars.len(),
+        n_containers: json::list(pod.spec, "containers").len() + sidecars.len(),
         n_ready: 0,
         n_restarts: 0,
         last_restart: None,
@@ -135,9 +143,9 @@ fn summarize(pod: &Value) -> PodRowSummary {
         keep_only_sidecar_restarts(pod, &sidecars, &mut summary);
         add_containers(pod, &mut summary);
     }
-    if meta::is_terminating(pod) {
-        let is_node_lost = json::text(pod, "status.reason") == "NodeLost";
-        let phase = json::text(pod, "status.phase");
+    if meta::is_terminating(pod.object) {
+        let is_node_lost = json::text(pod.status, "reason") == "NodeLost";
+        let phase = json::text(pod.status, "phase");
         if is_node_lost {
             summary.reason = "Unknown".to_owned();
         } else if !matches!(phase, "Failed" | "Succeeded") {
@@ -149,12 +157,12 @@ fn summarize(pod: &Value) -> PodRowSummary {
 
 /// Adds the restarts of init containers. Returns true if one of them is still blocking the pod.
 fn add_init_containers(
-    pod: &Value,
+    pod: &PodParts<'_>,
     sidecars: &BTreeSet<&str>,
     summary: &mut PodRowSummary,
 ) -> bool {
-    let n_specs = json::list(pod, "spec.initContainers").len();
-    let statuses = json::list(pod, "status.initContainerStatuses");
+    let n_specs = json::list(pod.spec, "initContainers").len();
+    let statuses = json::list(pod.status, "initContainerStatuses");
     for (index, status) in statuses.iter().enumerate() {
         summary.add_restarts(status);
         let state = json::get(status, "state");
@@ -182,18 +190,22 @@ fn add_init_containers(
     false
 }
 
-fn keep_only_sidecar_restarts(pod: &Value, sidecars: &BTreeSet<&str>, summary: &mut PodRowSummary) {
+fn keep_only_sidecar_restarts(
+    pod: &PodParts<'_>,
+    sidecars: &BTreeSet<&str>,
+    summary: &mut PodRowSummary,
+) {
     (summary.n_restarts, summary.last_restart) = (0, None);
-    for status in json::list(pod, "status.initContainerStatuses") {
+    for status in json::list(pod.status, "initContainerStatuses") {
         if sidecars.contains(json::text(status, "name")) {
             summary.add_restarts(status);
         }
     }
 }
 
-fn add_containers(pod: &Value, summary: &mut PodRowSummary) {
+fn add_containers(pod: &PodParts<'_>, summary: &mut PodRowSummary) {
     let (mut has_running, mut failure) = (false, None);
-    for status in json::list(pod, "status.containerStatuses").iter().rev() {
+    for status in json::list(pod.status, "containerStatuses").iter().rev() {
         summary.add_restarts(status);
         let state = json::get(status, "state");
         let (waiting, terminated) =
@@ -237,20 +249,20 @@ fn is_sidecar(container: &Value) -> bool {
     json::text(container, "restartPolicy") == "Always"
 }
 
-fn find_condition<'a>(pod: &'a Value, condition_type: &str) -> Option<&'a Value> {
-    json::list(pod, "status.conditions").iter().find(|it| json::text(it, "type") == condition_type)
+fn find_condition<'a>(pod: &PodParts<'a>, condition_type: &str) -> Option<&'a Value> {
+    json::list(pod.status, "conditions").iter().find(|it| json::text(it, "type") == condition_type)
 }
 
-fn is_condition_true(pod: &Value, condition_type: &str) -> bool {
+fn is_condition_true(pod: &PodParts<'_>, condition_type: &str) -> bool {
     find_condition(pod, condition_type).is_some_and(|it| json::text(it, "status") == "True")
 }
 
-fn readiness_gates_cell(pod: &Value) -> Value {
-    let gates = json::list(pod, "spec.readinessGates");
+fn readiness_gates_cell(pod: &PodParts<'_>) -> Value {
+    let gates = json::list(pod.spec, "readinessGates");
     if gates.is_empty() {
         return json!("<none>");
     }
-    let conditions = json::list(pod, "status.conditions").iter();
+    let conditions = json::list(pod.status, "conditions").iter();
     let true_conditions: BTreeSet<&str> = conditions
         .filter(|it| json::text(it, "status") == "True")
         .map(|it| json::text(it, "type"))
