@@ -1,0 +1,27 @@
+//! The JSON tree of API objects.
+//!
+//! [`Value`] has the interface and the text form of `serde_json::Value`, but is cheaper to build, clone and compare:
+//! short strings are inline, and a [`Map`] is one allocation that its clones share until one of them changes.
+
+mod convert;
+mod deserializer;
+pub mod fuzz;
+mod index;
+#[doc(hidden)]
+pub mod literal;
+pub mod map;
+mod parse;
+mod print;
+mod value;
+
+pub use convert::to_value;
+pub use deserializer::from_value;
+pub use index::ValueIndex;
+pub use map::Map;
+pub use parse::{parse, parse_counting_duplicates};
+pub use serde_json::Number;
+pub use smol_str::{SmolStr, SmolStrBuilder};
+pub use value::Value;
+
+#[cfg(test)]
+mod tests;
