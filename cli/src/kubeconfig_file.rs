@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use kactor_host::data_dir::{DataDir, stored_file};
 use kactor_host::format::error_chain;
 use kactor_host::yaml_source::YamlSource;
-use serde_json::{Map, Value, json};
+use kactor_json::{Map, Value, json};
 
 mod renewal;
 

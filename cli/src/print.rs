@@ -3,7 +3,7 @@
 use kactor_host::terminal::{escape, escape_json};
 
 /// Prints an indented JSON document.
-pub fn json(document: &serde_json::Value) {
+pub fn json(document: &kactor_json::Value) {
     println!("{}", escape_json(&format!("{document:#}")));
 }
 

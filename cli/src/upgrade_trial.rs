@@ -77,7 +77,7 @@ pub fn check_main(args: &[String]) -> ExitCode {
     report(crate::command_line::parse(argv.collect()).map(|_| {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let info = BinaryInfo { version, feature_level_max: release::feature_level_max() };
-        println!("{}", serde_json::json!(info));
+        println!("{}", kactor_json::json!(info));
     }))
 }
 

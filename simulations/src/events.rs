@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_protocol::ids::{LeaderEpoch, Revision};
 use kactor_protocol::store::{CommitResult, Key, Propose, ProposeError};
 use kactor_state::{
     ApplyResult, Change, ClusterState, Command, CommandOutcome, RangeChecksum, StoredObject,
 };
 use kactor_store::{WatchClosed, WatchItem};
-use serde_json::Value;
 
 use crate::object_index::ObjectIndex;
 

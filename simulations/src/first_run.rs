@@ -139,8 +139,8 @@ impl Actor for SenderActor {
 impl Inspect for SenderActor {
     const KIND: &'static str = "Sender";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::json!({ "nth": self.nth })
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!({ "nth": self.nth })
     }
 }
 
@@ -187,8 +187,8 @@ impl Actor for LogActor {
 impl Inspect for LogActor {
     const KIND: &'static str = "Log";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::json!({ "len": self.len })
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!({ "len": self.len })
     }
 }
 

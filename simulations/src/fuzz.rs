@@ -63,7 +63,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_scenario_is_rejected_or_serializable(faults in proptest::collection::vec(fault_text(), 0..3)) {
-            super::scenario(&serde_json::json!({"faults": faults}).to_string());
+            super::scenario(&kactor_json::json!({"faults": faults}).to_string());
         }
 
         #[test]

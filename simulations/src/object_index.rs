@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::store::Key;
 use kactor_state::StoredObject;
-use serde_json::Value;
 
 /// The objects in the store at the end of a simulation, parsed once for all checks.
 #[derive(Debug, Clone, Default)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_state::Command;
-use serde_json::Value;
 
 use crate::events::{FinalState, ObservedChange, ObservedEvent, SimEvent};
 use crate::oracle::Oracle;

@@ -7,8 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::container_runtime::BehaviorRules;
 use crate::duration_range::{DisplayDuration, parse_duration};

@@ -85,7 +85,7 @@ fn conditional_write(store: &Store, key: Key, text: &str) -> Write {
         Some(it) => (Precondition::Revision(it.modified), it.value.uid),
         None => (Precondition::Absent, Uid::from(text)),
     };
-    let body = serde_json::json!({ "value": text }).to_string().into();
+    let body = kactor_json::json!({ "value": text }).to_string().into();
     let value = StoreValue { storage_version: 1, flags: 0, uid, body };
     Write::Put { key, precondition, value, expires_at: None }
 }

@@ -37,8 +37,8 @@ impl Actor for FlakyActor {
 impl Inspect for FlakyActor {
     const KIND: &'static str = "Flaky";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::Value::Null
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::Value::Null
     }
 }
 

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use http::Method;
 use kactor_counting_allocator::HeapUsage;
+use kactor_json::{Value, json};
 use kactor_simulations::cluster::SimApiClient;
 use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
-use serde_json::{Value, json};
 
 use crate::full_cluster::{DEPLOYMENTS, deployment, n_available};
 

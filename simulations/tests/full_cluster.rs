@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use http::Method;
+use kactor_json::{Value, json};
 use kactor_simulations::cluster::{SimApiClient, SimApiResponse};
 use kactor_simulations::{SimCluster, SimClusterSpec, SimWorld};
-use serde_json::{Value, json};
 
 pub fn deployment(replicas: u32) -> Value {
     json!({

@@ -18,10 +18,10 @@ use kactor_drivers::image::RegistryAuth;
 use kactor_drivers::spec::{ContainerId, ContainerSpec, SandboxId, SandboxSpec};
 use kactor_drivers::status::{ContainerState, ExitReason, SandboxState};
 use kactor_drivers::suite::{self, BUSYBOX_IMAGE, CASES, CaseOutcome, DriverFixture};
+use kactor_json::json;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::Container;
 use kactor_simulations::{BehaviorRules, SimContainerRuntime, SimHost, SimWorld};
-use serde_json::json;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -33,14 +33,14 @@ struct Fixture {
     events: Arc<Mutex<Vec<String>>>,
 }
 
-fn run<T, F>(seed: u64, rules: serde_json::Value, scenario: impl FnOnce(Rc<Fixture>) -> F) -> T
+fn run<T, F>(seed: u64, rules: kactor_json::Value, scenario: impl FnOnce(Rc<Fixture>) -> F) -> T
 where
     F: Future<Output = T>,
 {
     SimWorld::run(seed, |world| async move {
         let simulator_host = world.host("simulator");
         let host = world.host("w1");
-        let behaviors: BehaviorRules = serde_json::from_value(rules).unwrap();
+        let behaviors: BehaviorRules = kactor_json::from_value(rules).unwrap();
         let events = Arc::new(Mutex::new(Vec::new()));
         let on_event = {
             let (events, env) = (events.clone(), simulator_host.env().clone());
@@ -261,7 +261,7 @@ fn probe_results_follow_behavior_rules() {
     run(6, rules, |it| async move {
         it.create_sandbox("p").await;
         let probe = |path: &str| json!({"httpGet": {"path": path, "port": 80}});
-        let container: Container = serde_json::from_value(json!({
+        let container: Container = kactor_json::from_value(json!({
             "name": "a", "startupProbe": probe("/up"), "livenessProbe": probe("/live"),
             "readinessProbe": probe("/ready"),
         }))

@@ -4,12 +4,12 @@
 
 use std::sync::LazyLock;
 
+use kactor_json::{Value, json};
 use kactor_objects::kinds::review;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::Revision;
-use serde_json::{Value, json};
 
 use crate::admission;
 use crate::api::Api;

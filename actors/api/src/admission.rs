@@ -5,12 +5,12 @@
 //! Service. Pure mutations are in the `admission` module of kactor-objects. A plugin that needs the store or the caller
 //! has a file under `admission/` and an entry in `PLUGINS`.
 
+use kactor_json::Value;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::{GroupResource, Status, StatusCause};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::{Guard, Key, Write};
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use crate::admission_output::AdmissionOutput;
 use crate::allocate;

@@ -5,11 +5,11 @@
 //! validation, validating plugins and validating webhooks. An object that a webhook changed is prepared again, as if
 //! the client had sent it. Cluster IPs, node ports and quota are allocated later, in `write/`, after the last await.
 
+use kactor_json::Value;
 use kactor_objects::registry::{Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_objects::writes::{self, CreateContext};
 use kactor_objects::{FieldError, json, meta};
-use serde_json::Value;
 
 use crate::admission_output::AdmissionOutput;
 use crate::authorize::escalation;

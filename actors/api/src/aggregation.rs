@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_objects::json;
 use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::time::Deadline;
 use serde::de::IgnoredAny;
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::api_services::AggregatedApi;

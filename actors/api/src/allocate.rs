@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+use kactor_json::{Value, json};
 use kactor_objects::kinds::service::{
     needs_cluster_ip, needs_health_check_node_port, needs_node_ports,
 };
@@ -19,7 +20,6 @@ use kactor_objects::{FieldError, FieldPath, json, meta};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_runtime::env::Env;
-use serde_json::{Value, json};
 
 use self::families::{CLUSTER_IPS, IP_FAMILIES};
 use self::ranges::ServiceRanges;

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::kinds::api_service::{self, AVAILABLE, DiscoveryPriority};
 use kactor_objects::registry::{VersionOrder, registry};
 use kactor_store::{MirrorEvent, MirrorWatch};
-use serde_json::Value;
 
 use crate::egress::ExtensionServer;
 use crate::store_reader::StoreReader;
@@ -197,7 +197,7 @@ impl ApiServiceCache {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

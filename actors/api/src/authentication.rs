@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use kactor_json::Value;
 use kactor_protocol::time::{Deadline, Timestamp};
-use serde_json::Value;
 
 use crate::egress::EgressContext;
 use crate::representation::ObjectCodec;

@@ -106,7 +106,7 @@ impl Api {
         let patch = fields::decode_patch(request, PatchType::Merge, body_kind)?;
         let key = self.object_key(request, kind)?;
         let current = self.store().get(&key).ok_or_else(|| Status::not_found(kind, key.name()))?;
-        let apply_patch = |old: &serde_json::Value| Ok(patch.apply_to(old, request, body_kind)?.0);
+        let apply_patch = |old: &kactor_json::Value| Ok(patch.apply_to(old, request, body_kind)?.0);
         let change =
             context.prepare_update(&current, apply_patch, ManagedFieldsOperation::Update)?;
         let (plan, planned) = context.plan_update(&current, change).await?;

@@ -4,9 +4,9 @@
 //! detected during parsing, because the parsed value cannot represent them. Strict field validation rejects them, and
 //! `Warn` reports them.
 
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use kactor_schema::{FieldProblem, decode};
-use serde_json::Value;
 
 use crate::request::Body;
 use crate::yaml;
@@ -92,7 +92,7 @@ fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -9,6 +9,7 @@
 //! it grants.
 
 use futures::future::{BoxFuture, try_join_all};
+use kactor_json::{Value, json};
 use kactor_model::well_known::SERVICE_NAME_LABEL;
 use kactor_objects::kinds::api_service;
 use kactor_objects::kinds::priority_class::SYSTEM_CLASSES;
@@ -16,7 +17,6 @@ use kactor_objects::status::{Status, StatusReason};
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use crate::api::{Api, Endpoint};
 use crate::authorize::policy::RbacPolicy;

@@ -4,7 +4,7 @@
 //! from the front-proxy CA may assert a user in request headers. A client with a certificate from the client CA is the
 //! user named in that certificate.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 /// The common name of the front-proxy client certificate.
 pub const FRONT_PROXY_COMMON_NAME: &str = "front-proxy-client";

@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::request::{Operation, Request, Response};

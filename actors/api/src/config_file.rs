@@ -1,8 +1,8 @@
 //! Strict parsing of configuration files in the format of Kubernetes objects. Unknown or invalid fields are reported
 //! with their paths.
 
+use kactor_json::{Map, Value};
 use kactor_objects::field_error::{FieldError, FieldPath};
-use serde_json::{Map, Value};
 
 use crate::yaml;
 
@@ -91,7 +91,7 @@ impl<'a> ConfigNode<'a> {
         let field = self.child(name);
         match field.value {
             Value::Null => String::new(),
-            Value::String(string) => string.clone(),
+            Value::String(string) => string.to_string(),
             other => {
                 let detail = "must be a string";
                 errors.add(FieldError::type_invalid(field.path, other.clone(), detail));
@@ -133,7 +133,7 @@ impl<'a> ConfigNode<'a> {
         let mut strings = Vec::new();
         for item in self.items(name, errors) {
             match item.value {
-                Value::String(text) => strings.push(text.clone()),
+                Value::String(text) => strings.push(text.to_string()),
                 other => {
                     let detail = "must be a string";
                     errors.add(FieldError::type_invalid(item.path, other.clone(), detail));
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn reports_each_error_with_field_path() {
-        let json = serde_json::json!({"a": 1, "b": ["x", 2], "c": "yes", "d": {}, "e": null});
+        let json = kactor_json::json!({"a": 1, "b": ["x", 2], "c": "yes", "d": {}, "e": null});
         let (node, mut errors) = (ConfigNode::root(&json), ConfigErrors::default());
         node.check_fields(&["a", "b", "c", "d"], &mut errors);
         assert_eq!(node.string("a", &mut errors), "");

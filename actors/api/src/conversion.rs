@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_objects::custom::CustomResourceInfo;
 use kactor_objects::json;
 use kactor_objects::registry::{Kind, split_api_version};
@@ -16,7 +17,6 @@ use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::store::{OBJECT_BYTES_MAX, Write};
 use kactor_protocol::time::Deadline;
 use kactor_store::{Change, DerivedData, StoredObject};
-use serde_json::{Value, json};
 
 use crate::egress::{CallError, EgressContext, EgressTarget};
 use crate::kinds::KindCache;

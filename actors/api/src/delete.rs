@@ -6,12 +6,12 @@
 //! Kubernetes registry/rest/delete.go and registry/generic/registry/store.go.
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::{Key, Precondition, Write};
 use kactor_store::StoredObject;
-use serde_json::{Value, json};
 
 use crate::admission;
 use crate::admission_output::AdmissionOutput;

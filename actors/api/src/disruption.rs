@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::references::controller_of;
 use kactor_objects::registry::registry;
@@ -16,7 +17,6 @@ use kactor_objects::status::{Status, StatusCause, StatusReason};
 use kactor_objects::{json, meta, scale};
 use kactor_protocol::store::{Guard, Key, Precondition, Write};
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use crate::api::Api;
 use crate::commit::WritePlan;
@@ -201,7 +201,7 @@ fn budget_violation(budget: &str, count: &HealthyPodCount) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -11,10 +11,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::future::{Either, select};
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{BoxFuture, Env};
-use serde_json::Value;
 
 use crate::request::User;
 use crate::webhook_client::endpoint::WebhookEndpoint;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use kactor_json::{Map, SmolStr, Value};
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use serde_json::{Map, Value};
 
 /// Selects parts of a JSON value.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +54,7 @@ impl FieldMask {
         let (Self::Only(_) | Self::AllBut(_), Value::Object(new)) = (self, edited) else {
             return Ok(MergedValue::New(edited));
         };
-        let stored: BTreeMap<String, &RawValue> = serde_json::from_str(stored)?;
+        let stored: BTreeMap<SmolStr, &RawValue> = serde_json::from_str(stored)?;
         let mut fields = BTreeMap::new();
         for (name, value) in new {
             let merged = match stored.get(name) {
@@ -65,7 +65,7 @@ impl FieldMask {
         }
         for (name, value) in stored {
             if matches!(self.for_field(&name), Self::Nothing) {
-                fields.entry(name).or_insert(MergedValue::Stored(value));
+                fields.entry(name.into()).or_insert(MergedValue::Stored(value));
             }
         }
         Ok(MergedValue::Fields(fields))
@@ -77,7 +77,7 @@ impl FieldMask {
 enum MergedValue<'a> {
     Stored(&'a RawValue),
     New(&'a Value),
-    Fields(BTreeMap<String, MergedValue<'a>>),
+    Fields(BTreeMap<SmolStr, MergedValue<'a>>),
 }
 
 impl<'de> DeserializeSeed<'de> for FieldMask {
@@ -101,7 +101,7 @@ impl<'de> Visitor<'de> for FieldMask {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
         let mut fields = Map::new();
-        while let Some(name) = map.next_key::<String>()? {
+        while let Some(name) = map.next_key::<SmolStr>()? {
             let mask = self.for_field(&name);
             let value = map.next_value_seed(mask)?;
             if !matches!(mask, Self::Nothing) {
@@ -114,9 +114,9 @@ impl<'de> Visitor<'de> for FieldMask {
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
     use kactor_objects::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::FieldMask::{All, Only};
     use super::*;

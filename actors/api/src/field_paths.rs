@@ -2,7 +2,7 @@
 //!
 //! Unlike a `FieldMask`, the paths come from the registry of API kinds at run time and may lead through lists.
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 
 use crate::json_text::JsonCursor;
 
@@ -123,7 +123,7 @@ impl SourceText {
     fn update_members(
         &mut self,
         paths: &FieldPaths,
-        members: &mut Map<String, Value>,
+        members: &mut Map,
         cursor: &mut JsonCursor<'_>,
     ) -> Option<()> {
         self.children.resize_with(paths.children.len(), Self::default);
@@ -152,7 +152,7 @@ impl SourceText {
             if !cursor.consume_value(&child.text) {
                 let member = match members.get_mut(*name) {
                     Some(member) => member,
-                    None => members.entry(*name).or_insert(Value::Null),
+                    None => members.get_or_insert(*name, Value::Null),
                 };
                 let start = cursor.offset();
                 child.update(paths, member, cursor)?;

@@ -5,6 +5,7 @@
 //! applied to the object in the client's version, and the result is decoded like any body. Every write, including the
 //! create, updates `managedFields`.
 
+use kactor_json::{SmolStr, Value, json};
 use kactor_objects::custom::CustomResourceInfo;
 use kactor_objects::field_error::quote;
 use kactor_objects::registry::{Kind, Subresource};
@@ -17,7 +18,6 @@ use kactor_schema::{
     FieldProblem, Schema, TypeError, check_converted_types, check_fields, check_types,
     problems_in_order, strict_message, yaml_message,
 };
-use serde_json::{Value, json};
 
 use crate::body;
 use crate::invalid_field::{invalid_field, invalid_options};
@@ -439,7 +439,7 @@ pub(crate) fn is_unchanged(new: &Value, old: &Value) -> bool {
 
 fn is_equal_except(a: &Value, b: &Value, ignored: &[&str]) -> bool {
     let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else { return a == b };
-    let is_compared = |(name, _): &(&String, &Value)| !ignored.contains(&name.as_str());
+    let is_compared = |(name, _): &(&SmolStr, &Value)| !ignored.contains(&name.as_str());
     a.iter().filter(is_compared).eq(b.iter().filter(is_compared))
 }
 

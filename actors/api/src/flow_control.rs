@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kactor_json::Value;
 use kactor_store::{MirrorEvent, MirrorWatch};
-use serde_json::Value;
 
 use crate::store_reader::StoreReader;
 

@@ -4,9 +4,9 @@
 //! (even if the object does not exist yet), and action subresources. Messages and codes: k8s.io/apiserver
 //! pkg/endpoints/handlers (`checkName`) and pkg/registry/rest (`meta.go`).
 
+use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 use crate::request::Resource;
 
@@ -56,7 +56,7 @@ pub(crate) fn check_namespace(resource: &Resource, body: &Value) -> Result<(), S
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

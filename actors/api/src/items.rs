@@ -6,7 +6,8 @@
 use std::vec::IntoIter;
 
 use bytes::{Buf, Bytes};
-use serde_json::{Deserializer, Value};
+use kactor_json::Value;
+use serde_json::Deserializer;
 
 use crate::body_chunk::BodyChunk;
 use crate::request::ApiResponseBody;
@@ -85,7 +86,7 @@ fn parse_first(text: &[u8]) -> (Value, usize) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -185,8 +185,8 @@ impl<'a> Iterator for JsonChildren<'a> {
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::Value;
     use proptest::prelude::*;
-    use serde_json::Value;
 
     use super::*;
     use crate::json_text::tests::any_json;

@@ -187,8 +187,8 @@ pub(crate) fn next_quote_or_backslash(text: &[u8], mut offset: usize) -> Option<
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use kactor_json::Value;
     use proptest::prelude::*;
-    use serde_json::Value;
 
     use super::*;
 
@@ -229,7 +229,7 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn finds_the_member_that_a_parser_finds(before in any_json(), value in any_json()) {
-            let text = serde_json::json!({"a": before, "b": value, "c": 1}).to_string();
+            let text = kactor_json::json!({"a": before, "b": value, "c": 1}).to_string();
             let mut cursor = JsonCursor::new(text.as_bytes());
             prop_assert_eq!(cursor.enter_member("b"), Some(true));
             prop_assert_eq!(cursor.skip_value().unwrap().to_vec(), value.to_string().into_bytes());
@@ -238,7 +238,7 @@ pub(crate) mod tests {
 
         #[test]
         fn finds_no_value_end_in_truncated_json(value in any_json(), cut in any::<prop::sample::Index>()) {
-            let text = serde_json::json!({"a": value}).to_string();
+            let text = kactor_json::json!({"a": value}).to_string();
             let truncated = &text.as_bytes()[..cut.index(text.len())];
             prop_assert_eq!(JsonCursor::new(truncated).skip_value(), None);
             prop_assert_eq!(JsonCursor::new(truncated).enter_member("b"), None);

@@ -17,6 +17,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_objects::status::Status;
@@ -28,7 +29,6 @@ use kactor_protocol::store::{
 use kactor_protocol::time::Deadline;
 use kactor_store::StoredObject;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::api::Api;
 use crate::encrypt::{EncryptionKey, key_id};

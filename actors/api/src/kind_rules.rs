@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::kinds::crd;
 use kactor_objects::registry::Kind;
 use kactor_protocol::time::Timestamp;
-use serde_json::Value;
 
 const JOB_WARNING: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning";
 

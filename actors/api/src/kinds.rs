@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_objects::custom::NameTable;
 use kactor_objects::registry::{Kind, Registry, Verb, registry};
 use kactor_objects::status::Status;
 use kactor_objects::{custom, json, meta};
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject};
-use serde_json::Value;
 
 use crate::api_services::{ApiServiceCache, ApiServices};
 use crate::internal_keys::INTERNAL_GROUP;
@@ -243,8 +243,8 @@ mod tests {
     use super::*;
 
     async fn put_crd(env: &Env, store: &Store, plural: &str) {
-        let schema = serde_json::json!({"openAPIV3Schema": {"type": "object"}});
-        let crd = serde_json::json!({
+        let schema = kactor_json::json!({"openAPIV3Schema": {"type": "object"}});
+        let crd = kactor_json::json!({
             "spec": {
                 "group": "example.com",
                 "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],

@@ -5,6 +5,7 @@
 //! need are parsed. The response is a sequence of chunks, so a list of ten thousand pods is never one buffer.
 
 use bytes::{Buf, Bytes};
+use kactor_json::{Value, json};
 use kactor_objects::json;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
@@ -12,7 +13,6 @@ use kactor_objects::table::{self, ColumnDefinitions};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::body_chunk::BodyChunk;

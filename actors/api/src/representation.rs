@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_objects::custom::CustomResourceInfo;
 use kactor_objects::registry::{Kind, StorageInfo as StorageDescriptor};
 use kactor_objects::status::Status;
@@ -20,7 +21,6 @@ use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_store::StoredObject;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::body_layout::BodyLayout;
 use crate::keyring::Keyring;
@@ -213,7 +213,7 @@ pub(crate) fn single_row_table(
 
 pub(crate) fn to_json_bytes(value: &Value) -> Vec<u8> {
     let mut out = Vec::with_capacity(8 << 10);
-    json::write(&mut out, value);
+    value.write(&mut out);
     // The store keeps most of these buffers, so copy to one of the exact size. `shrink_to_fit` would not do: mimalloc
     // keeps a block that is at least half used.
     out.as_slice().to_vec()

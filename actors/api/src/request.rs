@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_objects::kinds::service_account::user_name;
 pub use kactor_objects::table::IncludeObject;
 use kactor_protocol::ids::{LeaderEpoch, Revision, TraceId};
 use kactor_protocol::store::Guard;
 use kactor_protocol::time::Deadline;
 use kactor_schema::managed::manager_of_user_agent;
-use serde_json::Value;
 
 use crate::audit::origin::HttpOrigin;
 use crate::body_chunk::BodyChunk;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_objects::fields::FieldSelector;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::quantity::{Format, Quantity};
@@ -17,7 +18,6 @@ use kactor_protocol::store::Key;
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_store::StoredObject;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::request::{ApiResponseBody, Operation, Request, Response, ResponseFormat};

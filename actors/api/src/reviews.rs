@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_objects::json::{entries, get, list, text};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::authorize::attributes::Attributes;

@@ -3,6 +3,7 @@
 //! Authorization used the URL's namespace and name, so selectors may only narrow that scope.
 
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_objects::fields::{FieldOperator, FieldRequirement, FieldSelector};
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::meta;
@@ -11,7 +12,6 @@ use kactor_objects::status::Status;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_store::{CompactedError, ScanPage, Store, StoredObject, Watch};
-use serde_json::Value;
 
 use crate::body_layout::{BodyLayout, PODS_PREFIX};
 use crate::field_paths::FieldPaths;

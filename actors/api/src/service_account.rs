@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_objects::json::{get, integer, list, text};
 use kactor_objects::kinds::service_account::user_name;
 use kactor_objects::meta;
@@ -16,7 +17,6 @@ use kactor_objects::status::{GroupResource, Status};
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
-use serde_json::{Value, json};
 
 use crate::field_mask::FieldMask::{self, All, Only};
 use crate::invalid_field::invalid_field;

@@ -129,8 +129,8 @@ fn member_start(body: &[u8], start: usize, key: &[u8]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::{Value, json};
     use proptest::prelude::*;
-    use serde_json::{Value, json};
 
     use super::*;
     use crate::json_text::tests::any_json;

@@ -3,12 +3,11 @@
 //!
 //! The result equals `kactor_objects::table::row`, which is used for objects that must be decoded anyway.
 
-use kactor_objects::json;
+use kactor_json::Value;
 use kactor_objects::registry::Kind;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::time::Timestamp;
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use crate::body_layout::BodyLayout;
 use crate::field_mask::parse_without_managed_fields;
@@ -57,10 +56,10 @@ impl<'a> RowPrinter<'a> {
 impl TableRow<'_> {
     pub fn append_to(&self, out: &mut Vec<u8>, include: IncludeObject) {
         out.extend_from_slice(br#"{"cells":"#);
-        json::write(out, &self.cells);
+        self.cells.write(out);
         if let Some(conditions) = &self.conditions {
             out.extend_from_slice(br#","conditions":"#);
-            json::write(out, conditions);
+            conditions.write(out);
         }
         out.extend_from_slice(br#","object":"#);
         match include {

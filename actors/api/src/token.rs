@@ -6,6 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use kactor_json::{Value, json};
 use kactor_protocol::time::Timestamp;
 use ring::rand::SystemRandom;
 use ring::signature::{
@@ -13,7 +14,6 @@ use ring::signature::{
     UnparsedPublicKey,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// Maximum length of a token.
 pub(crate) const TOKEN_BYTES_MAX: usize = 16 << 10;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::request::{GROUP_AUTHENTICATED, User};
 

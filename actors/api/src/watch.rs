@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, select};
+use kactor_json::json;
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_objects::registry::Verb;
 use kactor_objects::status::Status;
@@ -23,7 +24,6 @@ use kactor_objects::table::ColumnDefinitions;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_store::{Change, StoredObject, Watch, WatchClosed, WatchItem};
-use serde_json::json;
 use tracing::Instrument;
 
 use crate::api::Api;

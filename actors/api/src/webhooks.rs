@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kactor_json::Value;
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_protocol::store::Key;
 use kactor_store::{MirrorEvent, MirrorWatch};
-use serde_json::Value;
 
 use crate::store_reader::StoreReader;
 

@@ -9,13 +9,13 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_objects::registry::{Kind, StorageInfo, Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta, scale, writes};
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_schema::decode::{DEPTH_MAX, depth};
-use serde_json::Value;
 
 use crate::admission::plugin::AdmissionContext;
 use crate::admission_output::AdmissionOutput;

@@ -7,9 +7,9 @@
 
 use std::fmt;
 
+use kactor_json::{Number, Value};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeMap, Serializer};
-use serde_json::{Number, Value};
 use serde_saphyr::DuplicateKeyPolicy;
 
 mod duplicate_keys;
@@ -159,7 +159,7 @@ impl<'de> Visitor<'de> for YamlNodeVisitor {
         let mut fields = Vec::new();
         while let Some((key, value)) = access.next_entry::<YamlNode, YamlNode>()? {
             let key = match key {
-                YamlNode::Scalar(Value::String(it)) => it,
+                YamlNode::Scalar(Value::String(it)) => it.into(),
                 YamlNode::Scalar(it @ (Value::Bool(_) | Value::Number(_))) => it.to_string(),
                 _ => return Err(A::Error::custom("a key must be a string, a number or a boolean")),
             };
@@ -171,8 +171,8 @@ impl<'de> Visitor<'de> for YamlNodeVisitor {
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
     use proptest::prelude::*;
-    use serde_json::json;
 
     use super::*;
 

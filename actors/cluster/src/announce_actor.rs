@@ -7,11 +7,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::prelude::*;
 use kactor_runtime::watch;
-use serde_json::{Value, json};
 
 use crate::host::{HostRole, KeyHash, KnownHost};
 use crate::hosts_actor::{HOSTS, HostInfo};

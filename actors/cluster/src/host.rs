@@ -215,12 +215,12 @@ mod tests {
             leaving: false,
             is_pending: false,
         };
-        let mut value = serde_json::to_value(&record).unwrap();
+        let mut value = kactor_json::to_value(&record).unwrap();
         assert_eq!(value["role"], "control");
         assert_eq!(value["keyHash"].as_str().unwrap().len(), 64);
         value["futureField"] = 1.into();
         value.as_object_mut().unwrap().remove("leaving");
-        assert_eq!(serde_json::from_value::<HostRecord>(value).unwrap(), record);
+        assert_eq!(kactor_json::from_value::<HostRecord>(value).unwrap(), record);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::json;
 use kactor_protocol::cluster::{AnnounceError, AnnounceHost, HostKind, KnownHosts, KnownPeer};
 use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::time::Deadline;
@@ -15,7 +16,6 @@ use kactor_protocol::{HostId, Timestamp};
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
 use kactor_store::WatchItem;
-use serde_json::json;
 
 use crate::host::{HostRecord, HostRole, Hosts, KeyHash};
 use crate::records::{ClusterRecords, RecordError};
@@ -272,7 +272,7 @@ impl Handler<Ask<AnnounceHost>> for HostsActor {
 impl Inspect for HostsActor {
     const KIND: &'static str = "Hosts";
 
-    fn state(&self) -> serde_json::Value {
+    fn state(&self) -> kactor_json::Value {
         let hosts = self.records.hosts();
         json!({
             "hosts": hosts.keys().map(HostId::as_str).collect::<Vec<_>>(),

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::json;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
 use kactor_store::{Command, MembershipControl};
-use serde_json::json;
 
 use crate::membership_policy::{MembershipChange, MembershipInput, decide_membership_change};
 use crate::records::ClusterRecords;
@@ -191,7 +191,7 @@ impl Actor for MembershipActor {
 impl Inspect for MembershipActor {
     const KIND: &'static str = "Membership";
 
-    fn state(&self) -> serde_json::Value {
+    fn state(&self) -> kactor_json::Value {
         json!({
             // Whether this host is the Raft leader.
             "leads": self.leadership.is_some(),

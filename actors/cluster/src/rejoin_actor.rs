@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::cluster::{
     HostKind, KnownPeer, Rejoin, RejoinAssignment, RejoinError, RejoinReply, ReplaceReplica,
 };
@@ -17,7 +18,6 @@ use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation, Timestamp};
 use kactor_runtime::MessageOrigin;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::host::{HostRecord, Hosts};
 use crate::hosts_actor::HostInfo;

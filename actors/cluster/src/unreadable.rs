@@ -1,6 +1,6 @@
 //! The error for data written by a newer kactor. The data is left unchanged, and the error names the required version.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 /// A record, file or request that this kactor version cannot read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

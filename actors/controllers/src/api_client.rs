@@ -88,7 +88,7 @@ impl PlanResults {
         result: Result<api::Response, RequestFailure>,
     ) {
         if let PlanOperation::Query(query) = &planned.operation {
-            let body = result.as_ref().map(|it| Arc::new(it.object.to_json()));
+            let body = result.as_ref().map(|it| Arc::new(it.object.to_json().to_serde()));
             self.query_results.insert(query.clone(), body.map_err(RequestFailure::clone));
         }
         let result = match result {
@@ -108,7 +108,7 @@ impl PlanResults {
 /// Returns the object's UID for a live read; the other responses are not inspected.
 fn uid_of(operation: &PlanOperation, response: &api::Response) -> Option<Uid> {
     let body = matches!(operation, PlanOperation::Get).then(|| response.object.to_json())?;
-    body.pointer("/metadata/uid").and_then(Value::as_str).map(Uid::from)
+    body["metadata"]["uid"].as_str().map(Uid::from)
 }
 
 fn to_failure(status: &Status) -> RequestFailure {
@@ -234,7 +234,7 @@ impl ControllerClient {
             |message| RequestFailure { code: 500, reason: "InternalError".to_owned(), message };
         let certificate = signed.map_err(to_error)?;
         let body = json!({"certificate": certificate});
-        Ok(api::Response::new(200, api::ApiResponseBody::from_json(&body)))
+        Ok(api::Response::new(200, api::ApiResponseBody::from_json(&body.into())))
     }
 
     /// The stored object with the patch applied. Its UID and `resourceVersion` are the preconditions.
@@ -332,7 +332,7 @@ impl ControllerClient {
             resource,
             operation,
             options,
-            body: body.map(Body::Json),
+            body: body.map(|it| Body::Json(it.into())),
             deadline: Deadline::after(now, REQUEST_TIMEOUT),
         }
     }

@@ -98,7 +98,8 @@ impl ApiServiceController {
             let mut crds = ctx.cache.definitions().iter();
             crds.any(|it| it.group == group && it.served.iter().any(|it| it == version))
         };
-        (is_built_in || is_custom()).then(|| api_service::local_api_service(group, version))
+        (is_built_in || is_custom())
+            .then(|| api_service::local_api_service(group, version).to_serde())
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_api::Api;
+use kactor_json::json;
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Timestamp, TraceId};
 use kactor_runtime::env::Executor;
@@ -25,7 +26,6 @@ use kactor_view::leader::{
 use kactor_view::reflector::{SharedCache, WakeFilter};
 use kactor_view::watches::Watches;
 use kactor_view::{ClusterCache, ObjectChange};
-use serde_json::json;
 
 use crate::certificate_requests::SignFn;
 use crate::controller::{Controller, ReconcileContext};
@@ -537,7 +537,7 @@ impl Handler<Tell<Batch<PlanFinished>>> for ControllerActor {
 impl Inspect for ControllerActor {
     const KIND: &'static str = "Controller";
 
-    fn state(&self) -> serde_json::Value {
+    fn state(&self) -> kactor_json::Value {
         // The keys are part of `-o json` output and must not change.
         json!({
             "controller": self.entry.service_account,

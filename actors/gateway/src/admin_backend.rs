@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 use futures::Stream;
+use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::upgrade::UpgradeRequest;
 use kactor_protocol::{Deadline, HostId};
 use kactor_streams::BoxFuture;
-use serde_json::Value;
 
 /// A request from `kactor image`.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -47,7 +47,7 @@ pub trait AdminBackend: Send + Sync {
                     "cannot query {host}: this host has no connections to other hosts"
                 ));
             }
-            serde_json::to_value(self.inspect(query).await).map_err(|it| it.to_string())
+            kactor_json::to_value(self.inspect(query).await).map_err(|it| it.to_string())
         })
     }
 

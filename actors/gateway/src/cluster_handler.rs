@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_api::{RotationStep, Status};
+use kactor_json::Value;
 use kactor_protocol::time::Deadline;
 use kactor_streams::BoxFuture;
-use serde_json::Value;
 
 /// Maximum size of a join request, which holds a token, a name and a CSR.
 pub(crate) const JOIN_BYTES_MAX: usize = 64 * 1024;

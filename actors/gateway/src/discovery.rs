@@ -16,11 +16,11 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue};
 use kactor_api::{AggregatedApi, Api, ApiServices, Status};
+use kactor_json::{Value, json};
 use kactor_objects::registry::{Kind, Registry, Subresource};
 use kactor_schema::documents::{
     self, DiscoveryRoot, OpenApiEncoding, ServedKind, ServedSubresource,
 };
-use serde_json::{Value, json};
 
 use crate::merged;
 use crate::merged::cache::{MergeCache, MergeInputs};

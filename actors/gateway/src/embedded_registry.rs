@@ -10,8 +10,8 @@ use std::time::Duration;
 use http::Uri;
 use http::header::HeaderValue;
 use kactor_api::{Caller, Operation, Options, Request, Resource, Status, User};
+use kactor_json::Value;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use crate::api_server::ApiServer;
 use crate::http_request::HttpRequest;
@@ -89,7 +89,7 @@ fn index_sources(nodes: &[Value]) -> BTreeMap<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -5,7 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::pki::TlsIdentity;
 

@@ -5,8 +5,8 @@
 //! preferred one. Reference: Kubernetes kube-aggregator, pkg/apiserver/handler_apis.go and handler_discovery.go.
 
 use kactor_api::ApiServices;
+use kactor_json::{Value, json};
 use kactor_schema::documents::AggregatedOpenApi;
-use serde_json::{Value, json};
 
 use crate::remote_documents::RemoteDocument;
 
@@ -152,7 +152,7 @@ pub(crate) fn openapi_v2_parts(remote: &[RemoteDocument]) -> AggregatedOpenApi {
             parts.paths.insert(path.clone(), item.clone());
         }
         for (name, schema) in entries("definitions") {
-            parts.definitions.entry(name.clone()).or_insert_with(|| schema.clone());
+            parts.definitions.get_or_insert(name, schema.clone());
         }
     }
     parts

@@ -91,7 +91,7 @@ fn indent(object: &ApiResponseBody, mut put: impl FnMut(u8, usize)) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
 

@@ -17,10 +17,10 @@ use http_body_util::{BodyExt, Either, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kactor_api::{Resource, Status, StatusReason};
+use kactor_json::json;
 use kactor_objects::status::GroupResource;
 use kactor_protocol::ErrorChain;
 use kactor_streams::DialRequest;
-use serde_json::json;
 
 use crate::api_server::ApiServer;
 use crate::egress::dial::dial;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kactor_api::{AggregatedApi, Api, ApiServices};
+use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
-use serde_json::Value;
 
 /// How long a document is cached, and how long to wait before retrying a failed fetch.
 const CACHE_TTL: Duration = Duration::from_secs(60);

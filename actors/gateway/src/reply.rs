@@ -21,8 +21,8 @@ use http::header::{
 use http::{Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
 use kactor_api::{ApiResponseBody, BodyChunk};
+use kactor_json::Value;
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 /// Smaller responses are not worth compressing (k8s.io/apiserver: 128 KiB).
 const GZIP_BYTES_MIN: usize = 128 * 1024;

@@ -6,10 +6,10 @@
 use std::net::IpAddr;
 
 use kactor_api::{Caller, Operation, Options, Request, Resource, Status, User};
+use kactor_json::Value;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_streams::{ContainerTarget, PodTarget, StreamError};
-use serde_json::Value;
 
 use crate::api_server::ApiServer;
 use crate::http_request::HttpRequest;
@@ -170,7 +170,7 @@ pub(crate) fn stream_error_status(error: StreamError) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

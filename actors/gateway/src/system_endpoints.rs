@@ -4,10 +4,10 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use kactor_api::{Resource, Status};
+use kactor_json::Value;
 use kactor_metrics::MetricsPage;
 use kactor_protocol::inspection::{self, InspectionQuery, InspectionReply};
 use kactor_protocol::time::Deadline;
-use serde_json::Value;
 
 use crate::actor_metrics;
 use crate::admin_backend::ImageRequest;
@@ -117,7 +117,7 @@ impl ApiServer {
                     }
                     None => {
                         let result = self.admin_backend.inspect(query).await;
-                        serde_json::to_value(result)
+                        kactor_json::to_value(result)
                             .map_err(|it| Status::internal(&it.to_string()))?
                     }
                 };

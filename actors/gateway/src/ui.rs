@@ -12,9 +12,9 @@ use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::{BodyExt, Limited};
 use kactor_api::request::USER_ANONYMOUS;
 use kactor_api::{Status, User};
+use kactor_json::{Value, json};
 use kactor_protocol::time::Deadline;
 use kactor_streams::BoxFuture;
-use serde_json::{Value, json};
 
 use crate::api_server::ApiServer;
 use crate::authn;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use http::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kactor_api::{Resource, Status, StatusReason};
+use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_streams::handshake::{
     HttpUpgradeError, UpgradedSession, accept_upgrade, negotiate_command, negotiate_port_forward,
     requested_protocol,
 };
 use kactor_streams::{AttachRequest, ExecRequest, StdStreams, StreamError};
-use serde_json::{Value, json};
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use crate::api_server::ApiServer;

@@ -1,6 +1,6 @@
 //! `/version`: the Kubernetes version that clients see, and the kactor version.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 /// The Kubernetes version whose API is served. Clients compare it with their own and warn about too much skew.
 pub const KUBERNETES_MAJOR: &str = "1";

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::Api;
+use kactor_json::{Value, json};
 use kactor_protocol::{ActorName, Deadline, TraceId};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
@@ -17,7 +18,6 @@ use kactor_view::events::writer::EventWriter;
 use kactor_view::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
 use kactor_view::reflector::{ChangeBatch, WakeFilter};
 use kactor_view::watches::Watches;
-use serde_json::{Value, json};
 
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
 use crate::requests;

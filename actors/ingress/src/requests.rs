@@ -38,7 +38,7 @@ pub(crate) async fn read(
     let options = Options { resource_version: Some("0".to_owned()), ..Options::default() };
     call_api(api, TraceId::NONE, operation, target, options, None)
         .await
-        .map(|it| it.object.to_json())
+        .map(|it| it.object.to_json().to_serde())
 }
 
 /// Lists all objects of one of the resources that the controller watches.
@@ -117,7 +117,7 @@ async fn call_api(
         resource,
         operation,
         options,
-        body: body.map(Body::Json),
+        body: body.map(|it| Body::Json(it.into())),
         deadline: Deadline::after(api.env().monotonic(), REQUEST_TIMEOUT),
     })
     .await

@@ -164,7 +164,7 @@ pub(crate) async fn write(
         resource: if operation == Operation::Create { objects } else { objects.named(&name) },
         operation,
         options: Options::default(),
-        body: body.map(Body::Json),
+        body: body.map(|it| Body::Json(it.into())),
         deadline: Deadline::after(api.env().monotonic(), WRITE_TIMEOUT),
     };
     if let Err(status) = api.handle(request).await {

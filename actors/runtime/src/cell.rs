@@ -36,7 +36,7 @@ pub trait Inspect: Actor<Context = Context<Self>> {
     const KIND: &'static str;
 
     /// A summary of the actor's state for `kactor inspect`. Must not contain object bodies or secrets.
-    fn state(&self) -> serde_json::Value;
+    fn state(&self) -> kactor_json::Value;
 }
 
 /// Number of messages delivered before yielding to other tasks on the executor.

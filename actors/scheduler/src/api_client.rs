@@ -136,7 +136,7 @@ impl SchedulerClient {
                     let get =
                         self.build_request(object, Operation::Get, Options::default(), Value::Null);
                     if let Ok(response) = self.api.handle(Request { body: None, ..get }).await {
-                        return match contains_patch(&response.object.to_json(), patch) {
+                        return match contains_patch(&response.object.to_json().to_serde(), patch) {
                             true => Ok(response.revision.unwrap_or_default()),
                             false => Err(status),
                         };
@@ -249,7 +249,14 @@ impl SchedulerClient {
         caller.leader_epoch = self.leader_epoch;
         debug_assert!(text(&body, "/kind") != "Binding" || resource.subresource.is_some());
         let deadline = Deadline::after(self.api.env().monotonic(), REQUEST_TIMEOUT);
-        Request { caller, resource, operation, options, body: Some(Body::Json(body)), deadline }
+        Request {
+            caller,
+            resource,
+            operation,
+            options,
+            body: Some(Body::Json(body.into())),
+            deadline,
+        }
     }
 }
 

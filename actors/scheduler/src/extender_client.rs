@@ -174,7 +174,7 @@ impl SchedulerClient {
         let operation = if resource.name.is_some() { Operation::Get } else { Operation::List };
         let request = self.build_request(resource, operation, Options::default(), Value::Null);
         let response = self.api.handle(Request { body: None, ..request }).await?;
-        Ok(response.object.to_json())
+        Ok(response.object.to_json().to_serde())
     }
 }
 

@@ -580,9 +580,9 @@ impl Handler<Tell<Batch<RequestFinished>>> for SchedulerActor {
 impl Inspect for SchedulerActor {
     const KIND: &'static str = "Scheduler";
 
-    fn state(&self) -> Value {
+    fn state(&self) -> kactor_json::Value {
         // The keys are part of `-o json` output and must not change.
-        json!({
+        kactor_json::json!({
             // `reign` is the released JSON key of the leader epoch.
             "reign": self.leader_epoch.map(|it| it.0),
             "summary": self.scheduler.summary(),

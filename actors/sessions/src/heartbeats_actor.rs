@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::HostId;
 use kactor_protocol::node::{
     Heartbeats as ForwardedHeartbeats, NODES_PER_HEARTBEATS_MAX, NodeHeartbeat,
@@ -14,7 +15,6 @@ use kactor_protocol::node::{
 use kactor_protocol::{ActorAddress, ActorName, Incarnation};
 use kactor_runtime::prelude::*;
 use kactor_store::Store;
-use serde_json::{Value, json};
 
 use crate::heartbeats::HeartbeatTracker;
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use kactor_api::request::Body;
 use kactor_api::{Api, Operation, PatchType, Request, Resource, Status, StatusReason};
+use kactor_json::{Value, json};
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::call::node_caller;
 use crate::heartbeats::HeartbeatTracker;

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_model::well_known::POD_KEY_ANNOTATION;
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
@@ -22,7 +23,6 @@ use kactor_protocol::node::{
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::node_watch::{BatchSink, deliver};

@@ -1,11 +1,11 @@
 //! Maintains the node cache with a control host's single watch of all Nodes, shared by its sessions.
 
 use kactor_api::Api;
+use kactor_json::Value;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::Value;
 
 use crate::node_cache::NodeCache;
 use crate::node_watch::NodeWatchTask;

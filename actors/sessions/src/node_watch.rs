@@ -16,6 +16,7 @@ use kactor_api::{
     Api, Caller, EventType, ObjectWatch, Resource, ResponseFormat, Status, User, VersionMatch,
     WatchEvent, WatchRequest,
 };
+use kactor_json::Value;
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_protocol::TraceId;
 use kactor_protocol::frame::Rejection;
@@ -27,7 +28,6 @@ use kactor_protocol::node::{
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_runtime::{RequestSender, TraceContext};
-use serde_json::Value;
 
 use crate::call::node_caller;
 

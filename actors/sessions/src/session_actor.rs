@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_api::Api;
+use kactor_json::{Value, json};
 use kactor_protocol::node::{
     ApiReply, CallApi, CallApiError, Heartbeat, NodeWatchKind, ObjectsChanged, StartNodeWatch,
     StartNodeWatchReply,
@@ -17,7 +18,6 @@ use kactor_protocol::time::Timestamp;
 use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::call;
 use crate::heartbeats::HeartbeatTracker;

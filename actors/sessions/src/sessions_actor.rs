@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::node::{
     CallApi, Heartbeat, ObjectsChanged, OpenSession, OpenSessionError, SessionOpened,
     StartNodeWatch,
@@ -18,7 +19,6 @@ use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{MessageOrigin, PeerDown};
-use serde_json::{Value, json};
 
 use crate::session_actor::{SessionActor, SessionContext};
 

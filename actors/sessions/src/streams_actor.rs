@@ -1,10 +1,10 @@
 //! Receives the messages that nodes send for open exec, attach, port-forward and log streams, and delivers each to the
 //! task that forwards that stream to its client.
 
+use kactor_json::{Value, json};
 use kactor_protocol::node::{StreamCredit, StreamData, StreamEnded};
 use kactor_runtime::PeerDown;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::streams::{InboundStreamMessage, SessionStreams};
 

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_protocol::HostId;
 use kactor_protocol::certificates::{RenewCertificate, RenewError, RenewedCertificate};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorStartError, MessageOrigin};
-use serde_json::{Value, json};
 
 use crate::directory::HostDirectory;
 

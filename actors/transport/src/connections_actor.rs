@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_protocol::inspection::ForwardInspection;
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::host_transport::HostTransport;
 

@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::cluster::{FindHosts, FindHostsReply, FoundHost};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::host_transport::HostTransport;
 use crate::peer_discovery::{PeerAddresses, PeerSearch};
@@ -137,6 +137,6 @@ impl Inspect for PeerDiscoveryActor {
         let overrides =
             self.overrides.iter().map(|(host, it)| (host.to_string(), json!(it.to_string())));
         // The hosts whose address differs from their record.
-        json!({ "moved": overrides.collect::<serde_json::Map<_, _>>() })
+        json!({ "moved": overrides.collect::<kactor_json::Map>() })
     }
 }

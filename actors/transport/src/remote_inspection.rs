@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use futures::StreamExt;
+use kactor_json::{Value, json};
 use kactor_protocol::inspection::{
     ForwardInspection, InspectionQuery, InspectionReply, ROWS_MAX, TopSortKey,
 };
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::ActorSystem;
-use serde_json::{Value, json};
 
 use crate::connections_actor::{CONNECTIONS, ConnectionsActor};
 use crate::host_transport::HostTransport;
@@ -135,7 +135,7 @@ impl ResponseMerger {
             }
             Ok(it) => it,
         };
-        let Ok(mut reply_json) = serde_json::to_value(reply) else { return };
+        let Ok(mut reply_json) = kactor_json::to_value(reply) else { return };
         for list in list_fields(&mut reply_json) {
             for row in list {
                 row["host"] = json!(host);
@@ -191,7 +191,7 @@ impl ResponseMerger {
             };
             let reply =
                 not_found.unwrap_or_else(|| InspectionReply::NotFound { what: describe_missing() });
-            serde_json::to_value(reply).unwrap_or_default()
+            kactor_json::to_value(reply).unwrap_or_default()
         });
         if !failed_hosts.is_empty() {
             response["unanswered"] = Value::Array(failed_hosts);
@@ -246,7 +246,7 @@ mod tests {
         let mut plain = response.clone();
         plain.as_object_mut().unwrap().remove("unanswered");
         assert_eq!(
-            serde_json::from_value::<InspectionReply>(plain).unwrap(),
+            kactor_json::from_value::<InspectionReply>(plain).unwrap(),
             why_reply(&[20, 30, 40])
         );
     }

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::certificates::{
     RenewCertificate, RenewError, RenewedCertificate, renewal_time,
 };
@@ -19,7 +20,6 @@ use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::certificates_actor::{CERTIFICATES, CertificatesActor};
 use crate::host_transport::{HostTransport, PemCredentials, TransportStartError};

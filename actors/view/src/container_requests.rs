@@ -1,9 +1,9 @@
 //! Per-container resource requests, from which the HPA computes utilization.
 
-use kactor_model::pod_resources::{self, ContainerRole};
+use kactor_model::json;
+use kactor_model::pod_resources::{self, ContainerRole, ResourceQuantities};
 use serde_json::Value;
 
-use crate::json;
 use crate::quantity::Resources;
 
 /// The requests of a regular or sidecar container.
@@ -16,11 +16,12 @@ pub struct ContainerRequests {
 impl ContainerRequests {
     /// Parses the requests of all regular and sidecar containers.
     pub fn parse_all(pod: &Value) -> Vec<Self> {
-        let all_containers = pod_resources::containers(&pod["spec"]);
+        let spec = kactor_json::Value::from(&pod["spec"]);
+        let all_containers = pod_resources::containers(&spec);
         let containers = all_containers.filter(|it| it.0 != ContainerRole::Init).map(|it| it.1);
-        let parse = |it: &Value| Self {
-            name: json::text(it, "/name").to_owned(),
-            requests: Resources::parse(json::find(it, "/resources/requests")),
+        let parse = |it: &kactor_json::Value| Self {
+            name: json::text(it, "name").to_owned(),
+            requests: Resources::from_json(json::get(it, "resources.requests")),
         };
         containers.map(parse).collect()
     }

@@ -9,8 +9,6 @@ use crate::meta::{Labels, Meta};
 use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
-pub use kactor_model::taints::tolerates;
-
 // Deprecated scheduler plugin names: `Reach` is now `DeviceAvailability`.
 #[allow(deprecated)]
 pub use crate::deprecated::Reach;
@@ -177,9 +175,17 @@ impl ResourceSlice {
     }
 }
 
+/// Whether a device toleration matches a device taint.
+pub fn tolerates(toleration: &Value, taint: &Value) -> bool {
+    kactor_model::taints::tolerates(&toleration.into(), &taint.into())
+}
+
 fn parse_node_terms(value: &Value, pointer: &str) -> Vec<NodeTerm> {
     let selector = json::find(value, pointer).unwrap_or(&Value::Null);
-    json::list(selector, "/nodeSelectorTerms").iter().map(|it| NodeTerm::parse(it, 0)).collect()
+    json::list(selector, "/nodeSelectorTerms")
+        .iter()
+        .map(|it| NodeTerm::parse(&it.into(), 0))
+        .collect()
 }
 
 macro_rules! projected {

@@ -41,7 +41,10 @@ impl Node {
         Self {
             meta,
             is_unschedulable: json::is_true(body, "/spec/unschedulable"),
-            taints: json::list(body, "/spec/taints").iter().filter_map(Taint::parse).collect(),
+            taints: json::list(body, "/spec/taints")
+                .iter()
+                .filter_map(|it| Taint::parse(&it.into()))
+                .collect(),
             pod_cidr: json::opt_text(body, "/spec/podCIDR").map(str::to_owned),
             pod_cidr6: json::texts(body, "/spec/podCIDRs").into_iter().nth(1),
             addresses: json::list(body, "/status/addresses")

@@ -109,7 +109,7 @@ impl PersistentVolume {
                 .or(iscsi),
             node_terms: required.map(|it| {
                 let terms = json::list(it, "/nodeSelectorTerms");
-                terms.iter().map(|it| NodeTerm::parse(it, 0)).collect()
+                terms.iter().map(|it| NodeTerm::parse(&it.into(), 0)).collect()
             }),
         }
     }

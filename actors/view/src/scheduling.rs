@@ -138,7 +138,8 @@ pub struct PodSpec {
 
 impl PodSpec {
     pub fn parse(namespace: &str, labels: &Labels, body: &Value) -> Self {
-        let required = node_affinity::required_terms(body);
+        let pod = &kactor_json::Value::from(body);
+        let required = node_affinity::required_terms(pod);
         let has_affinity = json::find(body, "/spec/affinity").is_some();
         let parse_terms = |kind: &str, requirement: &str| match has_affinity {
             true => pod_terms(body, namespace, kind, requirement),
@@ -163,14 +164,14 @@ impl PodSpec {
             required_anti_affinity: parse_terms("podAntiAffinity", "required"),
             preferred_affinity: parse_terms("podAffinity", "preferred"),
             preferred_anti_affinity: parse_terms("podAntiAffinity", "preferred"),
-            tolerations: json::list(body, "/spec/tolerations")
+            tolerations: kactor_model::json::list(pod, "spec.tolerations")
                 .iter()
                 .map(Toleration::parse)
                 .collect(),
             spread: spread_constraints(labels, body),
-            requests: pod_resources::pod_requests(body, ResourceSource::SpecAndStatus),
+            requests: pod_resources::pod_requests(pod, ResourceSource::SpecAndStatus),
             scored: pod_resources::pod_requests_with_defaults(
-                body,
+                pod,
                 ResourceSource::SpecAndStatus,
                 &scoring_defaults(),
             ),
@@ -232,7 +233,7 @@ fn preferred_nodes(body: &Value) -> Vec<NodeTerm> {
         .iter()
         .filter_map(|it| {
             let weight = json::int(it, "/weight").unwrap_or(0);
-            Some(NodeTerm::parse(it.get("preference")?, weight))
+            Some(NodeTerm::parse(&it.get("preference")?.into(), weight))
         })
         .collect()
 }

@@ -29,9 +29,9 @@ pub struct PodTemplate {
 
 impl PodTemplate {
     pub fn parse(template: Option<&Value>) -> Self {
-        let mut template = template.cloned().unwrap_or(Value::Null);
-        let labels = json::text_map(&template, "/metadata/labels");
-        if let Some(Value::Object(map)) = template.pointer_mut("/metadata/labels") {
+        let mut template = kactor_json::Value::from(template);
+        let labels = kactor_model::json::text_map(&template, "/metadata/labels");
+        if let Some(kactor_json::Value::Object(map)) = template.pointer_mut("/metadata/labels") {
             map.remove(POD_TEMPLATE_HASH);
         }
         // Older releases stored the zero values that some clients send. A Deployment's template loses them when it is
@@ -40,10 +40,10 @@ impl PodTemplate {
             kactor_schema::drop_zeros(fields, &mut template);
         }
         // Only some clients send `creationTimestamp: null`; it must not affect the comparison.
-        if let Some(Value::Object(metadata)) = template.pointer_mut("/metadata") {
+        if let Some(kactor_json::Value::Object(metadata)) = template.pointer_mut("/metadata") {
             metadata.remove("creationTimestamp");
         }
-        Self { labels, json: json::canonical(&template).into() }
+        Self { labels, json: template.to_vec().into() }
     }
 
     /// Returns the template as JSON, for building a pod or ReplicaSet.

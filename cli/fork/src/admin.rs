@@ -11,10 +11,10 @@ use kactor_gateway::{
     AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership, ImageRequest,
 };
 use kactor_host::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
+use kactor_json::{Value, json};
 use kactor_protocol::Deadline;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_streams::BoxFuture;
-use serde_json::{Value, json};
 
 use crate::cluster_copy::{ClusterCopy, HOST_NAME};
 
@@ -32,7 +32,7 @@ impl AdminBackend for ForkAdmin {
 
     fn what_if(&self, caller: Caller, query: Value) -> BoxFuture<'_, Result<Value, String>> {
         Box::pin(async move {
-            let query = serde_json::from_value(query)
+            let query = kactor_json::from_value(query)
                 .map_err(|it| format!("invalid what-if request: {it}"))?;
             let result = self.copy.observer.simulate(&self.copy.api, caller, query).await;
             Ok(json!(result.map_err(|it| it.to_string())?))

@@ -9,10 +9,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_drivers::hollow::{COMPLETES_ANNOTATION, HollowDriver};
+use kactor_json::Value;
 use kactor_model::well_known::APPARMOR_CONTAINER_PREFIX;
 use kactor_model::{json, meta};
 use kactor_protocol::node::NodeWatchChange;
-use serde_json::Value;
 
 use crate::source::{SourceCluster, is_ready};
 

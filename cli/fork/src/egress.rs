@@ -6,9 +6,9 @@ use std::future::ready;
 use bytes::Bytes;
 use kactor_api::egress::{EgressResponse, EgressTarget, ExtensionRequest, ExtensionServer};
 use kactor_api::{Egress, EgressError};
+use kactor_json::{Value, json};
 use kactor_protocol::Deadline;
 use kactor_runtime::env::BoxFuture;
-use serde_json::{Value, json};
 
 pub(crate) struct NoEgress;
 

@@ -15,13 +15,13 @@ use kactor_agent::{AgentDependencies, NodeConfig};
 use kactor_drivers::hollow::HollowDriver;
 use kactor_host::data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
 use kactor_host::node::startup::{LocalControlPlane, with_local_session};
+use kactor_json::{Value, json};
 use kactor_model::{Quantity, json, meta, quantity};
 use kactor_protocol::HostId;
 use kactor_protocol::node::{
     ApiReply, ApiVerb, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply,
 };
 use kactor_runtime::ActorSystem;
-use serde_json::{Value, json};
 
 use crate::copied_pods::CopiedPods;
 use crate::source::condition;

@@ -10,10 +10,10 @@ use kactor_gateway::{
     kubeconfig, tls,
 };
 use kactor_host::data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
+use kactor_json::Value;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::{Env, Executor};
 use kactor_store::{CompactionPolicy, run_maintenance_loop};
-use serde_json::Value;
 
 use crate::admin::ForkAdmin;
 use crate::cluster_copy::{ClusterCopy, HOST_NAME};

@@ -23,6 +23,7 @@ use kactor_host::access::authentication::SERVICE_ACCOUNT_ISSUER;
 use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_host::network::cidrs::parse_pod_cidrs;
 use kactor_host::replica::snapshot::check_keys;
+use kactor_json::Value;
 use kactor_model::well_known::{
     BOOTSTRAP_TOKEN_TYPE, LAST_APPLIED_ANNOTATION, SERVICE_ACCOUNT_TOKEN_TYPE,
 };
@@ -34,7 +35,6 @@ use kactor_runtime::env::{Env, OpenMode};
 use kactor_simulations::{FaultyDisk, SimRng};
 use kactor_state::ClusterState;
 use kactor_store::{Store, StoredObject};
-use serde_json::Value;
 
 use crate::egress::NoEgress;
 
@@ -312,7 +312,7 @@ async fn put(store: &Store, stored: StoredObject) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_api::{Api, Status};
+use kactor_json::Value;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::StoreValue;
 use kactor_runtime::env::Executor;
 use kactor_store::{DerivedData, StoredObject};
-use serde_json::Value;
 
 use crate::feed::ChangeFeed;
 use crate::frame::{BodyRef, Position};

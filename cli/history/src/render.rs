@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::well_known::LAST_APPLIED_ANNOTATION;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 use similar::TextDiff;
 
 const DIFF_BYTES_MAX: usize = 256 << 10;
@@ -76,7 +76,7 @@ pub(crate) fn remove_annotation(object: &mut Value, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

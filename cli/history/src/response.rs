@@ -1,7 +1,7 @@
 //! The responses of `/kactor/v1/history`. A field is never renamed or removed, and missing fields take their defaults.
 
+use kactor_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

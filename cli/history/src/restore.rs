@@ -1,9 +1,9 @@
 //! Kind-specific rules for recreating a deleted object. Pure functions.
 
+use kactor_json::{Map, Value};
 use kactor_model::well_known::BOUND_BY_CONTROLLER_ANNOTATION;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::{Map, Value};
 
 use crate::render::{remove_annotation, without_unrecorded_fields};
 
@@ -186,7 +186,7 @@ pub(crate) fn merge_patch_between(from: &Value, to: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

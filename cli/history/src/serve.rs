@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::{Caller, Status, StatusReason};
+use kactor_json::{Value, json};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::{Deadline, Timestamp};
 use kactor_runtime::env::Executor;
 use kactor_streams::query::Query;
-use serde_json::{Value, json};
 
 use crate::history::History;
 use crate::target::{authorize, resolve};

@@ -11,12 +11,12 @@ use std::time::Duration;
 use kactor_api::{
     Api, Body, Caller, DryRun, Operation, Options, PatchType, Request, Status, StatusReason,
 };
+use kactor_json::{Value, json};
 use kactor_objects::registry::split_api_version;
 use kactor_objects::{json, meta};
 use kactor_protocol::Deadline;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Executor;
-use serde_json::{Value, json};
 
 use crate::history::History;
 use crate::response::UndoResponse;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use kactor_api::request::USER_API_SERVER;
 use kactor_api::{Author, Caller, Status, StatusReason};
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::Deadline;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use crate::frame::{ChangeKind, ChangeRecord};
 use crate::history::History;

@@ -5,8 +5,8 @@
 //! it has the server's fields even if the command does not know them.
 
 use anyhow::Context;
+use kactor_json::Value;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 pub mod ca_rotation;
 pub mod checksum;

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::join_all;
+use kactor_json::json;
 use kactor_protocol::HostId;
 use kactor_protocol::certificates::{CaSyncStatus, RenewedCertificate};
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
 use kactor_transport::HostTransport;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::client::ApiClient;
 use crate::data_dir::DataDir;
@@ -186,7 +186,7 @@ impl CaSync {
             return Err(CertificateRevoked(response.message()).into());
         }
         let update: Option<CaUpdate> =
-            serde_json::from_value(response.json()?).context("invalid response")?;
+            kactor_json::from_value(response.json()?).context("invalid response")?;
         update.map_or(Ok(()), |it| self.local.install(it))
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_protocol::certificates::SyncCa;
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::ca_sync::CaSync;
 

@@ -17,11 +17,11 @@ use hyper_util::rt::TokioIo;
 use kactor_cluster::host::{HostRole, KeyHash};
 use kactor_gateway::pki::HOST_SERVER_NAME;
 use kactor_gateway::{ClusterRequest, SkipVerification};
+use kactor_json::Value;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::ParsedCertificate;
-use serde_json::Value;
 use tokio::net::TcpStream;
 
 use crate::admin_api::status::HostStatus;
@@ -421,5 +421,5 @@ pub async fn send_cluster_request(
     client: &ApiClient,
     request: &ClusterRequest,
 ) -> anyhow::Result<Value> {
-    client.post("/kactor/v1/cluster", &serde_json::to_value(request)?).await?.json()
+    client.post("/kactor/v1/cluster", &kactor_json::to_value(request)?).await?.json()
 }

@@ -131,13 +131,13 @@ pub async fn preview(
     let key = if has_key { Some(open_key(env, dir).await?) } else { None };
     let request =
         JoinRequest { dry_run: true, ..build_request(address, target, options, key.as_ref())? };
-    let response = post_join_request(env, &client, &serde_json::to_value(&request)?).await?;
+    let response = post_join_request(env, &client, &kactor_json::to_value(&request)?).await?;
     if is_format_unsupported(&response) {
         return Ok(None);
     }
     let response =
         response.json().with_context(|| format!("{address} rejected the join request"))?;
-    serde_json::from_value(response).map(Some).context("failed to parse the join response")
+    kactor_json::from_value(response).map(Some).context("failed to parse the join response")
 }
 
 async fn open_key(env: &Env, dir: &DataDir) -> anyhow::Result<HostKey> {
@@ -182,16 +182,16 @@ pub async fn join(
     let client = ApiClient::anonymous(address, ca.as_bytes())?;
     let request = build_request(address, target, options, Some(&key))?;
     let send = async |request: JoinRequest| {
-        post_join_request(env, &client, &serde_json::to_value(&request)?).await
+        post_join_request(env, &client, &kactor_json::to_value(&request)?).await
     };
     let response = send_with_fallback(&request, send).await?;
     let response =
         response.json().with_context(|| format!("{address} rejected the join request"))?;
     let settings =
-        response.get(JOIN_RESPONSE_FIELD).cloned().map(serde_json::from_value::<SavedSettings>);
+        response.get(JOIN_RESPONSE_FIELD).cloned().map(kactor_json::from_value::<SavedSettings>);
     let settings =
         settings.transpose().context("failed to parse the settings in the join response")?;
-    let reply: JoinReply = serde_json::from_value(response).context(
+    let reply: JoinReply = kactor_json::from_value(response).context(
         "failed to parse the join response; the control host may be a different kactor version",
     )?;
     let host_identity = HostIdentity {
@@ -245,7 +245,7 @@ pub fn remove_marker(dir: &DataDir) -> anyhow::Result<()> {
 async fn post_join_request(
     env: &Env,
     client: &ApiClient,
-    body: &serde_json::Value,
+    body: &kactor_json::Value,
 ) -> anyhow::Result<ApiResponse> {
     let mut n_attempts = 0;
     loop {

@@ -81,7 +81,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 mod tests {
     use std::sync::Mutex;
 
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
 

@@ -35,7 +35,7 @@ pub fn read_from(file: impl Read, path: &Path) -> Result<String, String> {
 
 /// Parses the YAML documents of a file, without the empty ones. An error gives the line but does not quote it, because
 /// the file may contain credentials.
-pub fn parse_yaml_documents(text: &str, path: &Path) -> anyhow::Result<Vec<serde_json::Value>> {
+pub fn parse_yaml_documents(text: &str, path: &Path) -> anyhow::Result<Vec<kactor_json::Value>> {
     let text = normalize_line_ends(text);
     if is_blank_yaml(&text) {
         return Ok(Vec::new());

@@ -9,7 +9,7 @@ use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
 use kactor_host::network::cidrs;
 use kactor_host::runtime_kind::RuntimeKind;
-use serde_json::json;
+use kactor_json::json;
 
 use super::up::checks::check_values;
 use crate::flags::{CliCommand, ConfigArgs, OutputFormat};

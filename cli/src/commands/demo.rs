@@ -17,13 +17,13 @@ use kactor_api::{
     Api, Body, Caller, Operation, Options, PatchType, Request, Resource, Response, User,
 };
 use kactor_drivers::driver::Driver;
+use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::Deadline;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 /// The manifest, as a user would apply it.
 pub const MANIFEST: &str = include_str!("../../examples/hello.yaml");

@@ -13,8 +13,8 @@ use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::{ApiClient, ApiResponse};
 use kactor_host::terminal::{escape, escape_lines};
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use crate::flags::OutputFormat;
 use crate::flags::history::{HistoryCommand, ObjectFormat, UndoArgs};

@@ -69,7 +69,7 @@ fn send(command: &ImageCommand) -> anyhow::Result<Vec<Image>> {
             _ => ApiClient::for_data_dir(&DataDir::find(dir_arg.as_deref())?)?,
         };
         let client = client.with_timeout(IMPORT_TIMEOUT);
-        let request = serde_json::to_value(&request)?;
+        let request = kactor_json::to_value(&request)?;
         let response = client.post("/kactor/v1/images", &request);
         let response = Progress::new(&Env::host()).during(&activity, response).await?;
         parse(&response.json()?)

@@ -16,13 +16,13 @@ use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
 use kactor_host::terminal::{escape, escape_json};
+use kactor_json::Value;
 use kactor_protocol::inspection::{
     ActorRow, HandledMessageRow, InspectionQuery, InspectionReply, TopSortKey, TraceEventRow,
 };
 use kactor_protocol::{ActorName, Timestamp, TraceId};
 use kactor_runtime::env::Env;
 use kactor_why::HealthVerdict;
-use serde_json::Value;
 
 use super::{checksum, peer_connections, raft, related_traces, why};
 use crate::flags::{InspectCommand, OutputFormat, TopOrder};
@@ -165,7 +165,7 @@ async fn print_why(
     if output == OutputFormat::Json {
         if let Some(explanation) = explanation {
             response.json["Why"]["now"] = why::current_state(client, key).await;
-            response.json["Why"]["explanation"] = serde_json::to_value(explanation)?;
+            response.json["Why"]["explanation"] = kactor_json::to_value(explanation)?;
         }
         print::json(&response.json);
         return Ok(());
@@ -236,7 +236,7 @@ impl InspectResponse {
         let lists = lists.filter_map(|(name, it)| Some((name.clone(), it.as_array()?)));
         let host = |row: &Value| as_text(&row["host"]).to_owned();
         let row_hosts: RowHosts =
-            lists.map(|(name, rows)| (name, rows.iter().map(host).collect())).collect();
+            lists.map(|(name, rows)| (name.into(), rows.iter().map(host).collect())).collect();
         let distinct_hosts: BTreeSet<&String> = row_hosts.values().flatten().collect();
         if distinct_hosts.len() > 1 { row_hosts } else { RowHosts::new() }
     }
@@ -273,7 +273,7 @@ async fn send(client: &ApiClient, request: &InspectRequest) -> anyhow::Result<In
         Some(host) => format!("/kactor/v1/insight?host={host}"),
         None => "/kactor/v1/insight".to_owned(),
     };
-    let response = client.post(&path, &serde_json::to_value(&request.query)?).await?;
+    let response = client.post(&path, &kactor_json::to_value(&request.query)?).await?;
     let mut json = response.json()?;
     let unresponsive_hosts = json.as_object_mut().and_then(|it| it.remove("unanswered"));
     let unresponsive_hosts =
@@ -574,7 +574,7 @@ pub async fn tap(
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

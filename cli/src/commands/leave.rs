@@ -19,9 +19,9 @@ use kactor_host::client::{ApiClient, send_cluster_request};
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::stored_file::write_private;
+use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_runtime::env::Env;
-use serde_json::{Value, json};
 
 use self::drain::Drain;
 use super::down;

@@ -79,7 +79,7 @@ pub fn render_certificates(report: &ConnectionsReport) -> String {
 #[cfg(test)]
 mod tests {
     use kactor_host::admin_api::parse;
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -116,9 +116,9 @@ fn resources_table(resources: &[ResourceReport]) -> String {
 #[cfg(test)]
 mod tests {
     use kactor_host::admin_api::parse;
-    use serde_json::json;
+    use kactor_json::json;
 
-    fn render(response: &serde_json::Value) -> String {
+    fn render(response: &kactor_json::Value) -> String {
         super::render(&parse(response).unwrap())
     }
 

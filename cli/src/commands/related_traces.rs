@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_protocol::TraceId;
-use serde_json::Value;
 
 /// The JSON fields of a reply that hold the messages and the trace events.
 const LISTS: [&str; 2] = ["records", "notes"];
@@ -37,7 +37,7 @@ pub(super) fn merge(reply: &mut Value, trace_reply: &Value, limit: usize) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

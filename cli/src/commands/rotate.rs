@@ -137,7 +137,7 @@ impl RotationClient {
     }
 
     async fn post(&self, request: &ClusterRequest) -> anyhow::Result<ApiResponse> {
-        let request = serde_json::to_value(request)?;
+        let request = kactor_json::to_value(request)?;
         let give_up_at = self.env.monotonic() + RETRY_TIMEOUT;
         loop {
             let response = self.api.post("/kactor/v1/cluster", &request).await?;

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use kactor_host::format::format_bytes;
+use kactor_json::{Value, json};
 use kactor_replica::ResourceReport;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
-use serde_json::{Value, json};
 
 use crate::flags::backup::SnapshotSourceArgs;
 use crate::flags::{OutputFormat, SnapshotCommand};

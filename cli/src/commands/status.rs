@@ -15,9 +15,9 @@ use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
 use kactor_host::format::{error_chain, format_bytes, format_duration, format_micros};
 use kactor_host::terminal::escape;
+use kactor_json::{Value, json};
 use kactor_replica::{SyncReport, TransferReport};
 use kactor_runtime::env::Env;
-use serde_json::{Value, json};
 
 use super::{peer_connections, raft};
 use crate::flags::{ConnectArgs, OutputFormat, StatusArgs};

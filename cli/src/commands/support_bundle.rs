@@ -17,10 +17,10 @@ use kactor_host::admin_api::{STATUS_PATH, parse};
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
 use kactor_host::terminal::escape;
+use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_protocol::{ActorName, HostId, Timestamp};
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 use self::redact::{redact_text, reduce_object};
 use crate::flags::monitoring::SupportBundleArgs;
@@ -192,7 +192,7 @@ async fn inspect(client: &ApiClient, host: &str, query: &InspectionQuery) -> any
     // The name also becomes a directory of the archive.
     let host = HostId::new(host).context("invalid host name")?;
     let path = format!("/kactor/v1/insight?host={host}");
-    let reply = client.post(&path, &serde_json::to_value(query)?).await?.json()?;
+    let reply = client.post(&path, &kactor_json::to_value(query)?).await?.json()?;
     if let Some(reason) = reply["unanswered"][0]["why"].as_str() {
         bail!("{reason}");
     }

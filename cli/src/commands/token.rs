@@ -84,7 +84,7 @@ fn render_list(TokenList { tokens }: &TokenList) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     #[test]
     fn create_prints_join_command_and_list_hides_secret() {

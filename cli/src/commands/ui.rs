@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context, bail};
 use kactor_host::blocking::block_on;
 use kactor_host::terminal::escape;
-use serde_json::json;
+use kactor_json::json;
 
 use crate::flags::OutputFormat;
 use crate::flags::ui::UiArgs;

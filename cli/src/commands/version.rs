@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use serde_json::json;
+use kactor_json::json;
 
 use crate::flags::OutputFormat;
 

@@ -28,7 +28,7 @@ pub fn run(args: &WhatIfArgs) -> anyhow::Result<ExitCode> {
     };
     let client = connect.client()?.with_timeout(TIMEOUT);
     let (query, error_prefixes) = build_query(args, &client.namespace)?;
-    let response = block_on(client.post(WHAT_IF_PATH, &serde_json::to_value(&query)?))?;
+    let response = block_on(client.post(WHAT_IF_PATH, &kactor_json::to_value(&query)?))?;
     if response.message().contains("unknown variant `apply`") {
         bail!("the running kactor is too old for this version of `whatif -f`; upgrade it");
     }

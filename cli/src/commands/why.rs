@@ -7,12 +7,12 @@ use kactor_control::what_if::WhatIfQuery;
 use kactor_host::admin_api::WHAT_IF_PATH;
 use kactor_host::client::ApiClient;
 use kactor_host::terminal::escape;
+use kactor_json::{Value, json};
 use kactor_objects::registry::registry;
 use kactor_protocol::inspection::TraceEventRow;
 use kactor_why::{
     ApiReadError, ApiReader, Explanation, HealthVerdict, ObjectRef, TrafficDestination,
 };
-use serde_json::{Value, json};
 
 use crate::flags::{InspectCommand, OutputFormat};
 use crate::print;

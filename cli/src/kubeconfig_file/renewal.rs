@@ -14,8 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use kactor_gateway::pki::{is_admin_certificate, validity};
 use kactor_host::data_dir::DataDir;
 use kactor_host::format::error_chain;
+use kactor_json::Value;
 use kactor_protocol::Timestamp;
-use serde_json::Value;
 
 use super::{ENTRY_LISTS, merged_files, read, write};
 
@@ -161,8 +161,8 @@ mod tests {
     use std::time::Duration;
 
     use kactor_gateway::{CertificateSubject, Pki, kubeconfig};
+    use kactor_json::json;
     use kactor_runtime::env::Env;
-    use serde_json::json;
 
     use super::*;
 

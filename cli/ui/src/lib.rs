@@ -1,9 +1,9 @@
 //! The web UI: embeds the files of `web/`, and serves the root cause analysis of `kactor why` to the page.
 
 use kactor_gateway::{UiFile, UiSessionClient, WebUi};
+use kactor_json::{Value, json};
 use kactor_streams::BoxFuture;
 use kactor_why::{ApiReadError, ApiReader, ObjectRef};
-use serde_json::{Value, json};
 
 macro_rules! embed {
     ($($path:literal,)*) => {

@@ -1,7 +1,7 @@
 //! Explains a request that admission rejected, from the API's error message. The messages are those of Kubernetes.
 
+use kactor_json::Value;
 use kactor_model::{Quantity, json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;

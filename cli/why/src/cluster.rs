@@ -2,9 +2,9 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 /// The most objects that are read from one list.
 pub(crate) const LIST_ITEMS_MAX: usize = 500;

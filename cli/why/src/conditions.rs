@@ -1,7 +1,7 @@
 //! Explains an object from its own conditions and finalizers, without reading others. This covers custom resources.
 
+use kactor_json::Value;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::finding::Finding;
 use crate::object::{condition, join_truncated, kubectl_name, message, title};

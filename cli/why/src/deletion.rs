@@ -1,7 +1,7 @@
 //! Explains why a deleted object or namespace still exists.
 
+use kactor_json::Value;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;

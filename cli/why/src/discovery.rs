@@ -1,7 +1,7 @@
 //! Resolves the names that kubectl accepts for a kind, through the API's discovery documents.
 
+use kactor_json::Value;
 use kactor_model::json;
-use serde_json::Value;
 
 use crate::ApiReader;
 
@@ -53,7 +53,7 @@ fn has_name(resource: &Value, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use futures::executor::block_on;
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::ApiReadError;

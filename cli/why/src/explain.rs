@@ -2,8 +2,8 @@
 
 use std::pin::Pin;
 
+use kactor_json::Value;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
 use crate::explanation::Explanation;

@@ -1,7 +1,7 @@
 //! The diagnosis of an object: the root cause, a fix, and the objects that lead to the cause.
 
+use kactor_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 
 use crate::object;
 

@@ -1,11 +1,11 @@
 //! Explains Ingresses and Gateway API routes: their controller, backends and certificates.
 
+use kactor_json::Value;
 use kactor_model::well_known::{
     DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION, INGRESS_CONTROLLER,
 };
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::{Finding, HealthVerdict};

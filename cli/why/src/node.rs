@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_model::taints::tolerates;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
-use serde_json::Value;
 
 use crate::finding::Finding;
 use crate::object::{condition, message};
@@ -107,7 +107,7 @@ fn eviction_time(pod: &Value, taint: &Value) -> Option<Timestamp> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

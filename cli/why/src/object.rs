@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use kactor_json::Value;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 /// The identity of an object. The namespace is empty for cluster-scoped objects, and the group for the core API.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,8 +4,8 @@
 
 use std::cmp::Reverse;
 
+use kactor_json::Value;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::{Finding, HealthVerdict};

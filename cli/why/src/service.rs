@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use serde_json::{Value, json};
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;

@@ -1,8 +1,8 @@
 //! Summarizes the current state of an object and its pods: `now` in `kactor why -v` and in its JSON output.
 
+use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use serde_json::{Value, json};
 
 use crate::cluster::{ApiReader, ApiResourceType, Cluster, LIST_ITEMS_MAX, Lookup};
 use crate::object::ObjectRef;

@@ -1,8 +1,8 @@
 //! Explains PersistentVolumeClaims and PersistentVolumes.
 
+use kactor_json::Value;
 use kactor_model::well_known::{NO_PROVISIONER, SELECTED_NODE_ANNOTATION};
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;

@@ -2,9 +2,9 @@
 //! tests in `tests/tests/inspection/why.rs` cover the other failures with real controllers and containers.
 
 use futures::executor::block_on;
+use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use serde_json::{Value, json};
 
 use crate::{ApiReadError, ApiReader, Explanation, ObjectRef, explain};
 

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use kactor_json::{Value, json};
 use kactor_model::{json, meta};
-use serde_json::{Value, json};
 
 use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
 use crate::explanation::Explanation;

@@ -1,9 +1,9 @@
 //! `kactor why` for workloads and PodDisruptionBudgets: finds the unready pod or the admission error that blocks them.
 //! `with_link` adds an object and its state to the finding's chain of causes.
 
+use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;

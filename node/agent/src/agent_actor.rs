@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_pod::admission::admit;
 use kactor_pod::admission::placement::NodeConstraints;
 use kactor_pod::spec::{Metadata, Pod};
@@ -25,7 +26,6 @@ use kactor_protocol::node::{
 use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use crate::agent_actor::housekeeping::Housekeeping;
 use crate::agent_actor::pod_entry::{LatestUpdate, PodEntry, PodVersion};

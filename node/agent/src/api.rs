@@ -1,9 +1,9 @@
 //! Requests to the API server as this node.
 
+use kactor_json::Value;
 use kactor_pod::spec::Pod;
 use kactor_ports::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
-use serde_json::Value;
 
 /// Why a request to the API server failed.
 #[derive(Debug, thiserror::Error)]

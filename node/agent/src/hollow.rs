@@ -11,6 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::spec::ContainerId;
+use kactor_json::Value;
 use kactor_pod::environment::LinkedService;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, Pod, Probe};
@@ -21,7 +22,6 @@ use kactor_ports::{
 use kactor_protocol::node::NodeWatchKind;
 use kactor_volumes::content::VolumePayload;
 use kactor_volumes::volume_spec::Volume;
-use serde_json::Value;
 
 use crate::volumes::backend::{VolumeBackend, VolumeBackendError};
 

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{SandboxId, Seccomp};
 use kactor_drivers::status::SandboxStatus;
+use kactor_json::json;
 use kactor_pod::action_outcome::{ActionOutcome, CREATE_ERROR};
 use kactor_pod::container_spec::{ContainerInputs, container_spec, sandbox_spec};
 use kactor_pod::downward::NodeValues;
@@ -25,7 +26,6 @@ use kactor_pod::{observe, recursive_read_only};
 use kactor_ports::{PodNetworkError, PodNetworkRequest, PortMapping, RuntimeOperation};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiVerb, CallApi};
-use serde_json::json;
 
 use self::runtime_class::RuntimeClassError;
 use crate::action::{ActionEventSender, ActionTask, KillDeadline};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_pod::references::{
     self, FetchedObjects, RequiredObjects, config_map_entries, secret_entries,
 };
@@ -10,7 +11,6 @@ use kactor_ports::ControlPlaneClient;
 use kactor_protocol::node::{ApiVerb, CallApi};
 use kactor_runtime::env::Env;
 use kactor_volumes::content::POD_BYTES_MAX;
-use serde_json::{Value, json};
 
 use crate::api::{ApiCallError, core_target, get_namespaced};
 use crate::token_cache::{ClockReading, TokenCache};

@@ -2,10 +2,10 @@
 //! large.
 
 use bytes::Bytes;
+use kactor_json::Value;
 use kactor_pod::spec::Pod;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// Clones share the text.
@@ -91,7 +91,7 @@ impl StatusJson {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

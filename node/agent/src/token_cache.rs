@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kactor_json::Value;
 use kactor_pod::references::TokenSpec;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 const CACHE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of cached tokens; a node has at most 250 pods.

@@ -100,7 +100,7 @@ pub fn tarball_from_files(
         file.seek(SeekFrom::End(0))?;
         let mut tar = tar::Builder::new(file);
         let config = manifest::serialize(&ConfigBlob::from_image_config(config, vec![digest]));
-        let index = serde_json::json!([{
+        let index = kactor_json::json!([{
             "Config": "config.json",
             "RepoTags": [reference.to_string()],
             "Layers": ["layer.tar"],

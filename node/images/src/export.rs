@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io::{Read, Write};
 
-use serde_json::json;
+use kactor_json::json;
 use tar::{EntryType, Header};
 
 use crate::digest::Digest;

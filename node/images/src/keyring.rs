@@ -10,8 +10,8 @@ use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use kactor_drivers::RegistryAuth;
+use kactor_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::pull_records::PullCredentials;
 use crate::reference::ImageReference;

@@ -105,14 +105,14 @@ pub struct ImageRunConfig {
     /// An object whose keys are paths. Any JSON is accepted, because this field was not validated when existing images
     /// were stored.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub volumes: Option<serde_json::Value>,
+    pub volumes: Option<kactor_json::Value>,
 }
 
 impl ConfigBlob {
     /// The paths of the image's `VOLUME` instructions.
     pub fn volumes(&self) -> Vec<&str> {
         let volumes = self.config.as_ref().and_then(|it| it.volumes.as_ref()?.as_object());
-        volumes.into_iter().flat_map(|it| it.keys()).map(String::as_str).collect()
+        volumes.into_iter().flat_map(|it| it.keys()).map(|it| it.as_str()).collect()
     }
 
     pub fn to_image_config(&self) -> ImageConfig {

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use kactor_json::{Value, json};
 use kactor_ports::ControlPlaneClient;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Env;
 use ring::digest::{SHA256, digest};
-use serde_json::{Value, json};
 
 use crate::route::RequiredPermission;
 use crate::ttl_cache::TtlCache;
@@ -246,7 +246,7 @@ fn parse_user_info(user_info: &Value) -> KubeletUser {
         name: to_string(&user_info["username"]),
         uid: to_string(&user_info["uid"]),
         groups: to_strings(&user_info["groups"]),
-        extra: extra.map(|(key, values)| (key.clone(), to_strings(values))).collect(),
+        extra: extra.map(|(key, values)| (key.to_string(), to_strings(values))).collect(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_drivers::status::{ContainerState, SandboxStatus};
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 /// Builds a `v1.PodList` from already serialized pods.
 pub fn list(pods: &[Bytes]) -> Bytes {

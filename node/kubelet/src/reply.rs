@@ -10,7 +10,7 @@ use http::{Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
-use serde_json::Value;
+use kactor_json::Value;
 
 pub type KubeletResponse = Response<KubeletBody>;
 

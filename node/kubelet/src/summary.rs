@@ -5,8 +5,8 @@
 //! allows.
 
 use kactor_drivers::status::ContainerStats;
+use kactor_json::{Map, Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Map, Value, json};
 
 use crate::host_stats::{FileSystemStats, HostUsage, InterfaceStats};
 use crate::sample::{ContainerSample, PodSample, StatsSample};
@@ -82,9 +82,9 @@ fn network(timestamp: Timestamp, interfaces: &[InterfaceStats]) -> Option<Value>
         })
     };
     let default_interface = interfaces.iter().find(|it| it.name == "eth0").or(interfaces.first())?;
-    let mut network: Map<String, Value> =
+    let mut network: Map =
         counters(default_interface).as_object().cloned().expect("`counters` returns a JSON object");
-    network.insert("time".to_owned(), json!(timestamp.to_string()));
+    network.insert("time", json!(timestamp.to_string()));
     let all_counters: Vec<Value> = interfaces.iter().map(counters).collect();
     network.insert("interfaces".to_owned(), all_counters.into());
     Some(network.into())

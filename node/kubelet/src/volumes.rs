@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Value, json};
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_ports::{PodVolumeStats, VolumeStats};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 /// A volume statistic: its metric name, its help text, its field in the summary, and its getter.
 type VolumeMetric = (&'static str, &'static str, &'static str, fn(&VolumeStats) -> Option<u64>);

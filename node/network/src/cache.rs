@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use kactor_json::Value;
 use kactor_model::well_known::{GATEWAY_ANNOTATION, HEADLESS_LABEL};
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, NodeWatchKind};
 use serde::Deserialize;
-use serde_json::Value;
 
 pub use self::index::DirtyServices;
 use self::index::ServiceIndex;

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kactor_json::{Map, Value};
 use kactor_ports::{PodNetworkRequest, PortMapping};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
-use serde_json::{Map, Value};
 
 use self::config::{CniConfig, CniConfigError, plugin_type, select_file};
 use self::plugin_result::{CniOperation, CniPluginError, OUTPUT_BYTES_MAX, parse_output};
@@ -272,7 +272,7 @@ impl CniRunner {
         &self,
         operation: CniOperation,
         (uid, record): (&str, &CniAttachment),
-        plugin: &Map<String, Value>,
+        plugin: &Map,
         prev_result: Option<&Value>,
     ) -> Result<Value, CniPluginError> {
         let name = plugin_type(plugin).to_owned();

@@ -59,8 +59,8 @@ pub fn health_check_response(
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::{Value, json};
     use kactor_protocol::node::NodeWatchKind;
-    use serde_json::{Value, json};
 
     use super::*;
 

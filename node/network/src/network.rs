@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kactor_json::Value;
 use kactor_plugins::versioned;
 use kactor_pod::environment::{LinkedPort, LinkedService};
 use kactor_pod::pod_files::ResolvConf;
@@ -25,7 +26,6 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
-use serde_json::Value;
 use tokio::net::TcpSocket;
 use tokio::sync::Notify;
 

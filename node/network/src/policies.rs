@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
 
+use kactor_json::Value;
 use kactor_protocol::policies::{self as wire, PolicyChunk, PolicySubject};
-use serde_json::Value;
 
 use crate::cidr::{Cidr, IpFamily};
 use crate::ipam::Protocol;

@@ -182,7 +182,7 @@ fn http_outcome(response: &http_get::ProbeResponse) -> ProbeOutcome {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn resolves_named_ports() {
-        let container: Container = serde_json::from_value(json!({
+        let container: Container = kactor_json::from_value(json!({
             "name": "web", "image": "web",
             "ports": [{"name": "http", "containerPort": 8080}],
         }))

@@ -3,10 +3,10 @@
 //! Upstream: the kubelet's lifecycle predicates. A rejected pod becomes `Failed` with reason `OutOfcpu`, `OutOfmemory`,
 //! `OutOfpods`, `NodePorts`, `SysctlForbidden` or `PodOSNotSupported`, and its controller creates a replacement.
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::OS_LABEL;
 use kactor_protocol::node::NodeWatchChange;
 use kactor_protocol::time::Timestamp;
-use serde_json::{Value, json};
 
 use crate::requests::{ResourceAmounts, pod_requests};
 use crate::spec::Pod;

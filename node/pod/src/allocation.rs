@@ -3,7 +3,7 @@
 //! Upstream: the kubelet's allocation manager, `canResizePod`. If a pod gets less than it requests,
 //! `Pod::pending_resize` is set and its container specs contain the allocated resources.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::admission::insufficient_resource;
 use crate::requests::{ResourceAmounts, pod_requests};
@@ -74,7 +74,7 @@ pub fn restore_allocation(pod: &Pod, status: &Value) -> Pod {
         let it = container_statuses
             .iter()
             .find(|it| it["name"] == name && it["resources"].is_object())?;
-        let parse_amounts = |it: &Value| serde_json::from_value(it.clone()).unwrap_or_default();
+        let parse_amounts = |it: &Value| kactor_json::from_value(it.clone()).unwrap_or_default();
         let limits = parse_amounts(&it["resources"]["limits"]);
         let requests = match &it["allocatedResources"] {
             Value::Null => &it["resources"]["requests"],
@@ -86,7 +86,7 @@ pub fn restore_allocation(pod: &Pod, status: &Value) -> Pod {
             ..ResourceRequirements::default()
         })
     });
-    if let Ok(pod_level) = serde_json::from_value(status["resources"].clone()) {
+    if let Ok(pod_level) = kactor_json::from_value(status["resources"].clone()) {
         allocated_pod.spec.resources = pod_level;
     }
     allocated_pod
@@ -104,7 +104,7 @@ fn replace_resources(pod: &mut Pod, resources_for: impl Fn(&str) -> Option<Resou
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 
@@ -150,7 +150,7 @@ mod tests {
         );
         assert_eq!(restore_allocation(&pod("3"), &json!({})), pod("3"));
         let mut with_claim = pod("3");
-        let claims = serde_json::from_value(json!({"claims": [{"name": "gpu"}]}));
+        let claims = kactor_json::from_value(json!({"claims": [{"name": "gpu"}]}));
         with_claim.spec.containers[0].resources.claims =
             claims.map(|it: ResourceRequirements| it.claims).unwrap();
         let restored =

@@ -68,7 +68,7 @@ pub fn apply(pod: &Pod, container: &Container, spec: &mut ContainerSpec) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
 

@@ -12,9 +12,9 @@ use kactor_drivers::spec::{
     MountSource, NO_QUOTA, NetworkMode, PidMode, Propagation, QosCgroup, SandboxId, SandboxSpec,
     Seccomp, Security, SelinuxLabel, Stdin, Terminal,
 };
+use kactor_json::{Map, Value};
 use kactor_model::QosClass;
 use kactor_model::quantity::Quantity;
-use serde_json::Value;
 
 use crate::environment::command_and_args;
 use crate::huge_pages;
@@ -318,12 +318,12 @@ pub fn normalize_path(path: &str) -> String {
 /// Parses one entry of a container's requests or limits.
 fn parse_quantity(
     container: &Container,
-    map: &BTreeMap<String, Value>,
+    map: &Map,
     name: &str,
 ) -> Result<Option<Quantity>, ContainerSpecError> {
     let Some(value) = map.get(name) else { return Ok(None) };
     let text = match value {
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.to_string(),
         other => other.to_string(),
     };
     let field = || format!("container {} resources.{name}", container.name);

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Map;
 use kactor_model::field_error::quote;
 use kactor_model::quantity::Quantity;
-use serde_json::Value;
 
 use crate::spec::{Container, Pod};
 
@@ -72,9 +72,8 @@ pub fn resource(
     let container = containers.into_iter().find(|it| it.name == container)?;
     let divisor: Quantity = if divisor == "0" { "1" } else { divisor }.parse().ok()?;
     let (kind, name) = resource.split_once('.')?;
-    let amount = |map: &BTreeMap<String, Value>| {
-        map.get(name).and_then(|it| kactor_model::quantity::from_json(it).ok())
-    };
+    let amount =
+        |map: &Map| map.get(name).and_then(|it| kactor_model::quantity::from_json(it).ok());
     let Container { resources, .. } = container;
     // A zero limit counts as unset.
     let limit = |limits| amount(limits).filter(|it| !it.is_zero());

@@ -204,7 +204,7 @@ fn resolve(
     if let Some(field) = &source.resource_field_ref {
         let container_name = field.container_name.clone().unwrap_or_else(|| container.name.clone());
         let divisor = match &field.divisor {
-            Some(serde_json::Value::String(text)) => text.clone(),
+            Some(kactor_json::Value::String(text)) => text.to_string(),
             Some(other) => other.to_string(),
             None => "1".to_owned(),
         };
@@ -476,14 +476,15 @@ mod tests {
         assert!(text.contains(&"MY_WEB_PORT_80_TCP=tcp://10.0.0.1:80".to_owned()));
     }
 
-    fn pod_with_containers(containers: Vec<serde_json::Value>) -> Pod {
-        let pod = serde_json::json!({"metadata": {"uid": "u"}, "spec": {"containers": containers}});
+    fn pod_with_containers(containers: Vec<kactor_json::Value>) -> Pod {
+        let pod =
+            kactor_json::json!({"metadata": {"uid": "u"}, "spec": {"containers": containers}});
         crate::spec::parse(pod.to_string().as_bytes()).unwrap()
     }
 
     #[test]
     fn limits_size_of_variables_and_arguments() {
-        use serde_json::json;
+        use kactor_json::json;
         let var = |name: String, value: String| json!({"name": name, "value": value});
         // `Vn` has 16 << n bytes.
         let doubling_vars = |last: usize| -> Vec<_> {

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Value, json};
 use kactor_protocol::time::Timestamp;
-use serde_json::{Value, json};
 
 use self::resizes::ResizeTracker;
 use crate::spec::{Container, Pod};

@@ -3,13 +3,11 @@
 //! Upstream: component-helpers `resource.PodLimits`, kubelet `cm.ResourceConfigForPod`, and
 //! `calculateEmptyDirMemorySize` of pkg/volume/emptydir.
 
-use std::collections::BTreeMap;
-
+use kactor_json::{Map, Value};
 use kactor_model::ResourceList;
 use kactor_model::pod_resources::{ResourceQuantities, aggregate};
 use kactor_model::quantity::{self, Quantity};
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
-use serde_json::Value;
 
 use crate::requests::containers_with_roles;
 use crate::spec::{Container, Pod};
@@ -33,14 +31,14 @@ pub fn pod_request(pod: &Pod, resource: &str) -> Option<Quantity> {
 }
 
 /// Parses one entry of a resource list.
-pub fn get_quantity(resources: &BTreeMap<String, Value>, resource: &str) -> Option<Quantity> {
+pub fn get_quantity(resources: &Map, resource: &str) -> Option<Quantity> {
     resources.get(resource).and_then(|it| quantity::from_json(it).ok())
 }
 
 fn concurrent_peak(
     pod: &Pod,
     resource: &str,
-    select_list: fn(&Container) -> &BTreeMap<String, Value>,
+    select_list: fn(&Container) -> &Map,
 ) -> Option<Quantity> {
     let lists = containers_with_roles(pod)
         .map(|(role, it)| (role, ResourceList::from_entries(select_list(it))));

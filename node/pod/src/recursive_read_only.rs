@@ -54,7 +54,7 @@ pub fn enabled_paths(container: &Container, mounts: &[Mount]) -> BTreeSet<String
 #[cfg(test)]
 mod tests {
     use kactor_drivers::{MountSource, Propagation};
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 
@@ -69,7 +69,7 @@ mod tests {
         ] {
             let mount = json!({ "name": "v", "mountPath": "/v/", "readOnly": true, "recursiveReadOnly": mode });
             let container = json!({ "name": "a", "volumeMounts": [mount] });
-            let container: Container = serde_json::from_value(container).unwrap();
+            let container: Container = kactor_json::from_value(container).unwrap();
             let mut mounts = ["/v", "/w"].map(|it| Mount {
                 source: MountSource::Host("/host".into()),
                 target: it.to_owned(),

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_volumes::content::{ProjectionResolver, TokenOwner};
 use kactor_volumes::volume_spec::{DownwardFile, Projection, Volume, VolumeSource};
-use serde_json::Value;
 
 use crate::downward::{self, NodeValues};
 use crate::environment::EnvResolver;
@@ -106,7 +106,7 @@ pub struct FetchedObjects {
 pub fn config_map_entries(object: &Value) -> ObjectData {
     let mut entries = base64_entries(&object["binaryData"]);
     for (key, value) in object["data"].as_object().into_iter().flatten() {
-        entries.insert(key.clone(), value.as_str().unwrap_or_default().as_bytes().to_vec());
+        entries.insert(key.to_string(), value.as_str().unwrap_or_default().as_bytes().to_vec());
     }
     entries
 }
@@ -120,7 +120,7 @@ pub fn secret_entries(object: &Value) -> ObjectData {
 fn base64_entries(map: &Value) -> ObjectData {
     let entries = map.as_object().into_iter().flatten();
     let decode = |it: &Value| STANDARD.decode(it.as_str().unwrap_or_default()).unwrap_or_default();
-    entries.map(|(key, value)| (key.clone(), decode(value))).collect()
+    entries.map(|(key, value)| (key.to_string(), decode(value))).collect()
 }
 
 /// Fetched objects and the downward API of one pod.
@@ -173,7 +173,7 @@ impl ProjectionResolver for PodReferences<'_> {
         }
         let it = file.resource_field_ref.as_ref()?;
         let divisor = match &it.divisor {
-            Some(Value::String(text)) => text.clone(),
+            Some(Value::String(text)) => text.to_string(),
             Some(other) => other.to_string(),
             None => "1".to_owned(),
         };
@@ -203,7 +203,7 @@ fn common_user(pod: &Pod) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     #[test]
     fn collects_each_reference_once() {

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_json::{Map, Value};
 use kactor_volumes::volume_spec::FieldRef;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
 mod claims;
 mod restart_rules;
@@ -128,7 +128,7 @@ pub struct PodSpec {
     pub runtime_class_name: Option<String>,
     /// The RuntimeClass overhead.
     #[serde(default)]
-    pub overhead: BTreeMap<String, Value>,
+    pub overhead: Map,
     /// Overrides `hostname` and `subdomain`, except in DNS.
     pub hostname_override: Option<String>,
 }
@@ -476,8 +476,8 @@ pub struct EnvSourceRef {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ResourceRequirements {
-    pub limits: BTreeMap<String, Value>,
-    pub requests: BTreeMap<String, Value>,
+    pub limits: Map,
+    pub requests: Map,
     pub claims: Vec<ContainerResourceClaim>,
 }
 

@@ -8,8 +8,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use kactor_json::{Map, Value, json};
 use kactor_protocol::time::Timestamp;
-use serde_json::{Map, Value, json};
 
 use crate::requests::qos_class;
 use crate::spec::{Container, Pod};
@@ -58,7 +58,7 @@ pub fn generate_pod_status(
     let mut status = previous.as_object().cloned().unwrap_or_default();
     let previous_phase = previous["phase"].as_str().unwrap_or_default();
     let phase = phase(pod, observed, previous_phase);
-    status.insert("phase".to_owned(), json!(phase));
+    status.insert("phase", json!(phase));
     // The reason and message explain a Failed phase. A pod that failed before an agent restart keeps them; other pods
     // have none.
     let termination = observed.termination.as_ref().filter(|_| phase == "Failed");
@@ -67,10 +67,10 @@ pub fn generate_pod_status(
         set_or_remove(&mut status, "message", termination.map(|it| json!(it.message)));
     }
     if pod.metadata.generation > 0 {
-        status.insert("observedGeneration".to_owned(), json!(pod.metadata.generation));
+        status.insert("observedGeneration", json!(pod.metadata.generation));
     }
     if let Some(started) = observed.started {
-        status.entry("startTime").or_insert_with(|| json!(started.to_string()));
+        status.get_or_insert("startTime", json!(started.to_string()));
     }
     set_addresses(&mut status, pod, observed, host);
     let builder = ContainerStatusBuilder { pod, observed, host, previous };
@@ -90,11 +90,11 @@ pub fn generate_pod_status(
         if !is_sandbox_outdated(pod, observed) || !status.contains_key("resources") {
             status.insert("resources".to_owned(), resources::to_json(&spec.resources));
         }
-        status.insert("allocatedResources".to_owned(), json!(spec.resources.requests));
+        status.insert("allocatedResources", json!(spec.resources.requests));
     }
-    status.insert("qosClass".to_owned(), json!(qos_class(pod).as_str()));
+    status.insert("qosClass", json!(qos_class(pod).as_str()));
     let conditions = conditions(pod, observed, phase, previous, now);
-    status.insert("conditions".to_owned(), Value::Array(conditions));
+    status.insert("conditions", Value::Array(conditions));
     Value::Object(status)
 }
 
@@ -125,23 +125,18 @@ pub fn adopt_reason_and_message(published: &mut Value, from_api: &Value) {
     }
 }
 
-fn set_or_remove(status: &mut Map<String, Value>, key: &str, value: Option<Value>) {
+fn set_or_remove(status: &mut Map, key: &str, value: Option<Value>) {
     match value {
         Some(value) => status.insert(key.to_owned(), value),
         None => status.remove(key),
     };
 }
 
-fn set_addresses(
-    status: &mut Map<String, Value>,
-    pod: &Pod,
-    observed: &ObservedPod,
-    host: &StatusHostInfo,
-) {
+fn set_addresses(status: &mut Map, pod: &Pod, observed: &ObservedPod, host: &StatusHostInfo) {
     if let Some(primary) = host.addresses.first() {
-        status.insert("hostIP".to_owned(), json!(primary));
+        status.insert("hostIP", json!(primary));
         let entries: Vec<Value> = host.addresses.iter().map(|it| json!({ "ip": it })).collect();
-        status.insert("hostIPs".to_owned(), json!(entries));
+        status.insert("hostIPs", json!(entries));
     }
     let mut pod_ips = match &observed.sandbox {
         ObservedSandbox::Ready { .. } if pod.spec.host_network => host.addresses.clone(),
@@ -152,9 +147,9 @@ fn set_addresses(
     let mut families = BTreeSet::new();
     pod_ips.retain(|it| families.insert(it.contains(':')));
     if let Some(primary) = pod_ips.first() {
-        status.insert("podIP".to_owned(), json!(primary));
+        status.insert("podIP", json!(primary));
         let entries: Vec<Value> = pod_ips.iter().map(|it| json!({ "ip": it })).collect();
-        status.insert("podIPs".to_owned(), json!(entries));
+        status.insert("podIPs", json!(entries));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The source of static pods.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 /// The static pod manifests of a node.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kactor_json::Value;
 use kactor_pod::environment::LinkedService;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::watch;
-use serde_json::Value;
 
 use crate::control_plane::ControlPlaneClient;
 use crate::network_request::{PodNetworkRequest, PortMapping};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CsiSource {
@@ -84,7 +84,7 @@ pub fn from_pv(volume: &Value) -> Option<CsiSource> {
         // As in Kubernetes, the pod's PVC reference decides whether the mount is read-only; the PV's `readOnly` is for
         // the attacher.
         is_read_only: false,
-        attributes: attributes.map(|(key, value)| (key.clone(), to_string(value))).collect(),
+        attributes: attributes.map(|(key, value)| (key.to_string(), to_string(value))).collect(),
         publish_secret: secret("nodePublishSecretRef"),
         persistent: Some(CsiPersistentSource {
             name: to_string(&volume["metadata"]["name"]),
@@ -102,7 +102,7 @@ pub fn from_pv(volume: &Value) -> Option<CsiSource> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::volume_spec::{VolumeSource, parse};

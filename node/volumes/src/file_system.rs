@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
+use kactor_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// The default file system type, as in the kubelet.
 const DEFAULT_FS_TYPE: &str = "ext4";
@@ -160,7 +160,7 @@ impl FileSystemMount {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

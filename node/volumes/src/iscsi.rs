@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
+use kactor_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 use crate::csi::SecretReference;
 use crate::file_system::{self, FileSystemMount, MountOrigin};
@@ -159,7 +159,7 @@ impl Lun {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

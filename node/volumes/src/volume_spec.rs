@@ -5,9 +5,9 @@
 
 use std::path::PathBuf;
 
+use kactor_json::Value;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
 use crate::csi::{CsiSource, RawCsiSource};
 use crate::file_system::{FileSystemMount, RawNfs};
@@ -380,7 +380,7 @@ fn parse_projection(raw: RawSource) -> Result<Projection, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn parse_one(json: Value) -> Result<VolumeSource, String> {
         parse(&[json]).map(|mut it| it.remove(0).source).map_err(|it| it.to_string())

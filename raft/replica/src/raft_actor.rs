@@ -67,8 +67,8 @@ impl Actor for RaftActor {
 impl Inspect for RaftActor {
     const KIND: &'static str = "Raft";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::json!({
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!({
             "in_flight": self.n_in_flight,
             "refused": self.n_rejected,
             "raft": self.handler.report(),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kactor_json::{Value, json};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{
     AgreeOnRejected, AppendEntries, AppendReply, BootReply, CompareState, ConfirmBoot,
@@ -15,7 +16,6 @@ use kactor_runtime::MessageOrigin;
 use kactor_state::ClusterState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
-use serde_json::{Value, json};
 
 use crate::convert::{self, ConvertError};
 use crate::raft_log::RaftLog;

@@ -125,8 +125,8 @@ impl Actor for StoreActor {
 impl Inspect for StoreActor {
     const KIND: &'static str = "Store";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::json!(build_report(self.replica.store()))
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!(build_report(self.replica.store()))
     }
 }
 

@@ -14,9 +14,9 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use kactor_gateway::tls::ClientIdentity;
 use kactor_gateway::{ApiServer, CertificateSubject, ConnectionInfo, serve_stream};
+use kactor_json::Value;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{Env, Executor};
-use serde_json::Value;
 
 /// The buffer size of each direction of a connection.
 const STREAM_BYTES: usize = 256 << 10;
@@ -119,6 +119,6 @@ async fn send_request(
     let code = response.status().as_u16();
     let body = response.into_body().collect().await?.to_bytes();
     let body = serde_json::from_slice(&body)
-        .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&body).into_owned()));
+        .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&body).into_owned().into()));
     Ok(SimApiResponse { code, body })
 }

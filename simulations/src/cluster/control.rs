@@ -23,6 +23,7 @@ use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::start::ReconcileHook;
 use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
+use kactor_json::Value;
 use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::message::PeerRole;
@@ -39,7 +40,6 @@ use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_state::ClusterState;
 use kactor_store::{CompactionPolicy, MembershipControl, Store, run_maintenance_loop};
-use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::inspection::{NoJoinHandler, SimInspection};

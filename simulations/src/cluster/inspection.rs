@@ -5,12 +5,12 @@ use kactor_api::{Status, StatusReason};
 use kactor_gateway::{
     AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership, ImageRequest,
 };
+use kactor_json::{Value, json};
 use kactor_protocol::Deadline;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_runtime::ActorSystem;
 use kactor_store::Store;
 use kactor_streams::BoxFuture;
-use serde_json::{Value, json};
 
 pub(super) struct SimInspection {
     pub system: ActorSystem,

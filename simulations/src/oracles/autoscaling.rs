@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::new_changes;
 use super::stability::StabilityTracker;
@@ -138,7 +138,7 @@ fn autoscaler_bounds(key: &Key, object: &Value) -> Option<AutoscalerBounds> {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn scale(harness: &mut OracleHarness<AutoscalingOracle>, n: i64) {
         harness.put("/apps/deployments/d/web", json!({"spec": {"replicas": n}})).unwrap();

@@ -148,7 +148,7 @@ impl BoundPodsOracle {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn container(node: &str, name: &str, attempt: u32, is_start: bool) -> SimEvent {
         let pod = PodId { uid: "p".into(), name: "d/p".into() };

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use super::node_capacity::{ResourceAmounts, add_amounts, parse_amounts, pod_requests};
 use crate::events::{FinalState, ObservedEvent};
@@ -243,7 +243,7 @@ fn has_condition(object: &Value, condition: &str) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     /// Checks a final state with one node and one fully available Deployment, after applying `modify`.
     fn check(modify: impl FnOnce(&mut BTreeMap<&'static str, Value>)) -> Result<(), Violation> {

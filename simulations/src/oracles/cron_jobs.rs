@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_objects::references::controller_of;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::{new_changes, trim_history};
 use crate::events::{ObservedChange, ObservedEvent};
@@ -117,7 +117,7 @@ fn is_finished(job: &Value) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn put(
         harness: &mut OracleHarness<CronJobsOracle>,

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::references::controller_of;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::new_changes;
 use crate::events::{ObservedChange, ObservedEvent};
@@ -118,7 +118,7 @@ fn has_max_surge(daemon_set: &Value) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn harness(max_surge: Value) -> OracleHarness<DaemonPodsOracle> {
         let mut harness = OracleHarness::new(DaemonPodsOracle::default());

@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::references::controller_of;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::readiness::is_ready;
 use super::{DECISION_LAG_MAX, is_leader_write, new_changes};
@@ -207,7 +207,7 @@ fn min_healthy(budget: &Value, expected: i64) -> i64 {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     /// Creates a ReplicaSet of four ready pods under this budget.
     fn harness(budget: Value) -> OracleHarness<DisruptionBudgetsOracle> {

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::new_changes;
 use super::stability::StabilityTracker;
@@ -208,7 +208,7 @@ mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
     use crate::events::SimEvent;
-    use serde_json::json;
+    use kactor_json::json;
 
     const SLICE: &str = "/discovery.k8s.io/endpointslices/d/web";
 

@@ -122,9 +122,9 @@ impl ExclusiveAllocationOracle {
 mod tests {
     use super::super::harness::{OracleHarness, put};
     use super::*;
+    use kactor_json::{Value, json};
     use kactor_protocol::ids::LeaderEpoch;
     use kactor_protocol::store::{Key, Propose};
-    use serde_json::{Value, json};
 
     fn harness() -> OracleHarness<ExclusiveAllocationOracle> {
         let mut harness = OracleHarness::new(ExclusiveAllocationOracle::default());

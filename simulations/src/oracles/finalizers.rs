@@ -118,11 +118,11 @@ fn is_gc_finalizer(finalizer: &str) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     const KEY: &str = "//configmaps/d/a";
 
-    fn object_with(finalizers: &[&str], deleted: bool) -> serde_json::Value {
+    fn object_with(finalizers: &[&str], deleted: bool) -> kactor_json::Value {
         let mut meta = json!({"finalizers": finalizers});
         if deleted {
             meta["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
@@ -132,7 +132,7 @@ mod tests {
 
     /// Writes successive states of one object, then removes it if `is_removed`.
     fn run(
-        states: &[serde_json::Value],
+        states: &[kactor_json::Value],
         is_removed: bool,
     ) -> Result<OracleHarness<FinalizersOracle>, Violation> {
         let mut harness = OracleHarness::new(FinalizersOracle::default());

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_json::json;
 use kactor_protocol::ids::{ReplicaId, Revision, Uid};
 use kactor_protocol::store::{
     CommitResult, Key, Precondition, Propose, StoreValue, StoreWriteOutcome, Write, WriteEffect,
 };
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, Command, CommandOutcome, StoredObject};
-use serde_json::json;
 
 use crate::events::{
     AppliedEntry, FinalHostState, FinalState, InstalledState, ObservedEvent, SimEvent,
@@ -94,7 +94,7 @@ impl<O: Oracle> OracleHarness<O> {
     }
 
     /// Writes a Kubernetes object. Its UID defaults to its name.
-    pub fn put(&mut self, key: &str, mut body: serde_json::Value) -> Result<(), Violation> {
+    pub fn put(&mut self, key: &str, mut body: kactor_json::Value) -> Result<(), Violation> {
         let key = Key::parse(key).unwrap();
         if body["metadata"].is_null() {
             body["metadata"] = json!({});

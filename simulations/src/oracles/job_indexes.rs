@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::references::controller_of;
 use kactor_protocol::ids::Revision;
-use serde_json::Value;
 
 use super::new_changes;
 use crate::events::{ObservedChange, ObservedEvent};
@@ -132,7 +132,7 @@ fn parse_indexes(list: &str) -> Option<BTreeSet<i64>> {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn put_job_status(
         harness: &mut OracleHarness<JobIndexesOracle>,

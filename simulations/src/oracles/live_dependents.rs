@@ -97,7 +97,7 @@ impl LiveDependentsOracle {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     const DELETION_TIME: &str = "2026-01-01T00:00:00Z";
 

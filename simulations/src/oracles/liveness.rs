@@ -22,9 +22,9 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use crate::events::{FinalState, ObservedEvent, SimEvent};
 use crate::oracle::{Oracle, Violation};

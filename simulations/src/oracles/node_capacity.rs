@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::{json, quantity};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::{DECISION_LAG_MAX, new_changes};
 use crate::events::{ObservedChange, ObservedEvent};
@@ -218,7 +218,7 @@ fn format_milli(amount: i64) -> String {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn node(cpu: &str) -> Value {
         json!({"status": {"allocatable": {"cpu": cpu, "memory": "1Gi", "pods": "3"}}})

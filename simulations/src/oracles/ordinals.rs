@@ -122,7 +122,7 @@ impl OrdinalsOracle {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn create_pod(harness: &mut OracleHarness<OrdinalsOracle>, uid: &str, kind: &str) {
         let owner = json!([{"kind": kind, "name": "db", "uid": "db", "controller": true}]);

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_objects::json;
-use serde_json::Value;
 
 use crate::events::{FinalState, ObservedEvent};
 use crate::oracle::{Oracle, Violation};
@@ -50,7 +50,7 @@ impl Oracle for OwnersOracle {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn check(owners: &[&str]) -> Result<(), Violation> {
         let mut harness = OracleHarness::new(OwnersOracle);

@@ -4,12 +4,12 @@
 //! grows past an unchanged limit is reported. Object counts are recomputed at the end. Pods are not recounted in a
 //! namespace with a terminating pod, because when such a pod stops counting depends on time.
 
+use kactor_json::Value;
 use kactor_model::resource_list;
 use kactor_objects::quantity::{Format, Quantity};
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::{final_objects, new_changes};
 use crate::events::{FinalState, ObservedChange, ObservedEvent};
@@ -126,7 +126,7 @@ fn is_finished(pod: &Value) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn quota(
         harness: &mut OracleHarness<QuotasOracle>,

@@ -1,7 +1,7 @@
 //! Pod readiness as the oracles (invariant checkers) define it, independently of the controllers that they check.
 
+use kactor_json::Value;
 use kactor_objects::json;
-use serde_json::Value;
 
 /// Returns whether the pod is Ready and not terminating.
 pub(super) fn is_ready(pod: &Value) -> bool {

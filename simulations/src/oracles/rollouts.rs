@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::references::controller_of;
 use kactor_protocol::ids::Revision;
-use serde_json::Value;
 
 use super::readiness::is_ready;
 use super::{DECISION_LAG_MAX, new_changes};
@@ -320,7 +320,7 @@ fn uid_of(object: &Value) -> ObjectUid {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     /// Creates a Deployment with four replicas, `maxSurge: 1` and `maxUnavailable: 25%`, whose old ReplicaSet has four
     /// pods, `n_ready` of them ready.

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::readiness::is_ready;
 use super::stability::StabilityTracker;
@@ -175,7 +175,7 @@ fn is_serving(pod: &Value) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     const SLICE: &str = "/discovery.k8s.io/endpointslices/d/web-1";
 

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::ids::Revision;
-use serde_json::Value;
 
 use super::{DECISION_LAG_MAX, new_changes};
 use crate::events::{ObservedChange, ObservedEvent, SimEvent};
@@ -144,7 +144,7 @@ fn toleration_period(pod: &Value, key: &str, value: &str) -> Option<Duration> {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::new_changes;
 use crate::events::{ObservedChange, ObservedEvent};
@@ -133,7 +133,7 @@ fn claim_names(pod: &Value) -> BTreeSet<String> {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn volume(harness: &mut OracleHarness<VolumesOracle>, name: &str, claim_uid: &str) {
         let body = json!({"spec": {"claimRef": {"uid": claim_uid}}});

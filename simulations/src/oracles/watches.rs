@@ -238,7 +238,7 @@ fn matches_prefix(prefix: &str, key: &Key) -> bool {
 mod tests {
     use super::super::harness::OracleHarness;
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     /// Writes a ConfigMap at revisions 1, 2 and 4 and a pod at 3, then starts watcher 7 on ConfigMaps from the
     /// beginning.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::HostId;
-use serde_json::Value;
 
 use super::kinds::ScenarioKinds;
 use super::syntax::{Expectation, ObjectTarget};

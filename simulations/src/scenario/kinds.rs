@@ -1,9 +1,9 @@
 //! The kinds that a scenario can name: the built-in ones, and those of the CRDs among its manifests.
 
+use kactor_json::Value;
 use kactor_objects::registry::Kind;
 use kactor_objects::{json, meta, registry};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 /// The names, API path and store key of one version of a kind.
 #[derive(Debug, Clone, PartialEq, Eq)]

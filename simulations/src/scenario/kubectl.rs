@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::{LocalBoxFuture, join_all};
 use http::Method;
+use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
-use serde_json::{Value, json};
 
 use super::kinds::ScenarioKinds;
 use super::manifests::Manifest;

@@ -1,8 +1,8 @@
 //! The user's manifests: parsing YAML documents, and resolving their API paths.
 
+use kactor_json::Value;
 use kactor_objects::meta;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, Spanned};
 
 use super::kinds::ScenarioKinds;

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::meta;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::kinds::ScenarioKinds;
 use super::syntax::ObjectTarget;

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_api::parse_without_managed_fields;
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use super::Scenario;
 use super::syntax::{Expectation, ObjectTarget};

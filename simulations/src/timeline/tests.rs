@@ -203,7 +203,7 @@ fn control_characters_do_not_reach_the_terminal() {
 }
 
 /// Extracts a page's JSON data, as a browser would.
-fn data(page: &str) -> serde_json::Value {
+fn data(page: &str) -> kactor_json::Value {
     let opening_tag = "<script type=\"application/json\" id=\"run\">";
     let (_, rest) = page.split_once(opening_tag).unwrap();
     serde_json::from_str(rest.split_once("</script>").unwrap().0).unwrap()
@@ -213,8 +213,8 @@ fn data(page: &str) -> serde_json::Value {
 fn page_has_message_columns_with_causes_and_outcomes() {
     let timeline = timeline();
     let run = data(&render_page(&timeline, &TimelineFilter::default(), "trace.txt").unwrap());
-    assert_eq!(run["hosts"], serde_json::json!(["c1", "c2", "c10"]));
-    let lanes = serde_json::json!([
+    assert_eq!(run["hosts"], kactor_json::json!(["c1", "c2", "c10"]));
+    let lanes = kactor_json::json!([
         [null, null],
         [0, null],
         [0, "raft"],
@@ -224,12 +224,12 @@ fn page_has_message_columns_with_causes_and_outcomes() {
     ]);
     assert_eq!(run["lanes"], lanes);
     let messages = &run["messages"];
-    assert_eq!(messages["sent"], serde_json::json!([1_500_100, 1_501_000, 5_000_500, 9_100_000]));
+    assert_eq!(messages["sent"], kactor_json::json!([1_500_100, 1_501_000, 5_000_500, 9_100_000]));
     // `took` is the latency, `fate` the outcome (0: arrived, 1: lost, 2: not sent), and `why` the reason that a message
     // was not sent.
-    assert_eq!(messages["took"], serde_json::json!([800, 800, 3_999_500, 0]));
-    assert_eq!(messages["fate"], serde_json::json!([0, 0, 1, 2]));
-    assert_eq!(messages["cause"], serde_json::json!([-1, 0, -1, -1]));
+    assert_eq!(messages["took"], kactor_json::json!([800, 800, 3_999_500, 0]));
+    assert_eq!(messages["fate"], kactor_json::json!([0, 0, 1, 2]));
+    assert_eq!(messages["cause"], kactor_json::json!([-1, 0, -1, -1]));
     assert_eq!(messages["why"]["3"], "host c1 can't be reached: timed out");
     assert_eq!(run["bars"].as_array().unwrap().len(), 4);
 }

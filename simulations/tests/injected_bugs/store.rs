@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kactor_json::{Value, json};
 use kactor_protocol::store::{Guard, Key, Precondition, ProposeError, Write};
 use kactor_protocol::time::Deadline;
 use kactor_simulations::SimHooks;
 use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, Store, WatchItem};
-use serde_json::{Value, json};
 
 /// Longer than a leadership transfer takes.
 const PROPOSAL_DELAY: Duration = Duration::from_secs(3);

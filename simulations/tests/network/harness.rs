@@ -54,8 +54,8 @@ impl Actor for RecorderActor {
 impl Inspect for RecorderActor {
     const KIND: &'static str = "Recorder";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::Value::Null
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::Value::Null
     }
 }
 

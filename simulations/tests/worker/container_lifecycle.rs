@@ -13,11 +13,11 @@ use kactor_drivers::hollow::{HollowDriver, HollowExit};
 use kactor_drivers::image::RegistryAuth;
 use kactor_drivers::spec::{ContainerId, ContainerSpec, SandboxId, SandboxSpec};
 use kactor_drivers::status::ExitReason;
+use kactor_json::json;
 use kactor_pod::state_machine::{ObservedPod, PodSyncAction};
 use kactor_protocol::node::{ApiReply, CallApi};
 use kactor_protocol::store::Key;
 use kactor_simulations::{BehaviorRules, SimContainerRuntime, SimWorld};
-use serde_json::json;
 
 use crate::worker::harness;
 
@@ -91,7 +91,7 @@ fn shortened_stop_duration(hook: &'static str, grace: Duration) -> Duration {
     SimWorld::run(32, |world| async move {
         let (simulator_host, host) = (world.host("simulator"), world.host("w1"));
         let rules = json!([{ "image": "ignores-sigterm", "stop": "never" }]);
-        let behaviors: BehaviorRules = serde_json::from_value(rules).unwrap();
+        let behaviors: BehaviorRules = kactor_json::from_value(rules).unwrap();
         let config = (world.rng("runtime"), behaviors);
         let runtime = SimContainerRuntime::new(
             (simulator_host.env(), host.env()),

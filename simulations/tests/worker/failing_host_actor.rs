@@ -2,6 +2,7 @@
 //!
 //! A session is a node's channel to one control host, which carries its API requests, watches and heartbeats.
 
+use kactor_json::Value;
 use kactor_protocol::Incarnation;
 use kactor_protocol::node::{
     ApiReply, CallApi, OpenSession, SessionOpened, StartNodeWatch, StartNodeWatchReply,
@@ -9,7 +10,6 @@ use kactor_protocol::node::{
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::Value;
 
 /// A fake for two actors: `sessions`, which opens sessions, and `session/NODE`, which handles one node's requests.
 struct FailingHostActor {

@@ -23,6 +23,7 @@ use kactor_api::{
 };
 use kactor_drivers::driver::Driver;
 use kactor_drivers::hollow::HollowDriver;
+use kactor_json::{Value, json};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{Heartbeats, OpenSession, StreamCredit, StreamData, StreamEnded};
@@ -42,7 +43,6 @@ use kactor_sessions::streams_actor::{self, StreamsActor};
 use kactor_simulations::{SimNetwork, SimWorld};
 use kactor_store::{LeadershipState, Store};
 use kactor_streams::node_streams::{ContainerTarget, LogRequest, LogStreamFilter, PodTarget};
-use serde_json::{Value, json};
 
 /// How long a test waits for a condition, in virtual time.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{
@@ -12,7 +13,6 @@ use kactor_protocol::node::{
 };
 use kactor_protocol::{ActorAddress, ActorName, Incarnation, Timestamp};
 use kactor_runtime::ActorSystem;
-use serde_json::Value;
 
 use crate::worker::failing_host_actor;
 use crate::worker::harness::{self, WAIT_TIMEOUT, WorkerCluster, host, state_of};
@@ -134,7 +134,7 @@ fn stale_session_stops_with_its_watches() {
         cluster.world.sleep(Duration::from_secs(30)).await;
         assert_eq!(
             state_of(&previous_host.system, "sessions").await["open"],
-            serde_json::json!([])
+            kactor_json::json!([])
         );
         assert_eq!(state_of(&previous_host.system, "session/w1").await, Value::Null);
         cluster.delete("pods", "web").await;

@@ -15,7 +15,7 @@ pub struct Bindings<'a> {
 
 #[derive(Debug, Clone)]
 pub(crate) enum BoundValue<'a> {
-    Json(&'a serde_json::Value, &'a Type),
+    Json(&'a kactor_json::Value, &'a Type),
     Computed(Value<'a>),
     Failed(String),
 }
@@ -27,7 +27,7 @@ impl<'a> Bindings<'a> {
 
     /// Binds a JSON value. Leave a variable unbound if it has no value; expressions that read it then fail.
     #[must_use]
-    pub fn bind(mut self, name: &str, value: &'a serde_json::Value, ty: &'a Type) -> Self {
+    pub fn bind(mut self, name: &str, value: &'a kactor_json::Value, ty: &'a Type) -> Self {
         self.variables.insert(name.to_owned(), BoundValue::Json(value, ty));
         self
     }

@@ -1,7 +1,7 @@
 //! Invariants that hold for any CEL expression and any string value, shared by the property tests and the cargo-fuzz
 //! targets (`fuzz/`).
 
-use serde_json::{Value as Json, json};
+use kactor_json::{Value as Json, json};
 
 use crate::{Bindings, CelEnv, CostBudget, Program, Type};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value as Json;
+use kactor_json::Value as Json;
 
 use crate::declaration::Type;
 use crate::estimate::{bytes_min, size_max};
@@ -124,25 +124,25 @@ fn object_type(schema: &Json, name: &str, is_resource: bool) -> Option<SizedType
             continue;
         };
         // A request may omit a required field that has a default, so it does not add to the minimum size.
-        if required.contains(field) && inner["default"].is_null() {
+        if required.contains(&field.to_string()) && inner["default"].is_null() {
             bytes_min += sized_type.bytes_min + field.len() as u64 + 4;
         }
-        fields.insert(field.clone(), sized_type.ty);
+        fields.insert(field.to_string(), sized_type.ty);
     }
     if is_resource {
         let text = || Type::String.at_most(REQUEST_BYTES_MAX - 2);
         let names = ["name", "generateName"].into_iter().map(|it| (it.to_owned(), text()));
         let metadata = Type::Object { name: format!("{name}.metadata"), fields: names.collect() };
-        fields.insert("apiVersion".to_owned(), text());
-        fields.insert("kind".to_owned(), text());
-        fields.insert("metadata".to_owned(), metadata);
+        fields.insert("apiVersion".into(), text());
+        fields.insert("kind".into(), text());
+        fields.insert("metadata".into(), metadata);
     }
     Some(SizedType { ty: Type::Object { name: name.to_owned(), fields }, bytes_min })
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests for the results, costs and errors of expressions. The expected behavior is what Kubernetes documents for CEL.
 
+use kactor_json::{Value as Json, json};
 use proptest::prelude::*;
-use serde_json::{Value as Json, json};
 
 use crate::limits::{ESTIMATED_COST_MAX, OBJECT_COST_MAX};
 use crate::*;
@@ -423,7 +423,7 @@ fn evaluation_stops_at_cost_and_size_limits() {
     let program = compile(long).expect(long);
     assert_eq!(run(&program, u64::MAX).0, Err(EvaluateError::CostLimitExceeded));
 
-    let text = Json::String("a".repeat(2_000_000));
+    let text = Json::String("a".repeat(2_000_000).into());
     let declaration = CelEnv::new().variable("self", Type::String);
     let source = "self.replace('a', 'aaa').size() > 0";
     let program = Program::compile(source, &declaration).expect(source);

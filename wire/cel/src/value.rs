@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kactor_json::Value as Json;
 use kactor_quantity::Quantity;
-use serde_json::Value as Json;
 
 use self::authorizer::{AuthorizerCheck, AuthorizerDecision};
 use self::cidr::CidrValue;

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldPath, quote};
 use crate::json;

@@ -1,6 +1,6 @@
 //! Reads and writes JSON values by dotted path: `get(pod, "spec.nodeName")`.
 //!
-//! Objects are `serde_json::Value`s rather than structs, because one pipeline serves every kind. Reading an absent
+//! Objects are `kactor_json::Value`s rather than structs, because one pipeline serves every kind. Reading an absent
 //! field returns `Null`, an empty list or an empty string, like the zero value of a Go struct, so calling code reads
 //! like upstream's. A value of the wrong type reads as absent.
 //!
@@ -9,14 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::{Map, Value};
 use kactor_protocol::Timestamp;
-use serde_json::{Map, Value};
 
 static NULL: Value = Value::Null;
 
 /// Splits at an ASCII character. For text this short, it is faster than `str::split`, which calls `memchr` and
 /// `memcmp` for each segment.
-fn segments(path: &str, separator: u8) -> impl Iterator<Item = &str> {
+pub fn segments(path: &str, separator: u8) -> impl Iterator<Item = &str> {
     let mut rest = Some(path);
     std::iter::from_fn(move || {
         let text = rest?;
@@ -29,26 +29,11 @@ fn segments(path: &str, separator: u8) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Like `Map::get`, which calls `memcmp` for each key that it passes. A scan rejects most keys by their length.
-fn member<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
-    match map.len() {
-        ..=16 => map.iter().find(|it| it.0 == key).map(|it| it.1),
-        _ => map.get(key),
-    }
-}
-
 /// The value at `path`, which may be an explicit `null`. An empty path is the value itself.
 pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
-    match path.strip_prefix('/') {
-        None if path.is_empty() => Some(value),
-        None => segments(path, b'.').try_fold(value, |it, key| member(it.as_object()?, key)),
-        Some(pointer) if pointer.contains('~') => value.pointer(path),
-        // `Value::pointer` allocates to unescape each segment, and this runs for every change of every object.
-        Some(pointer) => segments(pointer, b'/').try_fold(value, |it, key| match it {
-            Value::Object(map) => member(map, key),
-            Value::Array(list) => list.get(key.parse::<usize>().ok()?),
-            _ => None,
-        }),
+    match path.bytes().next() {
+        None | Some(b'/') => value.pointer(path),
+        Some(_) => segments(path, b'.').try_fold(value, |it, key| it.get(key)),
     }
 }
 
@@ -123,14 +108,16 @@ pub fn is_empty(value: &Value) -> bool {
 pub fn entry_mut<'a>(value: &'a mut Value, path: &str) -> &'a mut Value {
     let mut current = value;
     for key in segments(path, b'.') {
-        current = ensure_object(current).entry(key).or_insert(Value::Null);
+        current = ensure_object(current).get_or_insert(key, Value::Null);
     }
     current
 }
 
 /// A mutable reference to the value at `path`, if it exists and is not null.
 pub fn find_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    segments(path, b'.').try_fold(value, |it, key| it.get_mut(key)).filter(|it| !it.is_null())
+    // Mutable access copies the shared maps on the path, which would be wasted if the value is missing.
+    find(value, path).filter(|it| !it.is_null())?;
+    segments(path, b'.').try_fold(value, |it, key| it.get_mut(key))
 }
 
 pub fn set(value: &mut Value, path: &str, new: impl Into<Value>) {
@@ -139,7 +126,8 @@ pub fn set(value: &mut Value, path: &str, new: impl Into<Value>) {
 
 /// Sets a default if the value is absent or `""`, as upstream's defaulting does.
 pub fn default_if_empty(value: &mut Value, path: &str, new: impl Into<Value>) {
-    if matches!(get(value, path), Value::Null) || get(value, path).as_str() == Some("") {
+    let current = get(value, path);
+    if current.is_null() || current == "" {
         set(value, path, new);
     }
 }
@@ -153,6 +141,7 @@ pub fn default_if_missing(value: &mut Value, path: &str, new: impl Into<Value>) 
 
 /// Removes and returns the value at `path`, if any.
 pub fn remove(value: &mut Value, path: &str) -> Option<Value> {
+    find(value, path)?;
     match path.rsplit_once('.') {
         None => value.as_object_mut()?.remove(path),
         Some((parent, key)) => find_mut(value, parent)?.as_object_mut()?.remove(key),
@@ -173,7 +162,7 @@ pub fn each_mut<'a>(value: &'a mut Value, path: &str) -> impl Iterator<Item = &'
 }
 
 /// The value as a mutable map. Any other value is replaced by an empty map.
-pub fn ensure_object(value: &mut Value) -> &mut Map<String, Value> {
+pub fn ensure_object(value: &mut Value) -> &mut Map {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -198,17 +187,10 @@ pub fn prune_nulls(value: &mut Value) {
     }
 }
 
-/// Appends the value as compact JSON. `serde_json::to_writer` is generic, so calling it from this crate compiles it for
-/// speed, even if the caller's crate is optimized for size.
-#[inline(never)]
-pub fn write(out: &mut Vec<u8>, value: &Value) {
-    serde_json::to_writer(out, value).expect("serializing a JSON value cannot fail");
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     #[test]
     fn find_matches_value_pointer() {

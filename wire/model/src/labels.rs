@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
@@ -131,7 +131,7 @@ impl LabelSelector {
                 let detail = format!("\"{name}\" is not a valid label selector operator");
                 return Err(SelectorError::Requirement(detail));
             }
-            requirements.push(Requirement::parse(expression));
+            requirements.push(Requirement::from_json(expression));
         }
         Ok(LabelSelector::All(requirements))
     }
@@ -176,7 +176,12 @@ impl Requirement {
     }
 
     /// Parses an entry of `matchExpressions` or `matchFields`. With an unknown operator it matches nothing.
-    pub fn parse(expression: &Value) -> Self {
+    pub fn parse(expression: &serde_json::Value) -> Self {
+        Self::from_json(&expression.into())
+    }
+
+    /// Like `parse`, whose argument type is part of the scheduler plugin API.
+    pub fn from_json(expression: &Value) -> Self {
         let key = json::text(expression, "key");
         match Operator::from_name(json::text(expression, "operator")) {
             Some(operator) => Self::new(key, operator, json::texts(expression, "values")),

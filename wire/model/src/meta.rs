@@ -2,8 +2,8 @@
 //!
 //! Getters accept any object and return an empty value for absent fields. Setters change one field.
 
+use kactor_json::{Value, json};
 use kactor_protocol::{Revision, Timestamp, Uid};
-use serde_json::{Value, json};
 
 use crate::json;
 

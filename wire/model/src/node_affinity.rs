@@ -1,6 +1,6 @@
 //! Matches nodes against node selector terms and a pod's required node affinity.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::json;
 use crate::labels::{Labels, Requirement};
@@ -21,8 +21,11 @@ impl NodeTerm {
     pub fn parse(term: &Value, weight: i64) -> Self {
         Self {
             weight,
-            labels: json::list(term, "matchExpressions").iter().map(Requirement::parse).collect(),
-            fields: json::list(term, "matchFields").iter().map(Requirement::parse).collect(),
+            labels: json::list(term, "matchExpressions")
+                .iter()
+                .map(Requirement::from_json)
+                .collect(),
+            fields: json::list(term, "matchFields").iter().map(Requirement::from_json).collect(),
         }
     }
 
@@ -78,7 +81,7 @@ pub fn pod_matches_node(pod: &Value, node_name: &str, labels: &Labels) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

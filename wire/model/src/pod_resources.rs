@@ -4,7 +4,7 @@
 //! exact quantities while the scheduler and the node use integers. `pod_requests` and `pod_limits` read a JSON pod; a
 //! caller with its own pod type passes the parts to `effective_requests`.
 
-use serde_json::Value;
+use kactor_json::{SmolStr, Value};
 
 use crate::json;
 use crate::resource_list::ResourceList;
@@ -12,7 +12,7 @@ use crate::resource_list::ResourceList;
 /// Amounts by resource name.
 pub trait ResourceQuantities: Clone + Default {
     /// Parses the entries of a resource list, skipping invalid quantities.
-    fn from_entries<'a>(entries: impl IntoIterator<Item = (&'a String, &'a Value)>) -> Self;
+    fn from_entries<'a>(entries: impl IntoIterator<Item = (&'a SmolStr, &'a Value)>) -> Self;
 
     /// Parses a JSON resource list. Any other value is an empty list.
     fn from_json(list: &Value) -> Self {
@@ -204,7 +204,7 @@ fn is_resize_infeasible(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::ResourceSource::{Spec, SpecAndStatus};
     use super::*;

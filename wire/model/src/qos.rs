@@ -1,6 +1,6 @@
 //! A pod's quality of service (QoS) class, which depends only on CPU and memory. Follows Kubernetes' `ComputePodQOS`.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::quantity::{self, Quantity};
 use crate::{json, pod_resources};
@@ -99,7 +99,7 @@ impl QosClass {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

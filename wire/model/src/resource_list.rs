@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use kactor_json::{SmolStr, Value};
 
 use crate::pod_resources::ResourceQuantities;
 use crate::quantity::{self, Quantity};
@@ -23,10 +23,10 @@ pub fn add(sum: &mut ResourceList, other: &ResourceList) {
 }
 
 impl ResourceQuantities for ResourceList {
-    fn from_entries<'a>(entries: impl IntoIterator<Item = (&'a String, &'a Value)>) -> Self {
+    fn from_entries<'a>(entries: impl IntoIterator<Item = (&'a SmolStr, &'a Value)>) -> Self {
         let entries = entries.into_iter();
         entries
-            .filter_map(|(name, it)| Some((name.clone(), quantity::from_json(it).ok()?)))
+            .filter_map(|(name, it)| Some((name.to_string(), quantity::from_json(it).ok()?)))
             .collect()
     }
 

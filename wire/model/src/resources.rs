@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use kactor_json::{SmolStr, Value};
 
 use crate::pod_resources::ResourceQuantities;
 use crate::quantity::{self, Quantity};
@@ -21,8 +21,8 @@ pub struct Resources {
 }
 
 impl Resources {
-    pub fn parse(map: Option<&Value>) -> Self {
-        map.map(Self::from_json).unwrap_or_default()
+    pub fn parse(map: Option<&serde_json::Value>) -> Self {
+        map.map(|it| Self::from_json(&it.into())).unwrap_or_default()
     }
 
     #[inline]
@@ -89,7 +89,7 @@ impl Resources {
 }
 
 impl ResourceQuantities for Resources {
-    fn from_entries<'a>(entries: impl IntoIterator<Item = (&'a String, &'a Value)>) -> Self {
+    fn from_entries<'a>(entries: impl IntoIterator<Item = (&'a SmolStr, &'a Value)>) -> Self {
         let mut resources = Self::default();
         for (name, value) in entries {
             if let Ok(amount) = quantity::from_json(value) {

@@ -1,7 +1,7 @@
 //! Taints and tolerations, of nodes and of DRA devices. Follows core/v1 `Toleration.ToleratesTaint`.
 
+use kactor_json::Value;
 use kactor_protocol::Timestamp;
-use serde_json::Value;
 
 use crate::json;
 
@@ -121,7 +121,7 @@ fn toleration_matches(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 //! The API server runs them after defaulting and before validation. External inputs (the service account, a generated
 //! suffix) are passed in.
 
+use kactor_json::{Value, json};
 use kactor_model::well_known;
 pub use kactor_model::well_known::MIRROR_POD_ANNOTATION as MIRROR_POD;
-use serde_json::{Value, json};
 
 use crate::json;
 use crate::meta;

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use kactor_cel::{Bindings, CelEnv, CompileError, CostBudget, Program, Type};
-use serde_json::Value;
+use kactor_json::Value;
 
 pub use kactor_cel::{Authorizer, AuthorizerAttributes, AuthorizerDecision};
 

@@ -1,6 +1,6 @@
 //! Validates the keys and the total size of an object's annotations.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::descriptor::{
     Kind, Scope, Storage, StorageInfo, Strategy, SubresourceStrategy, UnconditionalUpdate,

@@ -10,9 +10,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_protocol::Timestamp;
 use kactor_schema::Schema;
-use serde_json::Value;
 
 use crate::custom::info::CustomResourceInfo;
 use crate::field_error::FieldError;

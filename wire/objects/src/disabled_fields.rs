@@ -4,7 +4,7 @@
 //! A field is kept if the stored object already uses it, so that an update never removes data that the client did not
 //! touch. A pattern is a dotted path in which `*` matches every list item or map value.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::descriptor::Strategy;
 use crate::json;

@@ -4,7 +4,7 @@
 //! `metadata.namespace`. The only operators are `=`, `==` and `!=`. An unknown field is rejected with upstream's
 //! message, never ignored.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::descriptor::Kind;
 use crate::field_error::quote;

@@ -1,7 +1,7 @@
 //! Invariants that hold for any selector, schedule, JSONPath or schema, shared by the property tests and the cargo-fuzz
 //! targets (`fuzz/`).
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::cron::{self, LocalTime};
 use crate::custom::json_path::JsonPath;

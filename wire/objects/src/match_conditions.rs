@@ -3,7 +3,7 @@
 //! Follows Kubernetes' apiserver pkg/admission/plugin/webhook/matchconditions.
 
 use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
 use crate::field_error::{FieldError, FieldPath};
@@ -145,7 +145,7 @@ pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::admission_cel::{Authorizer, AuthorizerAttributes, AuthorizerDecision};

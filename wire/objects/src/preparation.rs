@@ -1,7 +1,7 @@
 //! Generation and status handling shared by the create and update strategies of many kinds (upstream's
 //! `PrepareForCreate` and `PrepareForUpdate`).
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::json;
 use crate::meta;

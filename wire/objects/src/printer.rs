@@ -2,8 +2,8 @@
 //!
 //! Column names and cells follow upstream's pkg/printers/internalversion. Ages are computed from the `now` argument.
 
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use crate::human_duration;
 use crate::json;
@@ -124,6 +124,6 @@ pub fn or_none(text: impl Into<String>) -> Value {
     let text = text.into();
     match text.is_empty() {
         true => json!("<none>"),
-        false => Value::String(text),
+        false => Value::String(text.into()),
     }
 }

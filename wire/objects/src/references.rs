@@ -1,6 +1,6 @@
 //! References between objects: owner references, and the `ObjectReference`s in Events and statuses.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::json;
 use crate::meta;

@@ -1,6 +1,6 @@
 //! The `scale` subresource: a workload's replicas as an autoscaling/v1 `Scale` object.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::Kind;
 use crate::field_error::{FieldError, FieldPath};

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::Kind;
 use crate::field_error::{FieldError, quote};

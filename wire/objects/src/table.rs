@@ -3,8 +3,8 @@
 //! A kind's registry entry or CRD defines its columns and how to compute the cells. Columns with a priority above 0
 //! appear only in wide output. A kind without a printer shows name and age.
 
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use crate::descriptor::Kind;
 

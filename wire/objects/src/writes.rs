@@ -10,9 +10,9 @@
 
 use std::borrow::Cow;
 
+use kactor_json::{Value, json};
 use kactor_protocol::{Timestamp, Uid};
 use kactor_schema::Schema;
-use serde_json::{Value, json};
 
 use crate::descriptor::{Kind, SubresourceAccess};
 use crate::disabled_fields;

@@ -332,10 +332,10 @@ impl Ord for Quantity {
 }
 
 /// Parses a quantity from a JSON string or number.
-pub fn from_json(value: &serde_json::Value) -> Result<Quantity, QuantityError> {
+pub fn from_json(value: &kactor_json::Value) -> Result<Quantity, QuantityError> {
     match value {
-        serde_json::Value::String(it) => it.trim().parse(),
-        serde_json::Value::Number(it) => it.to_string().parse(),
+        kactor_json::Value::String(it) => it.trim().parse(),
+        kactor_json::Value::Number(it) => it.to_string().parse(),
         _ => Err(QuantityError::Format),
     }
 }

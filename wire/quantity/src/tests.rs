@@ -117,7 +117,7 @@ fn values_round_away_from_zero() {
 
 #[test]
 fn parses_json_numbers() {
-    use serde_json::json;
+    use kactor_json::json;
     assert_eq!(from_json(&json!(1.5)).map(|it| it.to_string()), Ok("1500m".to_owned()));
     assert_eq!(from_json(&json!(" 2Gi ")).map(|it| it.to_string()), Ok("2Gi".to_owned()));
     assert_eq!(from_json(&json!(true)).map(|it| it.to_string()), Err(QuantityError::Format));

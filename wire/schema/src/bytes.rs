@@ -5,7 +5,7 @@
 
 use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use base64::{DecodeError, Engine, alphabet};
-use serde_json::Value;
+use kactor_json::Value;
 
 const GO_BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));

@@ -9,8 +9,8 @@
 
 use crate::bytes;
 use crate::schema::{NodeShape, Scalar, Schema, SchemaNode, StructSchema, ZeroValue};
+use kactor_json::{Map, SmolStr, Value};
 use kactor_protocol::Timestamp;
-use serde_json::{Map, Value};
 
 /// Drops nulls and the zero values that Go omits (`omitempty`), and adds the fields that Go always serializes.
 pub fn canonicalize(schema: &Schema, value: &mut Value) {
@@ -104,7 +104,7 @@ fn walk_element(node: SchemaNode<'_>, value: &mut Value, missing: MissingFields)
     walk(node, value, missing);
 }
 
-fn add_always_serialized(fields: StructSchema<'_>, object: &mut Map<String, Value>) {
+fn add_always_serialized(fields: StructSchema<'_>, object: &mut Map) {
     for field in fields.always_serialized() {
         if !object.contains_key(field.name()) {
             let mut zero = zero_of(field.node());
@@ -118,7 +118,7 @@ fn add_always_serialized(fields: StructSchema<'_>, object: &mut Map<String, Valu
 fn is_node_canonical(node: SchemaNode<'_>, value: &Value) -> bool {
     match (node.shape(), value) {
         (NodeShape::Struct(fields), Value::Object(object)) => {
-            let is_kept = |(name, value): (&String, &Value)| match fields.field(name) {
+            let is_kept = |(name, value): (&SmolStr, &Value)| match fields.field(name) {
                 None => !value.is_null(),
                 Some(field) if value.is_null() => field.node().is_any(),
                 Some(field) => {

@@ -13,7 +13,7 @@ pub use json_types::{TypeError, check_converted_types, check_types};
 
 use crate::canonical::zero_of;
 use crate::schema::{NodeShape, Scalar, Schema, SchemaNode};
-use serde_json::Value;
+use kactor_json::Value;
 use std::fmt::{self, Write};
 
 /// Maximum number of reported problems. Further unknown fields are still pruned.

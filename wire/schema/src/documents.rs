@@ -15,8 +15,8 @@ mod operations;
 mod protobuf;
 mod rendering;
 
+use kactor_json::{Map, Value};
 use serde::Serialize;
-use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -92,8 +92,8 @@ impl OpenApiDocument {
 /// The OpenAPI v2 paths and definitions of extension API servers, to merge into the single document.
 #[derive(Debug, Clone, Default)]
 pub struct AggregatedOpenApi {
-    pub paths: Map<String, Value>,
-    pub definitions: Map<String, Value>,
+    pub paths: Map,
+    pub definitions: Map,
 }
 
 /// The encoding of the OpenAPI v2 document.
@@ -200,9 +200,9 @@ impl ApiDocuments {
             let path = group_version_path(group, version);
             let hash = self.hash_of(entry);
             let url = format!("/openapi/v3/{path}?hash={hash}");
-            (path, serde_json::json!({ "serverRelativeURL": url }))
+            (path, kactor_json::json!({ "serverRelativeURL": url }))
         });
-        serde_json::json!({ "paths": paths.collect::<serde_json::Map<_, _>>() })
+        kactor_json::json!({ "paths": paths.collect::<kactor_json::Map>() })
     }
 
     /// `/openapi/v3/api/v1`, `/openapi/v3/apis/apps/v1`. The etag is the index's hash.

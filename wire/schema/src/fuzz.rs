@@ -1,6 +1,6 @@
 //! Invariants for arbitrary documents and patches, shared by property tests and cargo-fuzz (`fuzz/`).
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::decode::{DEPTH_MAX, decode, depth, repair_unicode};
 use crate::managed::{FieldSet, FieldWriter, OnConflict, apply, update_fields};

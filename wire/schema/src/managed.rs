@@ -17,7 +17,7 @@ pub use merge_config::merge_config;
 
 use crate::schema::Schema;
 use entries::{ManagedFields, ManagerIdentity, ManagerOperation};
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 
 /// The field manager, version, subresource and time of a write.
 #[derive(Debug, Clone, Copy)]

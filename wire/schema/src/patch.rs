@@ -12,7 +12,7 @@ pub use json::{
 };
 pub use strategic::strategic_merge;
 
-use serde_json::Value;
+use kactor_json::{Map, Value};
 
 /// A failed patch. `Malformed` is 400, `Inapplicable` and `TestFailed` are 422, and `TooLarge` is 413.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,8 +36,23 @@ pub fn merge_patch(document: &Value, patch: &Value) -> Result<Value, PatchError>
         return Err(PatchError::Malformed("a merge patch must be a JSON object".to_owned()));
     }
     let mut result = document.clone();
-    ::json_patch::merge(&mut result, patch);
+    merge(&mut result, patch);
     Ok(result)
+}
+
+fn merge(target: &mut Value, patch: &Value) {
+    let Value::Object(patch) = patch else { return target.clone_from(patch) };
+    let mut fields = match target.take() {
+        Value::Object(fields) => fields,
+        _ => Map::new(),
+    };
+    for (name, value) in patch {
+        match value {
+            Value::Null => drop(fields.remove(name)),
+            _ => merge(fields.get_or_insert(name, Value::Null), value),
+        }
+    }
+    *target = Value::Object(fields);
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod custom;
 pub(crate) use built_in::SCHEMA_DATA;
 pub use custom::{OwnershipField, OwnershipSchema};
 
-use serde_json::Value;
+use kactor_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 

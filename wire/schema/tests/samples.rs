@@ -2,13 +2,13 @@
 //!
 //! The samples set all fields, so they reveal missing or wrong schema data.
 
+use kactor_json::Value;
 use kactor_schema::managed::{FieldSet, FieldWriter, OnConflict, apply};
 use kactor_schema::patch::strategic_merge;
 use kactor_schema::{Schema, check_fields, check_types, decode};
-use serde_json::Value;
 use std::path::Path;
 
-fn samples() -> Vec<(String, serde_json::Value)> {
+fn samples() -> Vec<(String, kactor_json::Value)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/samples");
     let mut samples: Vec<_> = std::fs::read_dir(directory)
         .expect("the samples are committed")
@@ -82,7 +82,7 @@ fn applying_samples_is_lossless_and_idempotent() {
 fn samples_patched_with_themselves_are_unchanged() {
     for (path, mut value) in samples() {
         if let Some(pods) = value.pointer_mut("/status/disruptedPods") {
-            *pods = serde_json::json!({}); // It contains a null, which a patch would treat as a removal.
+            *pods = kactor_json::json!({}); // It contains a null, which a patch would treat as a removal.
         }
         let merged = strategic_merge(schema_of(&path, &value), &value, &value)
             .unwrap_or_else(|error| panic!("{path}: {error}"));

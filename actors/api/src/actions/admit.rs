@@ -1,11 +1,11 @@
 //! Dynamic admission for action subresources (binding, eviction, token) and connect subresources (exec, attach, proxy).
 //! Their request objects are not stored, but webhooks may deny them.
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_protocol::time::Deadline;
-use serde_json::Value;
 
 use crate::admission_output::AdmissionOutput;
 use crate::api::Api;

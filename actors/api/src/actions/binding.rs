@@ -5,12 +5,12 @@
 //! and the node's zone and region labels, are copied to the pod. Reference: Kubernetes pkg/registry/core/pod/storage
 //! (`BindingREST`).
 
+use kactor_json::{Value, json};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::{GroupResource, Status};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::{Guard, Precondition, TRANSACTION_BYTES_MAX, Write};
 use kactor_store::StoredObject;
-use serde_json::{Value, json};
 
 use super::{action_response, set_pod_condition};
 use crate::admission::{check_binding, copy_topology_labels};

@@ -4,10 +4,10 @@
 //! One transaction marks the pod for deletion, adds the `DisruptionTarget` condition and decrements the budget, so two
 //! evictions never consume the same disruption. Reference: Kubernetes pkg/registry/core/pod/storage/eviction.go.
 
+use kactor_json::{Value, json};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::{Value, json};
 
 use super::{action_response, set_pod_condition};
 use crate::api::Api;

@@ -3,9 +3,9 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/certificates/approval.
 
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::admission_output::AdmissionOutput;

@@ -3,9 +3,9 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/certificates/signing.
 
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::certificate_approval::{GROUP, KIND, is_authorized_for_signer};
 use super::plugin::{AdmissionContext, AdmissionPlugin};

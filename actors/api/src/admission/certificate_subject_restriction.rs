@@ -4,10 +4,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_model::well_known::API_SERVER_CLIENT_SIGNER;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509CertificationRequest};
 

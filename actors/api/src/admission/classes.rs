@@ -2,11 +2,11 @@
 
 use std::cmp::Reverse;
 
+use kactor_json::Value;
 use kactor_model::well_known::STORAGE_CLASS_ANNOTATION;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use crate::store_reader::StoreReader;
 

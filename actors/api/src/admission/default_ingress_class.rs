@@ -2,10 +2,10 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/network/defaultingressclass.
 
+use kactor_json::Value;
 use kactor_model::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::classes;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

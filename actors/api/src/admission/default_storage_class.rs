@@ -2,9 +2,9 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/storage/storageclass/setdefault.
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 use super::classes;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -3,10 +3,10 @@
 //! Updates get them too, so applying a manifest with its own list of tolerations does not remove the defaults.
 //! Reference: Kubernetes plugin/pkg/admission/defaulttolerationseconds.
 
+use kactor_json::Value;
 use kactor_objects::admission::add_default_tolerations;
 use kactor_objects::json;
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 

@@ -2,10 +2,10 @@
 //!
 //! Reference: Kubernetes pkg/registry/resource `AuthorizedForAdmin` and `AuthorizedForAdminStatus`.
 
+use kactor_json::Value;
 use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::classes;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_model::QosClass;
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::resource_list::{self, LIMITS, REQUESTS, ResourceList};

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_model::well_known::MOUNTABLE_SECRETS_ANNOTATION;
 use kactor_objects::admission::MIRROR_POD;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::service_account;

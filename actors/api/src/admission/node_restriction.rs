@@ -3,6 +3,7 @@
 //! Authorization has already allowed the verb; this plugin inspects the object. A node never modifies an object that
 //! belongs to another node. Reference: Kubernetes plugin/pkg/admission/noderestriction.
 
+use kactor_json::Value;
 use kactor_model::well_known::{
     ARCH_LABEL, HOSTNAME_LABEL, KUBELET_CLIENT_SIGNER, KUBELET_SERVING_SIGNER,
     MIRROR_POD_ANNOTATION, OS_LABEL, REGION_LABEL, ZONE_LABEL,
@@ -11,7 +12,6 @@ use kactor_objects::references::owners;
 use kactor_objects::status::{GroupResource, Status};
 use kactor_objects::{json, meta};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
-use serde_json::Value;
 
 use super::certificate_subject_restriction::CsrSubject;
 use super::deps::AdmissionDeps;

@@ -2,10 +2,10 @@
 //!
 //! The node lifecycle controller removes the taint. Reference: Kubernetes plugin/pkg/admission/nodetaint.
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::NOT_READY_TAINT;
 use kactor_objects::json;
 use kactor_objects::status::Status;
-use serde_json::{Value, json};
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 

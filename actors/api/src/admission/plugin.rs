@@ -2,9 +2,9 @@
 
 use std::sync::OnceLock;
 
+use kactor_json::Value;
 use kactor_objects::registry::{Kind, Subresource};
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 use super::deps::AdmissionDeps;
 use crate::admission_output::AdmissionOutput;

@@ -3,12 +3,12 @@
 //! The node decides whether the resize fits right now. Reference, including the messages: Kubernetes
 //! plugin/pkg/admission/podresize.
 
+use kactor_json::Value;
 use kactor_model::pod_resources::{self, ResourceSource};
 use kactor_model::well_known::OS_LABEL;
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::{Status, StatusCause};
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::classes;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::admission_output::AdmissionOutput;

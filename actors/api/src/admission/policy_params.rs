@@ -3,12 +3,12 @@
 //!
 //! Reference: Kubernetes pkg/registry/admissionregistration, authz.go of each kind.
 
+use kactor_json::Value;
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_objects::registry::split_api_version;
 use kactor_objects::status::Status;
 use kactor_objects::{FieldError, FieldPath, json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::deps::AdmissionDeps;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -2,10 +2,10 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/priority.
 
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use super::classes;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -2,10 +2,10 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/storage/persistentvolume/resize.
 
+use kactor_json::Value;
 use kactor_objects::quantity::{self, Quantity};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::classes;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_model::well_known::NODE_NAME_EXTRA_KEY;
 use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::admission_output::AdmissionOutput;

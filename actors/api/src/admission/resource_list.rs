@@ -1,9 +1,9 @@
 //! Helpers for resource lists (`requests`, `limits`, quotas) and a pod's total requests.
 
+use kactor_json::Value;
 use kactor_model::pod_resources::aggregate_containers;
 use kactor_objects::json;
 use kactor_objects::quantity::Quantity;
-use serde_json::Value;
 
 pub(super) use kactor_model::resource_list::{ResourceList, add, parse};
 
@@ -37,7 +37,7 @@ pub(super) fn has_pod_level_resources(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -5,12 +5,12 @@
 //! that affects such a limit bumps the quota's revision instead, which restarts any recount in progress (`count.rs`). A
 //! namespace without quotas costs one prefix scan. Reference: Kubernetes pkg/admission/plugin/resourcequota.
 
+use kactor_json::Value;
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::resource_list::{self, ResourceList};

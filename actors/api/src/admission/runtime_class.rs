@@ -2,9 +2,9 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/runtimeclass.
 
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::{classes, resource_list};

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_objects::admission as mutations;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::StoredObject;
-use serde_json::Value;
 
 use super::deps::AdmissionDeps;
 use super::plugin::{AdmissionContext, AdmissionPlugin};

@@ -4,12 +4,12 @@
 //! The protection controllers remove it. Reference: Kubernetes
 //! plugin/pkg/admission/storage/storageobjectinuseprotection.
 
+use kactor_json::Value;
 use kactor_model::well_known::{
     PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER, VAC_PROTECTION_FINALIZER,
 };
 use kactor_objects::meta;
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 

@@ -7,9 +7,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_objects::status::Status;
 use ring::signature::{Ed25519KeyPair, KeyPair};
-use serde_json::Value;
 use x509_parser::asn1_rs::{Any, Class, Tag};
 use x509_parser::pem::Pem;
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -3,9 +3,9 @@
 //!
 //! Reference: Kubernetes plugin/pkg/admission/noderestriction `validateNodeServiceAccountAudience`.
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::classes;
 use super::deps::AdmissionDeps;

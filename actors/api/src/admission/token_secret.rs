@@ -7,12 +7,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_model::well_known::{SERVICE_ACCOUNT_NAME_ANNOTATION, SERVICE_ACCOUNT_UID_ANNOTATION};
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::request::DryRun;

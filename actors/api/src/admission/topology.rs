@@ -3,11 +3,11 @@
 //! The labels are added at binding, or at creation if `spec.nodeName` is set. Existing labels are kept. Reference:
 //! Kubernetes plugin/pkg/admission/podtopologylabels.
 
+use kactor_json::Value;
 use kactor_model::well_known::{REGION_LABEL, ZONE_LABEL};
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::body_layout::BodyLayout;

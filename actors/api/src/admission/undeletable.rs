@@ -3,10 +3,10 @@
 //! Reference: k8s.io/apiserver pkg/admission/plugin/namespace/lifecycle, and Kubernetes
 //! pkg/registry/scheduling/priorityclass/storage.
 
+use kactor_json::Value;
 use kactor_objects::kinds::priority_class::SYSTEM_CLASSES;
 use kactor_objects::meta;
 use kactor_objects::status::Status;
-use serde_json::Value;
 
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use crate::admission_output::AdmissionOutput;

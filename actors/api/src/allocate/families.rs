@@ -6,9 +6,9 @@
 
 use std::net::IpAddr;
 
+use kactor_json::Value;
 use kactor_objects::kinds::service::{is_headless_selectorless, needs_cluster_ip};
 use kactor_objects::{FieldError, FieldPath, json, names};
-use serde_json::Value;
 
 use crate::service_range::{ServiceRange, family_of};
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::IP_ADDRESS_MANAGED_BY_LABEL;
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
@@ -13,7 +14,6 @@ use kactor_objects::{json, meta};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_store::StoredObject;
-use serde_json::{Value, json};
 
 use super::ServiceAllocator;
 use crate::representation::{storage_of, to_json_bytes};

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 use super::RANDOM_ATTEMPTS;
 use super::ServiceAllocator;

@@ -2,8 +2,8 @@
 //!
 //! Reference: k8s.io/apiserver pkg/audit/request.go.
 
+use kactor_json::{Map, Value, json};
 use kactor_objects::json::text;
-use serde_json::{Map, Value, json};
 
 use super::policy::{AuditLevel, RequestAuditConfig};
 use super::{AuditRecord, AuditResponse, AuditStage};
@@ -134,10 +134,9 @@ fn response_status(record: &AuditRecord<'_>) -> Option<Value> {
     }
 }
 
-fn annotations(record: &AuditRecord<'_>, is_truncated: bool) -> Map<String, Value> {
+fn annotations(record: &AuditRecord<'_>, is_truncated: bool) -> Map {
     let recorded = record.annotations.into_iter().flatten();
-    let mut annotations: Map<String, Value> =
-        recorded.map(|(key, value)| (key.clone(), json!(value))).collect();
+    let mut annotations: Map = recorded.map(|(key, value)| (key.clone(), json!(value))).collect();
     if let Some(decision) = record.decision {
         let (decision_label, reason) = match decision {
             AuthorizationDecision::Allow { reason } => (Some("allow"), reason.as_str()),
@@ -148,7 +147,7 @@ fn annotations(record: &AuditRecord<'_>, is_truncated: bool) -> Map<String, Valu
         annotations.extend(
             decision_label.map(|it| ("authorization.k8s.io/decision".to_owned(), json!(it))),
         );
-        annotations.insert("authorization.k8s.io/reason".to_owned(), json!(reason));
+        annotations.insert("authorization.k8s.io/reason", json!(reason));
     }
     if is_truncated {
         annotations.insert(TRUNCATED.to_owned(), json!("true"));

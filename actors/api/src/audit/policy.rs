@@ -2,9 +2,9 @@
 //!
 //! Reference: k8s.io/apiserver pkg/audit/policy and pkg/apis/audit/validation.
 
+use kactor_json::Value;
 use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
-use serde_json::Value;
 
 use super::{AuditRecord, AuditStage, event};
 use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};

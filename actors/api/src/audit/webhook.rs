@@ -227,7 +227,7 @@ impl BatchSender {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
     use crate::egress::{EgressError, MockEgress};

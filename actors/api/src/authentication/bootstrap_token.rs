@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_model::well_known::BOOTSTRAP_TOKEN_TYPE;
 use kactor_objects::json;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 use ring::digest::{SHA256, digest};
-use serde_json::Value;
 
 use super::Authenticator;
 use crate::request::User;
@@ -105,7 +105,7 @@ fn is_valid_extra_group(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
 use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::request::User;
 use crate::user_info::to_user_info;
@@ -172,7 +172,7 @@ fn as_strings(value: &Value, source: &str) -> Result<Vec<String>, String> {
     let type_error = || format!("{source}: expected a string or a list of strings, got {value}");
     match value {
         Value::Null => Ok(Vec::new()),
-        Value::String(single) => Ok(vec![single.clone()]),
+        Value::String(single) => Ok(vec![single.to_string()]),
         Value::Array(list) => {
             let text = |it: &Value| it.as_str().map(str::to_owned).ok_or_else(type_error);
             list.iter().map(text).collect()

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
-use serde_json::Value;
 
 use super::UnverifiedJwt;
 use crate::egress::{CallError, EgressAddress, EgressContext, EgressError, EgressTarget};

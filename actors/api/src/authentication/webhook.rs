@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::json;
 use kactor_protocol::time::Deadline;
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::egress::EgressContext;
 use crate::request::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, User};

@@ -1,8 +1,8 @@
 //! Converts authorization attributes to the SubjectAccessReview that is sent to a webhook and that its match conditions
 //! see.
 
+use kactor_json::{Value, json};
 use kactor_objects::labels::{LabelSelector, Operator};
-use serde_json::{Value, json};
 
 use super::attributes::{Attributes, RequestTarget};
 use crate::webhook_client::reviewer::ReviewVersion;

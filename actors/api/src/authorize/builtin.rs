@@ -3,8 +3,8 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use kactor_json::Value;
 use kactor_store::{MirrorEvent, MirrorWatch};
-use serde_json::Value;
 
 use super::attributes::Attributes;
 use super::decision::AuthorizationDecision;

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
 use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
-use serde_json::Value;
+use kactor_json::Value;
 
 const VARIABLE_NAME: &str = "request";
 

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::status::{GroupResource, Status};
-use serde_json::Value;
 
 use super::attributes::Attributes;
 use super::authorizer::RequestAuthorizer;

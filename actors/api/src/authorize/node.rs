@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
-use serde_json::Value;
 
 use crate::field_mask::FieldMask::{self, All, Only};
 use crate::field_paths::{FieldPaths, IncrementalReader};
@@ -277,7 +277,7 @@ pub(crate) fn pod_references(pod: &Value) -> BTreeSet<PodReference> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::authorize::attributes::Attributes;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::kinds::service_account::user_name;
 use kactor_objects::labels::LabelSelector;
-use serde_json::Value;
 
 use super::attributes::Attributes;
 use super::decision::AuthorizationDecision;
@@ -308,7 +308,7 @@ fn allow_decision(kind: &str, name: &str, role: &RoleRef, user: &User) -> Author
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::request::Resource;

@@ -5,8 +5,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kactor_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::attributes::{Attributes, RequestTarget};
 

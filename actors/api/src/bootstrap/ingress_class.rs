@@ -3,11 +3,11 @@
 //!
 //! Like the default StorageClass, it is created only once, which an annotation on the kube-system namespace records.
 
+use kactor_json::json;
 use kactor_model::well_known::DEFAULT_INGRESS_CLASS_ANNOTATION;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::time::Deadline;
-use serde_json::json;
 
 use crate::api::Api;
 use crate::request::{Operation, PatchType, Resource};

@@ -7,12 +7,12 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use kactor_json::{Value, json};
 use kactor_objects::status::{Status, StatusReason};
 use kactor_objects::{json, meta};
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::store::{Guard, Key};
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use crate::allocate::{addresses, ip_address};
 use crate::api::Api;

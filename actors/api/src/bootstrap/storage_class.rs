@@ -3,11 +3,11 @@
 //! It is created only once, so later starts do not undo a change or a deletion. An annotation on the kube-system
 //! namespace records that it was created.
 
+use kactor_json::{Value, json};
 use kactor_objects::meta;
 use kactor_objects::status::Status;
 use kactor_protocol::node::LOCAL_PV_PROVISIONER;
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use crate::api::Api;
 use crate::request::{Operation, PatchType, Resource};

@@ -1,9 +1,9 @@
 //! Parses and validates a conversion webhook's response. The webhook may not change an object's identity, and in the
 //! metadata it may change only labels and annotations.
 
+use kactor_json::Value;
 use kactor_objects::field_error::FieldPath;
 use kactor_objects::{json, labels, meta};
-use serde_json::Value;
 
 const GROUP: &str = "apiextensions.k8s.io";
 

@@ -2,9 +2,9 @@
 //!
 //! Reference: Kubernetes registry/generic/registry/store.go and the strategies' `DefaultGarbageCollectionPolicy`.
 
+use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_objects::registry::Kind;
-use serde_json::Value;
 
 use crate::kind_rules::KindRules;
 use crate::request::DeletionPropagation;
@@ -50,8 +50,8 @@ pub(super) fn set_finalizers(object: &mut Value, propagation: Option<DeletionPro
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
     use kactor_objects::registry::registry;
-    use serde_json::json;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 //!
 //! They are created at startup, and restored unless annotated with `apf.kubernetes.io/autoupdate-spec: "false"`.
 
+use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
-use serde_json::{Value, json};
 
 const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";

@@ -1,7 +1,7 @@
 //! A PriorityLevelConfiguration: its share of the seats, and what happens to requests when no seat is free.
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PriorityLevel {

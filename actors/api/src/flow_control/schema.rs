@@ -2,8 +2,8 @@
 //!
 //! Invalid rules were rejected when the object was written. Follows k8s.io/apiserver pkg/util/flowcontrol (rule.go).
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use crate::request::{Resource, User};
 

@@ -1,6 +1,6 @@
 //! Tests of request classification.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 use crate::request::{Resource, User};

@@ -2,9 +2,9 @@
 //!
 //! An unparsable requirement is omitted and reported. That is safe, because it only makes the reviewed request broader.
 
+use kactor_json::Value;
 use kactor_objects::json::{get, list, text};
 use kactor_objects::labels::LabelSelector;
-use serde_json::Value;
 
 pub(super) fn field_selector(attributes: &Value, errors: &mut Vec<String>) -> Option<String> {
     let is_valid = |raw: &str| raw.split(',').all(|it| it.is_empty() || it.contains('='));

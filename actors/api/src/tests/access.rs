@@ -1,7 +1,7 @@
 //! Tests of RBAC, escalation, impersonation, node permissions, tokens and Secret encryption.
 
+use kactor_json::{Value, json};
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, item_names, pod};
 use crate::{Attributes, Operation, PatchType, Resource, User};

@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::{Value, json};
 use kactor_objects::status::Status;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, pod};
 use crate::{Operation, PatchType, Resource, User};

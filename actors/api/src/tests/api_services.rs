@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use super::resource_metrics::SingleNodeMetrics;

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map};
 use crate::{ApiOptions, Attributes, AuthorizerChain, Operation, Resource, User, WebhookEndpoint};

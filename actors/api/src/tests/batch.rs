@@ -1,7 +1,7 @@
 //! Tests of batching small writes from many callers into one proposal.
 
+use kactor_json::json;
 use kactor_protocol::store::Guard;
-use serde_json::json;
 
 use super::fixture::{ApiFixture, pod};
 use crate::{Operation, PatchType, Request, Resource, User, allocation_key};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::{ApiFixture, item_names};
 use crate::{

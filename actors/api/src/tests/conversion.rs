@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use kactor_json::{Value, json};
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::custom_resources::{api_request, store_crd, widget_crd, widgets_resource};
 use super::fixture::{ApiFixture, event_summary, item_names};

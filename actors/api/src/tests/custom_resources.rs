@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_objects::status::StatusReason;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, event_summary, item_names};
 use crate::{FieldValidation, Operation, PatchType, Request, Resource, User};

@@ -1,8 +1,8 @@
 //! Tests of IP family selection and IP allocation in a dual-stack cluster.
 
+use kactor_json::{Value, json};
 use kactor_objects::json;
 use kactor_objects::status::Status;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, item_names};
 use crate::PatchType;

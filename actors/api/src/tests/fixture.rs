@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_objects::status::Status;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_store::Store;
-use serde_json::{Value, json};
 
 use crate::{
     ActivityRecord, ActivitySink, Api, ApiConfig, ApiOptions, Body, Caller, EncryptionKey,

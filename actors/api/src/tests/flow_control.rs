@@ -1,6 +1,6 @@
 //! Tests of the default FlowSchemas and priority levels, and of the flow control cache.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::fixture::{ApiFixture, item_names};
 

@@ -1,6 +1,6 @@
 //! Tests that an RBAC rule with `resourceNames` never lets a user create, change or act on another object.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, deployment, item_names, pod};
 use crate::{Operation, PatchType, User};

@@ -1,7 +1,7 @@
 //! Tests of constrained impersonation, which needs one permission on the identity and one on the request.
 
+use kactor_json::{Value, json};
 use kactor_protocol::ids::TraceId;
-use serde_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use crate::{Attributes, Caller, User};

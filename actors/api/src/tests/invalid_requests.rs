@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use kactor_json::{Value, json};
 use kactor_objects::status::Status;
 use kactor_protocol::store::{Key, Propose, Write};
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, pod};
 use crate::commit::{Transaction, WritePlan};

@@ -1,7 +1,7 @@
 //! Key rotation: which key each Secret ends up with, writes that race with a rotation, and the stored format.
 
+use kactor_json::json;
 use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, StoreValue, Write};
-use serde_json::json;
 
 use super::fixture::ApiFixture;
 use crate::{ApiOptions, RotatedKey, RotationPhase, RotationStep};

@@ -1,8 +1,8 @@
 //! Tests of deletion, namespaces, bindings and evictions.
 
+use kactor_json::json;
 use kactor_objects::status::StatusReason;
 use kactor_protocol::store::{Guard, Key};
-use serde_json::json;
 
 use super::fixture::{ApiFixture, config_map, item_names, pod};
 use crate::{Operation, PatchType, User, allocation_key};

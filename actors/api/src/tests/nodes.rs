@@ -1,6 +1,6 @@
 //! Tests of node restrictions: token audiences, mirror pods, taints and certificates.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::{ApiFixture, pod};
 use crate::{Operation, PatchType, Resource, User};

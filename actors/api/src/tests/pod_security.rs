@@ -1,6 +1,6 @@
 //! Tests of Pod Security admission.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::{ApiFixture, deployment, pod};
 use crate::{DryRun, Operation, Response, User};
@@ -14,7 +14,7 @@ async fn set_labels(fixture: &ApiFixture, labels: &str) -> Response {
     let labels = labels.split_whitespace().filter_map(|it| it.split_once('='));
     namespace["metadata"]["labels"] = labels
         .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), Value::from(value)))
-        .collect::<serde_json::Map<_, _>>()
+        .collect::<kactor_json::Map>()
         .into();
     let resource = fixture.resource("namespaces/default");
     let request =

@@ -1,7 +1,7 @@
 //! Tests of validating and mutating admission policies, their bindings and their parameters.
 
+use kactor_json::{Value, json};
 use kactor_objects::status::StatusReason;
-use serde_json::{Value, json};
 
 use super::custom_resources::{store_crd, widget_crd};
 use super::fixture::{ApiFixture, config_map, deployment};

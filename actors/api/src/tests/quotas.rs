@@ -1,8 +1,8 @@
 //! Tests of ResourceQuota enforcement, including concurrent writes.
 
+use kactor_json::{Value, json};
 use kactor_objects::status::Status;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, pod};
 
@@ -193,7 +193,7 @@ async fn pod_level_resources_replace_container_resources() {
 #[tokio::test]
 async fn rejects_pod_that_needs_too_many_limit_range_checks() {
     let fixture = ApiFixture::new().await;
-    let defaults: serde_json::Map<String, Value> =
+    let defaults: kactor_json::Map =
         (0..200).map(|it| (format!("example.com/r{it}"), json!("1"))).collect();
     let limits = json!([{"type": "Container", "default": defaults}]);
     let range = json!({"metadata": {"name": "r"}, "spec": {"limits": limits}});

@@ -1,6 +1,6 @@
 //! Tests of get and list: selectors, pagination, resourceVersion and response formats.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, item_names, pod};
 use crate::{IncludeObject, Operation, ResponseFormat, User, VersionMatch};

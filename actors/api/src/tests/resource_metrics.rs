@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use kactor_json::{Value, json};
 use kactor_protocol::time::{Deadline, Timestamp};
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, item_names};
 use crate::{

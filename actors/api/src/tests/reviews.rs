@@ -1,6 +1,6 @@
 //! Tests of selectors and validation in access reviews.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::ApiFixture;
 

@@ -1,7 +1,7 @@
 //! Tests that a sandbox (an API over a private copy of the store, for what-if queries) does not affect the real API.
 
+use kactor_json::json;
 use kactor_protocol::store::Key;
-use serde_json::json;
 
 use super::custom_resources::api_request;
 use super::fixture::ApiFixture;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, pod};
 use crate::{Operation, PatchType, User};

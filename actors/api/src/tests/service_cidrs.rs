@@ -1,6 +1,6 @@
 //! Tests of IP allocation from additional ServiceCIDRs.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use crate::PatchType;

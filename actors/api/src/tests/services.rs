@@ -1,7 +1,7 @@
 //! Tests of allocating and releasing cluster IPs and node ports.
 
 use futures::FutureExt;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use crate::PatchType;

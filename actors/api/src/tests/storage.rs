@@ -1,7 +1,7 @@
 //! Tests of the default StorageClass, PVC admission, and the volume updates that a node may make.
 
+use kactor_json::{Value, json};
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
-use serde_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use crate::{Operation, PatchType, User};

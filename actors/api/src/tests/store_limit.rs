@@ -1,7 +1,7 @@
 //! Tests that a full store rejects writes that add data, but accepts the writes that a running cluster and deletions
 //! need.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::fixture::{ApiFixture, config_map, deployment, pod};
 use crate::{ApiOptions, Operation, PatchType, User};

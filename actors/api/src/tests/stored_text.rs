@@ -1,6 +1,7 @@
 //! Tests that reads served directly from the stored JSON bytes give the same results as reads of parsed objects.
 
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_objects::registry::{Kind, registry};
 use kactor_objects::{json, meta, table};
 use kactor_protocol::ids::{Revision, Uid};
@@ -9,7 +10,6 @@ use kactor_protocol::time::Timestamp;
 use kactor_store::{DerivedData, StoredObject};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, event_summary, item_names, pod};
 use crate::body_layout::pod_node_name;

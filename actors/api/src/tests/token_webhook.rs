@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kactor_json::{Value, json};
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use crate::webhook_client::reviewer::{CONCURRENT_CALLS_MAX, PENDING_MAX};

@@ -1,8 +1,8 @@
 //! Tests of watches: selectors, starting points and termination.
 
+use kactor_json::{Value, json};
 use kactor_objects::status::StatusReason;
 use kactor_store::Command;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, event_summary, pod};
 use crate::{

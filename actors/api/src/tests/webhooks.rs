@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt;
+use kactor_json::{Value, json};
 use kactor_protocol::store::{Key, Propose, Write};
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, deployment, pod};
 use crate::egress::MockHandler;

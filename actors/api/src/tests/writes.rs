@@ -1,7 +1,7 @@
 //! Tests of create, update and patch: identity, concurrency, validation, generated names, dry run and managed fields.
 
+use kactor_json::{Value, json};
 use kactor_objects::status::StatusReason;
-use serde_json::{Value, json};
 
 use super::fixture::{ApiFixture, config_map, deployment, pod};
 use crate::{Body, DryRun, FieldValidation, Operation, PatchType, User};

@@ -121,7 +121,7 @@ pub(crate) struct ReviewRequest {
 }
 
 impl ReviewRequest {
-    pub fn new(object: &serde_json::Value) -> Self {
+    pub fn new(object: &kactor_json::Value) -> Self {
         let body = Bytes::from(object.to_string());
         let mut key = ReviewDigest::default();
         key.copy_from_slice(digest(&SHA256, &body).as_ref());

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_objects::admission_cel::{
     AdmissionInput, Authorizer, AuthorizerAttributes, AuthorizerDecision,
 };
@@ -15,7 +16,6 @@ use kactor_objects::{json, meta};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use super::retry_state::{CallResult, RetryState, WebhookError};
 use super::review::{self, ExpectedResponse};

@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use futures::future::join_all;
+use kactor_json::Value;
 use kactor_objects::json;
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_objects::registry::{Kind, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_schema::patch::json_patch;
-use serde_json::Value;
 
 use super::call::{AdmissionAttributes, MatchedWebhook, WebhookResult};
 use super::reinvocation::{MutatorId, ReinvocationTracker};

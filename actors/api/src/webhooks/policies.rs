@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_objects::policy::{CompiledMutatingPolicy, CompiledValidatingPolicy};
 use kactor_objects::registry::Kind;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::call::{AdmissionAttributes, AdmissionOperation};
 use super::webhook::{FailurePolicy, ReinvocationPolicy};

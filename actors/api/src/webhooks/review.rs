@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kactor_json::{Value, json};
 use kactor_objects::registry::{Kind, Subresource, SubresourceAccess};
 use kactor_objects::status::{Status, StatusCause, StatusReason};
 use kactor_objects::{json, meta};
 use serde::Serialize;
-use serde_json::{Value, json};
 
 use super::call::{AdmissionAttributes, AdmissionOperation};
 use super::webhook::AdmissionPhase;

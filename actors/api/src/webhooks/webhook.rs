@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::admission_cel::ParamsVariable;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::match_conditions::MatchConditions;
 use kactor_objects::registry::Scope;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use crate::egress::EgressTarget;
 
@@ -170,7 +170,7 @@ fn matches_resource(pattern: &str, resource: &str, subresource: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -1,12 +1,12 @@
 //! Plans the creation of an object, including name generation.
 
+use kactor_json::Value;
 use kactor_objects::registry::Verb;
 use kactor_objects::status::Status;
 use kactor_objects::writes::CreateContext;
 use kactor_objects::{meta, names};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition};
-use serde_json::Value;
 
 use super::{PlannedObject, WriteContext};
 use crate::admission_output::AdmissionOutput;

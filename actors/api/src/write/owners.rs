@@ -1,7 +1,7 @@
 //! Drops duplicate owner references with a warning, as kube-apiserver does.
 
+use kactor_json::Value;
 use kactor_objects::json;
-use serde_json::Value;
 
 use crate::admission_output::AdmissionOutput;
 

@@ -3,10 +3,10 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use kactor_json::Value;
 use kactor_objects::registry::{CreateOnUpdate, Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_protocol::ids::Uid;
-use serde_json::Value;
 
 use super::{PlannedObject, WriteContext};
 use crate::api::Api;

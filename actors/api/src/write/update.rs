@@ -1,11 +1,11 @@
 //! Plans an update of an existing object. An update that removes the last finalizer deletes the object.
 
+use kactor_json::{Value, json};
 use kactor_objects::registry::UnconditionalUpdate;
 use kactor_objects::status::Status;
 use kactor_objects::{FieldError, FieldPath, json, meta, scale, writes};
 use kactor_protocol::store::{Precondition, Write};
 use kactor_store::StoredObject;
-use serde_json::{Value, json};
 
 use super::{PlannedBody, PlannedObject, WriteContext};
 use crate::admission;

@@ -6,13 +6,13 @@ use kactor_api::{
     ApiConfig, Body, Caller, EncryptionKey, Endpoint, MockEgress, NullSink, Operation, Options,
     Request, Resource, TokenKeys, User,
 };
+use kactor_json::{Value, json};
 use kactor_protocol::{Deadline, HostId, Incarnation, TraceId};
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::HostRuntime;
 use kactor_scheduler::SchedulerConfiguration;
 use kactor_scheduler::extender::Extender;
 use kactor_store::{InMemoryLog, Store};
-use serde_json::{Value, json};
 
 use super::*;
 

@@ -6,12 +6,12 @@ use kactor_api::{
     Api, Body, Caller, DryRun, FieldValidation, Operation, Options, PatchType, Request, Resource,
     Response, Status,
 };
+use kactor_json::Value;
 use kactor_model::well_known::LAST_APPLIED_ANNOTATION;
 use kactor_model::{json, meta};
 use kactor_objects::registry::{registry, split_api_version};
 use kactor_protocol::Deadline;
 use kactor_schema::Schema;
-use serde_json::Value;
 
 use super::query::{ApplyOutcome, ApplyQuery, ObjectResult};
 use super::three_way_patch::three_way_patch;

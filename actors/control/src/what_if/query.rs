@@ -1,8 +1,8 @@
 //! The request, response and errors of `/kactor/v1/whatif`.
 
 use kactor_api::Status;
+use kactor_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 /// Maximum number of objects in one query.
 pub const OBJECTS_MAX: usize = 2000;

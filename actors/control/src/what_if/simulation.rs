@@ -12,12 +12,12 @@ use kactor_api::{Api, Caller, DryRun, Resource, Status, User};
 use kactor_controllers::ObjectEvent;
 use kactor_controllers::start::cache_decoder;
 use kactor_controllers::stepper::{ControllerStep, ControllerStepper};
+use kactor_json::Value;
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
 use kactor_scheduler::Scheduler;
 use kactor_view::reflector::DecodeFn;
 use kactor_view::{ClusterCache, CurrentValue, ObjectChange};
-use serde_json::Value;
 
 use super::apply::{Applier, Client};
 use super::query::{

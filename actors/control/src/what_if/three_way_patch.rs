@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Map, SmolStr, Value, json};
 use kactor_schema::{NodeShape, PatchStrategy, Schema, SchemaNode};
-use serde_json::{Map, Value, json};
 
 /// Returns a strategic merge patch, or a JSON merge patch if there is no schema. It is empty if nothing changes.
 pub(super) fn three_way_patch(
@@ -14,7 +14,7 @@ pub(super) fn three_way_patch(
     last_applied: &Value,
     manifest: &Value,
     live: &Value,
-) -> Map<String, Value> {
+) -> Map {
     object_patch(schema.map(Schema::root), false, [last_applied, manifest, live])
 }
 
@@ -22,7 +22,7 @@ fn object_patch(
     node: Option<SchemaNode<'_>>,
     retain_keys: bool,
     [last_applied, manifest, live]: [&Value; 3],
-) -> Map<String, Value> {
+) -> Map {
     let mut patch = Map::new();
     for (name, _) in fields(last_applied) {
         if manifest.get(name).is_none() && live.get(name).is_some() {
@@ -61,16 +61,15 @@ fn object_patch(
     // In a union such as a volume, the fields of the other alternatives are cleared.
     let has_other_fields = || fields(live).any(|(name, _)| manifest.get(name).is_none());
     if retain_keys && (!patch.is_empty() || has_other_fields()) {
-        let names: Vec<&String> =
-            fields(manifest).filter(|it| !it.1.is_null()).map(|it| it.0).collect();
+        let names: Vec<_> = fields(manifest).filter(|it| !it.1.is_null()).map(|it| it.0).collect();
         if !names.is_empty() {
-            patch.insert("$retainKeys".to_owned(), json!(names));
+            patch.insert("$retainKeys", json!(names));
         }
     }
     patch
 }
 
-fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn fields(object: &Value) -> impl Iterator<Item = (&SmolStr, &Value)> {
     object.as_object().into_iter().flatten()
 }
 
@@ -83,13 +82,7 @@ struct MergeList<'a> {
 }
 
 impl MergeList<'_> {
-    fn add_to(
-        &self,
-        patch: &mut Map<String, Value>,
-        last_applied: &[Value],
-        manifest: &[Value],
-        live: &[Value],
-    ) {
+    fn add_to(&self, patch: &mut Map, last_applied: &[Value], manifest: &[Value], live: &[Value]) {
         let (mut last_by_id, mut live_by_id) = (self.index(last_applied), self.index(live));
         let mut changes = Vec::new();
         for item in manifest {

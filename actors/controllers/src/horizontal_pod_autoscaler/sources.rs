@@ -67,7 +67,7 @@ pub(super) fn metric_query(
     let name = json::text(source, "/metric/name").to_owned();
     let metric_selector = json::find(source, "/metric/selector").filter(|it| it.is_object());
     let metric_selector =
-        metric_selector.and_then(|it| labels::LabelSelector::from_object(it).ok());
+        metric_selector.and_then(|it| labels::LabelSelector::from_object(&it.into()).ok());
     let metric_selector = metric_selector.map(|it| it.to_string()).unwrap_or_default();
     let base_query = |group: &str, resource: String| PlanQuery {
         group: group.to_owned(),

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kactor_api::ApiServices;
+use kactor_json::Value;
 use kactor_objects::registry::Registry;
-use serde_json::Value;
 
 use crate::remote_documents::RemoteDocument;
 
@@ -77,7 +77,7 @@ impl<K: Ord, T: Clone> MergeCache<K, T> {
 mod tests {
     use kactor_api::AggregatedApi;
     use kactor_api::egress::ExtensionServer;
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

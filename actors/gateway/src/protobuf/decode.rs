@@ -6,7 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Number, Value, json};
+use kactor_json::{Map, Number, Value, json};
 use time::OffsetDateTime;
 
 use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
@@ -44,7 +44,7 @@ impl Decoder {
     }
 
     /// Decodes the top-level object.
-    pub fn decode_object(&mut self, raw: &[u8]) -> Result<Map<String, Value>, ProtobufError> {
+    pub fn decode_object(&mut self, raw: &[u8]) -> Result<Map, ProtobufError> {
         self.decode_message(self.message_type, raw, 0)
     }
 
@@ -62,7 +62,7 @@ impl Decoder {
         message_type: &ProtoDescriptor,
         bytes: &[u8],
         depth: usize,
-    ) -> Result<Map<String, Value>, ProtobufError> {
+    ) -> Result<Map, ProtobufError> {
         if depth > DEPTH_MAX {
             return Err(ProtobufError::TooDeep);
         }
@@ -85,12 +85,12 @@ impl Decoder {
         &mut self,
         field: &FieldDescriptor,
         wire: WireValue<'_>,
-        out: &mut Map<String, Value>,
+        out: &mut Map,
         depth: usize,
     ) -> Result<(), ProtobufError> {
         if field.cardinality == Cardinality::Map {
             let (key, value) = self.decode_map_entry(field, wire, depth)?;
-            let slot = out.entry(&field.json_name).or_insert_with(|| json!({}));
+            let slot = out.get_or_insert(&field.json_name, json!({}));
             slot.as_object_mut().ok_or_else(|| self.malformed())?.insert(key, value);
             return Ok(());
         }
@@ -102,7 +102,7 @@ impl Decoder {
             return Ok(());
         }
         if field.cardinality == Cardinality::List {
-            let slot = out.entry(&field.json_name).or_insert_with(|| json!([]));
+            let slot = out.get_or_insert(&field.json_name, json!([]));
             slot.as_array_mut().ok_or_else(|| self.malformed())?.push(value);
             return Ok(());
         }
@@ -157,11 +157,13 @@ impl Decoder {
             }
             (FieldType::Double, WireValue::Double(it)) => self.double(it),
             (FieldType::Bool, WireValue::Varint(it)) => Ok(Value::Bool(it != 0)),
-            (FieldType::String, WireValue::Bytes(it)) => Ok(Value::String(self.text(it)?)),
-            (FieldType::Bytes, WireValue::Bytes(it)) => Ok(Value::String(STANDARD.encode(it))),
+            (FieldType::String, WireValue::Bytes(it)) => Ok(Value::from(self.text(it)?)),
+            (FieldType::Bytes, WireValue::Bytes(it)) => {
+                Ok(Value::String(STANDARD.encode(it).into()))
+            }
             (FieldType::Quantity, WireValue::Bytes(it)) => {
                 let text = self.first_text(it)?;
-                Ok(Value::String(if text.is_empty() { "0".to_owned() } else { text }))
+                Ok(Value::String(if text.is_empty() { "0".into() } else { text.into() }))
             }
             (FieldType::IntOrString, WireValue::Bytes(it)) => self.int_or_string(it),
             (FieldType::Time, WireValue::Bytes(it)) => {
@@ -180,7 +182,7 @@ impl Decoder {
             (FieldType::StringList, WireValue::Bytes(it)) => {
                 let texts: Result<Vec<Value>, ProtobufError> = wire::fields(it)
                     .map(|item| match item {
-                        Ok((1, WireValue::Bytes(it))) => Ok(Value::String(self.text(it)?)),
+                        Ok((1, WireValue::Bytes(it))) => Ok(Value::from(self.text(it)?)),
                         _ => Err(self.malformed()),
                     })
                     .collect();
@@ -224,7 +226,7 @@ impl Decoder {
                 _ => {}
             }
         }
-        Ok(if is_text { Value::String(text) } else { json!(number) })
+        Ok(if is_text { Value::String(text.into()) } else { json!(number) })
     }
 
     /// Decodes seconds since 1970 (negative before) and nanoseconds. An empty message is Go's zero time, which is null
@@ -254,6 +256,6 @@ impl Decoder {
         let (hour, minute, second) = timestamp.to_hms();
         let month = u8::from(month);
         let date_time = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
-        Ok(Value::String(print(&date_time, nanos)))
+        Ok(Value::String(print(&date_time, nanos).into()))
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kactor_api::{ApiResponseBody, JsonIndex};
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::decode::{Decoder, ProtobufError};
 use super::descriptors::{ProtoDescriptor, list_meta, type_of};
@@ -36,8 +36,8 @@ pub fn decode(body: &[u8]) -> Result<DecodedBody, ProtobufError> {
     };
     let mut decoder = Decoder::new(message_type);
     let mut object = decoder.decode_object(raw)?;
-    object.insert("apiVersion".to_owned(), Value::String(api_version));
-    object.insert("kind".to_owned(), Value::String(kind));
+    object.insert("apiVersion", Value::String(api_version.into()));
+    object.insert("kind", Value::String(kind.into()));
     Ok(DecodedBody { object: Value::Object(object), warnings: decoder.warnings })
 }
 

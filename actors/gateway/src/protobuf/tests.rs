@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::json;
 use kactor_objects::registry::registry;
 use kactor_schema::{NodeShape, SchemaNode};
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::decode::ProtobufError;
 use super::descriptors::{FieldDescriptor, FieldType, ProtoDescriptor, type_of};

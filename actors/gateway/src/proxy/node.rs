@@ -62,7 +62,7 @@ async fn check_node(
     };
     let node_object = api_server.api.handle(request).await?.object.to_json();
     let kubelet_port = node_object.pointer("/status/daemonEndpoints/kubeletEndpoint/Port");
-    let kubelet_port = kubelet_port.and_then(serde_json::Value::as_u64).map(|it| it.to_string());
+    let kubelet_port = kubelet_port.and_then(kactor_json::Value::as_u64).map(|it| it.to_string());
     if port.is_empty() || kubelet_port.as_deref() == Some(port) {
         return Ok(());
     }

@@ -12,9 +12,9 @@ use http::header::{HOST, HeaderName, HeaderValue, LOCATION, UPGRADE};
 use http::uri::Authority;
 use http::{Method, StatusCode};
 use kactor_api::{Caller, Operation, Options, Request as ApiRequest, Resource, Status, User};
+use kactor_json::Value;
 use kactor_model::well_known::SERVICE_NAME_LABEL;
 use kactor_streams::{DialRequest, StreamError};
-use serde_json::Value;
 
 use super::rewrite::{self, LinkRewriter};
 use super::stream::duplex;
@@ -279,7 +279,7 @@ fn ready_endpoints<'a>(slices: &'a Value, port_name: &str) -> Vec<(&'a Value, u1
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

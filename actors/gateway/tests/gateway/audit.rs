@@ -6,7 +6,7 @@ use std::time::Duration;
 use kactor_api::audit::AuditPolicy;
 use kactor_api::{AuditRecord, AuditSink};
 use kactor_gateway::ApiServerLimits;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::http::{TestClient, admin_identity, get, request, with_server};
 use crate::proxy::create_web_pod;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use kactor_gateway::ApiServerLimits;
+use kactor_json::{Value, json};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
-use serde_json::{Value, json};
 
 use crate::fixture::TestServer;
 use crate::http::{TestClient, admin_identity, get, with_server};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kactor_gateway::ApiServerLimits;
-use serde_json::json;
+use kactor_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;

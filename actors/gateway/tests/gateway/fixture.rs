@@ -13,12 +13,12 @@ use kactor_gateway::{
     ClusterRequest, ConnectionTimeouts, EgressClient, HostMembership, KubeletScraper, Listener,
     Pki, ServingNames, kubeconfig, tls,
 };
+use kactor_json::{Value, json};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::env::{Clock, Env, HostRuntime};
 use kactor_store::Store;
 use kactor_streams::BoxFuture;
-use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::audit::AuditRecorder;

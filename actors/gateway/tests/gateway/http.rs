@@ -14,11 +14,11 @@ use kactor_gateway::pki::{ApprovedCsr, GrantedUsage, HostCsr, HostKey, Requested
 use kactor_gateway::{
     ApiServerLimits, CertificateSubject, HostMembership, Pki, TlsIdentity, rotation,
 };
+use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use serde_json::{Value, json};
 use tokio_rustls::client::TlsStream;
 
 use crate::fixture::{TestServer, new_runtime};

@@ -15,11 +15,11 @@ use hyper_util::rt::TokioIo;
 use kactor_api::audit::AuditPolicy;
 use kactor_api::{ApiOptions, AuthorizerChain, ReviewVersion, TokenWebhook, WebhookEndpoint};
 use kactor_gateway::{ApiServerLimits, CertificateSubject, EgressClient, Pki, kubeconfig};
+use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, Executor};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use serde_json::{Value, json};
 use tokio_rustls::TlsAcceptor;
 
 use crate::audit::POLICY;

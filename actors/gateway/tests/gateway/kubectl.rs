@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use kactor_gateway::CertificateSubject;
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::fixture::TestServer;
 
@@ -143,7 +143,7 @@ impl Kubectl {
         ));
         let path = format!("/api/v1/namespaces/default/pods/{name}/status");
         let mut pod = self.json(&["get", "pod", name]);
-        pod["status"] = serde_json::json!({"phase": "Running", "podIP": "10.0.0.7",
+        pod["status"] = kactor_json::json!({"phase": "Running", "podIP": "10.0.0.7",
             "conditions": [{"type": "Ready", "status": "True"}],
             "containerStatuses": [{"name": "app", "image": "demo", "imageID": "x", "ready": true,
                 "restartCount": 0, "state": {"running": {}}}]});

@@ -12,7 +12,7 @@ use kactor_gateway::{
     ApiServerLimits, ConnectionInfo, ConnectionTimeouts, HttpHandler, Listener, ReplyBody,
     UserLimits, tls,
 };
-use serde_json::json;
+use kactor_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::fairness::wait_for_metric;

@@ -2,7 +2,7 @@
 
 use http_body_util::BodyExt;
 use kactor_gateway::ApiServerLimits;
-use serde_json::json;
+use kactor_json::json;
 
 use crate::crds::set_widget_crd;
 use crate::http::{TestClient, admin_identity, get, request, with_server};

@@ -1,7 +1,7 @@
 //! Tests of `pods/NAME/proxy` and `services/NAME/proxy`.
 
 use kactor_gateway::ApiServerLimits;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::http::{TestClient, admin_identity, dial, request, with_server};

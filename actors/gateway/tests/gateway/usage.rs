@@ -1,8 +1,8 @@
 //! Tests metrics.k8s.io as `kubectl top` uses it: found through discovery, and scraped from the kubelets.
 
 use kactor_gateway::ApiServerLimits;
+use kactor_json::{Value, json};
 use kactor_objects::quantity::Quantity;
-use serde_json::{Value, json};
 
 use crate::http::{TestClient, admin_identity, with_server};
 

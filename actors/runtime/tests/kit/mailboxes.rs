@@ -240,8 +240,8 @@ impl Actor for Relay {
 impl Inspect for Relay {
     const KIND: &'static str = "Relay";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::Value::Null
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::Value::Null
     }
 }
 

@@ -140,8 +140,8 @@ impl Actor for TestActor {
 impl Inspect for TestActor {
     const KIND: &'static str = "Probe";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::json!({ "lines": self.handle.lines().len() })
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::json!({ "lines": self.handle.lines().len() })
     }
 }
 

@@ -37,8 +37,8 @@ impl Actor for EchoActor {
 impl Inspect for EchoActor {
     const KIND: &'static str = "Echo";
 
-    fn state(&self) -> serde_json::Value {
-        serde_json::Value::Null
+    fn state(&self) -> kactor_json::Value {
+        kactor_json::Value::Null
     }
 }
 

@@ -312,7 +312,7 @@ fn control_host_can_inspect_other_hosts_but_worker_cannot() {
             let inspect = InspectionQuery::Inspect { actor };
             let one = b.inspect_hosts(InspectTarget::One(host("a")), inspect).await;
             let state = one["Inspect"]["report"]["state"].as_str().unwrap();
-            let state: serde_json::Value = serde_json::from_str(state).unwrap();
+            let state: kactor_json::Value = serde_json::from_str(state).unwrap();
             assert_eq!(state["host"], "a");
             let connections = state["links"].as_array().unwrap();
             assert!(

@@ -206,7 +206,7 @@ impl TestHost {
         &self,
         target: InspectTarget,
         query: InspectionQuery,
-    ) -> serde_json::Value {
+    ) -> kactor_json::Value {
         self.transport.inspect_hosts(&self.system, target, query).await
     }
 
@@ -240,7 +240,7 @@ impl TestHost {
         saved
     }
 
-    pub async fn actor_state(&self, actor: &str) -> serde_json::Value {
+    pub async fn actor_state(&self, actor: &str) -> kactor_json::Value {
         let actor = ActorName::new(actor).unwrap();
         let reply = self.system.query(InspectionQuery::Inspect { actor }).await;
         let InspectionReply::Inspect { report: actor_state } = reply else { panic!("{reply:?}") };

@@ -12,10 +12,10 @@ use std::task::Poll;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
+use kactor_json::{Value, json};
 use kactor_protocol::TraceId;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::batch::{Batch, BatchItem, LocalQueue, Traced, send_items};
 

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use kactor_store::Store;
-use serde_json::Value;
 
 use super::causes::{self, controller};
 use super::outage::{Impact, Outage};

@@ -266,9 +266,9 @@ fn open(path: &Path) -> io::Result<std::fs::File> {
 #[cfg(test)]
 mod tests {
     use kactor_api::{Caller, User};
+    use kactor_json::Value;
     use kactor_protocol::{Timestamp, TraceId};
     use kactor_runtime::env::HostRuntime;
-    use serde_json::Value;
 
     use super::*;
 

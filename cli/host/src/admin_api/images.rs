@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use kactor_drivers::driver::Driver;
 use kactor_gateway::ImageRequest;
+use kactor_json::Value;
 use kactor_protocol::ErrorChain;
-use serde_json::Value;
 
 /// Executes a `kactor image` command.
 pub async fn run_image_command(
@@ -21,5 +21,5 @@ pub async fn run_image_command(
             Vec::new()
         }
     };
-    serde_json::to_value(images).map_err(|it| it.to_string())
+    kactor_json::to_value(images).map_err(|it| it.to_string())
 }

@@ -207,7 +207,7 @@ impl fmt::Display for MemberRole {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
     use crate::admin_api::parse;

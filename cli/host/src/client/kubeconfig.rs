@@ -6,9 +6,9 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow, ensure};
 use kactor_api::WebhookEndpoint;
 use kactor_gateway::SkipVerification;
+use kactor_json::Value;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use serde_json::Value;
 
 use super::{ApiClient, DEFAULT_NAMESPACE, REQUEST_TIMEOUT, crypto_provider, root_store};
 use crate::text_file;

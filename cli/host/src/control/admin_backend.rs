@@ -10,6 +10,7 @@ use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
 use kactor_drivers::driver::Driver;
 use kactor_gateway::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_history::History;
+use kactor_json::{Value, json};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
@@ -20,7 +21,6 @@ use kactor_runtime::env::Executor;
 use kactor_store::{MembershipControl, Store};
 use kactor_streams::BoxFuture;
 use kactor_transport::{HostTransport, InspectTarget};
-use serde_json::{Value, json};
 
 use super::host_metrics;
 use super::hosts_status::HostsSnapshot;
@@ -157,14 +157,14 @@ impl AdminBackend for ControlAdminBackend {
         query: Value,
     ) -> BoxFuture<'_, Result<Value, String>> {
         Box::pin(async move {
-            let query: WhatIfQuery = serde_json::from_value(query)
+            let query: WhatIfQuery = kactor_json::from_value(query)
                 .map_err(|it| format!("invalid what-if request: {it}"))?;
             let result = self
                 .observer
                 .simulate(&self.api, caller, query)
                 .await
                 .map_err(|it| it.to_string())?;
-            serde_json::to_value(result).map_err(|it| it.to_string())
+            kactor_json::to_value(result).map_err(|it| it.to_string())
         })
     }
 

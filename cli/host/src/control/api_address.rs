@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
 use kactor_cluster::records::ClusterRecords;
+use kactor_json::{Value, json};
 use kactor_objects::json;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_store::Store;
-use serde_json::{Value, json};
 
 use super::ipv6_listener::Ipv6Listener;
 use super::serving::ApiServingCert;

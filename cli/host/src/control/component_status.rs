@@ -4,12 +4,12 @@
 use std::sync::{Arc, Weak};
 
 use kactor_api::ComponentHealth;
+use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, ROWS_MAX};
 use kactor_runtime::ActorSystem;
 use kactor_store::{MembershipControl, Store};
 use kactor_streams::BoxFuture;
 use kactor_transport::{HostTransport, InspectTarget};
-use serde_json::Value;
 
 pub(super) struct LeaderHealthCheck {
     pub system: ActorSystem,
@@ -54,7 +54,7 @@ fn check_running(reply: &Value) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

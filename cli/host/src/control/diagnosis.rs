@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use kactor_cluster::host::{HostRecord, Hosts};
+use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
 use kactor_protocol::{HostId, Timestamp};
 use kactor_store::{Store, SyncLatency};
 use kactor_transport::HostTransport;
-use serde_json::Value;
 
 use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;

@@ -190,9 +190,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use kactor_cluster::host::{HostRole, KeyHash};
+    use kactor_json::{Value, json};
     use kactor_protocol::Timestamp;
     use kactor_store::MemberProgress;
-    use serde_json::{Value, json};
 
     use super::*;
 

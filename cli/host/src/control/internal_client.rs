@@ -7,8 +7,8 @@ use kactor_api::{
     Api, ApplyConflicts, Body, Caller, DeletionPropagation, FieldValidation, Operation, Options,
     PatchType, Preconditions, Request, Resource, Status, StatusReason, User,
 };
+use kactor_json::Value;
 use kactor_protocol::{Deadline, TraceId};
-use serde_json::Value;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -23,6 +23,7 @@ use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_cluster::token::{TokenRecord, TokenRole, split_credential};
 use kactor_gateway::pki::{HostCertificate, HostCsr, is_api_name, key_hash};
 use kactor_gateway::{ClusterHandler, ClusterRequest, HostMembership};
+use kactor_json::{Value, json};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId, Timestamp};
@@ -30,7 +31,6 @@ use kactor_replica::Replica;
 use kactor_runtime::env::Env;
 use kactor_store::MembershipControl;
 use kactor_streams::BoxFuture;
-use serde_json::{Value, json};
 
 use super::ca_rotation::CaRotation;
 use super::certificates::{CertificateIssuer, host_membership};
@@ -243,7 +243,7 @@ impl JoinHandler {
         (ttl_seconds, uses): (u64, u32),
         deadline: Deadline,
     ) -> Result<Value, Status> {
-        let role: TokenRole = serde_json::from_value(json!(role)).map_err(|_| {
+        let role: TokenRole = kactor_json::from_value(json!(role)).map_err(|_| {
             Status::bad_request(format!("invalid role {role:?}: expected any, control or worker"))
         })?;
         let token_options = (role, Duration::from_secs(ttl_seconds), uses);

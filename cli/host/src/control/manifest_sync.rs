@@ -16,8 +16,8 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use kactor_api::{Api, Status};
 use kactor_cluster::records::ClusterRecords;
+use kactor_json::Value;
 use kactor_objects::{Registry, meta};
-use serde_json::Value;
 
 use self::directory::{EntryState, FileFingerprint, Listing, ManifestFile};
 use self::inventory::{Inventory, ManifestObjectId, ObjectsByFile};

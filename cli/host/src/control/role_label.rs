@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use kactor_api::{Api, Resource};
+use kactor_json::{Value, json};
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::internal_client::InternalClient;
 

@@ -26,7 +26,8 @@ fn parse(text: &str) -> Result<SchedulerConfiguration, String> {
     let mut registry = PluginRegistry::default();
     registry.register(Arc::new(Gpu::default()));
     let read_file = |name: &str| text_file::read(Path::new(name));
-    SchedulerConfiguration::read(&config_json, &registry, &read_file).map_err(|it| it.to_string())
+    SchedulerConfiguration::read(&config_json.to_serde(), &registry, &read_file)
+        .map_err(|it| it.to_string())
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ use kactor_gateway::tls::{self, ServingCertificate};
 use kactor_gateway::{
     ApiServer, CertificateSubject, CheckScope, HealthCheck, Listener, ServingNames,
 };
+use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, OpenMode};
-use serde_json::Value;
 
 use super::ca_rotation::fetch_handler::CaFetchHandler;
 use super::ipv6_listener::ApiTls;

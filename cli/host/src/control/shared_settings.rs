@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use kactor_api::{Api, Resource};
 use kactor_cluster::records::ClusterRecords;
+use kactor_json::{Map, SmolStr, Value, json};
 use kactor_objects::meta;
 use kactor_protocol::HostId;
 use kactor_protocol::store::Key;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 
 use super::internal_client::InternalClient;
 use crate::admin_api::settings::{Setting, SettingSource};
@@ -47,7 +47,7 @@ fn read_published(records: &ClusterRecords) -> SettingsByHost {
     let namespace: Option<Value> =
         stored.and_then(|it| serde_json::from_slice(&it.value.body).ok());
     let annotations = namespace.iter().filter_map(|it| meta::annotations(it).as_object()).flatten();
-    let parse = |(name, text): (&String, &Value)| {
+    let parse = |(name, text): (&SmolStr, &Value)| {
         let host = name.strip_prefix(ANNOTATION_PREFIX)?;
         let settings: PublishedSettings = serde_json::from_str(text.as_str()?).ok()?;
         (settings.format == FORMAT).then(|| (host.to_owned(), settings))
@@ -80,7 +80,7 @@ pub(super) async fn publish(
             continue;
         }
         let departed = published.keys().filter(|it| !hosts.contains_key(*it));
-        let mut annotations: Map<String, Value> =
+        let mut annotations: Map =
             departed.map(|it| (format!("{ANNOTATION_PREFIX}{it}"), Value::Null)).collect();
         annotations.insert(format!("{ANNOTATION_PREFIX}{host}"), json!(own).to_string().into());
         let patch = json!({ "metadata": { "annotations": annotations } });

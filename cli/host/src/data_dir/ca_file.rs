@@ -40,11 +40,11 @@ mod tests {
 
     #[test]
     fn reads_and_writes_first_format() {
-        let golden: serde_json::Value =
+        let golden: kactor_json::Value =
             serde_json::from_str(include_str!("../formats/ca-rotation.1.json")).unwrap();
-        let file: CaFile = serde_json::from_value(golden.clone()).unwrap();
+        let file: CaFile = kactor_json::from_value(golden.clone()).unwrap();
         assert_eq!(file.ca_set.trusted(), ["THIRD", "SECOND"]);
         assert_eq!(file.ca_set.predecessors().collect::<Vec<_>>(), ["SECOND", "FIRST"]);
-        assert_eq!(serde_json::json!(file), golden);
+        assert_eq!(kactor_json::json!(file), golden);
     }
 }

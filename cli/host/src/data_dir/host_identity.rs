@@ -133,7 +133,7 @@ mod tests {
             key_hash: hash.parse().unwrap(),
             role: HostRole::Control,
         };
-        let json: serde_json::Value = serde_json::from_str(released).unwrap();
+        let json: kactor_json::Value = serde_json::from_str(released).unwrap();
         let identity = HostIdentity {
             node: "c2".to_owned(),
             role: HostRole::Control,

@@ -1,11 +1,11 @@
 //! Opens this host's crash quarantine (the objects that it skips because handling them crashed kactor), and describes
 //! quarantined objects for `kactor status`.
 
+use kactor_json::Value;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 use kactor_runtime::quarantine::{ObjectVersion, Quarantine};
 use kactor_store::Store;
-use serde_json::Value;
 
 use super::DataDir;
 

@@ -90,7 +90,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
 
 #[cfg(test)]
 pub mod tests {
-    use serde_json::Value;
+    use kactor_json::Value;
 
     use super::*;
     use crate::format::error_chain;

@@ -11,10 +11,10 @@ use kactor_api::parse_go_duration;
 use kactor_drivers::RegistryAuth;
 use kactor_images::keyring::image_matches;
 use kactor_images::{ImageReference, PullKeyring};
+use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, ProcessSpec};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::{Value, json};
 
 use super::parse_yaml;
 use crate::text_file;

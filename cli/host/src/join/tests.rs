@@ -110,7 +110,7 @@ fn formats_tried(format_max: u32) -> (Vec<u32>, u16) {
                 ),
                 true => (403, "the token is not known to this cluster"),
             };
-            let body = serde_json::json!({ "kind": "Status", "message": message }).to_string();
+            let body = kactor_json::json!({ "kind": "Status", "message": message }).to_string();
             Ok(ApiResponse { code, body: body.into() })
         },
     ));

@@ -2,11 +2,11 @@
 
 use std::fmt::Debug;
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 use tracing::field::{Field, Visit};
 
 #[derive(Default)]
-pub(super) struct JsonFields(pub Map<String, Value>);
+pub(super) struct JsonFields(pub Map);
 
 impl JsonFields {
     fn set(&mut self, field: &Field, value: impl Into<Value>) {

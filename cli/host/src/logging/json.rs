@@ -1,6 +1,6 @@
 //! Formats log events as JSON lines. The fields of an event and of its spans become keys of one flat object.
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
@@ -49,7 +49,7 @@ pub(super) fn message_line(level: Level, message: &str) -> String {
 }
 
 /// The standard keys come first, for people who read the raw lines.
-fn line(level: Level, module: &str, mut fields: Map<String, Value>) -> String {
+fn line(level: Level, module: &str, mut fields: Map) -> String {
     let mut time = String::new();
     let _ = SystemTime.format_time(&mut Writer::new(&mut time)); // Writing to a string cannot fail.
     let level = level.as_str().to_ascii_lowercase();
@@ -58,7 +58,7 @@ fn line(level: Level, module: &str, mut fields: Map<String, Value>) -> String {
         format!(r#"{{"time":"{time}","level":"{level}","message":{message},"module":{module}"#);
     for (key, value) in fields {
         let is_reserved = matches!(key.as_str(), "time" | "level" | "module");
-        let key = Value::from(if is_reserved { format!("field_{key}") } else { key });
+        let key = Value::from(if is_reserved { format!("field_{key}").into() } else { key });
         line.push_str(&format!(",{key}:{value}"));
     }
     escape_json(&(line + "}"))
@@ -68,7 +68,7 @@ fn line(level: Level, module: &str, mut fields: Map<String, Value>) -> String {
 mod tests {
     use std::cell::RefCell;
 
-    use serde_json::json;
+    use kactor_json::json;
     use tracing_subscriber::layer::SubscriberExt;
 
     use super::*;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kactor_gateway::{system_roots_pem, tls_client_config};
+use kactor_json::{Map, Value};
 use kactor_runtime::env::{Env, Executor};
 use prost::Message;
 pub use reqwest::Url;
-use serde_json::{Map, Value};
 use tracing::Subscriber;
 use tracing::span::{Attributes, Id, Record};
 use tracing_subscriber::Layer;
@@ -146,7 +146,7 @@ impl SpanRecorder {
 }
 
 /// Returns the trace ID of a span, if the trace is sampled.
-fn sampled_trace(fields: &Map<String, Value>, ratio: f64) -> Option<u64> {
+fn sampled_trace(fields: &Map, ratio: f64) -> Option<u64> {
     let trace = u64::from_str_radix(fields.get("trace")?.as_str()?, 16).ok()?;
     (trace != 0 && trace as f64 <= ratio * u64::MAX as f64).then_some(trace)
 }
@@ -239,12 +239,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for SpanLayer {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 
-    fn fields(value: Value) -> Map<String, Value> {
-        serde_json::from_value(value).unwrap()
+    fn fields(value: Value) -> Map {
+        kactor_json::from_value(value).unwrap()
     }
 
     /// The expected bytes were written by the Python package opentelemetry-proto.

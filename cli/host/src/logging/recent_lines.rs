@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 
 use crate::terminal::escape_json;
 
@@ -42,7 +42,7 @@ fn redact(line: String) -> String {
     if !line.contains(CONFIDENTIAL_PREFIX) {
         return line;
     }
-    let mut fields: Map<String, Value> = serde_json::from_str(&line).unwrap_or_default();
+    let mut fields: Map = serde_json::from_str(&line).unwrap_or_default();
     for (_, value) in fields.iter_mut().filter(|it| it.0.starts_with(CONFIDENTIAL_PREFIX)) {
         *value = "[redacted]".into();
     }

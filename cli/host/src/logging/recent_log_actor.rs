@@ -1,10 +1,10 @@
 //! The actor `log`, on every host. Its state is the host's recent log, which other hosts can read with an inspection
 //! query even without a quorum.
 
+use kactor_json::{Value, json};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::recent_lines;
 

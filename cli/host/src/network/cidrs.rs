@@ -10,11 +10,11 @@ use std::ops::RangeInclusive;
 use anyhow::{Context, bail};
 use kactor_api::ServiceRange;
 use kactor_controllers::node_ipam::CidrRange as Network;
+use kactor_json::Value;
 use kactor_network::names::NetworkNames;
 use kactor_protocol::store::Key;
 use kactor_store::Store;
 use nix::sys::socket::SockaddrStorage;
-use serde_json::Value;
 
 const POD_CIDR_FLAG: &str = "--pod-cidr";
 const SERVICE_CIDR_FLAG: &str = "--service-cidr";

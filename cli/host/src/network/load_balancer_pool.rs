@@ -7,8 +7,8 @@ use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Reso
 use kactor_controllers::load_balancer::pool::{AddressFamily, AddressPool};
 use kactor_controllers::load_balancer::{EXTERNAL_CONTROLLER, POOL_ANNOTATION};
 use kactor_controllers::node_ipam::CidrRange;
+use kactor_json::json;
 use kactor_protocol::{Deadline, TraceId};
-use serde_json::json;
 
 use super::cidrs;
 

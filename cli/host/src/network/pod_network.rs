@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use anyhow::{Context, bail};
 use clap::ValueEnum;
 use kactor_cluster::unreadable::UnreadableError;
+use kactor_json::Value;
 use kactor_network::cni::{self, CniRunner, CniSettings};
 use kactor_network::links;
 use kactor_runtime::env::{Env, ProcessSpec};
-use serde_json::Value;
 
 use crate::blocking::block_on;
 use crate::data_dir::DataDir;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use kactor_agent::ports::{ManifestFiles, StaticPodSource};
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::text_file;
 use crate::yaml_source::{YamlSource, document_prefixes};

@@ -21,6 +21,7 @@ use kactor_agent::qos_cgroups::QosCgroups;
 use kactor_agent::start::{AGENT, NodeActors, NodeBackends, NodeSetup, actor_name};
 use kactor_agent::streams_actor::{ControlRecipients, StreamRoutes};
 use kactor_agent::thresholds::hard_threshold;
+use kactor_json::Value;
 use kactor_kubelet::Kubelet;
 use kactor_kubelet::host_stats::ProcfsStats;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
@@ -32,7 +33,6 @@ use kactor_sessions::session_actor::{AgentSlot, SessionActor, SessionContext};
 use kactor_sessions::sessions_actor::SESSION_MAILBOX_CAPACITY;
 use kactor_sessions::streams::{NodeRecipients, SessionStreams};
 use kactor_sessions::streams_actor::{self as session_streams, StreamsActor};
-use serde_json::Value;
 
 use super::manifests::ManifestDir;
 use super::{host_logs, kubelet};

@@ -55,9 +55,10 @@ pub fn encode_snapshot(
 
 /// Returns the host's settings in the form in which a snapshot records them.
 pub(crate) fn host_flags(host: &HostSummary) -> Vec<(String, String)> {
-    let settings = serde_json::json!(host);
+    let settings = kactor_json::json!(host);
     let settings = settings.as_object().into_iter().flatten();
-    let settings = settings.filter_map(|(name, it)| Some((name.clone(), it.as_str()?.to_owned())));
+    let settings =
+        settings.filter_map(|(name, it)| Some((name.to_string(), it.as_str()?.to_owned())));
     let is_restored =
         |name: &str| ["cluster-domain", "tls-san", "pod-cidr", "service-cidr"].contains(&name);
     let shared = host.settings.iter().filter(|it| {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::upgrade::UpgradeRequest;
@@ -12,7 +13,6 @@ use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorStartError, watch};
-use serde_json::{Value, json};
 
 use super::installer::{Installer, UpgradeRestart};
 use crate::admin_api::upgrade::UpgradeResponse;

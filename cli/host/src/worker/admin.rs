@@ -17,13 +17,13 @@ use kactor_agent::session_client::RemoteSessionClient;
 use kactor_drivers::driver::Driver;
 use kactor_gateway::tls::ClientIdentity;
 use kactor_gateway::{ALL_HOSTS, ImageRequest, ReplyBody};
+use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::inspection::InspectionQuery;
 use kactor_protocol::store::Key;
 use kactor_relay::Relay;
 use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
-use serde_json::{Value, json};
 
 use super::{WorkerMembership, get_node_request};
 use crate::admin_api::STATUS_PATH;
@@ -129,7 +129,7 @@ impl WorkerAdminHandler {
             ));
         }
         let reply = self.system.query(query).await;
-        serde_json::to_value(reply).map_err(|it| (500, it.to_string()))
+        kactor_json::to_value(reply).map_err(|it| (500, it.to_string()))
     }
 
     async fn status(&self) -> HostStatus {

@@ -12,10 +12,10 @@ use kactor_ingress::{
     IngressListen, IngressSpec, ListenerStatus, ProxyHandle, WORKER_POLL_TIMEOUT, WorkerPoll,
     WorkerReply, WorkerReport,
 };
+use kactor_json::Value;
 use kactor_protocol::node::{ApiReply, ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Env;
 use kactor_sessions::internal_calls::INTERNAL_GROUP;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use crate::admin_api::INGRESS_POLL_RESOURCE;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use kactor_host::admin_api::status::HostStatus;
+use kactor_json::Value;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 /// The pods that were on the node when the drain started, as with `kubectl drain`.
 ///
@@ -44,7 +44,7 @@ pub fn can_reach(status: &HostStatus, host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

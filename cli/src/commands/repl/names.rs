@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_host::blocking::block_on;
+use kactor_json::json;
 use kactor_model::{json, meta};
 use kactor_objects::registry::{Verb, registry};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply, ROWS_MAX};
 use kactor_runtime::env::Env;
 use kactor_why::ObjectRef;
-use serde_json::json;
 
 use super::completion::{NameQuery, NameSource};
 use crate::commands::inspect::object_key;
@@ -39,7 +39,7 @@ impl ClusterNames {
                     json!(InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX });
                 // `insight` is the released path of the actor inspection API.
                 let reply = client.post("/kactor/v1/insight", &query).await?.json()?;
-                let InspectionReply::Actors { actors } = serde_json::from_value(reply)? else {
+                let InspectionReply::Actors { actors } = kactor_json::from_value(reply)? else {
                     return Ok(Vec::new());
                 };
                 return Ok(actors.iter().map(|it| it.address.name.to_string()).collect());

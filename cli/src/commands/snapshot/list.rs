@@ -10,8 +10,8 @@ use kactor_host::blocking::block_on;
 use kactor_host::data_dir::DataDir;
 use kactor_host::format::{format_bytes, format_duration};
 use kactor_host::terminal::escape;
+use kactor_json::json;
 use kactor_runtime::env::Env;
-use serde_json::json;
 
 use crate::flags::OutputFormat;
 use crate::flags::backup::SnapshotListArgs;

@@ -6,8 +6,8 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
+use kactor_json::{Value, json};
 use regex::Regex;
-use serde_json::{Value, json};
 
 const REDACTED: &str = "[redacted]";
 

@@ -10,8 +10,8 @@ use kactor_host::control::AdminKubeconfigIssuer;
 use kactor_host::data_dir::DataDir;
 use kactor_protocol::ErrorChain;
 
+use kactor_json::Value;
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 use crate::kubeconfig_file;
 

@@ -11,8 +11,8 @@ use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::terminal::escape;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
+use kactor_json::Value;
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 use super::report::{StartupReporter, print_line, print_stopping};
 use super::{DRAIN_TIMEOUT, ExitAction, admin_renewal};

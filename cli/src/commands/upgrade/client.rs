@@ -80,7 +80,7 @@ impl UpgradeClient {
             UpgradeRequest::Write { id, offset, data } => {
                 self.api.post_bytes(&format!("{path}&id={id}&offset={offset}"), data.clone()).await
             }
-            _ => self.api.post(&path, &serde_json::json!(request)).await,
+            _ => self.api.post(&path, &kactor_json::json!(request)).await,
         };
         let response = response.map_err(UpgradeRequestError::Unavailable)?;
         let body = match response.code {

@@ -6,8 +6,8 @@ use anyhow::{Context, bail, ensure};
 use kactor_control::what_if::OBJECTS_MAX;
 use kactor_host::text_file;
 use kactor_host::yaml_source::document_prefixes;
+use kactor_json::Value;
 use kactor_model::meta;
-use serde_json::Value;
 
 /// The files that are read from a directory.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];

@@ -1,7 +1,7 @@
 //! Explains containers that do not start, keep exiting, or fail their probes.
 
+use kactor_json::Value;
 use kactor_model::json;
-use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::finding::Finding;

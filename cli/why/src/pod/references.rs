@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kactor_json::Value;
 use kactor_model::{json, meta};
-use serde_json::Value;
 
 use crate::cluster::{ApiResourceType, Cluster, Lookup};
 use crate::finding::Finding;

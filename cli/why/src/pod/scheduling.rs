@@ -1,7 +1,7 @@
 //! Explains a pod that has no node.
 
+use kactor_json::Value;
 use kactor_model::json;
-use serde_json::Value;
 
 use super::references;
 use crate::cluster::Cluster;

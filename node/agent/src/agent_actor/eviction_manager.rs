@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{ApiTarget, ApiVerb};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::AgentActor;
 use crate::eviction::eviction_resource::{

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Value, json};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::AgentActor;
 

@@ -3,9 +3,9 @@
 //! Only one write is in flight at a time. With two concurrent writes, the older one could be retried after a conflict
 //! and overwrite the newer.
 
+use kactor_json::{Value, json};
 use kactor_protocol::node::{ApiVerb, NodeWatchKind};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::{AgentActor, RETRY_DELAY};
 use crate::node::node_object;

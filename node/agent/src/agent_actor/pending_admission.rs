@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::SandboxId;
+use kactor_json::Value;
 use kactor_pod::admission::placement::{NodeConstraints, is_scheduled};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, NodeWatchChange};
 use kactor_runtime::prelude::*;
-use serde_json::Value;
 
 use super::{AgentActor, RETRY_DELAY, pod_trace_key};
 use crate::api::{ApiCallError, get_object};

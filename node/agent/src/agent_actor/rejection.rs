@@ -1,10 +1,10 @@
 //! Sets a pod's phase to Failed when the node's admission checks reject it.
 
+use kactor_json::{Value, json};
 use kactor_pod::admission::rejection_event;
 use kactor_pod::termination::TerminationReason;
 use kactor_protocol::node::{ApiTarget, ApiVerb, NodeWatchChange};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::{AgentActor, RETRY_DELAY, pod_trace_key};
 use crate::status_json::StatusJson;

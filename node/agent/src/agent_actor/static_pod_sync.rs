@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::AgentActor;
 use crate::api::{ApiCallError, get_object};

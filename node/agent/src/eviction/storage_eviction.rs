@@ -48,7 +48,7 @@ impl PodResourceUsage {
 
 /// Whether the pod has a storage limit to enforce.
 pub fn has_storage_limit(pod: &Pod) -> bool {
-    let has_size = |it: serde_json::Value| !it["emptyDir"]["sizeLimit"].is_null();
+    let has_size = |it: kactor_json::Value| !it["emptyDir"]["sizeLimit"].is_null();
     let volumes = &pod.spec.volumes;
     volumes.names_of(&["emptyDir"]).filter_map(|it| volumes.find(it)).any(has_size)
         || limits::pod_limit(pod, EPHEMERAL_STORAGE).is_some()

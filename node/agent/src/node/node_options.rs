@@ -5,12 +5,12 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use kactor_json::{Value, json};
 use kactor_model::names;
 use kactor_model::quantity::Quantity;
 use kactor_model::well_known::{ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL, REGION_LABEL, ZONE_LABEL};
 use kactor_pod::admission::DEFAULT_PODS_MAX;
 pub use kactor_pod::admission::sysctls::SysctlPattern;
-use serde_json::{Value, json};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeOptions {
@@ -42,7 +42,7 @@ impl NodeOptions {
         let Some(labels) = labels.as_object_mut() else { return };
         // In reverse, so that the last value of a repeated key wins.
         for NodeLabel { key, value } in self.labels.iter().rev() {
-            labels.entry(key).or_insert_with(|| json!(value));
+            labels.get_or_insert(key, json!(value));
         }
     }
 

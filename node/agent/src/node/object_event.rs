@@ -1,7 +1,7 @@
 //! Builds Events from this node about objects other than its pods.
 
+use kactor_json::{Value, json};
 use kactor_runtime::env::Env;
-use serde_json::{Value, json};
 
 /// Builds an Event from this node about `involved_object`.
 pub(crate) fn build_event(

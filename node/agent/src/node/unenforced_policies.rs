@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kactor_json::json;
 use kactor_ports::{ControlPlaneClient, PolicyName, UnenforcedPolicies};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::{ActorSystem, watch};
-use serde_json::json;
 
 use crate::node::object_event::build_event;
 

@@ -13,6 +13,7 @@ use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{Image, ImageConfig};
 use kactor_images::PullKeyring;
+use kactor_json::Value;
 use kactor_pod::event::PodEvent;
 use kactor_pod::references::FetchedObjects;
 use kactor_pod::state_machine::{ActionTarget, ObservedPod};
@@ -20,7 +21,6 @@ use kactor_ports::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
 use kactor_volumes::volume_spec::VolumeSource;
-use serde_json::Value;
 
 use super::*;
 use crate::images::access::may_use_image;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Value, json};
 use kactor_pod::state_machine::{AttemptState, ObservedSandbox};
 use kactor_runtime::prelude::*;
-use serde_json::{Value, json};
 
 use super::PodActor;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_pod::admission::is_terminal;
 use kactor_pod::event::{EventRequest, PodEvent};
 use kactor_pod::spec::Pod;
@@ -15,7 +16,6 @@ use kactor_protocol::Revision;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi, WatchPosition};
 use kactor_runtime::prelude::*;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::{PodActor, SyncState};
 use crate::status_json::StatusJson;

@@ -104,9 +104,9 @@ fn required_delay(pod: &Pod, observed: &ObservedPod, published: &StatusJson) -> 
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
     use kactor_pod::state_machine::ActionTarget;
     use kactor_protocol::time::Timestamp;
-    use serde_json::json;
 
     use super::*;
 

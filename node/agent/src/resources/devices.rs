@@ -10,6 +10,7 @@ use kactor_devices::{
     NodeDevices,
 };
 use kactor_drivers::spec::ContainerSpec;
+use kactor_json::Value;
 use kactor_model::quantity;
 use kactor_pod::spec::{Container, Pod, PodResourceClaim};
 use kactor_pod::termination::TerminationReason;
@@ -17,7 +18,6 @@ use kactor_ports::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::ApiTarget;
 use kactor_runtime::env::Env;
-use serde_json::Value;
 
 use crate::api::{ApiCallError, get_namespaced, get_object};
 
@@ -85,7 +85,7 @@ fn device_requests(pod: &Pod) -> Vec<ContainerDeviceRequest> {
         let limits = container.resources.limits.iter().filter(|it| it.0.contains('/'));
         let device_counts = limits.filter_map(|(name, amount)| {
             let amount = quantity::from_json(amount).ok()?.value();
-            Some((name.clone(), usize::try_from(amount).ok()?))
+            Some((name.to_string(), usize::try_from(amount).ok()?))
         });
         ContainerDeviceRequest {
             container: container.name.clone(),
@@ -281,7 +281,7 @@ pub(crate) fn release_orphaned_devices(
 #[cfg(test)]
 mod tests {
     use kactor_drivers::spec::{ContainerId, SandboxId};
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

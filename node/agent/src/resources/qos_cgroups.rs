@@ -103,7 +103,7 @@ impl QosCgroups {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
 

@@ -13,12 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use kactor_json::{Value, json};
 use kactor_protocol::node::{OpenSession, OpenSessionError, SessionOpened};
 use kactor_protocol::{ActorAddress, ActorName, HostId, Incarnation};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{PeerDown, watch};
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::agent_actor::{AgentActor, SessionRenewed};

@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use kactor_drivers::spec::ContainerSpec;
 use kactor_drivers::status::{ContainerState, SandboxStatus};
+use kactor_json::{Value, json};
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::spec::{Container, Pod, PortRef, Scheme};
 use kactor_pod::state_machine::{ObservedPod, PodSyncAction};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use crate::action::{ActionEventSender, ActionTask, KillDeadline};
 use crate::eviction::pressure::is_critical;
@@ -167,7 +167,7 @@ impl UntrackedPod {
             let container = json!({ "name": name, "lifecycle": { "preStop": hook } });
             let pod =
                 json!({ "metadata": { "uid": self.uid }, "spec": { "containers": [container] } });
-            serde_json::from_value(pod)
+            kactor_json::from_value(pod)
         };
         build_pod(hook)
             .or_else(|_| build_pod(None))

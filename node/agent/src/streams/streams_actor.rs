@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join;
 use kactor_drivers::session::{ExecSession, WindowSize};
+use kactor_json::{Value, json};
 use kactor_ports::{Duplex, KubeletConnector, LogStream, PodStreams, StreamSource};
 use kactor_protocol::node::{
     OpenStream, OpenStreamError, STREAM_CHUNK_BYTES_MAX, StreamChannel, StreamCredit, StreamData,
@@ -21,7 +22,6 @@ use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
 use kactor_runtime::prelude::*;
 use kactor_runtime::window::{CHUNKS_MAX, SendWindow, chunk_cost};
 use kactor_runtime::{MessageOrigin, PeerDown};
-use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 

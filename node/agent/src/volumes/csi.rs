@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_csi::{CsiError, CsiManager, CsiMountRequest};
+use kactor_json::{Value, json};
 use kactor_model::{csi_names, meta, quantity};
 use kactor_pod::references::{RequiredObjects, TokenSpec, secret_entries};
 use kactor_pod::spec::Pod;
@@ -15,7 +16,6 @@ use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_volumes::csi::{CsiPersistentSource, CsiSource, SecretReference};
 use kactor_volumes::iscsi::{self, Lun};
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
-use serde_json::{Value, json};
 
 use crate::api::{ApiCallError, core_target, get_namespaced, get_object};
 use crate::volumes::VolumeContext;
@@ -412,7 +412,7 @@ fn is_attached_and_in_use(node_status: &Value, volume: &str) -> bool {
 
 fn string_map(object: &Value) -> StringMap {
     let entries = object.as_object().into_iter().flatten();
-    entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+    entries.filter_map(|(key, value)| Some((key.to_string(), value.as_str()?.to_owned()))).collect()
 }
 
 fn pod_info(pod: &Pod, is_ephemeral: bool) -> StringMap {

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_csi::{CsiDriverInfo, CsiNodeState};
+use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::watch;
-use serde_json::{Value, json};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::VolumeContext;

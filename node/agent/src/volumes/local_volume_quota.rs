@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
+use kactor_json::Value;
 use kactor_model::well_known::EXPANDED_ANNOTATION;
 use kactor_model::{json, meta, quantity};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
-use serde_json::Value;
 
 use crate::api::{ApiCallError, core_target};
 use crate::node::object_event::build_event;
@@ -205,7 +205,7 @@ async fn report_unenforced(ctx: &VolumeContext, claimed: &ClaimedVolume, reason:
         );
         system.record_trace_event(format!("//persistentvolumes//{volume}"), message.clone());
     }
-    let involved_object = serde_json::json!({
+    let involved_object = kactor_json::json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "namespace": namespace, "name": name, "uid": claim_ref["uid"],
     });

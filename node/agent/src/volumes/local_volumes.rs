@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::PV_PROTECTION_FINALIZER;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
     ApiTarget, ApiVerb, CallApi, LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, NodeWatchChange,
 };
-use serde_json::{Value, json};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::error::PodVolumeError;

@@ -52,7 +52,7 @@ mod tests {
     use std::path::PathBuf;
 
     use kactor_drivers::spec::Propagation;
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

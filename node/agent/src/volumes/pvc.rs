@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use kactor_model::well_known::PROVISIONED_BY_ANNOTATION;
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use kactor_volumes::volume_spec::{HostPathKind, Volume, VolumeSource};
 use kactor_volumes::{csi, file_system, iscsi};
-use serde_json::Value;
 
 use crate::api::{get_namespaced, get_object};
 use crate::volumes::VolumeContext;
@@ -188,7 +188,7 @@ fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, String> {
         return Ok(VolumeSource::LocalDir { volume });
     }
     if let Some(path) = spec["hostPath"]["path"].as_str() {
-        let kind: Option<HostPathKind> = serde_json::from_value(spec["hostPath"]["type"].clone())
+        let kind: Option<HostPathKind> = kactor_json::from_value(spec["hostPath"]["type"].clone())
             .map_err(|error| format!("hostPath.type: {error}"))?;
         return Ok(VolumeSource::HostPath {
             path: path.to_owned(),
@@ -196,8 +196,10 @@ fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, String> {
         });
     }
     let fields = spec.as_object().into_iter().flat_map(|it| it.keys());
-    let kind =
-        fields.map(String::as_str).find(|it| !NON_SOURCE_FIELDS.contains(it)).unwrap_or("unknown");
+    let kind = fields
+        .map(|it| it.as_str())
+        .find(|it| !NON_SOURCE_FIELDS.contains(it))
+        .unwrap_or("unknown");
     Err(format!(
         "unsupported volume type {kind}; supported types are csi, hostPath, iscsi, local and nfs"
     ))
@@ -205,7 +207,7 @@ fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::store::ImageStoreLimits;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 fn tarball(files: &[(&str, Vec<u8>)], links: &[(&str, &str)]) -> Vec<u8> {
     let mut tar = tar::Builder::new(Vec::new());

@@ -2,7 +2,7 @@
 
 use super::*;
 use base64::engine::general_purpose::{STANDARD as PADDED, STANDARD_NO_PAD as UNPADDED};
-use serde_json::json;
+use kactor_json::json;
 
 fn secret(name: &str, auths: Value) -> Value {
     let config = PADDED.encode(json!({ "auths": auths }).to_string());

@@ -375,7 +375,7 @@ async fn sends_no_credentials_to_redirect_target() {
 }
 
 /// Serves a document under its digest and as `app:1`, and returns the digest.
-fn publish(registry: &mut FakeRegistry, document: &serde_json::Value) -> Digest {
+fn publish(registry: &mut FakeRegistry, document: &kactor_json::Value) -> Digest {
     let bytes = document.to_string().into_bytes();
     let digest = Digest::of(&bytes);
     let response = ("application/vnd.oci.image.index.v1+json".to_owned(), bytes);
@@ -384,8 +384,8 @@ fn publish(registry: &mut FakeRegistry, document: &serde_json::Value) -> Digest 
     digest
 }
 
-fn entry(digest: &str, platform: serde_json::Value) -> serde_json::Value {
-    let mut entry = serde_json::json!({ "mediaType": "x", "digest": digest, "size": 2 });
+fn entry(digest: &str, platform: kactor_json::Value) -> kactor_json::Value {
+    let mut entry = kactor_json::json!({ "mediaType": "x", "digest": digest, "size": 2 });
     if !platform.is_null() {
         entry["platform"] = platform;
     }
@@ -394,7 +394,7 @@ fn entry(digest: &str, platform: serde_json::Value) -> serde_json::Value {
 
 #[tokio::test]
 async fn finds_host_platform_in_nested_indexes() {
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
     let (mut registry, image) = fake_registry(None);
     let manifest =
         registry.responses.keys().find_map(|it| it.strip_prefix("/v2/app/manifests/sha256:"));
@@ -429,7 +429,7 @@ async fn finds_host_platform_in_nested_indexes() {
 
 #[tokio::test]
 async fn platform_mismatch_lists_available_platforms() {
-    use serde_json::json;
+    use kactor_json::json;
     let (mut registry, _) = fake_registry(None);
     let absent = Digest::of(b"nothing").to_string();
     let others = json!({ "schemaVersion": 2, "manifests": [

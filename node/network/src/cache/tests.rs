@@ -1,6 +1,6 @@
 //! Tests of object parsing and relisting.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 

@@ -2,15 +2,15 @@
 //!
 //! No IO. See "Dynamic Plugin specific fields" in CONVENTIONS.md of containernetworking/cni.
 
+use kactor_json::{Map, Value, json};
 use kactor_ports::{PodNetworkRequest, PortMapping};
-use serde_json::{Map, Value, json};
 
 pub const PORT_MAPPINGS: &str = "portMappings";
 /// Kubernetes specifies only rates, but the bandwidth plugin also requires a burst.
 const BURST_BITS: u64 = u32::MAX as u64;
 
 /// Returns the arguments by capability, omitting those that the pod does not need.
-pub fn build(request: &PodNetworkRequest) -> Result<Map<String, Value>, String> {
+pub fn build(request: &PodNetworkRequest) -> Result<Map, String> {
     let mut out = Map::new();
     let ports: Vec<Value> = request.ports.iter().map(port_mapping).collect();
     if !ports.is_empty() {
@@ -25,7 +25,7 @@ pub fn build(request: &PodNetworkRequest) -> Result<Map<String, Value>, String> 
         }
     }
     if !bandwidth.is_empty() {
-        out.insert("bandwidth".to_owned(), Value::Object(bandwidth));
+        out.insert("bandwidth", Value::Object(bandwidth));
     }
     let resolver = &request.resolver;
     if !resolver.nameservers.is_empty() {
@@ -36,7 +36,7 @@ pub fn build(request: &PodNetworkRequest) -> Result<Map<String, Value>, String> 
     }
     let addresses = request.requested_addresses()?;
     if !addresses.is_empty() {
-        out.insert("ips".to_owned(), Value::from(addresses));
+        out.insert("ips", Value::from(addresses));
     }
     Ok(out)
 }

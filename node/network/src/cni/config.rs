@@ -2,9 +2,9 @@
 //!
 //! No IO. As in containerd, the first file in lexical order is used. An invalid file is an error and is not skipped.
 
+use kactor_json::{Map, Value};
 use kactor_protocol::text_encoding;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 /// Supported CNI specification versions, oldest first.
 const VERSIONS: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
@@ -53,7 +53,7 @@ pub struct CniConfig {
     #[serde(default)]
     pub disable_check: bool,
     /// Plugin configurations as written in the file. Each has a `type`.
-    pub plugins: Vec<Map<String, Value>>,
+    pub plugins: Vec<Map>,
 }
 
 /// Selects the configuration file to use: the first in lexical order with a known extension.
@@ -61,7 +61,7 @@ pub fn select_file(names: &[String]) -> Option<&String> {
     names.iter().filter(|name| EXTENSIONS.iter().any(|it| name.ends_with(*it))).min()
 }
 
-fn parse_object(file: &[u8]) -> Result<Map<String, Value>, String> {
+fn parse_object(file: &[u8]) -> Result<Map, String> {
     let text = text_encoding::decode(file).map_err(|it| it.to_string())?;
     serde_json::from_str(&text).map_err(|it| it.to_string())
 }
@@ -86,7 +86,7 @@ impl CniConfig {
         let mut plugins = match fields.get("plugins") {
             None if is_single => vec![fields.clone()],
             None => Vec::new(),
-            Some(list) => serde_json::from_value::<Vec<Map<String, Value>>>(list.clone())
+            Some(list) => kactor_json::from_value::<Vec<Map>>(list.clone())
                 .map_err(|it| unreadable(format!("plugins: {it}")))?,
         };
         if !is_single && !is_true(&fields, "loadOnlyInlinedPlugins") {
@@ -135,19 +135,19 @@ impl CniConfig {
     /// and `prevResult`.
     pub fn plugin_input(
         &self,
-        plugin: &Map<String, Value>,
-        capability_args: &Map<String, Value>,
+        plugin: &Map,
+        capability_args: &Map,
         prev_result: Option<&Value>,
     ) -> Value {
         let mut out = plugin.clone();
-        out.insert("name".to_owned(), Value::from(self.name.as_str()));
-        out.insert("cniVersion".to_owned(), Value::from(self.version.as_str()));
+        out.insert("name", Value::from(self.name.as_str()));
+        out.insert("cniVersion", Value::from(self.version.as_str()));
         let runtime_config =
             capability_args.iter().filter(|(name, _)| declares_capability(plugin, name));
-        let runtime_config: Map<String, Value> =
+        let runtime_config: Map =
             runtime_config.map(|(name, value)| (name.clone(), value.clone())).collect();
         if !runtime_config.is_empty() {
-            out.insert("runtimeConfig".to_owned(), Value::Object(runtime_config));
+            out.insert("runtimeConfig", Value::Object(runtime_config));
         }
         if let Some(prev_result) = prev_result {
             out.insert("prevResult".to_owned(), prev_result.clone());
@@ -157,16 +157,16 @@ impl CniConfig {
 }
 
 /// Returns the plugin's `type`, which is the name of its binary.
-pub fn plugin_type(plugin: &Map<String, Value>) -> &str {
+pub fn plugin_type(plugin: &Map) -> &str {
     plugin.get("type").and_then(Value::as_str).unwrap_or_default()
 }
 
-fn declares_capability(plugin: &Map<String, Value>, capability: &str) -> bool {
+fn declares_capability(plugin: &Map, capability: &str) -> bool {
     plugin.get("capabilities").and_then(|it| it.get(capability)) == Some(&Value::Bool(true))
 }
 
 /// libcni also accepts booleans written as strings.
-fn is_true(fields: &Map<String, Value>, field: &str) -> bool {
+fn is_true(fields: &Map, field: &str) -> bool {
     match fields.get(field) {
         Some(Value::String(text)) => text.eq_ignore_ascii_case("true"),
         other => other == Some(&Value::Bool(true)),
@@ -179,7 +179,7 @@ fn version_index(version: &str) -> Option<usize> {
 
 /// Selects the newest version that both kactor and the configuration support. Since CNI 1.1.0, a configuration may list
 /// several versions.
-fn select_version(fields: &Map<String, Value>) -> Result<String, CniConfigError> {
+fn select_version(fields: &Map) -> Result<String, CniConfigError> {
     let declared = fields.get("cniVersion").and_then(Value::as_str).filter(|it| !it.is_empty());
     let declared = declared.unwrap_or(DEFAULT_VERSION);
     let listed = fields.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
@@ -193,7 +193,7 @@ fn select_version(fields: &Map<String, Value>) -> Result<String, CniConfigError>
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use kactor_json::Value;
 use kactor_runtime::env::ProcessOutput;
-use serde_json::Value;
 
 use super::POD_INTERFACE;
 
@@ -120,7 +120,7 @@ pub fn pod_addresses(result: &Value) -> Vec<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

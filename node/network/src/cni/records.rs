@@ -5,10 +5,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kactor_json::{Map, Value};
 use kactor_plugins::versioned;
 use kactor_runtime::env::Disk;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 use super::config::CniConfig;
 use crate::atomic_file;
@@ -27,7 +27,7 @@ pub struct CniAttachment {
     pub network: CniConfig,
     /// Capability arguments offered to the plugins, by capability. The JSON key `wishes` is fixed by the stored format.
     #[serde(rename = "wishes")]
-    pub capability_args: Map<String, Value>,
+    pub capability_args: Map,
     /// Host ports that kactor's own rules forward to the pod because no plugin supports `portMappings`.
     #[serde(default)]
     pub ports: Vec<HostPortMapping>,
@@ -84,8 +84,8 @@ impl AttachmentStore {
 mod tests {
     use std::fs;
 
+    use kactor_json::json;
     use kactor_runtime::env::HostRuntime;
-    use serde_json::json;
 
     use super::*;
     use crate::ipam::Protocol;

@@ -3,9 +3,9 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use kactor_json::json;
 use kactor_ports::PortMapping;
 use kactor_runtime::env::HostRuntime;
-use serde_json::json;
 use tempfile::TempDir;
 
 use super::*;

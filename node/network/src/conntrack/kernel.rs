@@ -121,7 +121,7 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
     use std::time::Duration;
 
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::cache::NetworkCache;

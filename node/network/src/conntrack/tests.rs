@@ -2,8 +2,8 @@
 
 use std::net::Ipv4Addr;
 
+use kactor_json::json;
 use kactor_protocol::node::NodeWatchKind;
-use serde_json::json;
 
 use super::entry::tests::entry;
 use super::*;

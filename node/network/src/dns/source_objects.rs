@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::SERVICE_NAME_LABEL;
 use kactor_protocol::node::NodeWatchKind;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
-use serde_json::{Value, json};
 
 /// The Service whose annotations hold the DNS configuration.
 const CONFIG_SERVICE: &str = "kube-system/kube-dns";

@@ -6,12 +6,12 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Mutex};
 
+use kactor_json::Value;
 use kactor_runtime::env::Env;
 use nix::sys::socket::{
     AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, bind, listen, setsockopt, socket,
     sockopt,
 };
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::source_objects::{ZoneChange, ZoneObjectKind, ZoneSettings, ZoneSnapshot};
@@ -165,9 +165,9 @@ impl SharedDnsSockets {
 #[cfg(test)]
 mod tests {
     use hickory_proto::rr::{Name, RecordType};
+    use kactor_json::json;
     use kactor_protocol::node::{NAMESERVERS_ANNOTATION, NodeWatchKind};
     use kactor_runtime::env::HostRuntime;
-    use serde_json::json;
 
     use super::*;
     use crate::dns::source_objects::{ZoneTracker, ZoneUpdate};

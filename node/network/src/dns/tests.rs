@@ -2,9 +2,9 @@
 
 use hickory_proto::rr::RData;
 use hickory_proto::rr::rdata::{A, AAAA};
+use kactor_json::json;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
-use serde_json::json;
 
 use super::*;
 

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_ports::NetworkNodeClient;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_quic::packet_tunnel::PublicKey;
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};

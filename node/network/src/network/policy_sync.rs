@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kactor_json::Value;
 use kactor_ports::{PolicyName, UnenforcedPolicies};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
 use kactor_runtime::watch;
-use serde_json::Value;
 use tokio::sync::Notify;
 
 use super::table_monitor::TableMonitor;

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 use super::NodeNetwork;
 use super::error::NodeNetworkError;

@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_protocol::node::NodeWatchKind;
-use serde_json::{Value, json};
 
 use super::replace;
 use crate::cache::NetworkCache;

@@ -130,7 +130,7 @@ impl DnsPolicyQuery<'_> {
 mod tests {
     use std::net::SocketAddr;
 
-    use serde_json::{Value, json};
+    use kactor_json::{Value, json};
 
     use super::*;
     use crate::policies::plan_for_family;

@@ -4,7 +4,7 @@
 //! and `Sockets` what a named port resolves to. In the output, `own TCP sql` is the named port `sql` of local pods.
 
 use expect_test::{Expect, expect};
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 

@@ -187,10 +187,10 @@ mod tests {
     use std::net::TcpListener;
     use std::sync::Arc;
 
+    use kactor_json::json;
     use kactor_runtime::env::HostRuntime;
     use rustls::pki_types::PrivateKeyDer;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
-    use serde_json::json;
 
     use super::*;
 
@@ -221,9 +221,9 @@ mod tests {
         (port, requests)
     }
 
-    fn get(port: u16, path: &str, headers: serde_json::Value) -> Result<ProbeResponse, String> {
+    fn get(port: u16, path: &str, headers: kactor_json::Value) -> Result<ProbeResponse, String> {
         let get = json!({"port": port, "path": path, "httpHeaders": headers});
-        let get: HttpGetAction = serde_json::from_value(get).unwrap();
+        let get: HttpGetAction = kactor_json::from_value(get).unwrap();
         let runtime = HostRuntime::start();
         runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await }).unwrap()
     }
@@ -285,7 +285,7 @@ mod tests {
         };
         std::thread::Builder::new().spawn(serve).unwrap();
         let get = json!({"port": port, "path": "/", "scheme": "HTTPS"});
-        let get: HttpGetAction = serde_json::from_value(get).unwrap();
+        let get: HttpGetAction = kactor_json::from_value(get).unwrap();
         let runtime = HostRuntime::start();
         let response =
             runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await });

@@ -116,9 +116,9 @@ impl EncryptedPeer {
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
     use kactor_protocol::node::NodeWatchKind;
     use kactor_quic::packet_tunnel::SecretKey;
-    use serde_json::json;
 
     use super::super::tests::{dual_stack_networks, host_address, local_networks};
     use super::*;

@@ -1,7 +1,7 @@
 //! Table tests of route planning.
 
+use kactor_json::json;
 use kactor_protocol::node::NodeWatchKind;
-use serde_json::json;
 
 use super::*;
 

@@ -1,8 +1,8 @@
 //! Tests of the rules computed from Services and EndpointSlices.
 
 use expect_test::{Expect, expect};
+use kactor_json::{Value, json};
 use kactor_protocol::node::NodeWatchKind;
-use serde_json::{Value, json};
 
 use super::*;
 

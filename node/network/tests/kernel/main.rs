@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
+use kactor_json::{Value, json};
 use kactor_network::cidr::IpFamily;
 use kactor_network::netns;
 use kactor_network::network::{NetworkConfig, NodeNetwork, purge};
@@ -24,7 +25,6 @@ use kactor_ports::{
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
 use nix::sched::{CloneFlags, unshare};
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 mod affinity;

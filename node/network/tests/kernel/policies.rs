@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use kactor_json::{Value, json};
 use kactor_network::netns;
 use kactor_network::network::{NodeNetwork, purge};
 use kactor_network::nft;
@@ -13,7 +14,6 @@ use kactor_network::nft::message::NftBatch;
 use kactor_ports::{NetworkWatchSink, PodNetworkBackend};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
-use serde_json::{Value, json};
 
 use super::{
     NODE_ID, PodNamespace, config, fetch, in_new_namespace, is_root, new_namespace, serve,

@@ -2,10 +2,10 @@
 //!
 //! Upstream: the kubelet's lifecycle `generalFilter`, whose reasons and messages are reused.
 
+use kactor_json::Value;
 use kactor_model::node_affinity::pod_matches_node;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_model::{Labels, Taint, TaintEffect, Toleration, json, meta};
-use serde_json::Value;
 
 use crate::termination::TerminationReason;
 
@@ -61,7 +61,7 @@ pub fn is_scheduled(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

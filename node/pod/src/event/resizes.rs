@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::event::{PodEvent, normal};
 use crate::spec::{Container, Pod};

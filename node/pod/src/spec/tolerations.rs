@@ -1,10 +1,10 @@
 //! Whether a pod tolerates the memory pressure taint. This decides whether a node that is under memory pressure admits
 //! the pod.
 
+use kactor_json::Value;
 use kactor_model::well_known::MEMORY_PRESSURE_TAINT;
 use kactor_model::{Taint, TaintEffect, Toleration};
 use serde::Deserialize;
-use serde_json::Value;
 
 pub(super) fn memory_pressure<'de, D: serde::Deserializer<'de>>(
     deserializer: D,

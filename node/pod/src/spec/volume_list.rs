@@ -2,9 +2,9 @@
 //!
 //! Volumes are rarely read once the pod runs, and as a JSON tree the service account token volume alone takes 8 kB.
 
+use kactor_json::Value;
 use kactor_volumes::volume_spec::{self, UnsupportedVolumeError, Volume};
 use serde::{Deserialize, Deserializer};
-use serde_json::Value;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VolumeList(Box<[VolumeJson]>);
@@ -77,7 +77,7 @@ impl<'de> Deserialize<'de> for VolumeList {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 
@@ -87,7 +87,7 @@ mod tests {
             json!({ "name": "b", "emptyDir": { "medium": "Memory" } }),
             json!({ "name": "a", "hostPath": { "path": "/\"ü\"" } }),
         ];
-        let list: VolumeList = serde_json::from_value(json!(volumes)).unwrap();
+        let list: VolumeList = kactor_json::from_value(json!(volumes)).unwrap();
         assert_eq!(list.to_values(), volumes);
         assert_eq!((list.find("a").as_ref(), list.find("c")), (Some(&volumes[1]), None));
         assert_eq!(list.names_of(&["hostPath"]).collect::<Vec<_>>(), ["a"]);

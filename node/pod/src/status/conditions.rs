@@ -2,7 +2,7 @@
 //!
 //! `published` is what this node last wrote, and `from_api` is what the API server holds now.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 /// Condition types that the pod actor writes.
 const KUBELET_CONDITIONS: [&str; 7] = [

@@ -1,6 +1,6 @@
 //! The `volumeMounts` of a container status.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::spec::VolumeMount;
 use crate::state_machine::ObservedContainer;
@@ -30,7 +30,7 @@ mod tests {
     fn reports_actual_recursive_read_only_mode() {
         let mount = |path: &str| json!({ "name": "v", "mountPath": path, "readOnly": true, "recursiveReadOnly": "IfPossible" });
         let mounts: Vec<VolumeMount> =
-            serde_json::from_value(json!([mount("/a"), mount("/b")])).unwrap();
+            kactor_json::from_value(json!([mount("/a"), mount("/b")])).unwrap();
         let observed = ObservedContainer {
             recursive_read_only_mounts: ["/a".to_owned()].into(),
             ..ObservedContainer::default()

@@ -3,7 +3,7 @@
 //! Such a patch also merges within conditions and address lists, so values that the node has written before
 //! (`published`) and that no longer apply must be deleted explicitly, as the kubelet does.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::status::conditions::delete_directives;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_protocol::time::Timestamp;
-use serde_json::Value;
 
 use crate::container_map::ContainerMap;
 use crate::spec::{Container, Pod};
@@ -155,7 +155,7 @@ fn container_id(object: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The `resources` of a container status: the applied values, which lag behind a spec change.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::spec::{Container, ResourceRequirements};
 use crate::state_machine::ObservedContainer;

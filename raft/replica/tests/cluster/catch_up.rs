@@ -114,7 +114,7 @@ fn status_reports_snapshot_progress() {
         let problem = cluster.store(1).status().problem.unwrap();
         let prefix = "replica 3 on h3 is far behind and is receiving a snapshot: ";
         assert!(problem.starts_with(prefix), "{problem}");
-        let report = serde_json::json!(kactor_replica::build_report(&cluster.store(1)));
+        let report = kactor_json::json!(kactor_replica::build_report(&cluster.store(1)));
         let transfer = &report["transfers"][0];
         assert_eq!((&transfer["direction"], &transfer["host"]), (&"to".into(), &"h3".into()));
         assert!(transfer["bytes_total"].as_u64() > transfer["bytes"].as_u64(), "{transfer}");

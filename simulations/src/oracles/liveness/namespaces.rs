@@ -3,9 +3,9 @@
 //! The names of the checks are part of the simulator's output and cannot change. In them, "accounts" are
 //! ServiceAccounts, and "authority" is the cluster's CA certificate.
 
+use kactor_json::Value;
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::LivenessCheck;
 use super::LivenessRule::{Live, Terminating};

@@ -4,8 +4,8 @@
 //! The names of the checks are part of the simulator's output and cannot change. In them, "ranges" are pod CIDRs,
 //! "lost" means unreachable, "left" means that the pods were evicted, and "stray" means orphaned.
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::LivenessCheck;
 use super::LivenessRule::{Live, Terminating};

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::LivenessCheck;
 use super::LivenessRule::{Live, Terminating};

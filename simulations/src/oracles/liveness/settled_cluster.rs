@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_objects::{json, meta};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use crate::events::FinalState;
 use crate::object_index::ObjectIndex;

@@ -4,9 +4,9 @@
 //! The names of the checks are part of the simulator's output and cannot change. In them, "folders" are local PVs, and
 //! "go" means that the objects are removed.
 
+use kactor_json::Value;
 use kactor_objects::{csi_names, json, meta};
 use kactor_protocol::node::LOCAL_PV_PROVISIONER;
-use serde_json::Value;
 
 use super::LivenessCheck;
 use super::LivenessRule::{Live, Terminating};

@@ -1,8 +1,8 @@
 //! Table-driven tests for every liveness rule (`cases.yaml`): objects with pending work, the expected message, and
 //! patches that resolve the pending work.
 
+use kactor_json::json;
 use serde::Deserialize;
-use serde_json::json;
 
 use super::super::harness::OracleHarness;
 use super::*;
@@ -54,7 +54,7 @@ fn reports_pending_work_and_accepts_legal_states() {
         for patch in legal {
             let mut objects = json!(objects);
             merge(&mut objects, patch);
-            let actual = violation_of(harness(check, &serde_json::from_value(objects).unwrap()));
+            let actual = violation_of(harness(check, &kactor_json::from_value(objects).unwrap()));
             failures.extend(actual.map(|it| format!("{it}, despite the patch {patch}")));
         }
     }

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_objects::cron::{self, LocalTime};
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::LivenessCheck;
 use super::LivenessRule::Live;

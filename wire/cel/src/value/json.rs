@@ -5,7 +5,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use serde_json::{Number, Value as Json};
+use kactor_json::{Number, Value as Json};
 
 use super::{ListValue, MapKey, MapValue, Value};
 use crate::error::EvaluateError;
@@ -97,7 +97,7 @@ impl JsonWriter {
                 Json::Object((*entries).clone())
             }
             Value::Map(MapValue::Owned(entries)) => {
-                let mut object = serde_json::Map::new();
+                let mut object = kactor_json::Map::new();
                 for (key, value) in entries.iter() {
                     let key = key_to_string(key);
                     self.spend(key.len())?;
@@ -117,7 +117,7 @@ impl JsonWriter {
 
     fn write_string(&mut self, text: String) -> Result<Json, EvaluateError> {
         self.spend(text.len())?;
-        Ok(Json::String(text))
+        Ok(Json::String(text.into()))
     }
 
     /// Charges the size of a borrowed JSON value before it is copied.
@@ -131,10 +131,7 @@ impl JsonWriter {
         }
     }
 
-    fn charge_entries(
-        &mut self,
-        entries: &serde_json::Map<String, Json>,
-    ) -> Result<(), EvaluateError> {
+    fn charge_entries(&mut self, entries: &kactor_json::Map) -> Result<(), EvaluateError> {
         for (key, value) in entries {
             self.spend(key.len())?;
             self.charge_json(value)?;
@@ -163,7 +160,7 @@ fn key_to_string(key: &MapKey) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::{Bindings, CelEnv, CostBudget, Program, Type};

@@ -9,7 +9,7 @@ use crate::error::EvaluateError;
 #[derive(Debug, Clone)]
 pub enum ListValue<'a> {
     /// The type is that of the list, not of its elements.
-    Json(&'a [serde_json::Value], &'a Type),
+    Json(&'a [kactor_json::Value], &'a Type),
     Owned(Arc<Vec<Value<'a>>>),
 }
 

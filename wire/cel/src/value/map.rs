@@ -11,7 +11,7 @@ use crate::error::EvaluateError;
 #[derive(Debug, Clone)]
 pub enum MapValue<'a> {
     /// The type is that of the map, not of its values.
-    Json(&'a serde_json::Map<String, serde_json::Value>, &'a Type),
+    Json(&'a kactor_json::Map, &'a Type),
     Owned(Arc<BTreeMap<MapKey, Value<'a>>>),
 }
 
@@ -105,7 +105,7 @@ impl<'a> MapValue<'a> {
     pub fn field(&self, name: &str) -> Result<Option<Value<'a>>, EvaluateError> {
         match self {
             MapValue::Json(entries, ty) => match (entries.get(name), ty.field(name)) {
-                (Some(serde_json::Value::Null), _)
+                (Some(kactor_json::Value::Null), _)
                     if matches!(ty.unwrapped(), Type::Object { .. }) =>
                 {
                     Ok(None)
@@ -131,7 +131,7 @@ impl<'a> MapValue<'a> {
     pub(crate) fn keys(&self) -> Vec<Value<'a>> {
         match self {
             MapValue::Json(entries, _) => {
-                let entries: &'a serde_json::Map<String, serde_json::Value> = entries;
+                let entries: &'a kactor_json::Map = entries;
                 entries.keys().map(|it| Value::String(StringValue::Json(it))).collect()
             }
             MapValue::Owned(entries) => entries.keys().map(MapKey::value).collect(),

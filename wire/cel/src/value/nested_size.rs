@@ -1,6 +1,6 @@
 //! Counts the nested values that a CEL comparison may have to visit, so that its cost can be charged.
 
-use serde_json::Value as Json;
+use kactor_json::Value as Json;
 
 use super::{ListValue, MapValue, Value};
 

@@ -1,8 +1,8 @@
 //! Tests for parsing, matching and printing label selectors.
 
 use super::*;
+use kactor_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 fn selects(text: &str, labels: Value) -> bool {
     LabelSelector::parse(text).expect(text).matches(&labels)

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_cel::Type;
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 use kactor_schema::{FieldProblem, Schema};
-use serde_json::{Value, json};
 
 use super::json_path::JsonPath;
 use super::structural::StructuralSchema;

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 /// Filters can nest and each level uses stack, so the path length bounds the recursion depth.
 const PATH_BYTES_MAX: usize = 1024;
@@ -282,7 +282,7 @@ fn unquote(text: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     #[test]
     fn selects_first_match() {

@@ -25,8 +25,8 @@ mod rules;
 mod validate;
 
 use kactor_cel::Type;
+use kactor_json::Value;
 use kactor_schema::{FieldProblem, Schema};
-use serde_json::Value;
 
 use crate::field_error::{FieldError, FieldErrorKind, FieldPath};
 

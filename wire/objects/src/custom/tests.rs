@@ -1,7 +1,7 @@
 //! Tests for the registry entries that are built from CRDs.
 
+use kactor_json::json;
 use kactor_protocol::Timestamp;
-use serde_json::json;
 
 use super::info::cell;
 use super::*;

@@ -1,7 +1,7 @@
 //! Dispatches a kind's operations to its built-in strategy, or to its CRD.
 
+use kactor_json::Value;
 use kactor_protocol::Timestamp;
-use serde_json::Value;
 
 use super::Kind;
 use crate::field_error::{self, FieldError};

@@ -1,6 +1,6 @@
 //! The fields of a kind that field selectors can use.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::json;
 
@@ -29,7 +29,7 @@ impl SelectableField {
     pub(crate) fn value(&self, object: &Value) -> String {
         let values = self.paths.iter().map(|it| json::get(object, it));
         match values.into_iter().find(|it| !json::is_empty(it)) {
-            Some(Value::String(it)) => it.clone(),
+            Some(Value::String(it)) => it.to_string(),
             Some(it) => it.to_string(),
             None => self.default.to_owned(),
         }

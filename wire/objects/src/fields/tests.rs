@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::registry::registry;
-use serde_json::json;
+use kactor_json::json;
 
 fn pods() -> &'static Kind {
     registry().by_resource("", "v1", "pods").expect("pods")

@@ -3,7 +3,7 @@
 //! A policy defines CEL expressions that validate or mutate requests; a binding selects the resources and parameters.
 //! The expressions are evaluated in `crate::policy`.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::webhook_configuration::{GROUP, reserved_name_warnings};
 use crate::descriptor::{

@@ -3,7 +3,7 @@
 //! An APIService without a service is local, meaning that this API server serves the version. Follows Kubernetes'
 //! kube-aggregator, pkg/apis/apiregistration and pkg/registry/apiservice.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{
     Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy, UnconditionalUpdate,

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{
     Kind, Scope, SelectableField, Storage, Strategy, Subresource, SubresourceAccess, Verb,

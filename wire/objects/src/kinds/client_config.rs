@@ -2,7 +2,7 @@
 //!
 //! Follows Kubernetes' apiserver pkg/util/webhook/validation.go.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -1,6 +1,6 @@
 //! ComponentStatus: the health of the control plane components. Deprecated, and computed on each read.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Deprecation, Kind, Scope, Storage, Verb};
 use crate::json;

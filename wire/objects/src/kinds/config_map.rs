@@ -1,7 +1,7 @@
 //! ConfigMap: keys must be valid file names, the total size is at most 1 MiB, and `immutable` is enforced.
 
 use base64::Engine as _;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Storage, Strategy};
 use crate::field_error::{FieldError, FieldPath};

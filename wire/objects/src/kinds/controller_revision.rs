@@ -1,6 +1,6 @@
 //! ControllerRevision: a snapshot of a StatefulSet or DaemonSet, used for rollbacks.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod_template;
 use crate::descriptor::{Kind, Storage, Strategy, split_api_version};

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use crate::descriptor::{
     Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy, UnconditionalUpdate,

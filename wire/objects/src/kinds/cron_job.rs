@@ -1,7 +1,7 @@
 //! CronJob: a schedule (`crate::cron`) and the template of the Jobs that it creates.
 
 use jiff::tz::TimeZoneDatabase;
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{job, pod, pod_template};
 use crate::cron;

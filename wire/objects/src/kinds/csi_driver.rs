@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};
 use crate::field_error::{FieldError, FieldPath};

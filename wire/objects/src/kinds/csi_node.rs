@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::csi_driver;
 use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};

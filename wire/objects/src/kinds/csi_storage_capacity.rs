@@ -1,6 +1,6 @@
 //! CSIStorageCapacity: the available capacity of a StorageClass in one topology segment.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod::warnings::node_labels;
 use crate::descriptor::{Kind, Storage, Strategy, UnconditionalUpdate};

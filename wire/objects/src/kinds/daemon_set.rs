@@ -1,6 +1,6 @@
 //! DaemonSet: one pod on each node. The template generation is stored in an annotation, where old clients read it.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod_template;
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};

@@ -1,6 +1,6 @@
 //! Deployment: rolling update defaults and validation. Changes to the spec or the annotations increment the generation.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod_template;
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};

@@ -1,6 +1,6 @@
 //! DeviceClass: a named category of devices that ResourceClaims can request.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{dra, resource_names};
 use crate::descriptor::{Kind, Scope, Storage, Strategy};

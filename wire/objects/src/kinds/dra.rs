@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::csi_driver;
 use super::quantities::canonicalize_quantities;

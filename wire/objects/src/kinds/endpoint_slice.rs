@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::endpoints::{validate_address, validate_hostname_and_node_name};
 use crate::descriptor::{Kind, Storage, Strategy};

@@ -1,6 +1,6 @@
 //! Endpoints: the legacy list of a Service's addresses, which old clients still read.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{CreateOnUpdate, Deprecation, Kind, Storage, Strategy};
 use crate::field_error::{FieldError, FieldPath};

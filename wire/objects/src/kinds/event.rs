@@ -3,8 +3,8 @@
 //! Events are stored as core/v1. The conversion is lossless: every field has a counterpart, and the `deprecated*`
 //! fields of events.k8s.io map to regular fields of core/v1.
 
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use crate::descriptor::{CreateOnUpdate, Kind, SelectableField, Storage, StorageInfo, Strategy};
 use crate::field_error::{FieldError, FieldPath};
@@ -214,7 +214,7 @@ fn rename_fields<'a>(
             fields.insert(to.to_owned(), value);
         }
     }
-    fields.insert("apiVersion".to_owned(), json!(api_version));
+    fields.insert("apiVersion", json!(api_version));
     event
 }
 

@@ -1,6 +1,6 @@
 //! HorizontalPodAutoscaler, stored as autoscaling/v2 and also served as autoscaling/v1 (see the `v1` module).
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{
     Kind, Storage, StorageInfo, Strategy, Subresource, SubresourceStrategy, no_conversion,

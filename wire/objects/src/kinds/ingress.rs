@@ -1,7 +1,7 @@
 //! Ingress: routes external HTTP requests to Services.
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::INGRESS_CLASS_ANNOTATION;
-use serde_json::{Value, json};
 
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};
 use crate::field_error::{FieldError, FieldPath};

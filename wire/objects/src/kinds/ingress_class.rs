@@ -1,6 +1,6 @@
 //! IngressClass: names the controller that serves its Ingresses.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::ingress::validate_reference;
 use crate::descriptor::{Kind, Scope, Storage, Strategy};

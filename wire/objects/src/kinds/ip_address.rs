@@ -1,6 +1,6 @@
 //! IPAddress: an allocated IP address (the object's name) and its owner.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Scope, Storage, Strategy};
 use crate::field_error::{FieldError, FieldPath};

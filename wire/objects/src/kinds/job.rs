@@ -2,7 +2,7 @@
 //!
 //! The spec, which CronJobs embed, is validated in `validate`, and the status in `status`.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod_template;
 use crate::descriptor::{
@@ -174,10 +174,10 @@ fn generate_selector(job: &mut Value) {
         (CONTROLLER_UID, &uid),
         (LEGACY_CONTROLLER_UID, &uid),
     ] {
-        template_labels.entry(key).or_insert_with(|| json!(value));
+        template_labels.get_or_insert(key, json!(value));
     }
     let match_labels = json::ensure_object(json::entry_mut(job, "spec.selector.matchLabels"));
-    match_labels.entry(CONTROLLER_UID).or_insert_with(|| json!(uid));
+    match_labels.get_or_insert(CONTROLLER_UID, json!(uid));
 }
 
 /// A Job without labels inherits the template's, including the generated ones.

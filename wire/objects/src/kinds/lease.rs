@@ -1,6 +1,6 @@
 //! Lease: its holder and renewal time. Used for node heartbeats and leader election.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{CreateOnUpdate, Kind, Storage, Strategy, UnconditionalUpdate};
 use crate::field_error::{FieldError, FieldPath};

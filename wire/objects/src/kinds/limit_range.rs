@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 
 use super::{quantities, resource_names};
 use crate::descriptor::{CreateOnUpdate, Kind, Storage, Strategy};
@@ -57,13 +57,13 @@ fn apply_defaults(limit_range: &mut Value) {
 
 /// Copies the entries of `from` that `list` lacks.
 fn copy_missing(limit: &mut Value, list: &str, from: &str) {
-    let source: Map<String, Value> = match json::get(limit, from) {
+    let source: Map = match json::get(limit, from) {
         Value::Object(it) if !it.is_empty() => it.clone(),
         _ => return,
     };
     let list = json::ensure_object(json::entry_mut(limit, list));
     for (name, amount) in source {
-        list.entry(name).or_insert(amount);
+        list.get_or_insert(&name, amount);
     }
 }
 

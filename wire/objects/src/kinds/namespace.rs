@@ -1,7 +1,7 @@
 //! Namespace: the name label, the `kubernetes` finalizer and the phase.
 
+use kactor_json::{Value, json};
 use kactor_model::well_known::NAMESPACE_NAME_LABEL;
-use serde_json::{Value, json};
 
 use crate::descriptor::{
     Kind, Scope, SelectableField, Storage, Strategy, Subresource, SubresourceAccess,

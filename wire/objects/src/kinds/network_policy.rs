@@ -1,6 +1,6 @@
 //! NetworkPolicy: the allowed ingress and egress traffic of the selected pods.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Storage, Strategy};
 use crate::field_error::{FieldError, FieldPath};

@@ -2,8 +2,8 @@
 //!
 //! Admission adds the finalizer that protects a PV while it is bound.
 
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use super::pod::validate::validate_node_selector;
 use super::pod::warnings::{REMOVED_VOLUME_PLUGINS, node_labels};

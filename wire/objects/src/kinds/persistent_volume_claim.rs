@@ -2,7 +2,7 @@
 //!
 //! Admission sets the default StorageClass and adds the finalizer that protects a PVC while pods use it.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::quantities::canonicalize_quantities;
 use super::{resource_names, volume_fields};

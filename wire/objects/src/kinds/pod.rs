@@ -3,8 +3,8 @@
 //! Defaulting is in `default`, validation in `validate`, update rules in `update` and table output in `print`. What
 //! upstream does in admission plugins (service account, tolerations) is in `crate::admission`.
 
+use kactor_json::{Value, json};
 use kactor_model::QosClass;
-use serde_json::{Value, json};
 
 use crate::descriptor::{
     Kind, SelectableField, Storage, Strategy, Subresource, SubresourceAccess, SubresourceStrategy,

@@ -1,6 +1,6 @@
 //! PodDisruptionBudget: how many pods of a set must remain available during evictions.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{conditions, pod_template};
 use crate::descriptor::{

@@ -1,6 +1,6 @@
 //! Defaulting and validation shared by all workloads: pod template, selector and replica counts.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::pod;
 use crate::field_error::{FieldError, FieldPath};
@@ -10,7 +10,7 @@ use crate::meta;
 
 /// Applies defaults to a template.
 pub(crate) fn apply_defaults(template: &mut Value) {
-    json::default_if_empty(template, "metadata", serde_json::json!({}));
+    json::default_if_empty(template, "metadata", kactor_json::json!({}));
     pod::default::default_spec(json::entry_mut(template, "spec"));
 }
 

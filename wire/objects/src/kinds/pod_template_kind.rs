@@ -1,6 +1,6 @@
 //! The PodTemplate kind: a pod template stored as a standalone object.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::pod_template;
 use crate::descriptor::{Kind, Storage, Strategy};

@@ -1,6 +1,6 @@
 //! Validation that the ports of containers, Services and Endpoints share.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

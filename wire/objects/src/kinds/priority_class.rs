@@ -1,6 +1,6 @@
 //! PriorityClass: a named pod priority. Two system classes exist in every cluster.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Scope, Storage, Strategy};
 use crate::field_error::{FieldError, FieldPath};

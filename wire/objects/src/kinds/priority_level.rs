@@ -1,7 +1,7 @@
 //! PriorityLevelConfiguration: the API server's concurrency limit for a priority level, and how excess requests are
 //! handled.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::flow_schema::validate_conditions;
 use crate::descriptor::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};

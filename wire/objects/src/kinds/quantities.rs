@@ -1,6 +1,6 @@
 //! Defaulting that all kinds with resource lists share.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::quantity;
 

@@ -1,6 +1,6 @@
 //! RBAC roles and bindings: validation of rules and subjects, and the immutable `roleRef`.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{CreateOnUpdate, Kind, Scope, Storage, Strategy};
 use crate::field_error::{FieldError, FieldPath};

@@ -1,6 +1,6 @@
 //! ReplicaSet: defaults and validation. The selector must match the template and is immutable.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{pod, pod_template};
 use crate::descriptor::{

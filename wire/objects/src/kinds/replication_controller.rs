@@ -1,6 +1,6 @@
 //! ReplicationController: the predecessor of ReplicaSet, with a plain label map as its selector.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod_template;
 use crate::descriptor::{

@@ -1,6 +1,6 @@
 //! ResourceClaim and ResourceClaimTemplate: the devices that pods request, their allocation and their consumers.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::dra;
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{quantities, resource_names};
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};

@@ -1,6 +1,6 @@
 //! ResourceSlice: the devices that a DRA driver publishes, their pool, and the nodes that can access them.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Scope, SelectableField, Storage, Strategy};
 use crate::field_error::FieldPath;

@@ -1,6 +1,6 @@
 //! Validates access reviews (SubjectAccessReview and its variants).
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::descriptor::{Kind, Scope, Strategy, Verb};
 use crate::field_error::{FieldError, FieldPath};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod::validate::{validate_resources, validate_tolerations};
 use super::pod::warnings::node_labels;

@@ -2,9 +2,9 @@
 //! The `type` cannot change.
 
 use base64::Engine as _;
+use kactor_json::{Value, json};
 use kactor_model::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 pub use kactor_model::well_known::SERVICE_ACCOUNT_TOKEN_TYPE as SERVICE_ACCOUNT_TOKEN;
-use serde_json::{Value, json};
 
 use super::config_map::{DATA_BYTES_MAX, decoded_len, validate_immutable_data};
 use crate::descriptor::{Kind, SelectableField, Storage, Strategy};

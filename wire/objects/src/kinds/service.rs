@@ -3,7 +3,7 @@
 //! The API server allocates ClusterIPs and NodePorts; this module only handles `clusterIP: None`. The API server also
 //! assigns the second IP family, so `default_ip_families` sets only the values that are the same on every cluster.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{
     CreateOnUpdate, Kind, SelectableField, Storage, Strategy, Subresource, SubresourceAccess,

@@ -1,7 +1,7 @@
 //! ServiceAccount: the identity of a pod. Only the names of its secret references are kept.
 
+use kactor_json::Value;
 use kactor_model::well_known::MOUNTABLE_SECRETS_ANNOTATION;
-use serde_json::Value;
 
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceAccess, Verb};
 use crate::json;

@@ -1,6 +1,6 @@
 //! ServiceCIDR: a range from which Service IPs are allocated.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::descriptor::{Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy};
 use crate::field_error::{FieldError, FieldPath};

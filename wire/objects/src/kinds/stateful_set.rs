@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{persistent_volume_claim, pod_template, quantities};
 use crate::descriptor::{Kind, Storage, Strategy, Subresource, SubresourceStrategy};

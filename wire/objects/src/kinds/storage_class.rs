@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pod::warnings::node_labels;
 use crate::descriptor::{Kind, Scope, Storage, Strategy};

@@ -1,6 +1,6 @@
 //! Validation tests for kinds other than pods, which check upstream's messages.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::registry::{Kind, registry};
 use crate::writes::{self, CreateContext};

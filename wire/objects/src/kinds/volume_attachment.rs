@@ -1,6 +1,6 @@
 //! VolumeAttachment: a request to attach a volume to a node, and its result.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{csi_driver, persistent_volume};
 use crate::descriptor::{

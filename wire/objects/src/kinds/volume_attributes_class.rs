@@ -1,6 +1,6 @@
 //! VolumeAttributesClass: mutable volume attributes, such as throughput, that a PVC can select.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::storage_class;
 use crate::descriptor::{Kind, Scope, Storage, Strategy};

@@ -1,7 +1,7 @@
 //! Validation and printing shared by PVs and PVCs: access modes, volume mode, StorageClass and storage quantities.
 
+use kactor_json::{Value, json};
 pub(super) use kactor_model::well_known::STORAGE_CLASS_ANNOTATION as CLASS_ANNOTATION;
-use serde_json::{Value, json};
 
 use crate::field_error::{FieldError, FieldPath, quote};
 use crate::json;

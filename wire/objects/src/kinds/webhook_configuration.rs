@@ -3,7 +3,7 @@
 //! Both are lists of webhooks with the same fields, except that only mutating webhooks can be reinvoked. Matching
 //! requests to webhooks is done in kactor-api (`webhooks.rs`).
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::client_config::DEFAULT_SERVICE_PORT;
 use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};

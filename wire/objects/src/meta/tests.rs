@@ -1,6 +1,6 @@
 //! Tests for metadata validation.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 use crate::registry::{Kind, registry};

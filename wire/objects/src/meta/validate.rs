@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::descriptor::{Kind, split_api_version};
 use crate::field_error::{FieldError, FieldPath, quote};
@@ -93,7 +93,7 @@ pub fn validate_immutable(
     let (new, old) = (json::get(new, field), json::get(old, field));
     let is_equal = new == old || (json::is_empty(new) && json::is_empty(old));
     let reported = match (new, old) {
-        (Value::Null, Value::String(_)) => Value::String(String::new()),
+        (Value::Null, Value::String(_)) => Value::String(String::new().into()),
         _ => new.clone(),
     };
     (!is_equal).then(|| FieldError::invalid(path.clone(), reported, FIELD_IS_IMMUTABLE))

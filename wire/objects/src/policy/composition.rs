@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::OBJECT_COST_MAX;
 use kactor_cel::{Bindings, CelEnv, CostBudget, EvaluateError, Program, Type, Value as CelValue};
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
 use crate::json;

@@ -2,7 +2,7 @@
 //!
 //! kactor-api applies the resulting patches. Each mutation sees the result of the previous ones.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::composition::{ExpressionRole, PolicyCompiler, PolicyEvaluator, PolicyExpression};
 use crate::admission_cel::{AdmissionInput, ParamsVariable};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::{CelEnv, Program, Type};
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::composition::{declare_variables_object, variable_path};
 use super::kind_types;

@@ -2,7 +2,7 @@
 //!
 //! Follows Kubernetes' apiserver pkg/admission/plugin/policy/validating/validator.go.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::composition::{
     ExpressionRole, PolicyCompiler, PolicyEvalError, PolicyEvaluator, PolicyExpression,
@@ -208,7 +208,7 @@ impl PolicyValidation {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::admission_cel::{Authorizer, AuthorizerAttributes, AuthorizerDecision};

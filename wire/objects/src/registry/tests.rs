@@ -165,7 +165,7 @@ fn every_kind_is_found_by_resource_and_by_kind() {
 #[test]
 fn every_kind_has_one_cell_per_column() {
     for it in registry().iter() {
-        let cells = it.cells(&serde_json::json!({}), kactor_protocol::Timestamp::EPOCH);
+        let cells = it.cells(&kactor_json::json!({}), kactor_protocol::Timestamp::EPOCH);
         // As upstream, an IPAddress row has an age cell that has no column.
         let n_cells_without_column = usize::from(it.kind == "IPAddress");
         assert_eq!(cells.len(), it.columns().len() + n_cells_without_column, "{}", it.kind);
@@ -175,7 +175,7 @@ fn every_kind_has_one_cell_per_column() {
 #[test]
 fn defaulting_is_idempotent() {
     for it in registry().iter() {
-        let mut once = serde_json::json!({"metadata": {"name": "a"}, "spec": {}, "roleRef": {}});
+        let mut once = kactor_json::json!({"metadata": {"name": "a"}, "spec": {}, "roleRef": {}});
         (it.strategy.apply_defaults)(&mut once);
         let mut twice = once.clone();
         (it.strategy.apply_defaults)(&mut twice);
@@ -195,14 +195,14 @@ fn subresource_names_are_unique() {
 }
 
 /// One object of each kind with every field set, from upstream (see testdata/NOTICE).
-fn samples() -> Vec<(&'static Kind, serde_json::Value)> {
+fn samples() -> Vec<(&'static Kind, kactor_json::Value)> {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata");
     let mut samples = Vec::new();
     for entry in std::fs::read_dir(dir).expect("the testdata directory") {
         let path = entry.expect("a readable entry").path();
         if path.extension().is_some_and(|it| it == "json") {
             let bytes = std::fs::read(&path).expect("a readable file");
-            let object: serde_json::Value = serde_json::from_slice(&bytes).expect("JSON");
+            let object: kactor_json::Value = serde_json::from_slice(&bytes).expect("JSON");
             let (version, kind) = (crate::meta::api_version(&object), crate::meta::kind(&object));
             let entry: &'static Kind = registry().by_api_version(version, kind).expect(kind);
             samples.push((entry, object));
@@ -256,8 +256,8 @@ fn strategies_accept_full_objects_and_defaulting_keeps_set_fields() {
 }
 
 /// Asserts that every field the client set is unchanged. Fields that mirror or are merged into another are skipped.
-fn assert_fields_kept(before: &serde_json::Value, after: &serde_json::Value, path: &str) {
-    use serde_json::Value;
+fn assert_fields_kept(before: &kactor_json::Value, after: &kactor_json::Value, path: &str) {
+    use kactor_json::Value;
     match (before, after) {
         (Value::Object(before), Value::Object(after)) => {
             for (key, value) in before.iter().filter(|(key, _)| {

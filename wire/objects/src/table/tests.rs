@@ -21,7 +21,7 @@ fn print_table(resource: &str, mut objects: Vec<Value>) -> String {
         object["metadata"]["creationTimestamp"] = json!(ago(190));
         let row = row(kind, object, IncludeObject::None, NOW);
         let cells = row["cells"].as_array().expect("cells").iter().map(|it| match it {
-            Value::String(it) => it.clone(),
+            Value::String(it) => it.to_string(),
             it => it.to_string(),
         });
         lines.push(cells.collect::<Vec<_>>().join(" | "));

@@ -1,7 +1,7 @@
 //! Tests of canonicalization, and that `is_canonical` agrees with `canonicalize`.
 
 use super::*;
-use serde_json::json;
+use kactor_json::json;
 
 fn canonical(kind: &str, mut value: Value) -> Value {
     let group = if kind == "Deployment" { "apps" } else { "" };
@@ -149,7 +149,7 @@ fn zero_scalars(value: &mut Value) {
     match value {
         Value::Object(object) => object.values_mut().for_each(zero_scalars),
         Value::Array(items) => items.iter_mut().for_each(zero_scalars),
-        Value::String(it) => it.clear(),
+        Value::String(it) => *it = "".into(),
         Value::Number(_) => *value = json!(0),
         Value::Bool(it) => *it = false,
         Value::Null => {}

@@ -5,7 +5,7 @@
 
 use super::{LazyPath, scalar};
 use crate::schema::{NodeShape, Schema, SchemaNode};
-use serde_json::Value;
+use kactor_json::Value;
 
 /// A value has the wrong JSON type. The API returns 400 with this message after `Deployment in version "v1" cannot be
 /// handled as a Deployment: `.

@@ -6,7 +6,7 @@
 use crate::bytes;
 use crate::schema::Scalar;
 use jiff::civil::Date;
-use serde_json::{Number, Value};
+use kactor_json::{Number, Value};
 
 /// Why a value cannot be decoded.
 pub(super) enum ScalarError {

@@ -1,7 +1,7 @@
 //! Tests of pruning and of the error messages that kubectl shows.
 
 use super::*;
-use serde_json::json;
+use kactor_json::json;
 
 fn schema(kind: &str) -> &'static Schema {
     let group = if kind == "Deployment" { "apps" } else { "" };

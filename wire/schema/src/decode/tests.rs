@@ -18,7 +18,7 @@ fn reports_duplicate_keys_and_keeps_last() {
             r#"duplicate field "spec.b[0].c""#,
         ]
     );
-    assert_eq!(decoded.value, serde_json::json!({"spec": {"b": [{"c": 2}]}}));
+    assert_eq!(decoded.value, kactor_json::json!({"spec": {"b": [{"c": 2}]}}));
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use super::descriptions::Descriptions;
 use super::rendering::Dialect;
 use super::{CrdSchemaLookup, ServedKind};
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";

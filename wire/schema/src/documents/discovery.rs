@@ -5,8 +5,8 @@
 use super::{DiscoveryRoot, ServedKind, ServedSubresource};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::{Map, Value, json};
 use serde::Serialize;
-use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
@@ -171,7 +171,7 @@ fn aggregated_resource(kind: &ServedKind) -> Value {
         "singularResource": kind.singular,
         "verbs": kind.verbs,
     });
-    let fields: &mut Map<String, Value> = entry.as_object_mut().expect("the entry is an object");
+    let fields: &mut Map = entry.as_object_mut().expect("the entry is an object");
     let mut lists = BTreeMap::new();
     lists.insert("shortNames", json!(kind.short_names));
     lists.insert("categories", json!(kind.categories));

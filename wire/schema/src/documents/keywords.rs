@@ -4,8 +4,8 @@
 //! Only the OpenAPI documents need them, so they are separate from the schema data. tools/keywords.py generates them.
 
 use super::rendering::Dialect;
+use kactor_json::{Map, Value, json};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::io::Read;
 
@@ -13,7 +13,7 @@ pub(super) const KEYWORDS: &[u8] = include_bytes!("../../data/keywords.json.defl
 
 /// The additional keywords by definition name. Each entry is a partial schema that holds only those keywords.
 #[derive(Deserialize)]
-pub(super) struct Keywords(BTreeMap<String, Map<String, Value>>);
+pub(super) struct Keywords(BTreeMap<String, Map>);
 
 impl Keywords {
     pub fn load() -> Keywords {
@@ -32,7 +32,7 @@ impl Keywords {
     }
 }
 
-fn add_keywords(schema: &mut Value, keywords: &Map<String, Value>, dialect: Dialect) {
+fn add_keywords(schema: &mut Value, keywords: &Map, dialect: Dialect) {
     for (keyword, value) in keywords {
         match (keyword.as_str(), value) {
             ("properties", Value::Object(properties)) => {

@@ -7,7 +7,7 @@ use super::operations::{self, OpenApiOperation, Parameter, ParameterLocation, Pa
 use super::protobuf::ProtoMessage;
 use super::rendering::{Dialect, definition, referenced_definitions};
 use super::{AggregatedOpenApi, CrdSchemaLookup, ServedKind};
-use serde_json::{Map, Value, json};
+use kactor_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
@@ -127,12 +127,12 @@ fn operation(operation: &OpenApiOperation) -> Value {
         Some(definition) => Dialect::V2.reference(definition),
         None => json!({ "type": "string" }),
     };
-    let mut responses: Map<String, Value> = operation
+    let mut responses: Map = operation
         .codes
         .iter()
         .map(|&code| (code.to_owned(), json!({ "description": "OK", "schema": schema })))
         .collect();
-    responses.insert("401".to_owned(), json!({ "description": "Unauthorized" }));
+    responses.insert("401", json!({ "description": "Unauthorized" }));
     let mut parameters: Vec<Value> = Vec::new();
     if let Some(body) = &operation.body {
         let required = operation.method != "delete";

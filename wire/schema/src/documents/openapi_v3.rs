@@ -5,7 +5,7 @@ use super::descriptions::Descriptions;
 use super::operations::{self, OpenApiOperation, Parameter, ParameterLocation, PathItem};
 use super::rendering::{Dialect, definition, referenced_definitions};
 use super::{CrdSchemaLookup, ServedKind};
-use serde_json::{Map, Value, json};
+use kactor_json::{Map, Value, json};
 use std::io::{self, Write};
 
 const RESPONSE_TYPES: [&str; 2] = ["application/json", "application/yaml"];
@@ -97,19 +97,19 @@ fn parameter(parameter: &Parameter) -> Value {
 }
 
 fn operation(operation: &OpenApiOperation) -> Value {
-    let content = |types: &[&str], schema: &Value| -> Map<String, Value> {
+    let content = |types: &[&str], schema: &Value| -> Map {
         types.iter().map(|&name| (name.to_owned(), json!({ "schema": schema }))).collect()
     };
     let response = match &operation.response {
         Some(definition) => content(&RESPONSE_TYPES, &Dialect::V3.reference(definition)),
         None => content(&["text/plain"], &json!({ "type": "string" })),
     };
-    let mut responses: Map<String, Value> = operation
+    let mut responses: Map = operation
         .codes
         .iter()
         .map(|&code| (code.to_owned(), json!({ "description": "OK", "content": response })))
         .collect();
-    responses.insert("401".to_owned(), json!({ "description": "Unauthorized" }));
+    responses.insert("401", json!({ "description": "Unauthorized" }));
     let mut value = json!({
         "tags": [operation.tag],
         "description": operation.description,

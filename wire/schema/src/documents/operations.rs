@@ -4,7 +4,7 @@
 
 use super::{ServedKind, ServedSubresource, custom, group_version_path};
 use crate::schema::{NodeShape, Schema};
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 /// One path and its operations.
 pub(super) struct PathItem {

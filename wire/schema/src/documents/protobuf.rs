@@ -4,7 +4,7 @@
 //! github.com/google/gnostic openapiv2/OpenAPIv2.proto. That format stores extensions as YAML strings; they are written
 //! as JSON, which is valid YAML.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 /// An encoded message.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use super::operations::PathItem;
 use crate::schema::{
     self, FieldSchema, ListType, NodeShape, PatchStrategy, Scalar, SchemaNode, TypeDefinition,
 };
-use serde_json::{Map, Value, json};
+use kactor_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub(super) fn definition(name: &str, dialect: Dialect, descriptions: &Descriptio
             let rendered = fields.fields().map(|field| {
                 (field.name().to_owned(), property(definition, field, dialect, descriptions))
             });
-            let properties: Map<String, Value> = rendered.collect();
+            let properties: Map = rendered.collect();
             match properties.is_empty() {
                 true => json!({ "type": "object" }),
                 false => json!({ "type": "object", "properties": properties }),

@@ -1,7 +1,7 @@
 //! Tests of the discovery and OpenAPI documents.
 
 use super::*;
-use serde_json::json;
+use kactor_json::json;
 use std::collections::BTreeSet;
 
 fn strings(items: &[&str]) -> Vec<String> {
@@ -206,7 +206,7 @@ fn defines_exactly_the_referenced_definitions() {
             .pointer(schemas)
             .and_then(Value::as_object)
             .expect("the document has definitions");
-        assert_eq!(defined.keys().cloned().collect::<BTreeSet<_>>(), referenced);
+        assert_eq!(defined.keys().map(ToString::to_string).collect::<BTreeSet<_>>(), referenced);
         assert!(
             !defined.contains_key("io.k8s.api.batch.v1.Job"),
             "a kind that is not served has no definition"
@@ -279,7 +279,7 @@ fn describes_custom_resources_from_crd_schema() {
             .pointer(schemas)
             .and_then(Value::as_object)
             .expect("the document has definitions");
-        assert_eq!(defined.keys().cloned().collect::<BTreeSet<_>>(), referenced);
+        assert_eq!(defined.keys().map(ToString::to_string).collect::<BTreeSet<_>>(), referenced);
         let widget = &defined["com.example.v1.Widget"];
         assert_eq!(widget["required"], json!(["size"]));
         assert_eq!(
@@ -456,7 +456,7 @@ fn protobuf_matches_json_paths_and_definitions() {
     assert_eq!(field_bytes(1), b"2.0");
     let json = v2();
     let keys = |value: &Value| -> BTreeSet<String> {
-        value.as_object().expect("the value is an object").keys().cloned().collect()
+        value.as_object().expect("the value is an object").keys().map(ToString::to_string).collect()
     };
     let set = |names: Vec<String>| names.into_iter().collect::<BTreeSet<_>>();
     assert_eq!(set(names(field_bytes(8), 2)), keys(&json["paths"]));

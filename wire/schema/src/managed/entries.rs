@@ -6,7 +6,7 @@
 use super::field_set::FieldSet;
 use super::{FieldChanges, FieldConflict, FieldWriter, typed};
 use crate::schema::Schema;
-use serde_json::{Map, Value, json};
+use kactor_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -329,9 +329,9 @@ impl ManagedFields {
             return;
         }
         let Some(fields) = object.as_object_mut() else { return };
-        let metadata = fields.entry("metadata").or_insert_with(|| json!({}));
+        let metadata = fields.get_or_insert("metadata", json!({}));
         if let Some(metadata) = metadata.as_object_mut() {
-            metadata.insert("managedFields".to_owned(), Value::Array(encoded));
+            metadata.insert("managedFields", Value::Array(encoded));
         }
     }
 }

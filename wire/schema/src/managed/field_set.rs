@@ -6,7 +6,7 @@
 
 use super::typed::declared_field;
 use crate::schema::SchemaNode;
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -37,7 +37,7 @@ impl PathElement {
     }
 
     /// An element of a list with `x-kubernetes-list-type: map`, by its key fields.
-    pub fn key(keys: &Map<String, Value>) -> PathElement {
+    pub fn key(keys: &Map) -> PathElement {
         let keys = serde_json::to_string(keys).expect("serializing a JSON value cannot fail");
         PathElement(["k:", &keys].concat().into())
     }
@@ -88,7 +88,7 @@ impl PathElement {
 impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (prefix, rest) = self.0.split_once(':').unwrap_or(("f", &self.0));
-        match (prefix, serde_json::from_str::<Map<String, Value>>(rest)) {
+        match (prefix, serde_json::from_str::<Map>(rest)) {
             ("k", Ok(keys)) => {
                 let pairs: Vec<String> =
                     keys.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -304,10 +304,10 @@ impl FieldSetEntry {
     fn into_encoded(self) -> Value {
         let mut fields = Map::new();
         if self.is_member && !self.children.is_empty() {
-            fields.insert(".".to_owned(), Value::Object(Map::new()));
+            fields.insert(".", Value::Object(Map::new()));
         }
         for (element, entry) in self.children.entries {
-            fields.insert(element.0.into(), entry.into_encoded());
+            fields.insert(element.0, entry.into_encoded());
         }
         Value::Object(fields)
     }

@@ -5,7 +5,7 @@
 //! update, so taking them over is not a conflict. The annotation is then kept up to date, so that users can switch
 //! back. Both apply only to the manager `kubectl`, as in apimachinery pkg/util/managedfields/internal.
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, SmolStr, Value};
 
 use super::field_set::FieldSet;
 use super::{FieldWriter, typed};
@@ -50,8 +50,8 @@ pub(super) fn update_annotation(object: &mut Value, config: &Value, writer: &Fie
         return;
     }
     let Some(annotations) = annotations_mut(object) else { return };
-    annotations.insert(ANNOTATION.to_owned(), Value::String(serialize_config(config)));
-    let len = |(key, value): (&String, &Value)| key.len() + value.as_str().map_or(0, str::len);
+    annotations.insert(ANNOTATION.to_owned(), Value::String(serialize_config(config).into()));
+    let len = |(key, value): (&SmolStr, &Value)| key.len() + value.as_str().map_or(0, str::len);
     if annotations.iter().map(len).sum::<usize>() > ANNOTATIONS_BYTES_MAX {
         annotations.remove(ANNOTATION);
     }
@@ -62,7 +62,7 @@ fn annotation(object: &Value) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-fn annotations_mut(object: &mut Value) -> Option<&mut Map<String, Value>> {
+fn annotations_mut(object: &mut Value) -> Option<&mut Map> {
     object.pointer_mut("/metadata/annotations")?.as_object_mut()
 }
 
@@ -78,7 +78,7 @@ fn serialize_config(config: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::managed::{OnConflict, apply, update_fields};

@@ -2,7 +2,7 @@
 //!
 //! Reference, including the messages: Kubernetes apiserver pkg/admission/plugin/policy/mutating/patch.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::typed;
 use crate::decode::{DEPTH_MAX, depth};
@@ -55,7 +55,7 @@ fn find_atomic(node: SchemaNode<'_>, value: &Value, path: &str, paths: &mut Vec<
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -7,7 +7,7 @@ mod updates;
 
 use super::*;
 use expect_test::{Expect, expect};
-use serde_json::json;
+use kactor_json::json;
 
 fn deployment_schema() -> &'static Schema {
     Schema::of("apps", "v1", "Deployment").expect("a built-in kind")

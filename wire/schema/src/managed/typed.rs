@@ -7,14 +7,14 @@
 use super::field_set::{FieldSet, FieldSetEntry, PathElement};
 use crate::canonical::zero_of;
 use crate::schema::{FieldSchema, ListSchema, ListType, NodeShape, Scalar, SchemaNode, ZeroValue};
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The children of a value that are separate fields.
 enum Children<'a, 'v> {
     /// A scalar or an atomic value.
     Leaf,
-    Fields(&'v Map<String, Value>),
+    Fields(&'v Map),
     Items(ListSchema<'a>, &'v [Value]),
 }
 
@@ -320,8 +320,8 @@ impl FieldComparison {
     fn insert_fields(
         &mut self,
         node: Option<SchemaNode<'_>>,
-        old: Option<&Map<String, Value>>,
-        new: Option<&Map<String, Value>>,
+        old: Option<&Map>,
+        new: Option<&Map>,
     ) {
         for (name, value) in new.into_iter().flatten() {
             let before = old.and_then(|it| it.get(name));

@@ -7,7 +7,7 @@
 use super::PatchError;
 use crate::check::{FieldProblem, FieldProblemKind, PROBLEMS_MAX};
 use crate::decode::DEPTH_MAX;
-use serde_json::Value;
+use kactor_json::Value;
 
 /// Maximum number of operations in one patch, as in kube-apiserver.
 pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;

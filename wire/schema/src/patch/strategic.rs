@@ -12,8 +12,8 @@ mod order;
 
 use super::PatchError;
 use crate::schema::{FieldSchema, NodeShape, PatchStrategy, Schema, SchemaNode};
+use kactor_json::{Map, SmolStr, Value};
 use order::ElementIdentity;
-use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 
 const PATCH_DIRECTIVE: &str = "$patch";
@@ -23,8 +23,6 @@ const ORDER_PREFIX: &str = "$setElementOrder/";
 
 /// Limit on the work caused by repeated merge keys, in the units of `weight`.
 const REPEATED_WEIGHT_MAX: usize = 500_000;
-
-type JsonObject = Map<String, Value>;
 
 /// The remaining part of `REPEATED_WEIGHT_MAX`.
 struct RepeatBudget(usize);
@@ -77,15 +75,15 @@ fn inapplicable(message: impl Into<String>) -> PatchError {
 }
 
 fn merge_object(
-    mut original: JsonObject,
-    mut patch: JsonObject,
+    mut original: Map,
+    mut patch: Map,
     node: Option<SchemaNode<'_>>,
     budget: &mut RepeatBudget,
-) -> Result<JsonObject, PatchError> {
+) -> Result<Map, PatchError> {
     match patch.remove(PATCH_DIRECTIVE) {
         None => {}
         Some(Value::String(directive)) if directive == "replace" => return Ok(patch),
-        Some(Value::String(directive)) if directive == "delete" => return Ok(JsonObject::new()),
+        Some(Value::String(directive)) if directive == "delete" => return Ok(Map::new()),
         Some(other) => return Err(unknown_directive(&other)),
     }
     retain_keys(&mut original, &mut patch)?;
@@ -234,13 +232,13 @@ fn unknown_directive(directive: &Value) -> PatchError {
 }
 
 /// Applies `$retainKeys`, which lists every field to keep. The patch may not set any other.
-fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> Result<(), PatchError> {
+fn retain_keys(original: &mut Map, patch: &mut Map) -> Result<(), PatchError> {
     let Some(directive) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let invalid_format = || malformed("invalid patch format of retainKeys");
     let Value::Array(names) = directive else { return Err(invalid_format()) };
     let kept: BTreeSet<&str> = names.iter().filter_map(Value::as_str).collect();
-    let retained = |name: &String| kept.contains(name.as_str());
-    let is_set = |(name, value): &(&String, &Value)| !name.starts_with('$') && !value.is_null();
+    let retained = |name: &str| kept.contains(name);
+    let is_set = |(name, value): &(&SmolStr, &Value)| !name.starts_with('$') && !value.is_null();
     if !patch.iter().filter(is_set).all(|(name, _)| retained(name)) {
         return Err(invalid_format());
     }
@@ -250,12 +248,12 @@ fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> Result<(), 
 
 /// Merges each list that has a `$setElementOrder` and puts it in that order.
 fn order_lists(
-    original: &mut JsonObject,
-    patch: &mut JsonObject,
+    original: &mut Map,
+    patch: &mut Map,
     node: Option<SchemaNode<'_>>,
     budget: &mut RepeatBudget,
 ) -> Result<(), PatchError> {
-    let directives: Vec<String> =
+    let directives: Vec<SmolStr> =
         patch.keys().filter(|name| name.starts_with(ORDER_PREFIX)).cloned().collect();
     for directive in directives {
         let name = directive[ORDER_PREFIX.len()..].to_owned();
@@ -293,11 +291,7 @@ fn list_of(value: Option<Value>, name: &str) -> Result<Option<Vec<Value>>, Patch
     }
 }
 
-fn delete_from_list(
-    original: &mut JsonObject,
-    name: &str,
-    deleted: Value,
-) -> Result<(), PatchError> {
+fn delete_from_list(original: &mut Map, name: &str, deleted: Value) -> Result<(), PatchError> {
     let Value::Array(deleted) = deleted else {
         if deleted.is_null() {
             original.remove(name);

@@ -3,8 +3,8 @@
 use super::*;
 use crate::Schema;
 use crate::decode::{DEPTH_MAX, depth};
+use kactor_json::json;
 use proptest::prelude::*;
-use serde_json::json;
 
 fn pod_schema() -> &'static Schema {
     Schema::of("", "v1", "Pod").expect("a built-in kind")
@@ -380,7 +380,7 @@ fn operations() -> impl Strategy<Value = Value> {
 /// The merge patch from one document to another.
 fn difference(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
-    let mut patch = serde_json::Map::new();
+    let mut patch = kactor_json::Map::new();
     for name in from.keys().filter(|name| !to.contains_key(*name)) {
         patch.insert(name.clone(), Value::Null);
     }

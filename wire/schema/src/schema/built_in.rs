@@ -7,8 +7,8 @@ use super::{
     FieldEntry, GroupVersionKindName, ListType, NodeEntry, PatchStrategy, Scalar, SchemaTable,
     TypeDefinition, ZeroValue,
 };
+use kactor_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Read;
 

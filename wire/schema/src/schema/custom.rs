@@ -7,7 +7,7 @@ use super::{
     BUILT_IN, FieldEntry, ListType, NodeEntry, PatchStrategy, Scalar, Schema, SchemaTable,
     TypeDefinition, ZeroValue, definition,
 };
-use serde_json::Value;
+use kactor_json::Value;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -223,7 +223,7 @@ mod tests {
     use super::*;
     use crate::managed::{FieldSet, FieldWriter, OnConflict, apply, update_fields};
     use crate::{check_fields, check_types};
-    use serde_json::json;
+    use kactor_json::json;
 
     fn field(schema: OwnershipSchema) -> OwnershipField {
         OwnershipField { schema, default: None }

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
-use serde_json::{Value, json};
 
 use super::{scopes, usage};
 use crate::admission::deps::AdmissionDeps;

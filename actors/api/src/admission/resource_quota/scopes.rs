@@ -2,9 +2,9 @@
 //!
 //! Reference: Kubernetes pkg/quota/v1/evaluator/core, `podMatchesScopeFunc` and `pvcMatchesScopeFunc`.
 
+use kactor_json::Value;
 use kactor_model::QosClass;
 use kactor_objects::json;
-use serde_json::Value;
 
 use super::usage::ResourceKey;
 
@@ -89,7 +89,7 @@ fn has_cross_namespace_affinity(pod: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

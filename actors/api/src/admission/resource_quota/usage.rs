@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
+use kactor_json::Value;
 use kactor_model::pod_resources::{self, ResourceSource};
 use kactor_objects::quantity::{self, Format, Quantity};
 use kactor_objects::{json, meta};
 use kactor_protocol::time::Timestamp;
-use serde_json::Value;
 
 use crate::admission::classes;
 use crate::admission::resource_list::{self, LIMITS, REQUESTS, ResourceList};

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use expect_test::expect;
+use kactor_json::json;
 use kactor_objects::status::{GroupResource, Status};
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Timestamp;
-use serde_json::json;
 
 use super::*;
 use crate::audit::{AuditResponse, HttpOrigin};

@@ -1,6 +1,6 @@
 //! Tests of valid and invalid AuthenticationConfiguration files.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 

@@ -214,7 +214,7 @@ impl NodeRequest<'_> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
     use crate::request::{Resource, User};

@@ -1,7 +1,7 @@
 //! Tests that decoding, patches and field ownership match kube-apiserver.
 
+use kactor_json::{Value, json};
 use kactor_objects::status::Status;
-use serde_json::{Value, json};
 
 use crate::tests::custom_resources::{api_request, store_crd, widget_crd, widgets_resource};
 use crate::tests::fixture::{ApiFixture, config_map, deployment, pod};

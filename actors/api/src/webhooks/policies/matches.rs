@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::registry::Kind;
 use kactor_objects::{json, meta};
-use serde_json::Value;
 
 use super::super::webhook::{AdmissionRule, MatchPolicy};
 use super::request::PolicyRequest;

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::match_conditions::MatchResult;
 use kactor_objects::policy::{CompiledMutatingPolicy, PolicyPatch};
 use kactor_objects::registry::Kind;
@@ -13,7 +14,6 @@ use kactor_objects::{json, meta};
 use kactor_schema::managed::merge_config;
 use kactor_schema::patch::{PatchError, json_patch};
 use kactor_schema::{Schema, strict_message};
-use serde_json::Value;
 
 use super::super::call::AdmissionAttributes;
 use super::super::reinvocation::{MutatorId, ReinvocationTracker};

@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::registry::{Kind, split_api_version};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use crate::admission::deps::AdmissionDeps;
 

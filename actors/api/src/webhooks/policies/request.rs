@@ -4,10 +4,10 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use kactor_json::Value;
 use kactor_objects::admission_cel::{AdmissionInput, Authorizer};
 use kactor_objects::meta;
 use kactor_objects::registry::Kind;
-use serde_json::Value;
 
 use super::super::call::{AdmissionAttributes, UserAuthorizer};
 use super::super::review;

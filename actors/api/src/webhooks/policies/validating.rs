@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Value, json};
 use kactor_objects::policy::{CompiledValidatingPolicy, PolicyDenial, PolicyResult};
 use kactor_objects::status::{Status, StatusCause, StatusReason};
-use serde_json::{Value, json};
 
 use super::super::call::AdmissionAttributes;
 use super::super::webhook::FailurePolicy;

@@ -1,6 +1,6 @@
 //! A straightforward encoder of parsed JSON values, against which the tests compare the encoder of JSON text.
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 
 use super::*;
 
@@ -8,7 +8,7 @@ use super::*;
 pub(super) fn put_message(
     out: &mut Vec<u8>,
     message_type: &ProtoDescriptor,
-    object: &Map<String, Value>,
+    object: &Map,
 ) -> Result<(), EncodeError> {
     for field in &message_type.fields {
         if let (true, FieldType::Message(type_index)) = (field.inline, field.field_type) {

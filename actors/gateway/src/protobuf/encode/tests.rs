@@ -8,10 +8,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::executor::block_on;
 use kactor_api::{ApiResponseBody, JsonIndex};
+use kactor_json::{Value, json};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::super::descriptors::{TYPES, type_of};
 use super::super::list_encoder::ListEncoder;

@@ -11,10 +11,10 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use kactor_gateway::tls::ClientIdentity;
 use kactor_gateway::{ApiServer, ConnectionInfo, HttpHandler, ReplyBody};
+use kactor_json::{Value, json};
 use kactor_protocol::certificates::RenewedCertificate;
 use kactor_runtime::env::Env;
 use kactor_transport::{HostCertificateIssuer, HostDirectory};
-use serde_json::{Value, json};
 
 use crate::ca_sync::{CaRequest, CaUpdate, FETCH_PATH};
 use crate::shared_pki::SharedPki;

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::ca_sync::{CaUpdate, LocalCas};
 use crate::data_dir::DataDir;

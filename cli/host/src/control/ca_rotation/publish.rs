@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use kactor_api::{Api, Resource, Status};
 use kactor_gateway::Pki;
 use kactor_gateway::pki::CaSet;
+use kactor_json::{Value, json};
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use crate::control::internal_client::InternalClient;
 

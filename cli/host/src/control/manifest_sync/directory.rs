@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
+use kactor_json::Value;
 use kactor_objects::meta;
-use serde_json::Value;
 
 use crate::text_file;
 use crate::yaml_source::{YamlSource, document_prefixes};

@@ -7,8 +7,8 @@ use std::fmt;
 
 use anyhow::{Context, anyhow, ensure};
 use kactor_api::Resource;
+use kactor_json::json;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use crate::control::internal_client::InternalClient;
 

@@ -1,7 +1,7 @@
 //! Tests of exclusive CPU assignment.
 
+use kactor_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn pod(containers: &str) -> Pod {
         if name.starts_with(['i', 's']) { init.push(it) } else { main.push(it) }
     }
     let pod = json!({ "metadata": {}, "spec": { "initContainers": init, "containers": main } });
-    serde_json::from_value(pod).unwrap()
+    kactor_json::from_value(pod).unwrap()
 }
 
 fn format_assignment(topology_policy: CpuTopologyPolicy, containers: &str, free: &str) -> String {
@@ -99,7 +99,7 @@ fn rejects_assignment_that_violates_topology_policy() {
 #[test]
 fn assigns_only_to_guaranteed_pods_without_pod_level_resources() {
     let mut burstable = pod("a=2");
-    burstable.spec.containers[0].resources.requests.insert("cpu".to_owned(), Value::from("1"));
+    burstable.spec.containers[0].resources.requests.insert("cpu", Value::from("1"));
     let mut pod_level = pod("a=2");
     pod_level.spec.resources = pod_level.spec.containers[0].resources.clone();
     for (it, expected) in [(pod("a=2"), Some(2)), (burstable, None), (pod_level, None)] {

@@ -203,9 +203,9 @@ pub(super) async fn try_run(
 mod tests {
     use std::sync::{Arc, Mutex};
 
+    use kactor_json::json;
     use kactor_runtime::env::{BoxFuture, HostRuntime, Processes};
     use kactor_volumes::volume_spec::{Volume, parse};
-    use serde_json::json;
 
     use super::*;
     use crate::volumes::backend::VolumeBackend;

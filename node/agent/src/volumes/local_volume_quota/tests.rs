@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kactor_json::json;
 use kactor_pod::spec::Pod;
 use kactor_ports::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
 use kactor_volumes::content::VolumePayload;
 use kactor_volumes::volume_spec::Volume;
-use serde_json::json;
 
 use super::*;
 use crate::volumes::backend::{VolumeBackend, VolumeBackendError};

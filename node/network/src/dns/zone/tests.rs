@@ -1,8 +1,8 @@
 //! Tests of lookups in the cluster DNS zone.
 
 use expect_test::{Expect, expect};
+use kactor_json::{Value, json};
 use kactor_protocol::node::NodeWatchKind;
-use serde_json::{Value, json};
 
 use super::*;
 

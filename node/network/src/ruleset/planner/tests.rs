@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use kactor_json::{Value, json};
 use kactor_protocol::node::NodeWatchKind;
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::*;
 use crate::ipam::{HostPortMapping, Protocol};

@@ -5,7 +5,7 @@ use kactor_drivers::spec::{ContainerId, ContainerSpec, SandboxId, SandboxSpec};
 use kactor_drivers::status::{
     ContainerState, ContainerStatus, ExitReason, SandboxState, SandboxStatus,
 };
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::*;
 use crate::observe::merge;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 
@@ -72,7 +72,7 @@ pub(super) fn steps_to_compare(value: &Value) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::super::{Location, StructuralSchema};
     use super::*;

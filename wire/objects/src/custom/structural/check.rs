@@ -11,7 +11,7 @@ mod list_types;
 mod nested;
 mod structure;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -1,7 +1,7 @@
 //! Validates a value against the schema combinators `anyOf`, `oneOf`, `allOf` and `not`, which Kubernetes calls logical
 //! junctors.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::quote;
 

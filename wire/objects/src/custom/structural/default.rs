@@ -1,6 +1,6 @@
 //! Applies a CRD schema's defaults to missing fields and to nulls in non-nullable fields.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::node::StructuralNode;
 
@@ -72,7 +72,7 @@ impl StructuralNode {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::super::StructuralSchema;
     use super::*;

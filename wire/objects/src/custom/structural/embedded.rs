@@ -1,7 +1,7 @@
 //! Validates embedded resources, which need an `apiVersion`, a `kind` and valid object metadata.
 
+use kactor_json::{Map, Value};
 use kactor_schema::{Schema, check_types};
-use serde_json::{Map, Value};
 
 use crate::annotations;
 use crate::field_error::FieldError;
@@ -54,7 +54,7 @@ fn walk(
     });
 }
 
-fn check_type(fields: &Map<String, Value>, location: &Location<'_>, result: &mut ValidationResult) {
+fn check_type(fields: &Map, location: &Location<'_>, result: &mut ValidationResult) {
     for name in ["apiVersion", "kind"] {
         let field_location = Location::Field(location, name);
         let detail = match fields.get(name) {

@@ -58,7 +58,7 @@ fn unescape(ch: char) -> Option<char> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     #[test]
     fn resolves_only_fields_in_schema() {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::{Map, Value, json};
 use kactor_schema::ListType;
-use serde_json::{Map, Value, json};
 
 use crate::field_error::FieldError;
 
@@ -80,6 +80,6 @@ impl StructuralNode {
             .list_map_keys
             .iter()
             .filter_map(|key| Some((key.clone(), fields.get(key)?.clone())));
-        Some(Value::Object(keys.collect::<Map<String, Value>>()))
+        Some(Value::Object(keys.collect::<Map>()))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use kactor_schema::ListType;
-use serde_json::Value;
 
 use super::formats::SchemaFormat;
 use super::location::Location;

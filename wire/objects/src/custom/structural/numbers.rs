@@ -1,6 +1,6 @@
 //! Validates numeric constraints. Like Kubernetes, it treats integers and floats differently, also in error messages.
 
-use serde_json::{Number, Value};
+use kactor_json::{Number, Value};
 
 use super::location::Location;
 use super::node::{JsonType, StructuralNode, ValueConstraints};

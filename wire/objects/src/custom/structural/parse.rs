@@ -1,8 +1,8 @@
 //! Parses a JSON schema into nodes. Malformed keywords are treated as absent; `check` rejects them when the CRD is
 //! written.
 
+use kactor_json::Value;
 use kactor_schema::ListType;
-use serde_json::Value;
 
 use crate::json;
 

@@ -1,8 +1,8 @@
 //! Removes and reports fields that are not in the schema.
 
+use kactor_json::Value;
 use kactor_schema::check::PROBLEMS_MAX;
 use kactor_schema::{FieldProblem, FieldProblemKind, Schema, check_fields};
-use serde_json::Value;
 
 use crate::field_error::FieldPath;
 

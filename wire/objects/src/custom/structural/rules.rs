@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::{OBJECT_COST_MAX, REQUEST_BYTES_MAX};
 use kactor_cel::{Bindings, CelEnv, CostBudget, EvaluateError, Program, Type};
+use kactor_json::Value;
 use kactor_schema::ListType;
-use serde_json::Value;
 
 use crate::field_error::FieldError;
 use crate::json;

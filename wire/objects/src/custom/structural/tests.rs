@@ -1,8 +1,8 @@
 //! Tests for defaulting, pruning, validation and field ownership with a structural schema.
 
+use kactor_json::json;
 use kactor_schema::{ListType, SchemaNode as FieldNode};
 use proptest::prelude::*;
-use serde_json::json;
 
 use super::*;
 

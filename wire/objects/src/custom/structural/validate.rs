@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
+use kactor_json::{Map, Value};
 
 use crate::field_error::{FieldError, FieldErrorKind, FieldPath, quote};
 
@@ -129,7 +129,7 @@ impl StructuralNode {
     /// `not`.
     fn steps_to_check(&self, value: &Value) -> usize {
         let constraints = self.constraints.as_deref();
-        let name_steps = |name: &String| 1 + name.len() / BYTES_PER_STEP;
+        let name_steps = |name: &str| 1 + name.len() / BYTES_PER_STEP;
         let content_steps = match value {
             Value::String(text) => {
                 let pattern = constraints.and_then(|it| it.pattern.as_ref());
@@ -138,9 +138,13 @@ impl StructuralNode {
             }
             Value::Object(fields) => {
                 let required = constraints.into_iter().flat_map(|it| &it.required);
-                let required: usize = required.map(name_steps).sum();
-                let names: usize =
-                    fields.keys().chain(self.properties.keys()).map(name_steps).sum();
+                let required: usize = required.map(|it| name_steps(it)).sum();
+                let names: usize = fields
+                    .keys()
+                    .map(|it| it.as_str())
+                    .chain(self.properties.keys().map(String::as_str))
+                    .map(name_steps)
+                    .sum();
                 names + required * STEPS_PER_NODE
             }
             _ => 0,
@@ -263,7 +267,7 @@ impl StructuralNode {
 
     fn check_fields(
         &self,
-        fields: &Map<String, Value>,
+        fields: &Map,
         old: Option<&Value>,
         location: &Location<'_>,
         budget: &WorkBudget,
@@ -282,7 +286,7 @@ impl StructuralNode {
                 result.push(too_many(location.path(), len, max));
             }
         }
-        let extra = fields.iter().filter(|(name, _)| !self.properties.contains_key(*name));
+        let extra = fields.iter().filter(|(name, _)| !self.properties.contains_key(name.as_str()));
         for (name, value) in extra {
             match &self.additional_properties {
                 AdditionalProperties::Unspecified | AdditionalProperties::Allowed => break,

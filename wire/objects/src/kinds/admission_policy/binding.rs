@@ -1,6 +1,6 @@
 //! Validates admission policy bindings, with upstream's messages (pkg/apis/admissionregistration/validation).
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::matching;
 use crate::field_error::{FieldError, FieldPath};

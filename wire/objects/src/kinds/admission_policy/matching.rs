@@ -1,7 +1,7 @@
 //! Defaulting and validation of `matchConstraints` and `matchResources`, which select the requests that a policy or
 //! binding applies to.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::super::webhook_configuration::validate::validate_rule;
 use crate::field_error::{FieldError, FieldPath};

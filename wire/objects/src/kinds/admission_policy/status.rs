@@ -1,6 +1,6 @@
 //! The status subresource of a ValidatingAdmissionPolicy: type-checking warnings and conditions.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::descriptor::SubresourceStrategy;
 use crate::field_error::{FieldError, FieldPath};

@@ -2,7 +2,7 @@
 //!
 //! Built-in groups rank above all others. CRD groups share one priority and are ordered by name.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 /// The label of APIServices that the API server manages: `onstart` for built-in groups, `true` for CRD groups.
 pub const AUTOMANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";

@@ -1,6 +1,6 @@
 //! Validates the requested and the accepted names of a CRD.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

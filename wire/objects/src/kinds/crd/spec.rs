@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{ESTABLISHED, conversion, has_condition, names, version};
 use crate::field_error::{FieldError, FieldPath};

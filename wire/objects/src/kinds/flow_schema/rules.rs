@@ -1,6 +1,6 @@
 //! Validates the rules of a FlowSchema: subjects, resource rules and non-resource rules.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -4,7 +4,7 @@
 //! names, and the behavior with capitalized keys. A round trip loses only the position of the CPU metric, which moves
 //! to the end.
 
-use serde_json::{Map, Value, json};
+use kactor_json::{Map, Value, json};
 
 use super::{DEFAULT_CPU_UTILIZATION, validate, validate_status};
 use crate::descriptor::{Strategy, SubresourceStrategy};
@@ -233,7 +233,7 @@ fn from_legacy_metric(legacy_metric: &Value, value_field: &str) -> Value {
             } else {
                 "Value"
             };
-            amounts.insert("type".to_owned(), json!(target_type));
+            amounts.insert("type", json!(target_type));
         }
         metric[*source] = converted;
     }
@@ -245,11 +245,14 @@ fn map_key_initials(value: &Value, convert: fn(char) -> char) -> Value {
     match value {
         Value::Object(map) => {
             let non_null_fields = map.iter().filter(|(_, it)| !it.is_null());
-            let recased: Map<String, Value> = non_null_fields
+            let recased: Map = non_null_fields
                 .map(|(key, it)| {
                     let mut chars = key.chars();
                     let first = chars.next().map(convert);
-                    (first.into_iter().chain(chars).collect(), map_key_initials(it, convert))
+                    (
+                        first.into_iter().chain(chars).collect::<String>(),
+                        map_key_initials(it, convert),
+                    )
                 })
                 .collect();
             Value::Object(recased)

@@ -1,6 +1,6 @@
 //! Validates a HorizontalPodAutoscaler's replica bounds, scale target, metrics and behavior.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::source_field;
 use crate::descriptor::split_api_version;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{has_condition, indexes};
 use crate::field_error::{FieldError, FieldPath, ratcheted_errors};

@@ -1,7 +1,7 @@
 //! Validates Job updates. Parallelism may always change, and some template fields may change while the Job is
 //! suspended.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::has_condition;
 use crate::field_error::{FieldError, FieldPath};

@@ -1,6 +1,6 @@
 //! Validates a Job spec, either of a Job or of a CronJob's template.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{CONTROLLER_UID, JOB_NAME, LEGACY_CONTROLLER_UID, LEGACY_JOB_NAME, policies};
 use crate::field_error::{FieldError, FieldPath};
@@ -50,7 +50,7 @@ pub(super) fn validate_generated_selector(job: &Value, old: Option<&Value>) -> V
     let path = FieldPath::new("spec.template.metadata.labels");
     let template_labels = json::get(job, "spec.template.metadata.labels");
     let mut errors = Vec::new();
-    let mut expected = serde_json::Map::new();
+    let mut expected = kactor_json::Map::new();
     let old_has_label =
         |key: &str| old.is_none_or(|it| json::get(it, path.as_str()).get(key).is_some());
     let mut required = vec![(LEGACY_CONTROLLER_UID, uid), (LEGACY_JOB_NAME, name)];

@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
+use kactor_json::Value;
 use regex::Regex;
-use serde_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

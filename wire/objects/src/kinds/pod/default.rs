@@ -1,9 +1,9 @@
 //! Pod spec defaults. `default_spec` applies to both templates and pods; `default_pod` adds the defaults that apply
 //! only to pods.
 
+use kactor_json::{Map, Value, json};
 use kactor_model::pod_resources::aggregate_containers;
 use kactor_model::resource_list;
-use serde_json::{Map, Value, json};
 
 use crate::json;
 use crate::kinds::persistent_volume_claim;
@@ -238,7 +238,7 @@ pub(super) fn default_huge_page_limits(spec: &mut Value) {
             && json::get(spec, "resources.requests").get(&name).is_none()
         {
             let limits = json::ensure_object(json::entry_mut(spec, "resources.limits"));
-            limits.entry(name).or_insert_with(|| Value::from(amount.to_string()));
+            limits.get_or_insert(&name, Value::from(amount.to_string()));
         }
     }
     default_pod_level_requests(spec);
@@ -261,7 +261,7 @@ fn default_pod_level_requests(spec: &mut Value) {
     );
     let requests = json::ensure_object(json::entry_mut(spec, "resources.requests"));
     for (name, amount) in missing {
-        requests.entry(name).or_insert_with(|| Value::from(amount.to_string()));
+        requests.get_or_insert(&name, Value::from(amount.to_string()));
     }
     if requests.is_empty() {
         json::remove(spec, "resources.requests");
@@ -274,13 +274,13 @@ const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Defaults a missing request to the limit. Only for pods; templates stay as written.
 fn default_requests_from_limits(container: &mut Value) {
-    let limits: Map<String, Value> = match json::get(container, "resources.limits") {
+    let limits: Map = match json::get(container, "resources.limits") {
         Value::Object(it) => it.clone(),
         _ => return,
     };
     let requests = json::ensure_object(json::entry_mut(container, "resources.requests"));
     for (name, limit) in limits {
-        requests.entry(name).or_insert(limit);
+        requests.get_or_insert(&name, limit);
     }
     if requests.is_empty() {
         json::remove(container, "resources.requests");

@@ -3,7 +3,7 @@
 //! Each key is resolved to the new pod's value for that label, so the scheduler only reads selectors. For example, a
 //! Deployment lists `pod-template-hash` to distinguish its revisions. Upstream: pkg/registry/core/pod/strategy.go.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::json;
 use crate::meta;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 use crate::human_duration;
 use crate::json;

@@ -4,7 +4,7 @@
 //! template would appear to change, and a workload would roll out. So an update leaves them unset if they are unset in
 //! the stored object.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::default::CONTAINER_LISTS;
 use crate::json;

@@ -1,6 +1,6 @@
 //! The `resize` subresource, which changes container and pod-level CPU and memory.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{qos_class, reset_all_except};
 use crate::admission::MIRROR_POD;

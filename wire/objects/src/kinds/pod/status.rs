@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use kactor_json::Value;
 use kactor_model::QosClass;
-use serde_json::Value;
 
 use super::validate::annotations;
 use crate::field_error::{self, FieldError, FieldPath};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::validate::annotations;
 use crate::admission::MIRROR_POD;

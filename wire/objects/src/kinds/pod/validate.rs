@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::admission::MIRROR_POD;
 use crate::field_error::{FieldError, FieldPath};

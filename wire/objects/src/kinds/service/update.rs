@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{is_external, is_headless_selectorless, needs_node_ports};
 use crate::field_error::{FieldError, FieldPath};
@@ -191,7 +191,7 @@ fn validate_per_family_list(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::preserve_node_ports;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::warnings::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::field_error::{FieldError, FieldPath};
@@ -279,7 +279,7 @@ fn validate_ports(service: &Value, ports: &[Value], path: &FieldPath) -> Vec<Fie
         let (number, protocol) =
             (json::integer(port, "port").unwrap_or(0), json::text(port, "protocol"));
         if numbers.contains(&(number, protocol)) {
-            let key = serde_json::json!({"port": number, "protocol": protocol});
+            let key = kactor_json::json!({"port": number, "protocol": protocol});
             errors.push(FieldError::duplicate(path.clone(), key));
         }
         numbers.insert((number, protocol));

@@ -1,6 +1,6 @@
 //! Warnings for Services, with the messages of upstream's pkg/api/service/warnings.go.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::FieldPath;
 use crate::ip_warnings;
@@ -65,7 +65,7 @@ pub(super) fn for_service(service: &Value, _: Option<&Value>) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     #[test]
     fn warns_about_fields_ignored_by_type() {

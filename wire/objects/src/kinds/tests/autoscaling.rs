@@ -1,6 +1,6 @@
 //! Tests for HorizontalPodAutoscaler validation and lossless conversion to autoscaling/v1.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::create_errors;
 use crate::registry::{Kind, registry};

@@ -1,6 +1,6 @@
 //! Tests for Job and CronJob validation, updates and status.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{create_errors, format_errors, kind, update_errors};
 use crate::writes::{self, CreateContext};

@@ -1,6 +1,6 @@
 //! Tests for CertificateSigningRequest, FlowSchema and PriorityLevelConfiguration.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{cells, create_errors, kind, write_status};
 use crate::writes;

@@ -1,6 +1,6 @@
 //! Tests for defaulting, dropping of the fields of disabled feature gates, and table output.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::pods::pod;
 use super::{cells, kind, write_status};

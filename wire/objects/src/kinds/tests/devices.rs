@@ -1,6 +1,6 @@
 //! Tests for the DRA kinds: DeviceClass, ResourceSlice and ResourceClaim.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::{cells, create_errors, kind, update_errors, write_status};
 

@@ -1,6 +1,6 @@
 //! Tests for LimitRange, ResourceQuota and PriorityClass validation.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::{create_errors, kind, update_errors};
 use crate::kinds::priority_class::SYSTEM_CLASSES;

@@ -1,6 +1,6 @@
 //! Validation tests for the networking kinds.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::{cells, create_errors, format_errors, kind, update_errors};
 

@@ -1,6 +1,6 @@
 //! Tests for cross-field validation of pods and related kinds. kube-apiserver rejects the same objects.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{create_errors, update_errors, write_status};
 use crate::json;

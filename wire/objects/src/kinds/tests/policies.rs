@@ -1,6 +1,6 @@
 //! Validation tests for admission policies, their bindings and their status.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{cells, create_errors, write_status};
 

@@ -1,6 +1,6 @@
 //! One invalid object for each rule, with the error path and type that kube-apiserver returns for it.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{create_errors, update_errors, write_status};
 

@@ -1,6 +1,6 @@
 //! Validation tests for PVs, PVCs, StorageClasses and the CSI kinds.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{cells, create_errors, kind, update_errors};
 

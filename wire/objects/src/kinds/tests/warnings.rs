@@ -1,6 +1,6 @@
 //! Tests for the warnings of accepted objects.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::kind;
 use crate::writes;

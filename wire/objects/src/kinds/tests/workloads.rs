@@ -1,6 +1,6 @@
 //! Tests for StatefulSet, DaemonSet, ControllerRevision and ReplicationController.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::{create_errors, kind, update_errors, workload};
 use crate::meta;

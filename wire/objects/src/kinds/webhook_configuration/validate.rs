@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::super::client_config;
 use crate::admission_cel::ParamsVariable;
@@ -181,7 +181,7 @@ fn validate_resources(resources: &[Value], path: &FieldPath) -> Vec<FieldError> 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kactor_json::json;
 
     use super::*;
 

@@ -119,8 +119,7 @@ fn assigns_unowned_object_to_before_first_apply() {
 fn limits_conflict_message_size() {
     let (schema, no_fields) = (preserve_unknown_schema(), FieldSet::default());
     let config = |value: u8| {
-        let fields: Map<String, Value> =
-            (0..500).map(|index| (index.to_string(), value.into())).collect();
+        let fields: Map = (0..500).map(|index| (index.to_string(), value.into())).collect();
         web_deployment(Value::Object(Map::from_iter([("k".repeat(100_000), fields.into())])))
     };
     let live =

@@ -6,7 +6,7 @@
 
 use super::{PATCH_DIRECTIVE, inapplicable, malformed};
 use crate::patch::PatchError;
-use serde_json::Value;
+use kactor_json::Value;
 use std::collections::BTreeMap;
 
 pub(super) type Positions = BTreeMap<String, usize>;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_objects::json;
-use serde_json::Value;
 
 use super::{Offenders, PodRef, SecurityViolation, format_containers, plural, quoted};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::Value;
 use kactor_model::well_known::{
     APPARMOR_CONTAINER_PREFIX, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_ANNOTATION,
 };
 use kactor_objects::json;
-use serde_json::Value;
 
 use super::{
     Offenders, PodRef, SecurityViolation, collect_values, format_containers, plural, quoted,

@@ -1,6 +1,6 @@
 //! Tests what each rule allows and forbids, upstream's wording, and the changes between versions.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Checks that containers do not run as root, unless the pod has its own user namespace.
 
+use kactor_json::Value;
 use kactor_objects::json;
-use serde_json::Value;
 
 use super::{Offenders, PodRef, SecurityViolation, format_containers};
 

@@ -1,6 +1,6 @@
 //! Tests of per-object quota usage.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 

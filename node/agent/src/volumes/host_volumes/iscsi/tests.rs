@@ -3,8 +3,8 @@
 
 use std::sync::Mutex;
 
+use kactor_json::json;
 use kactor_runtime::env::{BoxFuture, HostRuntime, ProcessOutput, ProcessSpec, Processes};
-use serde_json::json;
 
 use super::*;
 

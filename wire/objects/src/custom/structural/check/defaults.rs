@@ -1,6 +1,6 @@
 //! Validates the default values in a schema. Each default must be valid on its own.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 

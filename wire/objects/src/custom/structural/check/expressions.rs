@@ -1,6 +1,6 @@
 //! Validates the CEL rules of a CRD: their fields, whether they compile, and their estimated cost.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

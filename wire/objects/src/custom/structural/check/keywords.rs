@@ -1,6 +1,6 @@
 //! Validates the keywords of every schema node, at any position.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -1,7 +1,7 @@
 //! Validates the schemas under `allOf`, `anyOf`, `oneOf` and `not`, which may constrain values but not define
 //! structure.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

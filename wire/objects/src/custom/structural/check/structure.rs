@@ -1,7 +1,7 @@
 //! Validates the structure of a schema: every value that it defines must have a type, outside of `allOf`, `anyOf`,
 //! `oneOf` and `not`.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -1,6 +1,6 @@
 //! Tests for CRD schema validation.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests for evaluating a CRD's CEL rules.
 
-use serde_json::{Value, json};
+use kactor_json::{Value, json};
 
 use super::super::StructuralSchema;
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::STATUS_LISTS;
 use crate::field_error::{FieldError, FieldPath};

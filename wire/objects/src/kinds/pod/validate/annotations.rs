@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use kactor_json::{Value, json};
 pub(crate) use kactor_model::well_known::APPARMOR_CONTAINER_PREFIX;
 use kactor_model::well_known::POD_DELETION_COST_ANNOTATION;
 pub(crate) use kactor_model::well_known::SECCOMP_CONTAINER_PREFIX;
 pub(crate) use kactor_model::well_known::SECCOMP_POD_ANNOTATION as SECCOMP_POD_KEY;
-use serde_json::{Value, json};
 
 use super::security::{self, containers_with_paths};
 use crate::admission::MIRROR_POD;

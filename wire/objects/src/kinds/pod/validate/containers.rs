@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::spec_owner::SpecOwner;
 use super::{ephemeral, security};

@@ -1,6 +1,6 @@
 //! Validates `dnsConfig` against the limits of common libc resolvers.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

@@ -1,6 +1,6 @@
 //! Validates the downward API references `fieldRef` and `resourceFieldRef` in environment variables and volumes.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
@@ -145,7 +145,7 @@ fn validate_divisor(resource: &str, divisor: &Value, path: &FieldPath) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn join_errors(errors: Vec<FieldError>) -> String {
         errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")

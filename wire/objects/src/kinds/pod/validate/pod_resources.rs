@@ -1,8 +1,8 @@
 //! Validates pod-level resources (`spec.resources`), which must cover the containers' resources.
 
+use kactor_json::Value;
 use kactor_model::pod_resources::aggregate_containers;
 use kactor_model::resource_list;
-use serde_json::Value;
 
 use super::containers::validate_requirements;
 use crate::field_error::{FieldError, FieldPath};

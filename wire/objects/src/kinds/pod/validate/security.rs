@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::windows;
 use crate::field_error::{FieldError, FieldPath};
@@ -289,7 +289,7 @@ pub(crate) fn containers_with_paths<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kactor_json::json;
 
     fn format_errors(errors: &[FieldError]) -> String {
         errors.iter().map(|it| format!("  {it}\n")).collect()

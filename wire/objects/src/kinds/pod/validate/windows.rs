@@ -1,6 +1,6 @@
 //! Validates the `windowsOptions` of pods and containers.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::security::containers_with_paths;
 use crate::field_error::{FieldError, FieldPath};

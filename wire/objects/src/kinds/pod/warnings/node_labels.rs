@@ -1,6 +1,6 @@
 //! Warnings about deprecated node labels, wherever a pod refers to one.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::FieldPath;
 use crate::json;

@@ -1,6 +1,6 @@
 //! Warnings about conflicting container ports. The containers of a pod share one IP, so only the first can bind a port.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{PAIRWISE_CHECK_ITEMS_MAX, WARNINGS_MAX, containers_with_paths};
 use crate::field_error::{FieldPath, quote};

@@ -1,7 +1,7 @@
 //! Tests for pod and template warnings.
 
 use super::*;
-use serde_json::json;
+use kactor_json::json;
 
 fn warnings_for(pod: &Value) -> String {
     for_template(pod, &FieldPath::ROOT).iter().map(|it| format!("{it}\n")).collect()

@@ -1,6 +1,6 @@
 //! Warnings about overlapping file paths in one volume, for which the result is undefined.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::{PAIRWISE_CHECK_ITEMS_MAX, WARNINGS_MAX};
 use crate::field_error::quote;

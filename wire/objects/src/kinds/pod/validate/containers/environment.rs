@@ -1,6 +1,6 @@
 //! Validates a container's `env` and `envFrom`: variable names, and exactly one source for each value.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use super::super::field_refs::{self, FieldRefContext};
 use super::VolumesByName;

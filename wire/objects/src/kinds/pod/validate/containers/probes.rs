@@ -1,7 +1,7 @@
 //! Validates probes and lifecycle hooks: exactly one handler each, valid numbers, and the containers that may have
 //! them.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;

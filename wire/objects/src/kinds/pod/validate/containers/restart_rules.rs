@@ -1,6 +1,6 @@
 //! Validates a container's `restartPolicy` and the exit code rules that take precedence over it.
 
-use serde_json::Value;
+use kactor_json::Value;
 
 use crate::field_error::{FieldError, FieldPath};
 use crate::json;
