@@ -18,7 +18,12 @@ pub(crate) type Entry = (SmolStr, Value);
 
 /// A JSON object. Mutable access copies the entries if a clone shares them; nested maps stay shared.
 #[derive(Clone)]
-pub struct Map(Entries);
+pub struct Map {
+    entries: Entries,
+    /// A Bloom filter: the `key_bit` of every key that was inserted. Defaulting and validation look up hundreds of
+    /// fields that an object does not have.
+    key_filter: u64,
+}
 
 #[derive(Clone)]
 enum Entries {
@@ -28,12 +33,12 @@ enum Entries {
 
 impl Map {
     pub const fn new() -> Self {
-        Self(Entries::Slice(EcoVec::new()))
+        Self { entries: Entries::Slice(EcoVec::new()), key_filter: 0 }
     }
 
     #[inline]
     pub fn len(&self) -> usize {
-        match &self.0 {
+        match &self.entries {
             Entries::Slice(entries) => entries.len(),
             Entries::Tree(entries) => entries.len(),
         }
@@ -46,17 +51,36 @@ impl Map {
 
     /// Whether both maps are unchanged clones of one map, which implies that they are equal.
     pub fn ptr_eq(&self, other: &Map) -> bool {
-        match (&self.0, &other.0) {
+        match (&self.entries, &other.entries) {
             (Entries::Slice(a), Entries::Slice(b)) => std::ptr::eq(a.as_slice(), b.as_slice()),
             (Entries::Tree(a), Entries::Tree(b)) => Arc::ptr_eq(a, b),
             _ => false,
         }
     }
 
+    #[inline]
+    fn may_contain(&self, key: &str) -> bool {
+        self.key_filter & key_bit(key) != 0
+    }
+
     pub fn get(&self, key: &str) -> Option<&Value> {
-        match &self.0 {
+        if !self.may_contain(key) {
+            return None;
+        }
+        match &self.entries {
             Entries::Slice(entries) => Some(&entries[position(entries, key)?].1),
             Entries::Tree(entries) => entries.get(key),
+        }
+    }
+
+    /// Returns the value at a dotted path of keys, such as `spec.nodeName`.
+    pub fn get_path(&self, path: &str) -> Option<&Value> {
+        if !self.may_contain(path) {
+            return None;
+        }
+        match path.bytes().position(|it| it == b'.') {
+            None => self.get(path),
+            Some(dot) => self.get(&path[..dot])?.as_object()?.get_path(&path[dot + 1..]),
         }
     }
 
@@ -65,7 +89,10 @@ impl Map {
     }
 
     pub fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
-        match &mut self.0 {
+        if !self.may_contain(key) {
+            return None;
+        }
+        match &mut self.entries {
             Entries::Slice(entries) => {
                 let index = position(entries, key)?;
                 Some(&mut entries.make_mut()[index].1)
@@ -97,10 +124,13 @@ impl Map {
     }
 
     fn insert_missing(&mut self, key: SmolStr, value: Value) -> &mut Value {
-        if matches!(&self.0, Entries::Slice(entries) if entries.len() == SLICE_ENTRIES_MAX) {
-            self.0 = Entries::Tree(Arc::new(std::mem::take(self).into_iter().collect()));
+        self.key_filter |= key_bit(&key);
+        if let Entries::Slice(entries) = &mut self.entries
+            && entries.len() == SLICE_ENTRIES_MAX
+        {
+            self.entries = Entries::Tree(Arc::new(std::mem::take(entries).into_iter().collect()));
         }
-        match &mut self.0 {
+        match &mut self.entries {
             Entries::Slice(entries) => {
                 let index = entries.partition_point(|it| precedes(&it.0, &key));
                 entries.insert(index, (key, value));
@@ -111,7 +141,7 @@ impl Map {
     }
 
     pub fn remove(&mut self, key: &str) -> Option<Value> {
-        match &mut self.0 {
+        match &mut self.entries {
             Entries::Slice(entries) => Some(entries.remove(position(entries, key)?).1),
             Entries::Tree(entries) => Arc::make_mut(entries).remove(key),
         }
@@ -122,7 +152,7 @@ impl Map {
     }
 
     fn retain_dyn(&mut self, keep: &mut dyn FnMut(&SmolStr, &mut Value) -> bool) {
-        match &mut self.0 {
+        match &mut self.entries {
             Entries::Slice(entries) => entries.retain(|(key, value)| keep(key, value)),
             Entries::Tree(entries) => Arc::make_mut(entries).retain(keep),
         }
@@ -138,7 +168,8 @@ impl Map {
                 is_strictly_sorted(tail)
             });
         if fits_slice {
-            return Self(Entries::Slice(buffer.drain(start..).collect()));
+            let key_filter = tail.iter().fold(0, |bits, it| bits | key_bit(&it.0));
+            return Self { entries: Entries::Slice(buffer.drain(start..).collect()), key_filter };
         }
         let mut map = Map::new();
         map.extend(buffer.drain(start..));
@@ -146,10 +177,37 @@ impl Map {
     }
 }
 
+/// Hashes the first two bytes, so that a dotted path has the same bit as its first key.
+#[inline]
+fn key_bit(key: &str) -> u64 {
+    match *key.as_bytes() {
+        [first, second, ..] if first != b'.' && second != b'.' => {
+            1 << ((11 * u32::from(first) + u32::from(second)) % 64)
+        }
+        _ => 1,
+    }
+}
+
 /// A scan rejects most keys by their length, which beats a binary search at these sizes.
 #[inline]
 fn position(entries: &[Entry], key: &str) -> Option<usize> {
-    entries.iter().position(|it| it.0.len() == key.len() && it.0 == key)
+    entries.iter().position(|it| is_same_key(&it.0, key))
+}
+
+/// `a == b`, without a call to `memcmp` for keys of the usual lengths: their first and last words cover them.
+#[inline]
+pub fn is_same_key(a: &str, b: &str) -> bool {
+    fn has_same_ends<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
+    }
+    let (a, b) = (a.as_bytes(), b.as_bytes());
+    a.len() == b.len()
+        && match a.len() {
+            4..8 => has_same_ends::<4>(a, b),
+            8..16 => has_same_ends::<8>(a, b),
+            16..=32 => has_same_ends::<16>(a, b),
+            _ => a == b,
+        }
 }
 
 /// `a < b` without a call to `memcmp`: keys usually differ within their first bytes.

@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 use serde::{Deserialize, Serialize};
 
 use crate::fuzz::agrees_with_serde_json;
-use crate::map::SLICE_ENTRIES_MAX;
+use crate::map::{SLICE_ENTRIES_MAX, is_same_key};
 use crate::{Map, Value, json, parse, parse_counting_duplicates};
 
 /// JSON text with unsorted and duplicate keys, escapes, and strings on both sides of the inline limit.
@@ -75,6 +75,26 @@ fn a_change_copies_only_the_maps_on_its_path() {
     let is_shared = |key| new[key].as_object().unwrap().ptr_eq(old[key].as_object().unwrap());
     assert!(is_shared("spec") && !is_shared("status"));
     assert_eq!(old["status"]["phase"], "Pending");
+}
+
+#[test]
+fn keys_that_differ_in_any_byte_are_different() {
+    for len in 0..40 {
+        let key = "a".repeat(len);
+        assert!(is_same_key(&key, &key) && !is_same_key(&key, &format!("{key}a")));
+        for at in 0..len {
+            assert!(!is_same_key(&key, &format!("{}b{}", &key[..at], &key[at + 1..])));
+        }
+    }
+}
+
+#[test]
+fn paths_resolve_with_keys_of_any_length() {
+    for key in ["", "a", "é", "spec"] {
+        let map = Map::from_iter([(key, json!({"name": 1}))]);
+        assert_eq!(map.get_path(&format!("{key}.name")), Some(&json!(1)));
+        assert_eq!(map.get_path(&format!("{key}.names")), None);
+    }
 }
 
 #[test]

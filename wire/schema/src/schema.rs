@@ -11,6 +11,7 @@ pub(crate) use built_in::SCHEMA_DATA;
 pub use custom::{OwnershipField, OwnershipSchema};
 
 use kactor_json::Value;
+use kactor_json::map::is_same_key;
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -26,19 +27,27 @@ pub struct Schema {
 
 static BUILT_IN: LazyLock<Arc<SchemaTable>> = LazyLock::new(|| Arc::new(built_in::load()));
 
-/// The built-in schemas, sorted by group, version and kind. Every request does a lookup here, so the lookup must not
+/// The built-in schemas, sorted by `sort_key`. Every request does a lookup here, so the lookup must not
 /// allocate.
 static KINDS: LazyLock<Vec<Schema>> = LazyLock::new(|| by_kind(&BUILT_IN));
+
+type SortKey<'a> = (usize, usize, [&'a str; 3]);
+
+/// The lengths come first, so that most steps of a search compare no text.
+fn sort_key<'a>(group: &'a str, version: &'a str, kind: &'a str) -> SortKey<'a> {
+    (kind.len(), group.len(), [kind, group, version])
+}
 
 impl Schema {
     /// Returns the schema of a Kubernetes 1.36 kind. The core group is `""`. Lists (`PodList`) are kinds too.
     pub fn of(group: &str, version: &str, kind: &str) -> Option<&'static Schema> {
-        let index = KINDS.binary_search_by(|schema| schema.name().cmp(&(group, version, kind)));
+        let key = sort_key(group, version, kind);
+        let index = KINDS.binary_search_by(|schema| schema.sort_key().cmp(&key));
         index.ok().map(|index| &KINDS[index])
     }
 
-    fn name(&self) -> (&str, &str, &str) {
-        (&self.group, &self.version, &self.kind)
+    fn sort_key(&self) -> SortKey<'_> {
+        sort_key(&self.group, &self.version, &self.kind)
     }
 
     pub fn root(&self) -> SchemaNode<'_> {
@@ -84,7 +93,7 @@ fn by_kind(table: &Arc<SchemaTable>) -> Vec<Schema> {
             kinds.push(schema);
         }
     }
-    kinds.sort_by(|a, b| a.name().cmp(&b.name()));
+    kinds.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     kinds
 }
 
@@ -343,7 +352,7 @@ impl<'a> StructSchema<'a> {
         let fields = &self.definition.fields; // The fields are sorted by name.
         let index = match fields.len() {
             // A scan rejects most names by their length, while each step of a binary search calls `memcmp`.
-            ..=64 => fields.iter().position(|entry| *entry.name == *name)?,
+            ..=64 => fields.iter().position(|entry| is_same_key(&entry.name, name))?,
             _ => fields.binary_search_by(|entry| (*entry.name).cmp(name)).ok()?,
         };
         Some(FieldSchema { table: self.table, entry: &fields[index] })

@@ -66,14 +66,14 @@ fn cold_next<I: Iterator>(iterator: &mut I) -> Option<I::Item> {
 
 impl Map {
     pub fn iter(&self) -> Iter<'_> {
-        match &self.0 {
+        match &self.entries {
             Entries::Slice(entries) => MapIter::Slice(entries.iter()),
             Entries::Tree(entries) => MapIter::Tree(entries.iter()),
         }
     }
 
     pub fn iter_mut(&mut self) -> IterMut<'_> {
-        match &mut self.0 {
+        match &mut self.entries {
             Entries::Slice(entries) => MapIter::Slice(entries.make_mut().iter_mut()),
             Entries::Tree(entries) => MapIter::Tree(Arc::make_mut(entries).iter_mut()),
         }
@@ -115,7 +115,7 @@ impl IntoIterator for Map {
     type IntoIter = IntoIter;
 
     fn into_iter(self) -> IntoIter {
-        match self.0 {
+        match self.entries {
             Entries::Slice(entries) => MapIter::Slice(entries.into_iter()),
             Entries::Tree(entries) => MapIter::Tree(Arc::unwrap_or_clone(entries).into_iter()),
         }
