@@ -4,4 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| kactor_schema::fuzz::json(data));
+fuzz_target!(|data: &[u8]| {
+    kactor_json::fuzz::agrees_with_serde_json(data);
+    kactor_schema::fuzz::json(data);
+});

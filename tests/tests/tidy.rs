@@ -6,11 +6,12 @@ use kactor_tests::tidy::{self, SourceFile, WorkspaceMember};
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/protocol", &[]),
     ("wire/streams", &[]),
-    ("wire/schema", &["wire/protocol", "wire/quantity"]),
-    ("wire/quantity", &[]),
-    ("wire/cel", &["wire/quantity"]),
-    ("wire/model", &["wire/protocol", "wire/quantity", "wire/schema"]), // Only tests use the schema.
-    ("wire/objects", &["wire/protocol", "wire/schema", "wire/model", "wire/cel"]),
+    ("wire/json", &[]),
+    ("wire/schema", &["wire/json", "wire/protocol", "wire/quantity"]),
+    ("wire/quantity", &["wire/json"]),
+    ("wire/cel", &["wire/json", "wire/quantity"]),
+    ("wire/model", &["wire/json", "wire/protocol", "wire/quantity", "wire/schema"]), // Only tests use the schema.
+    ("wire/objects", &["wire/json", "wire/protocol", "wire/schema", "wire/model", "wire/cel"]),
     ("wire/metrics", &["wire/protocol"]),
     ("wire/quic", &["wire/protocol"]),
     ("actors/runtime", &["wire"]),
@@ -51,7 +52,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("cli/history", &["actors/api", "actors/runtime", "raft/state", "raft/store", "wire"]),
     ("cli/fork", &["cli/host", "cli/ui", "simulations", "node", "actors", "raft", "wire"]),
     ("cli/allocator", &[]),
-    ("cli/why", &["wire/model", "wire/protocol"]),
+    ("cli/why", &["wire/json", "wire/model", "wire/protocol"]),
     ("cli/ui", &["cli/why", "actors/gateway", "wire"]),
     ("cli/host", &["cli/history", "cli/ui", "cli/why", "node", "actors", "raft", "wire"]),
     (
