@@ -6,7 +6,7 @@
 use super::field_set::FieldSet;
 use super::{FieldChanges, FieldConflict, FieldWriter, typed};
 use crate::schema::Schema;
-use kactor_json::{Map, Value, json};
+use kactor_json::{Map, SmolStr, Value, json};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -58,22 +58,22 @@ pub(super) enum ManagerOperation {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ManagerIdentity {
     operation: ManagerOperation,
-    manager: String,
+    manager: SmolStr,
     /// Empty for Apply, because an applier stays the same manager when it uses another API version.
-    api_version: String,
-    subresource: String,
+    api_version: SmolStr,
+    subresource: SmolStr,
 }
 
 impl ManagerIdentity {
     pub fn of(writer: &FieldWriter<'_>, operation: ManagerOperation) -> ManagerIdentity {
         ManagerIdentity {
             operation,
-            manager: writer.manager.to_owned(),
+            manager: writer.manager.into(),
             api_version: match operation {
-                ManagerOperation::Apply => String::new(),
-                ManagerOperation::Update => writer.api_version.to_owned(),
+                ManagerOperation::Apply => SmolStr::default(),
+                ManagerOperation::Update => writer.api_version.into(),
             },
-            subresource: writer.subresource.to_owned(),
+            subresource: writer.subresource.into(),
         }
     }
 
@@ -94,8 +94,8 @@ impl ManagerIdentity {
 #[derive(Debug, Clone)]
 struct ManagedEntry {
     fields: FieldSet,
-    api_version: String,
-    time: String,
+    api_version: SmolStr,
+    time: SmolStr,
 }
 
 /// All managedFields entries of one object.
@@ -121,7 +121,7 @@ impl ManagedFields {
         if !subresource.is_empty() {
             return ManagedFields::from_live(live);
         }
-        if requested == Some(&json!([{}])) {
+        if requested.is_some_and(|it| *it == json!([{}])) {
             return ManagedFields::empty();
         }
         let requested =
@@ -132,7 +132,7 @@ impl ManagedFields {
     fn decode(entries: &Value) -> Option<ManagedFields> {
         let mut managers = ManagedFields::empty();
         for entry in entries.as_array()? {
-            let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
+            let text = |name: &str| entry[name].as_str().map(SmolStr::new).unwrap_or_default();
             let operation = match entry["operation"].as_str()? {
                 "Apply" => ManagerOperation::Apply,
                 "Update" => ManagerOperation::Update,
@@ -149,7 +149,7 @@ impl ManagedFields {
                 operation,
                 manager: text("manager"),
                 api_version: match operation {
-                    ManagerOperation::Apply => String::new(),
+                    ManagerOperation::Apply => SmolStr::default(),
                     ManagerOperation::Update => api_version.clone(),
                 },
                 subresource: text("subresource"),
@@ -183,8 +183,8 @@ impl ManagedFields {
     pub fn set(&mut self, identity: ManagerIdentity, fields: FieldSet, writer: &FieldWriter<'_>) {
         let entry = ManagedEntry {
             fields,
-            api_version: writer.api_version.to_owned(),
-            time: writer.time.to_owned(),
+            api_version: writer.api_version.into(),
+            time: writer.time.into(),
         };
         self.entries.insert(identity, entry);
     }
@@ -259,7 +259,7 @@ impl ManagedFields {
         if self.entries.len() <= UPDATE_MANAGERS_MAX {
             return;
         }
-        let mut updaters: Vec<(String, ManagerIdentity)> = self
+        let mut updaters: Vec<(SmolStr, ManagerIdentity)> = self
             .entries
             .iter()
             .filter(|(identity, _)| identity.operation == ManagerOperation::Update)
@@ -267,7 +267,7 @@ impl ManagedFields {
             .collect();
         updaters.sort();
         let mut excess = updaters.len().saturating_sub(UPDATE_MANAGERS_MAX);
-        let mut oldest_by_version: BTreeMap<String, ManagerIdentity> = BTreeMap::new();
+        let mut oldest_by_version: BTreeMap<SmolStr, ManagerIdentity> = BTreeMap::new();
         for (_, identity) in updaters {
             if excess == 0 {
                 return;
@@ -291,8 +291,8 @@ impl ManagedFields {
         newer: &ManagerIdentity,
     ) -> ManagerIdentity {
         let bucket = ManagerIdentity {
-            manager: ANCIENT_CHANGES.to_owned(),
-            subresource: String::new(),
+            manager: ANCIENT_CHANGES.into(),
+            subresource: SmolStr::default(),
             ..newer.clone()
         };
         let entries: Vec<ManagedEntry> = [older, newer, &bucket]
@@ -346,8 +346,8 @@ impl ManagedEntry {
             },
             "apiVersion": self.api_version,
             "fieldsType": "FieldsV1",
+            "fieldsV1": self.fields.encode(),
         });
-        entry["fieldsV1"] = self.fields.into_encoded(); // Assigned separately, because `json!` would copy the value.
         if !self.time.is_empty() {
             entry["time"] = json!(self.time);
         }

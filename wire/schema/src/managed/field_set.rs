@@ -1,30 +1,41 @@
 //! Sets of fields, and their `fieldsV1` encoding in managedFields.
 //!
-//! A set is a trie. Each edge is one path element in its encoded form (`f:name`, `k:{"name":"a"}`, `v:"x"`, `i:0`), so
-//! encoding is a simple walk, ordering is string ordering, and there is only one representation. A node is a member,
-//! has children, or both.
+//! A set is a trie, and is kept in its encoded form, so reading and writing managedFields shares the JSON instead of
+//! converting it. A *node* is a JSON object whose keys are path elements (`f:name`, `k:{"name":"a"}`, `v:"x"`, `i:0`).
+//! It is a member of the set if it is empty or has the key `.`.
 
 use super::typed::declared_field;
 use crate::schema::SchemaNode;
-use kactor_json::{Map, Value};
-use std::collections::BTreeMap;
+use kactor_json::{Map, SmolStr, SmolStrBuilder, Value};
 use std::fmt;
+
+/// Marks a node with children as a member.
+const MEMBER_KEY: &str = ".";
 
 /// A set of field paths, with the operations of structured-merge-diff.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FieldSet {
-    entries: BTreeMap<PathElement, FieldSetEntry>,
+    /// Nodes by path element, without `MEMBER_KEY`.
+    nodes: Map,
 }
 
+/// One decoded node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct FieldSetEntry {
     pub is_member: bool,
     pub children: FieldSet,
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum SetOperation {
+    Difference,
+    RecursiveDifference,
+    Intersection,
+}
+
 /// One element of a path, in its fieldsV1 encoding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PathElement(Box<str>);
+pub struct PathElement(SmolStr);
 
 /// `fieldsV1` is not a set of fields.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,21 +43,27 @@ pub struct PathElement(Box<str>);
 pub struct FieldSetError(String);
 
 impl PathElement {
+    fn concat(parts: &[&str]) -> PathElement {
+        let mut text = SmolStrBuilder::with_capacity(parts.iter().map(|it| it.len()).sum());
+        parts.iter().for_each(|it| text.push_str(it));
+        PathElement(text.finish())
+    }
+
     pub fn field(name: &str) -> PathElement {
-        PathElement(["f:", name].concat().into())
+        Self::concat(&["f:", name])
     }
 
     /// An element of a list with `x-kubernetes-list-type: map`, by its key fields.
     pub fn key(keys: &Map) -> PathElement {
         let keys = serde_json::to_string(keys).expect("serializing a JSON value cannot fail");
-        PathElement(["k:", &keys].concat().into())
+        Self::concat(&["k:", &keys])
     }
 
     /// [`PathElement::key`] for the usual case of one string key. Returns `None` if the text needs escaping.
     pub(super) fn plain_key(name: &str, value: &str) -> Option<PathElement> {
         let is_plain = |text: &str| text.bytes().all(|it| it >= b' ' && it != b'"' && it != b'\\');
         (is_plain(name) && is_plain(value))
-            .then(|| PathElement(["k:{\"", name, "\":\"", value, "\"}"].concat().into()))
+            .then(|| Self::concat(&["k:{\"", name, "\":\"", value, "\"}"]))
     }
 
     /// An element of a list with `x-kubernetes-list-type: set`.
@@ -103,37 +120,35 @@ impl fmt::Display for PathElement {
 
 impl FieldSet {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.nodes.is_empty()
     }
 
     /// The set of these fields, each a dotted path: `FieldSet::of(&["status", "metadata.name"])`.
     pub fn of(paths: &[&str]) -> FieldSet {
         let mut set = FieldSet::default();
         for path in paths {
-            let mut names = path.split('.').peekable();
-            let mut current = &mut set;
-            while let Some(name) = names.next() {
-                let entry = current.entries.entry(PathElement::field(name)).or_default();
-                entry.is_member |= names.peek().is_none();
-                current = &mut entry.children;
+            let mut entry = FieldSetEntry { is_member: true, ..FieldSetEntry::default() };
+            for name in path.rsplit('.') {
+                let child = std::mem::take(&mut entry);
+                entry.children.insert(PathElement::field(name), child);
             }
+            set.add(entry.children);
         }
         set
     }
 
     /// Reads `fieldsV1`.
     pub fn decode(value: &Value) -> Result<FieldSet, FieldSetError> {
-        Ok(FieldSetEntry::decode(value)?.children)
+        let entry = match is_canonical_node(value) {
+            true => FieldSetEntry::from_node(value.clone()),
+            false => FieldSetEntry::decode(value)?,
+        };
+        Ok(entry.children)
     }
 
     /// Writes `fieldsV1`.
     pub fn encode(&self) -> Value {
-        self.clone().into_encoded()
-    }
-
-    /// [`FieldSet::encode`] without copying the path elements.
-    pub(super) fn into_encoded(self) -> Value {
-        FieldSetEntry { is_member: false, children: self }.into_encoded()
+        Value::Object(self.nodes.clone())
     }
 
     pub fn union(&self, other: &FieldSet) -> FieldSet {
@@ -162,65 +177,62 @@ impl FieldSet {
             *self = other;
             return;
         }
-        for (element, other_entry) in other.entries {
-            let entry = self.entries.entry(element).or_default();
-            entry.is_member |= other_entry.is_member;
-            entry.children.add(other_entry.children);
+        for (element, other_node) in other.nodes {
+            match self.nodes.get_mut(&element) {
+                None => _ = self.nodes.insert(element, other_node),
+                Some(node) => {
+                    let mut entry = FieldSetEntry::from_node(node.take());
+                    let other_entry = FieldSetEntry::from_node(other_node);
+                    entry.is_member |= other_entry.is_member;
+                    entry.children.add(other_entry.children);
+                    *node = entry.into_node();
+                }
+            }
         }
     }
 
     /// [`FieldSet::difference`], in place.
     pub(super) fn remove(&mut self, other: &FieldSet) {
-        self.update_common_entries(other, |entry, other_entry| {
-            entry.is_member &= !other_entry.is_member;
-            entry.children.remove(&other_entry.children);
-        });
+        self.combine(&other.nodes, SetOperation::Difference);
     }
 
     /// [`FieldSet::recursive_difference`], in place.
     pub(super) fn remove_recursive(&mut self, other: &FieldSet) {
-        self.update_common_entries(other, |entry, other_entry| match other_entry.is_member {
-            true => *entry = FieldSetEntry::default(),
-            false => entry.children.remove_recursive(&other_entry.children),
-        });
-    }
-
-    fn update_common_entries(
-        &mut self,
-        other: &FieldSet,
-        update: impl Fn(&mut FieldSetEntry, &FieldSetEntry),
-    ) {
-        if other.is_empty() {
-            return;
-        }
-        self.entries.retain(|element, entry| {
-            if let Some(other_entry) = other.entries.get(element) {
-                update(entry, other_entry);
-            }
-            !entry.is_empty()
-        });
+        self.combine(&other.nodes, SetOperation::RecursiveDifference);
     }
 
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
-        self.zip(other, |entry, other_entry| match other_entry {
-            None => FieldSetEntry::default(),
-            Some(other_entry) => FieldSetEntry {
-                is_member: entry.is_member && other_entry.is_member,
-                children: entry.children.intersection(&other_entry.children),
-            },
-        })
+        let mut result = self.clone();
+        result.combine(&other.nodes, SetOperation::Intersection);
+        result
     }
 
-    fn zip(
-        &self,
-        other: &FieldSet,
-        keep: impl Fn(&FieldSetEntry, Option<&FieldSetEntry>) -> FieldSetEntry,
-    ) -> FieldSet {
-        let kept = self
-            .entries
-            .iter()
-            .map(|(element, entry)| (element.clone(), keep(entry, other.entries.get(element))));
-        FieldSet { entries: kept.filter(|(_, entry)| !entry.is_empty()).collect() }
+    /// Visits only the nodes that both sets have.
+    fn combine(&mut self, other_nodes: &Map, operation: SetOperation) {
+        let keeps_unmatched = operation != SetOperation::Intersection;
+        if keeps_unmatched && other_nodes.is_empty() {
+            return;
+        }
+        self.nodes.retain(|element, node| {
+            let Some(Value::Object(other)) = other_nodes.get(element) else {
+                return keeps_unmatched;
+            };
+            let is_other_member = other.is_empty() || other.contains_key(MEMBER_KEY);
+            if is_other_member && operation == SetOperation::RecursiveDifference {
+                return false;
+            }
+            let mut entry = FieldSetEntry::from_node(node.take());
+            entry.is_member &= if keeps_unmatched { !is_other_member } else { is_other_member };
+            entry.children.combine(other, operation);
+            let is_kept = !entry.is_empty();
+            *node = entry.into_node();
+            is_kept
+        });
+    }
+
+    fn entries(&self) -> impl Iterator<Item = (PathElement, FieldSetEntry)> {
+        let nodes = self.nodes.clone().into_iter();
+        nodes.map(|(element, node)| (PathElement(element), FieldSetEntry::from_node(node)))
     }
 
     /// Returns every path as text, such as `.spec.template.spec.containers[name="a"].image`.
@@ -239,7 +251,7 @@ impl FieldSet {
 
     fn collect_paths(&self, path: &mut String, paths: &mut Vec<String>, bytes_left: &mut usize) {
         let len = path.len();
-        for (element, entry) in &self.entries {
+        for (element, entry) in self.entries() {
             if *bytes_left == 0 {
                 return;
             }
@@ -253,20 +265,20 @@ impl FieldSet {
         }
     }
 
-    pub(super) fn get(&self, element: &PathElement) -> Option<&FieldSetEntry> {
-        self.entries.get(element)
+    pub(super) fn get(&self, element: &PathElement) -> Option<FieldSetEntry> {
+        self.nodes.get(&element.0).cloned().map(FieldSetEntry::from_node)
     }
 
     pub(super) fn insert(&mut self, element: PathElement, entry: FieldSetEntry) {
         if !entry.is_empty() {
-            self.entries.insert(element, entry);
+            self.nodes.insert(element.0, entry.into_node());
         }
     }
 
     /// Adds every struct field along the paths as a member, so that removing all of a struct's fields removes the
     /// struct. This is `EnsureNamedFieldsAreMembers` in structured-merge-diff.
     pub(super) fn with_named_fields(&self, node: Option<SchemaNode<'_>>) -> FieldSet {
-        let entries = self.entries.iter().map(|(element, entry)| {
+        let entries = self.entries().map(|(element, entry)| {
             let is_field =
                 element.field_name().is_some_and(|it| declared_field(node, it).is_some());
             let child_node = match (element.field_name(), node.and_then(SchemaNode::list)) {
@@ -274,9 +286,12 @@ impl FieldSet {
                 (None, list) => list.map(|list| list.items),
             };
             let children = entry.children.with_named_fields(child_node);
-            (element.clone(), FieldSetEntry { is_member: entry.is_member || is_field, children })
+            (
+                element.0,
+                FieldSetEntry { is_member: entry.is_member || is_field, children }.into_node(),
+            )
         });
-        FieldSet { entries: entries.collect() }
+        FieldSet { nodes: entries.collect() }
     }
 }
 
@@ -292,7 +307,7 @@ impl FieldSetEntry {
         let mut entry = FieldSetEntry { is_member: fields.is_empty(), ..FieldSetEntry::default() };
         for (name, value) in fields {
             match name.as_str() {
-                "." => entry.is_member = true,
+                MEMBER_KEY => entry.is_member = true,
                 name => {
                     entry.children.insert(PathElement::decode(name)?, FieldSetEntry::decode(value)?)
                 }
@@ -301,21 +316,51 @@ impl FieldSetEntry {
         Ok(entry)
     }
 
-    fn into_encoded(self) -> Value {
-        let mut fields = Map::new();
-        if self.is_member && !self.children.is_empty() {
-            fields.insert(".", Value::Object(Map::new()));
-        }
-        for (element, entry) in self.children.entries {
-            fields.insert(element.0, entry.into_encoded());
-        }
-        Value::Object(fields)
+    fn from_node(node: Value) -> FieldSetEntry {
+        let Value::Object(mut nodes) = node else { return FieldSetEntry::default() };
+        let is_member = nodes.is_empty() || nodes.remove(MEMBER_KEY).is_some();
+        FieldSetEntry { is_member, children: FieldSet { nodes } }
     }
+
+    fn into_node(self) -> Value {
+        let mut nodes = self.children.nodes;
+        if self.is_member && !nodes.is_empty() {
+            nodes.insert(MEMBER_KEY, Value::Object(Map::new()));
+        }
+        Value::Object(nodes)
+    }
+}
+
+/// Whether the value is a valid node in the spelling that `FieldSet` writes. Clients may send other spellings.
+fn is_canonical_node(value: &Value) -> bool {
+    let Value::Object(node) = value else { return false };
+    node.iter().all(|(key, child)| match key.as_str() {
+        MEMBER_KEY => node.len() > 1 && child.as_object().is_some_and(Map::is_empty),
+        key => {
+            (key.starts_with("f:") || PathElement::decode(key).is_ok_and(|it| it.0 == key))
+                && is_canonical_node(child)
+        }
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
+
     use super::*;
+
+    #[test]
+    fn other_spellings_of_a_set_are_normalized() {
+        for (sent, stored) in [
+            (json!({".": {}, "f:a": {}}), json!({"f:a": {}})),
+            (json!({"f:a": {".": {}}}), json!({"f:a": {}})),
+            (json!({"f:a": {".": 1, "f:b": {}}}), json!({"f:a": {".": {}, "f:b": {}}})),
+            (json!({"f:a": {"v: 1": {}}}), json!({"f:a": {"v:1": {}}})),
+        ] {
+            assert_eq!(FieldSet::decode(&sent).unwrap().encode(), stored);
+        }
+        assert!(FieldSet::decode(&json!({"f:a": {"b": {}}})).is_err());
+    }
 
     #[test]
     fn keys_decode_as_with_a_json_parser() {
@@ -323,7 +368,7 @@ mod tests {
         for (name, value) in parts.iter().flat_map(|name| parts.map(|value| (name, value))) {
             let json = format!(r#"{{"{name}":"{value}"}}"#);
             let expected = serde_json::from_str::<Value>(&json).map(|it| format!("k:{it}"));
-            let decoded = PathElement::decode(&format!("k:{json}")).map(|it| it.0.into_string());
+            let decoded = PathElement::decode(&format!("k:{json}")).map(|it| it.0.to_string());
             assert_eq!(decoded.ok(), expected.ok(), "{json}");
         }
     }
