@@ -74,6 +74,13 @@ fn parse_json(bytes: &[u8], expected: &str) -> Result<ParsedBody, Status> {
 }
 
 fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, Status> {
+    // Clients send most applied configurations as JSON, which parses much faster. The two parsers differ only for
+    // duplicate keys and floats (YAML's `1.0` is an integer).
+    if let Ok((value, 0)) = kactor_json::parse_counting_duplicates(bytes)
+        && !contains_float(&value)
+    {
+        return Ok(ParsedBody { value, duplicates: Vec::new() });
+    }
     let invalid = |cause: String| {
         Status::bad_request(format!("error converting YAML to JSON: yaml: {cause}"))
     };
@@ -88,6 +95,14 @@ fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, Status> {
         parsed.duplicates = yaml::find_duplicate_keys(text);
     }
     Ok(parsed)
+}
+
+fn contains_float(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(contains_float),
+        Value::Object(fields) => fields.values().any(contains_float),
+        _ => value.is_f64(),
+    }
 }
 
 #[cfg(test)]

@@ -106,9 +106,7 @@ impl ObjectCodec {
     ) -> Result<Value, Status> {
         let storage = storage_of(kind)?;
         let plaintext = self.plaintext(stored)?;
-        // Validating UTF-8 once is faster than validating each string.
-        let text = std::str::from_utf8(&plaintext).map_err(serde::de::Error::custom);
-        let object: Value = text.and_then(serde_json::from_str).map_err(|error| {
+        let object = kactor_json::parse(&plaintext).map_err(|error| {
             Status::internal(&format!("failed to decode stored object {}: {error}", stored.key))
         })?;
         let mut object = (storage.from_storage)(object);

@@ -42,6 +42,10 @@ impl From<serde_json::Error> for DecodeError {
 
 /// Parses one JSON value. Fails on a syntax error, a depth over [`DEPTH_MAX`], or bytes after the value.
 pub fn decode(bytes: &[u8]) -> Result<DecodedJson, DecodeError> {
+    // Tracking the path of each key is slow, and is needed only to report a problem.
+    if let Ok((value, 0)) = kactor_json::parse_counting_duplicates(bytes) {
+        return Ok(DecodedJson { value, duplicates: Vec::new() });
+    }
     decode_without_repair(bytes).or_else(|error| match repair_unicode(bytes) {
         Cow::Owned(repaired) => decode_without_repair(&repaired),
         Cow::Borrowed(_) => Err(error),
