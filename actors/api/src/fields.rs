@@ -5,6 +5,8 @@
 //! applied to the object in the client's version, and the result is decoded like any body. Every write, including the
 //! create, updates `managedFields`.
 
+use std::sync::LazyLock;
+
 use kactor_json::{SmolStr, Value, json};
 use kactor_objects::custom::CustomResourceInfo;
 use kactor_objects::field_error::quote;
@@ -334,7 +336,10 @@ impl ParsedPatch {
             json::copy(&mut patched, base, "apiVersion");
             json::copy(&mut patched, base, "kind");
         }
-        let unknown = check_and_prune(body_kind, &mut patched).map_err(|cause| {
+        // The fields that the patch did not touch were checked when they were stored.
+        let checked =
+            json::with_changed_fields(&mut patched, base, |it| check_and_prune(body_kind, it));
+        let unknown = checked.map_err(|cause| {
             let schema = body_kind.schema().filter(|_| self.patch_type == PatchType::Strategic);
             let type_error = schema.and_then(|it| check_converted_types(it, &patched).err());
             invalid_patch_result(
@@ -392,6 +397,25 @@ pub(crate) struct FieldManagerContext<'a> {
 }
 
 impl FieldManagerContext<'_> {
+    /// Returns the fields that the write cannot change, and therefore never owns.
+    fn ignored_fields(&self) -> &'static FieldSet {
+        macro_rules! static_set {
+            ($($path:expr),*) => {{
+                static SET: LazyLock<FieldSet> = LazyLock::new(|| FieldSet::of(&[$($path),*]));
+                &SET
+            }};
+        }
+        match self.subresource {
+            Some("status") if self.kind.custom.is_some() => static_set!("metadata", "spec"),
+            Some("status") => static_set!("spec"),
+            None if self.kind.subresource("status").is_some() => {
+                static_set!(DELETION_TIMESTAMP, DELETION_GRACE_PERIOD, "status")
+            }
+            None => static_set!(DELETION_TIMESTAMP, DELETION_GRACE_PERIOD),
+            Some(_) => static_set!(),
+        }
+    }
+
     /// Calls `write` with the schema and the writer for kactor-schema.
     fn with_writer<T>(
         &self,
@@ -401,23 +425,12 @@ impl FieldManagerContext<'_> {
         let schema = kind.schema().ok_or_else(|| {
             Status::internal(&format!("{} {} has no schema", kind.api_version(), kind.kind))
         })?;
-        let ignored = match self.subresource {
-            // A write to a custom resource's status cannot change its metadata or spec, so it does not take ownership
-            // of them.
-            Some("status") if kind.custom.is_some() => FieldSet::of(&["metadata", "spec"]),
-            Some("status") => FieldSet::of(&["spec"]),
-            None if kind.subresource("status").is_some() => {
-                FieldSet::of(&[DELETION_TIMESTAMP, DELETION_GRACE_PERIOD, "status"])
-            }
-            None => FieldSet::of(&[DELETION_TIMESTAMP, DELETION_GRACE_PERIOD]),
-            Some(_) => FieldSet::default(),
-        };
         let writer = FieldWriter {
             manager: &self.manager,
             api_version: &kind.api_version(),
             subresource: self.subresource.unwrap_or_default(),
             time: &self.now.rfc3339(),
-            ignored: &ignored,
+            ignored: self.ignored_fields(),
         };
         Ok(write(schema, &writer))
     }

@@ -33,7 +33,7 @@ pub fn segments(path: &str, separator: u8) -> impl Iterator<Item = &str> {
 pub fn find<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     match path.bytes().next() {
         None | Some(b'/') => value.pointer(path),
-        Some(_) => segments(path, b'.').try_fold(value, |it, key| it.get(key)),
+        Some(_) => value.as_object()?.get_path(path),
     }
 }
 
@@ -169,6 +169,25 @@ pub fn ensure_object(value: &mut Value) -> &mut Map {
     value.as_object_mut().expect("the value was just set to an object")
 }
 
+/// Calls `visit` with `new` minus the top-level maps that it still shares with `old`, and then puts those back. After a
+/// patch of the status, this spares `visit` the spec.
+pub fn with_changed_fields<T>(
+    new: &mut Value,
+    old: &Value,
+    visit: impl FnOnce(&mut Value) -> T,
+) -> T {
+    let is_shared = |(name, old): &(&str, &Value)| matches!((&new[name], old), (Value::Object(new), Value::Object(old)) if new.ptr_eq(old));
+    let unchanged: Vec<_> = entries(old, "").filter(is_shared).collect();
+    for (name, _) in &unchanged {
+        ensure_object(new).remove(name);
+    }
+    let result = visit(new);
+    for (name, value) in unchanged {
+        new[name] = value.clone();
+    }
+    result
+}
+
 /// For each item, whether it duplicates an earlier one. Avoids quadratic time on long lists.
 pub fn mark_duplicates(items: &[Value]) -> Vec<bool> {
     let mut seen = BTreeSet::new();
@@ -220,6 +239,16 @@ mod tests {
         default_if_empty(&mut it, "spec.b", "y");
         default_if_empty(&mut it, "spec.c.d", 1);
         assert_eq!(it, json!({"spec": {"a": "x", "b": "y", "c": {"d": 1}}}));
+    }
+
+    #[test]
+    fn shared_fields_are_hidden_and_restored() {
+        let old = json!({"kind": "Pod", "spec": {"a": 1}, "status": {"b": 1}});
+        let mut new = old.clone();
+        set(&mut new, "status.b", 2);
+        let seen = with_changed_fields(&mut new, &old, |it| it.clone());
+        assert_eq!(seen, json!({"kind": "Pod", "status": {"b": 2}}));
+        assert_eq!(new, json!({"kind": "Pod", "spec": {"a": 1}, "status": {"b": 2}}));
     }
 
     #[test]

@@ -134,7 +134,12 @@ pub fn prepare_subresource(
     };
     let old = &*canonical_stored(kind, old);
     preserve_system_metadata(kind, new, old)?;
-    default_update(kind, new, old);
+    // A pod spec is expensive to default, and no default of a status depends on one.
+    if name == "status" && kind.strategy.pod_spec.is_some() {
+        json::with_changed_fields(new, old, |it| default_update(kind, it, old));
+    } else {
+        default_update(kind, new, old);
+    }
     (strategy.prepare)(new, old);
     prune_metadata(new);
     Ok(())
@@ -254,9 +259,12 @@ fn check_namespace(kind: &Kind, object: &Value, from_url: &str) -> Result<(), St
     Ok(())
 }
 
-/// Preserves the system-managed metadata, whatever the client sent or omitted.
+/// Preserves the system-managed metadata, whatever the client sent or omitted. `old` comes from `canonical_stored`.
 fn preserve_system_metadata(kind: &Kind, new: &mut Value, old: &Value) -> Result<(), Status> {
-    canonicalize(kind, new);
+    match kind.custom {
+        None => json::with_changed_fields(new, old, |it| canonicalize(kind, it)),
+        Some(_) => canonicalize(kind, new),
+    }
     check_namespace(kind, new, meta::namespace(old))?;
     let name = meta::name(new);
     if !name.is_empty() && name != meta::name(old) {

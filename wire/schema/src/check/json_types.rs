@@ -4,7 +4,7 @@
 //! string into Go struct field DeploymentSpec.spec.replicas of type int32`.
 
 use super::{LazyPath, scalar};
-use crate::schema::{NodeShape, Schema, SchemaNode};
+use crate::schema::{NodeShape, Schema, SchemaNode, StructSchema};
 use kactor_json::Value;
 
 /// A value has the wrong JSON type. The API returns 400 with this message after `Deployment in version "v1" cannot be
@@ -44,7 +44,7 @@ fn check(schema: &Schema, value: &Value, decoder: GoDecoder) -> Result<(), TypeE
 struct JsonTypeChecker<'a> {
     decoder: GoDecoder,
     fields: Vec<&'a str>,
-    structs: Vec<&'a str>,
+    structs: Vec<StructSchema<'a>>,
 }
 
 impl<'a> JsonTypeChecker<'a> {
@@ -58,7 +58,7 @@ impl<'a> JsonTypeChecker<'a> {
         match (node.shape(), value) {
             (_, Value::Null) => Ok(()),
             (NodeShape::Struct(fields), Value::Object(object)) => {
-                self.structs.push(fields.type_name());
+                self.structs.push(fields);
                 for (name, value) in object {
                     let Some(field) = fields.field(name) else { continue };
                     self.fields.push(field.name());
@@ -108,7 +108,7 @@ impl<'a> JsonTypeChecker<'a> {
                 NodeShape::Scalar(_) => format!("unrecognized type: {go_type}"),
             };
         }
-        match self.structs.last() {
+        match self.structs.last().map(|it| it.type_name()) {
             None => format!("json: cannot unmarshal {actual_type} into Go value of type {go_type}"),
             Some(struct_name) => {
                 let fields = self.fields.join(".");

@@ -94,11 +94,14 @@ fn merge_object(
         } else if value.is_null() {
             original.remove(&name);
         } else {
-            let merged = match original.remove(&name) {
+            let merged = match original.get_mut(&name).map(Value::take) {
                 Some(old) => merge_value(old, value, MergeContext::for_field(node, &name), budget)?,
                 None => as_new_value(value),
             };
-            original.extend(merged.map(|it| (name, it)));
+            match merged {
+                Some(merged) => original.insert(name, merged),
+                None => original.remove(&name),
+            };
         }
     }
     Ok(original)
