@@ -124,7 +124,10 @@ impl ClusterState {
             };
             self.revision = self.revision.next();
             let revision = self.revision;
-            let created = self.live_object(&key).map_or(revision, |it| it.created);
+            let previous = self.live_object(&key).cloned();
+            // The versions of an object share one allocation of its key.
+            let (key, created) =
+                previous.as_ref().map_or((key, revision), |it| (it.key.clone(), it.created));
             let current = put.map(|(value, expires_at)| StoredObject {
                 key: key.clone(),
                 value,
@@ -133,7 +136,7 @@ impl ClusterState {
                 expires_at,
                 derived: DerivedData::default(),
             });
-            changes.push(Arc::new(self.write(key, revision, current)));
+            changes.push(Arc::new(self.write(key, revision, previous, current)));
             outcomes.push(StoreWriteOutcome { revision, effect: WriteEffect::Changed });
         }
         let committed = CommitResult { revision: self.revision, outcomes };
@@ -145,8 +148,13 @@ impl ClusterState {
     }
 
     /// Makes `current` the newest version of its key and updates all indexes.
-    fn write(&mut self, key: Key, revision: Revision, current: Option<StoredObject>) -> Change {
-        let previous = self.live_object(&key).cloned();
+    fn write(
+        &mut self,
+        key: Key,
+        revision: Revision,
+        previous: Option<StoredObject>,
+        current: Option<StoredObject>,
+    ) -> Change {
         self.update_indexes(previous.as_ref(), current.as_ref());
         if let Some(object) = &previous {
             self.history_bytes += object_bytes(object);
