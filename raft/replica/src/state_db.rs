@@ -13,11 +13,15 @@ use bytes::Bytes;
 use kactor_protocol::codec::CodecError;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
-use kactor_state::{ClusterState, MetaRecord, RangeChecksum, StateRecordError, VersionRecord};
+use kactor_state::{
+    BodyCopy, ClusterState, MetaRecord, RangeChecksum, StateRecordError, VersionRecord,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::record::{LogIdRecord, MembershipRecord};
 
+mod cold_bodies;
+mod file_mapping;
 mod garbage;
 mod repair;
 mod row_filter;
@@ -25,6 +29,7 @@ mod sled_store;
 mod sync_marker;
 #[cfg(test)]
 mod tests;
+mod version_file;
 
 pub use sled_store::SledStateDb;
 
@@ -104,13 +109,15 @@ impl StateDbError {
     }
 }
 
-/// Format 2 stores the checkpoint record in its own tree and allows garbage rows next to the checkpointed ones.
-pub const STATE_DB_FORMAT: u32 = 2;
+/// The newest supported format. Format 2 stores the checkpoint record in its own tree and allows garbage rows next to
+/// the checkpointed ones. Format 3 stores the versions in a file, and their locations in the rows (`version_file.rs`).
+pub const STATE_DB_FORMAT: u32 = 3;
 
 /// Ties the stored object versions to a log position. Its encoding is persisted and must stay compatible
 /// (`tests/golden`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointMeta {
+    /// A database that writes an older format replaces this value.
     pub format: u32,
     pub last_applied: Option<LogIdRecord>,
     pub membership_id: Option<LogIdRecord>,
@@ -163,6 +170,11 @@ pub trait StateDb: Send {
     /// Atomically and durably replaces the database's contents, after a snapshot was installed or to reclaim garbage.
     /// On error nothing changes, and the call may be retried.
     fn replace(&mut self, state: &ClusterState, meta: &CheckpointMeta) -> Result<(), StateDbError>;
+
+    /// Returns copies of rarely read bodies that were written since the last call. The copies need no heap memory.
+    fn take_cold_bodies(&mut self) -> Vec<BodyCopy> {
+        Vec::new()
+    }
 
     fn bytes_on_disk(&self) -> u64;
 }
@@ -227,4 +239,10 @@ pub(crate) fn row_key(key: &Key, revision: Revision) -> Bytes {
     out.push(0);
     out.extend_from_slice(&revision.0.to_be_bytes());
     out.into()
+}
+
+/// Returns the revision in a row key, if the row is a version of `key`.
+pub(crate) fn row_revision(row_key: &[u8], key: &Key) -> Option<Revision> {
+    let revision = row_key.strip_prefix(key.as_str().as_bytes())?.strip_prefix(&[0])?;
+    Some(Revision(u64::from_be_bytes(revision.try_into().ok()?)))
 }

@@ -537,9 +537,14 @@ impl PendingCheckpoint {
         };
         let (progress, n_installed) = (self.state_machine.progress.clone(), self.n_installed);
         let is_latest = move || progress.n_installed.load(Ordering::Relaxed) == n_installed;
-        let work = move |store: &mut dyn StateDb| match is_latest() {
-            true => write(store),
-            false => Ok(()),
+        let shared_state = self.state_machine.shared_state.clone();
+        let work = move |store: &mut dyn StateDb| {
+            if is_latest() {
+                write(store)?;
+                // This is part of the disk job, so that no snapshot can be installed in between.
+                shared_state.use_body_copies(store.take_cold_bodies());
+            }
+            Ok(())
         };
         self.state_machine.run_disk_job(Box::new(work)).await
     }

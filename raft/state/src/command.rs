@@ -23,7 +23,11 @@ use crate::object::StoredObject;
 ///    (`transaction.rs`).
 /// 3. The store may contain rotated keys for Secrets and tokens, which older versions would ignore. `apply` is
 ///    unchanged.
-pub const FEATURE_LEVEL_MAX: u32 = 3;
+/// 4. A replica may write format 3 of its state machine database, which older versions cannot read. `apply` is
+///    unchanged.
+pub const FEATURE_LEVEL_MAX: u32 = 4;
+/// The first feature level at which the state machine database may keep object versions in a file of their own.
+pub const LEVEL_VERSION_FILE: u32 = 4;
 /// The first feature level at which keys may be rotated.
 pub const LEVEL_ROTATED_KEYS: u32 = 3;
 /// The first feature level at which deletions are not treated as retries.

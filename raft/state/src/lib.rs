@@ -3,6 +3,7 @@
 //! `ClusterState::apply(index, Command) -> ApplyResult` is total and deterministic: replicas that applied the same
 //! commands are equal, and no command causes a panic. Snapshot formats and their migrations are in `snapshot.rs`.
 
+mod body_copy;
 mod checksum;
 mod command;
 mod compaction;
@@ -14,9 +15,11 @@ mod snapshot;
 mod state;
 mod transaction;
 
+pub use body_copy::BodyCopy;
 pub use checksum::{ObjectChecksum, ObjectMismatch, RangeChecksum, first_mismatch};
 pub use command::{
     ApplyResult, Change, Command, CommandOutcome, FEATURE_LEVEL_MAX, LEVEL_ROTATED_KEYS,
+    LEVEL_VERSION_FILE,
 };
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 pub use derived::DerivedData;

@@ -49,7 +49,7 @@ impl KeyHistory {
         self.older.push(std::mem::replace(&mut self.newest, version));
     }
 
-    pub fn versions(&self) -> impl DoubleEndedIterator<Item = &KeyVersion> {
+    pub fn versions(&self) -> impl DoubleEndedIterator<Item = &KeyVersion> + Clone {
         self.older.iter().chain(std::iter::once(&self.newest))
     }
 

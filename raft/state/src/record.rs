@@ -104,7 +104,7 @@ impl ClusterState {
     }
 
     /// Returns all retained versions, ordered by key and then by revision.
-    pub fn version_records(&self) -> impl Iterator<Item = VersionRecord> {
+    pub fn version_records(&self) -> impl Iterator<Item = VersionRecord> + Clone {
         self.keys.iter().flat_map(|(key, history)| {
             history
                 .versions()

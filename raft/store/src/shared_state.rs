@@ -10,7 +10,7 @@ use std::task::Waker;
 
 use kactor_protocol::ids::{Revision, TraceId};
 use kactor_runtime::watch;
-use kactor_state::{ApplyResult, ClusterState, Command, CommandOutcome};
+use kactor_state::{ApplyResult, BodyCopy, ClusterState, Command, CommandOutcome};
 
 use crate::hub::{WatchBuffer, WatchFilter, WatchHub};
 use crate::leadership::{Leadership, LeadershipState};
@@ -18,6 +18,9 @@ use crate::log::ReadError;
 use crate::traces::RecentTraces;
 use crate::waiters::Waiters;
 use crate::watch::WatchClosed;
+
+/// The number of bodies that are replaced while the state is locked once.
+const BODY_COPIES_PER_LOCK: usize = 256;
 
 /// Observes every update of the state machine, in order. The observer is called with the `SharedState` locked, so it
 /// must be fast and must not access the `SharedState`.
@@ -158,6 +161,17 @@ impl SharedState {
             (state.applied_index(), state.revision())
         };
         self.wake(index, revision, wakers);
+    }
+
+    /// Replaces bodies with identical copies (`ClusterState::use_body_copy`), without blocking readers for long.
+    pub fn use_body_copies(&self, copies: Vec<BodyCopy>) {
+        let mut copies = copies.into_iter();
+        while copies.len() > 0 {
+            // Collecting the batch while unlocked gives waiting threads a chance to take the lock.
+            let batch: Vec<BodyCopy> = copies.by_ref().take(BODY_COPIES_PER_LOCK).collect();
+            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            batch.into_iter().for_each(|it| state.use_body_copy(it));
+        }
     }
 
     /// Marks the store as stopped: closes all watches and fails waiting readers.

@@ -20,6 +20,7 @@ use std::path::Path;
 use super::StateDbError;
 use super::sled_store::{io_error, sync_dir};
 use super::sync_marker::{self, DatabaseLock};
+use super::version_file::VERSION_FILE;
 
 /// The `conf` file that sled 0.34 writes for our settings, including its checksum. It is the same for every database.
 pub(super) const SETTINGS: &[u8] =
@@ -52,8 +53,8 @@ pub(super) fn repair_files(dir: &Path) -> Result<(), StateDbError> {
         }
         sync_dir(&blobs)?;
     }
-    if log.exists() {
-        sync(&log, is_synced)?;
+    for file in [dir.join(VERSION_FILE), log].iter().filter(|it| it.exists()) {
+        sync(file, is_synced)?;
     }
     sync_dir(dir)
 }

@@ -13,6 +13,9 @@
 //! generation) at its final path, and the `current` file points to the generation once it is complete. `replace` is
 //! also the recovery from an error, after which sled accepts no more writes. A failed database may even be impossible
 //! to close (`Generation::check_write`).
+//!
+//! The feature level of a generation's first checkpoint selects its format. So a database changes to format 3 at its
+//! first rewrite after the cluster has raised the level, and older kactor versions can read it until then.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -24,16 +27,22 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::Bytes;
 use kactor_protocol::codec;
 use kactor_protocol::ids::Revision;
-use kactor_state::{ClusterState, RangeChecksum, VersionRecord};
+use kactor_state::{BodyCopy, ClusterState, LEVEL_VERSION_FILE, RangeChecksum, VersionRecord};
 
+use super::cold_bodies::ColdBodySelector;
 use super::garbage;
 use super::row_filter::{ClassifiedRows, RowClassifier};
+use super::version_file::VersionFile;
 use super::{
     CheckpointMeta, CheckpointRecord, DirtyRows, LoadedCheckpoint, STATE_DB_FORMAT, StateDb,
-    StateDbError, repair, row_key, sync_marker,
+    StateDbError, repair, row_key, row_revision, sync_marker,
 };
 
-const CACHE_BYTES: u64 = 8 << 20;
+/// The format whose rows contain the versions.
+const FORMAT_INLINE: u32 = 2;
+/// The format whose rows refer to the version file.
+const FORMAT_VERSION_FILE: u32 = 3;
+const CACHE_BYTES: u64 = 4 << 20;
 const SEGMENT_BYTES: usize = 256 << 10;
 /// The tree name and key of the checkpoint record.
 const CHECKPOINT_KEY: &[u8] = b"checkpoint";
@@ -67,6 +76,11 @@ struct Generation {
     path: PathBuf,
     rows: sled::Db,
     checkpoint_tree: sled::Tree,
+    has_checkpoint: bool,
+    /// `None` before format 3.
+    versions: Option<VersionFile>,
+    /// The bodies that `take_cold_bodies` has not returned yet.
+    cold_bodies: Vec<BodyCopy>,
     /// Blobs that are already synced. sled never rewrites a blob.
     synced_blobs: BTreeSet<OsString>,
     /// Whether closing the database would block forever, after a failed write.
@@ -143,16 +157,33 @@ impl SledStateDb {
         if meta.format > STATE_DB_FORMAT {
             return Err(StateDbError::UnsupportedFormat { found: meta.format });
         }
+        self.generation.has_checkpoint = true;
+        if meta.format >= FORMAT_VERSION_FILE {
+            self.generation.open_version_file()?;
+        }
+        let mut cold = ColdBodySelector::default();
         let mut classifier = RowClassifier::new(&meta.state);
         for row in self.generation.rows.scan_prefix(b"/") {
             let (_, value) = row.map_err(self.generation.io_error("reading"))?;
-            classifier.push(self.generation.decode::<VersionRecord>(&value)?);
+            let Some(versions) = &self.generation.versions else {
+                classifier.push(self.generation.decode(&value)?);
+                continue;
+            };
+            let location = self.generation.decode(&value)?;
+            let record = versions.read(location).map_err(io_error("reading", &path))?;
+            if record.revision <= meta.state.revision {
+                cold.push(&record, location);
+            }
+            classifier.push(record);
         }
         let ClassifiedRows { retained, uncommitted, compacted } = classifier.finish();
-        let state = ClusterState::from_records(meta.state.clone(), retained)?;
+        let mut state = ClusterState::from_records(meta.state.clone(), retained)?;
         if let Some(expected) = checksum.filter(|it| *it != state.checksum()) {
             let (found, expected) = (state.n_objects(), expected.n_objects);
             return Err(StateDbError::ChecksumMismatch { path, found, expected });
+        }
+        if let Some(versions) = &self.generation.versions {
+            cold.finish(versions).for_each(|it| state.use_body_copy(it));
         }
         self.checkpoint_revision = meta.state.revision;
         self.uncommitted =
@@ -186,20 +217,17 @@ impl StateDb for SledStateDb {
         for key in std::mem::take(&mut self.uncommitted) {
             generation.remove(&key)?;
         }
-        for ((key, revision), row) in rows {
-            match row {
-                Some(row) => generation.insert(&row_key(key, *revision), row)?,
-                None => {
-                    // This version was created and compacted since the last checkpoint. If it was a tombstone, it must
-                    // hide the older versions on disk until they are removed.
-                    if *revision > self.checkpoint_revision {
-                        let tombstone = VersionRecord::new(key.clone(), *revision, None);
-                        generation.insert(&row_key(key, *revision), &tombstone)?;
-                    }
-                    self.compacted.push(row_key(key, *revision));
-                }
+        let records = rows.iter().filter_map(|((key, revision), row)| match row {
+            // This version was created and compacted since the last checkpoint. If it was a tombstone, it must hide the
+            // older versions on disk until they are removed.
+            None if *revision > self.checkpoint_revision => {
+                Some(VersionRecord::new(key.clone(), *revision, None))
             }
-        }
+            _ => row.clone(),
+        });
+        generation.write_versions(records, meta, None)?;
+        let removed = rows.iter().filter(|(_, row)| row.is_none());
+        self.compacted.extend(removed.map(|((key, revision), _)| row_key(key, *revision)));
         generation.sync()?;
         generation.commit_checkpoint(meta, checksum)?;
         self.checkpoint_revision = meta.state.revision;
@@ -238,6 +266,10 @@ impl StateDb for SledStateDb {
         self.remove(old);
         garbage::collect();
         Ok(())
+    }
+
+    fn take_cold_bodies(&mut self) -> Vec<BodyCopy> {
+        std::mem::take(&mut self.generation.cold_bodies)
     }
 
     fn bytes_on_disk(&self) -> u64 {
@@ -282,9 +314,7 @@ impl SledStateDb {
         let mut next = Generation::open(&self.dir, number)?;
         #[cfg(test)]
         self.generation.fail_point.arm_next(&mut next.fail_point);
-        for row in state.version_records() {
-            next.insert(&row_key(&row.key, row.revision), &row)?;
-        }
+        next.write_versions(state.version_records(), meta, self.generation.versions.as_ref())?;
         next.sync()?;
         next.commit_checkpoint(meta, state.checksum())?;
         sync_marker::set(&next.path);
@@ -329,6 +359,9 @@ impl Generation {
             path,
             rows,
             checkpoint_tree: checkpoint,
+            has_checkpoint: false,
+            versions: None,
+            cold_bodies: Vec::new(),
             synced_blobs: BTreeSet::new(),
             is_unclosable: false,
             #[cfg(test)]
@@ -340,29 +373,69 @@ impl Generation {
         sled_error(operation, &self.path)
     }
 
-    fn insert(&mut self, key: &[u8], row: &VersionRecord) -> Result<(), StateDbError> {
+    fn open_version_file(&mut self) -> Result<(), StateDbError> {
+        self.versions =
+            Some(VersionFile::open(&self.path).map_err(io_error("opening", &self.path))?);
+        Ok(())
+    }
+
+    /// Writes records that are ordered by key and then by revision. `source` is the file that is being rewritten.
+    fn write_versions(
+        &mut self,
+        mut records: impl Iterator<Item = VersionRecord> + Clone,
+        meta: &CheckpointMeta,
+        source: Option<&VersionFile>,
+    ) -> Result<(), StateDbError> {
+        if !self.has_checkpoint && meta.state.feature_level >= LEVEL_VERSION_FILE {
+            self.open_version_file()?;
+        }
+        let Some(versions) = &mut self.versions else {
+            return records.try_for_each(|it| self.insert(&row_key(&it.key, it.revision), &it));
+        };
+        let locations = versions
+            .append(&mut records.clone(), source)
+            .map_err(io_error("writing", &self.path))?;
+        let mut cold = ColdBodySelector::default();
+        for (record, location) in records.zip(locations) {
+            let key = row_key(&record.key, record.revision);
+            if self.has_checkpoint && cold.lacks_predecessor(&record) {
+                // A read can split or merge pages, so it can fail like a write.
+                let previous = self.rows.get_lt(&key);
+                if let Some((previous_key, value)) = self.check_write(previous)?
+                    && let Some(revision) = row_revision(&previous_key, &record.key)
+                {
+                    cold.push_predecessor(record.key.clone(), revision, self.decode(&value)?);
+                }
+            }
+            self.insert(&key, &location)?;
+            cold.push(&record, location);
+        }
+        if let Some(versions) = &self.versions {
+            self.cold_bodies.extend(cold.finish(versions));
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, key: &[u8], row: &impl serde::Serialize) -> Result<(), StateDbError> {
         #[cfg(test)]
         self.fail_point.step()?;
         let inserted = self.rows.insert(key, &*self.encode(row)?);
-        self.check_write(inserted)
+        self.check_write(inserted).map(drop)
     }
 
     fn remove(&mut self, key: &[u8]) -> Result<(), StateDbError> {
         #[cfg(test)]
         self.fail_point.step()?;
         let removed = self.rows.remove(key);
-        self.check_write(removed)
+        self.check_write(removed).map(drop)
     }
 
     /// Checks the result of a write. If writing a large page to its blob file fails, sled 0.34.7 never releases the
     /// page's log reservation (`reserve_inner`), and every later flush blocks forever, including the one on close. sled
     /// does track errors of the log itself, which make flushes fail instead.
-    fn check_write(
-        &mut self,
-        result: sled::Result<Option<sled::IVec>>,
-    ) -> Result<(), StateDbError> {
+    fn check_write<T>(&mut self, result: sled::Result<T>) -> Result<T, StateDbError> {
         self.is_unclosable |= result.is_err() && self.rows.context.global_error().is_ok();
-        result.map(drop).map_err(self.io_error("writing"))
+        result.map_err(|error| self.io_error("writing")(error))
     }
 
     /// Durably writes the checkpoint record, which commits the rows written before it.
@@ -374,9 +447,12 @@ impl Generation {
         #[cfg(test)]
         self.fail_point.step()?;
         let RangeChecksum { n_objects, hash_sum } = checksum;
-        let row = self.encode(&CheckpointRecord { meta: meta.clone(), n_objects, hash_sum })?;
+        let format = if self.versions.is_some() { FORMAT_VERSION_FILE } else { FORMAT_INLINE };
+        let meta = CheckpointMeta { format, ..meta.clone() };
+        let row = self.encode(&CheckpointRecord { meta, n_objects, hash_sum })?;
         let inserted = self.checkpoint_tree.insert(CHECKPOINT_KEY, &*row);
         self.check_write(inserted)?;
+        self.has_checkpoint = true;
         self.sync()
     }
 
@@ -564,6 +640,10 @@ mod test_hooks {
 
         pub fn flush(&self) {
             self.generation.rows.flush().unwrap();
+        }
+
+        pub fn is_mapped(&self, body: &[u8]) -> bool {
+            self.generation.versions.as_ref().is_some_and(|it| it.offset_of(body).is_some())
         }
 
         pub fn delete_row(&self, key: &Key, revision: Revision) {

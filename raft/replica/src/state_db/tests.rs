@@ -5,4 +5,5 @@ mod crashes;
 mod failed_sync;
 mod full_disk;
 mod repair;
+mod version_file;
 mod workload;

@@ -47,11 +47,11 @@ fn applied_index(meta: &CheckpointMeta) -> usize {
 }
 
 /// Crashes a store at step `n_steps` of its last checkpoint. Returns whether the checkpoint reached that step.
-fn crash_at_step(seed: u64, n_steps: u32, buffered: BufferedWrites) -> bool {
-    let context = format!("seed {seed}, step {n_steps}, {buffered:?}");
+fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites) -> bool {
+    let context = format!("seed {seed}, format {format}, step {n_steps}, {buffered:?}");
     let temp = tempfile::tempdir().unwrap();
     let (dir, copy) = (temp.path().join("a"), temp.path().join("b"));
-    let mut workload = Workload::new(seed);
+    let mut workload = Workload::with_format(seed, format);
     let mut store = SledStateDb::open(&dir).unwrap();
     let has_checkpoint = seed != 0;
     if has_checkpoint {
@@ -113,10 +113,10 @@ fn crash_at_step(seed: u64, n_steps: u32, buffered: BufferedWrites) -> bool {
 
 #[test]
 fn checkpoint_is_atomic_at_every_crash_point() {
-    for seed in 0..2 {
+    for (seed, format) in [(1, 2), (0, 3), (1, 3)] {
         for buffered in [BufferedWrites::Lost, BufferedWrites::Flushed] {
             let mut n_steps = 0;
-            while crash_at_step(seed, n_steps, buffered) {
+            while crash_at_step(seed, format, n_steps, buffered) {
                 n_steps += 1;
             }
             assert!(n_steps > 20, "only {n_steps} crash points were tested");
@@ -134,6 +134,8 @@ fn interrupted_rewrite_keeps_previous_generation() {
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
     let before = workload.state().clone();
+    // The rewrite also migrates the database from format 2 to format 3.
+    workload.set_feature_level(kactor_state::LEVEL_VERSION_FILE);
     workload.run(80);
     let mut n_steps = 0;
     loop {

@@ -37,10 +37,10 @@ fn restart(page_cache: &Path) {
 
 /// Fails step `n_steps` of a checkpoint that is only in the page cache. Returns whether the next process loads that
 /// checkpoint, or `None` if it did not fail.
-fn fail_checkpoint_at(n_steps: u32) -> Option<bool> {
+fn fail_checkpoint_at(n_steps: u32, format: u32) -> Option<bool> {
     let temp = tempfile::tempdir().unwrap();
     let [dir, disk, page_cache] = ["store", "disk", "memory"].map(|it| temp.path().join(it));
-    let mut workload = Workload::new(2);
+    let mut workload = Workload::with_format(2, format);
     let mut store = SledStateDb::open(&dir).unwrap();
     workload.run(40);
     let (rows, meta) = workload.take_checkpoint();
@@ -69,8 +69,11 @@ fn fail_checkpoint_at(n_steps: u32) -> Option<bool> {
 
 #[test]
 fn state_loaded_after_failed_sync_is_durable() {
-    let n_loaded = (0..).map_while(fail_checkpoint_at).filter(|it| *it).count();
-    assert!(n_loaded > 0, "no failed checkpoint was read back, so nothing was tested");
+    for format in [2, 3] {
+        let n_loaded =
+            (0..).map_while(|it| fail_checkpoint_at(it, format)).filter(|it| *it).count();
+        assert!(n_loaded > 0, "no failed checkpoint was read back, so nothing was tested");
+    }
 }
 
 #[test]

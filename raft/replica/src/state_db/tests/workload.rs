@@ -7,12 +7,14 @@ use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, TraceId, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{ApplyResult, ClusterState, Command, VersionRecord};
+use kactor_state::{
+    ApplyResult, BodyCopy, ClusterState, Command, LEVEL_VERSION_FILE, VersionRecord,
+};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::record::{LogIdRecord, MembershipRecord};
-use crate::state_db::{CheckpointMeta, DirtyRows, STATE_DB_FORMAT};
+use crate::state_db::{CheckpointMeta, DirtyRows};
 
 pub struct Workload {
     rng: StdRng,
@@ -29,6 +31,23 @@ impl Workload {
             rows: DirtyRows::new(),
             log: Vec::new(),
         }
+    }
+
+    /// Starts at a feature level at which a new generation has this format.
+    pub fn with_format(seed: u64, format: u32) -> Self {
+        let mut workload = Self::new(seed);
+        if format == 3 {
+            workload.set_feature_level(LEVEL_VERSION_FILE);
+        }
+        workload
+    }
+
+    pub fn set_feature_level(&mut self, level: u32) {
+        self.apply(Command::SetFeatureLevel { now: Timestamp(0), level });
+    }
+
+    pub fn use_body_copies(&mut self, copies: Vec<BodyCopy>) {
+        copies.into_iter().for_each(|it| self.state.use_body_copy(it));
     }
 
     pub fn state(&self) -> &ClusterState {
@@ -85,7 +104,8 @@ impl Workload {
                 let byte = self.rng.random_range(b'a'..=b'z');
                 let body = Bytes::from(vec![byte; self.rng.random_range(1..len)]);
                 let value = StoreValue { storage_version: 1, flags: 0, uid: Uid::from("u"), body };
-                Write::Put { key, precondition: Precondition::None, value, expires_at: None }
+                let expires_at = (byte < b'h').then_some(now);
+                Write::Put { key, precondition: Precondition::None, value, expires_at }
             }
         };
         let proposal = Propose {
@@ -116,7 +136,7 @@ impl Workload {
     pub fn meta(&self) -> CheckpointMeta {
         let id = LogIdRecord { term: 1, index: self.log.len() as u64 };
         CheckpointMeta {
-            format: STATE_DB_FORMAT,
+            format: if self.state.feature_level() >= LEVEL_VERSION_FILE { 3 } else { 2 },
             last_applied: Some(id),
             membership_id: None,
             membership: MembershipRecord::default(),

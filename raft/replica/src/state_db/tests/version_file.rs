@@ -1,0 +1,142 @@
+//! Tests of format 3: its encoding, the migration to it, damage to its version file, and which bodies leave the heap.
+
+use std::fs;
+use std::path::Path;
+
+use bytes::Bytes;
+use kactor_protocol::codec;
+use kactor_protocol::ids::Revision;
+use kactor_protocol::store::{Key, StoreValue};
+use kactor_protocol::time::Timestamp;
+use kactor_state::{ClusterState, DerivedData, StoredObject, VersionRecord};
+
+use super::crashes::{copy_dir, open_crash_copy};
+use super::workload::Workload;
+use crate::state_db::version_file::{VERSION_FILE, VersionFile, VersionLocation};
+use crate::state_db::{SledStateDb, StateDb};
+
+fn checkpoint(store: &mut SledStateDb, workload: &mut Workload, n_commands: usize) {
+    workload.run(n_commands);
+    let (rows, meta) = workload.take_checkpoint();
+    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
+}
+
+/// Asserts that exactly the replaced and the expiring versions are mapped, and returns their number.
+#[track_caller]
+fn assert_cold_bodies_are_mapped(store: &SledStateDb, state: &ClusterState) -> usize {
+    let mut n_cold = 0;
+    for VersionRecord { key, revision, object } in state.version_records() {
+        let Some(object) = object else { continue };
+        let is_replaced = state.get(&key).is_none_or(|it| it.modified != revision);
+        let is_cold = is_replaced || object.expires_at.is_some();
+        assert_eq!(store.is_mapped(&object.value.body), is_cold, "{key} at {revision}");
+        n_cold += usize::from(is_cold);
+    }
+    n_cold
+}
+
+#[test]
+fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("store");
+    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    let mut earlier_states = Vec::new();
+    for round in 0..12 {
+        checkpoint(&mut store, &mut workload, 30);
+        if round % 4 == 2 {
+            store.replace(workload.state(), &workload.meta()).unwrap();
+        }
+        workload.use_body_copies(store.take_cold_bodies());
+        assert!(assert_cold_bodies_are_mapped(&store, workload.state()) > 0);
+        earlier_states.push((workload.log().len(), workload.state().clone()));
+    }
+    let (reopened, loaded) = open_crash_copy(&dir, &temp.path().join("copy"));
+    let loaded = loaded.unwrap().state;
+    assert_cold_bodies_are_mapped(&reopened, &loaded);
+    earlier_states.push((workload.log().len(), loaded));
+    // A reader's bodies outlive their generation and the database.
+    drop((store, reopened, temp));
+    for (index, state) in earlier_states {
+        assert!(state == *workload.resumed_at(index).state(), "the state at {index} differs");
+    }
+}
+
+#[test]
+fn format_changes_only_with_a_rewrite_at_its_feature_level() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut dir = temp.path().join("store");
+    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::new(2));
+    for (step, (level, is_rewrite, format)) in
+        [(3, false, 2), (3, true, 2), (4, false, 2), (4, true, 3), (4, false, 3)].iter().enumerate()
+    {
+        workload.set_feature_level(*level);
+        checkpoint(&mut store, &mut workload, 20);
+        if *is_rewrite {
+            store.replace(workload.state(), &workload.meta()).unwrap();
+        }
+        let copy = temp.path().join(step.to_string());
+        let (reopened, loaded) = open_crash_copy(&dir, &copy);
+        let loaded = loaded.unwrap();
+        assert_eq!(loaded.meta.format, *format, "step {step}");
+        assert!(loaded.state == *workload.state(), "step {step}");
+        (store, dir) = (reopened, copy);
+    }
+}
+
+#[test]
+fn detects_damage_and_ignores_partial_append() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("store");
+    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(3, 3));
+    workload.run(40);
+    store.replace(workload.state(), &workload.meta()).unwrap();
+    let path = Path::new("generation-2").join(VERSION_FILE);
+    let intact = fs::read(dir.join(&path)).unwrap();
+    let open_with = |name: &str, contents: &[u8]| {
+        let copy = temp.path().join(name);
+        copy_dir(&dir, &copy);
+        fs::write(copy.join(&path), contents).unwrap();
+        SledStateDb::open(&copy).unwrap()
+    };
+    let mut flipped = intact.clone();
+    flipped[intact.len() / 2] ^= 1;
+    let truncated = &intact[..intact.len() - 1];
+    for (name, contents) in [("flipped", &*flipped), ("truncated", truncated), ("empty", &[])] {
+        let error = open_with(name, contents).load().unwrap_err();
+        assert!(error.is_corruption(), "{name}: {error}");
+    }
+    let mut store = open_with("partial", &[&intact, &intact[..7]].concat());
+    store.load().unwrap();
+    checkpoint(&mut store, &mut workload, 20);
+    assert!(store.load().unwrap().unwrap().state == *workload.state());
+}
+
+#[test]
+fn encoding_is_stable() {
+    let key = Key::new("", "events", "default", "a").unwrap();
+    let body = Bytes::from_static(b"{}");
+    let object = StoredObject {
+        key: key.clone(),
+        value: StoreValue { storage_version: 1, flags: 2, uid: "u".into(), body },
+        created: Revision(3),
+        modified: Revision(400),
+        expires_at: Some(Timestamp(70_000)),
+        derived: DerivedData::default(),
+    };
+    let records = [(400, Some(&object)), (401, None)]
+        .map(|(revision, object)| VersionRecord::new(key.clone(), Revision(revision), object));
+    let temp = tempfile::tempdir().unwrap();
+    let mut file = VersionFile::open(temp.path()).unwrap();
+    let locations = file.append(&mut records.iter().cloned(), None).unwrap();
+    let locations = codec::encode(&locations).unwrap();
+    let contents = fs::read(temp.path().join(VERSION_FILE)).unwrap();
+    for (name, bytes) in [("versions.3.bin", &*contents), ("locations.3.bin", &*locations)] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
+        if std::env::var_os("UPDATE_GOLDEN").is_some() && !path.exists() {
+            fs::write(&path, bytes).unwrap();
+        }
+        assert_eq!(fs::read(&path).unwrap(), bytes, "the encoding of {name} changed");
+    }
+    let locations: Vec<VersionLocation> = codec::decode(&locations).unwrap();
+    assert!(locations.into_iter().map(|it| file.read(it).unwrap()).eq(records));
+}

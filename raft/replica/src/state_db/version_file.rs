@@ -1,0 +1,158 @@
+//! The append-only file that holds a generation's object versions in format 3. Each row in sled is a `VersionLocation`.
+//!
+//! A version is stored as a header (its `VersionRecord` with an empty body) followed by the body. The file is synced
+//! before sled receives any location, so every row refers to durable bytes, even a row of an interrupted checkpoint.
+//!
+//! The file is mapped into memory, so its bytes must never be changed or truncated. Compacted versions and partial
+//! appends stay in it until the generation is replaced.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kactor_protocol::codec;
+use kactor_state::VersionRecord;
+use serde::{Deserialize, Serialize};
+
+use super::file_mapping::FileMapping;
+
+pub(super) const VERSION_FILE: &str = "versions";
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
+
+/// Its encoding is persisted and must stay compatible (`tests/golden`).
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct VersionLocation {
+    offset: u64,
+    header_len: u32,
+    body_len: u32,
+    /// The CRC-32C of the header and the body.
+    crc: u32,
+}
+
+impl VersionLocation {
+    fn body_offset(&self) -> u64 {
+        self.offset.saturating_add(self.header_len.into())
+    }
+
+    fn end(&self) -> u64 {
+        self.body_offset().saturating_add(self.body_len.into())
+    }
+}
+
+pub(super) struct VersionFile {
+    file: File,
+    len: u64,
+    /// Each mapping is at least twice as large as the one before it.
+    mappings: Vec<Arc<FileMapping>>,
+    /// The mapped contents. They are shorter than the file if it could not be mapped.
+    contents: Bytes,
+}
+
+impl VersionFile {
+    /// Opens or creates the file in a generation's directory.
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        let path = dir.join(VERSION_FILE);
+        let file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
+        File::open(dir)?.sync_all()?;
+        let len = file.metadata()?.len();
+        let mut versions = Self { file, len, mappings: Vec::new(), contents: Bytes::new() };
+        versions.map_contents();
+        Ok(versions)
+    }
+
+    /// Durably appends the records. Bodies that are mapped from `source` are copied with `pread`, so that a rewrite
+    /// does not make them resident.
+    pub fn append(
+        &mut self,
+        records: &mut dyn Iterator<Item = VersionRecord>,
+        source: Option<&Self>,
+    ) -> io::Result<Vec<VersionLocation>> {
+        let mut offset = self.file.metadata()?.len();
+        let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &self.file);
+        let mut locations = Vec::new();
+        for mut record in records {
+            let body = record.object.as_mut().map(|it| std::mem::take(&mut it.value.body));
+            let mut body = body.unwrap_or_default();
+            if let Some(source) = source
+                && let Some(body_offset) = source.offset_of(&body)
+            {
+                body = source.read_bytes(body_offset as u64, body.len())?.into();
+            }
+            let header = codec::encode(&record).map_err(io::Error::other)?;
+            writer.write_all(&header)?;
+            writer.write_all(&body)?;
+            let location = VersionLocation {
+                offset,
+                header_len: header.len().try_into().map_err(io::Error::other)?,
+                body_len: body.len().try_into().map_err(io::Error::other)?,
+                crc: crc32c::crc32c_append(crc32c::crc32c(&header), &body),
+            };
+            offset = location.end();
+            locations.push(location);
+        }
+        writer.into_inner()?.sync_data()?;
+        self.len = offset;
+        self.mappings.iter().for_each(|it| it.release_pages());
+        self.map_contents();
+        Ok(locations)
+    }
+
+    /// Reads a version into the heap and verifies it.
+    pub fn read(&self, location: VersionLocation) -> io::Result<VersionRecord> {
+        let VersionLocation { offset, header_len, crc, .. } = location;
+        let corrupt = || {
+            let message = format!("the file \"{VERSION_FILE}\" is corrupt at offset {offset}");
+            io::Error::new(io::ErrorKind::InvalidData, message)
+        };
+        if location.end() > self.len {
+            return Err(corrupt());
+        }
+        let bytes = self.read_bytes(offset, (location.end() - offset) as usize)?;
+        if crc32c::crc32c(&bytes) != crc {
+            return Err(corrupt());
+        }
+        let (header, body) = bytes.split_at(header_len as usize);
+        let mut record: VersionRecord = codec::decode(header).map_err(|_| corrupt())?;
+        if let Some(object) = &mut record.object {
+            object.value.body = Bytes::copy_from_slice(body);
+        }
+        Ok(record)
+    }
+
+    /// Returns a body without reading it, or `None` if it is not mapped.
+    pub fn mapped_body(&self, location: VersionLocation) -> Option<Bytes> {
+        (location.end() <= self.contents.len() as u64)
+            .then(|| self.contents.slice(location.body_offset() as usize..location.end() as usize))
+    }
+
+    /// Returns the offset of `body`, if it is mapped from this file.
+    pub fn offset_of(&self, body: &[u8]) -> Option<usize> {
+        self.mappings.iter().find_map(|it| it.offset_of(body))
+    }
+
+    fn read_bytes(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        self.file.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+
+    fn map_contents(&mut self) {
+        let Ok(len) = usize::try_from(self.len) else { return };
+        if len > self.mappings.last().map_or(0, |it| it.capacity()) {
+            match FileMapping::new(&self.file, len.saturating_mul(2)) {
+                Ok(mapping) => self.mappings.push(mapping),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to map the state machine database; Events and old object versions stay in memory");
+                    return;
+                }
+            }
+        }
+        if let Some(mapping) = self.mappings.last() {
+            // SAFETY: the file has `len` bytes and is only appended to. sled's lock excludes other processes.
+            self.contents = unsafe { mapping.prefix(len) };
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Replaces the body of a stored version with an identical copy, so that the heap can free the original.
+//!
+//! This is local to one replica. The state stays equal to what it was, and readers keep the buffers that they hold.
+
+use bytes::Bytes;
+use kactor_protocol::ids::{Revision, Uid};
+use kactor_protocol::store::Key;
+
+use crate::derived::DerivedData;
+use crate::state::ClusterState;
+
+/// A copy of one version's body in other memory, such as a mapped file.
+#[derive(Debug, Clone)]
+pub struct BodyCopy {
+    pub key: Key,
+    pub revision: Revision,
+    pub body: Bytes,
+}
+
+impl ClusterState {
+    /// Does nothing if the version has been compacted. The bytes are not compared, because reading a mapped file would
+    /// make it resident.
+    pub fn use_body_copy(&mut self, copy: BodyCopy) {
+        let Some(history) = self.keys.get_mut(&copy.key) else { return };
+        let is_newest = history.newest.revision == copy.revision;
+        let version = match history.older.binary_search_by_key(&copy.revision, |it| it.revision) {
+            Ok(index) => &mut history.older[index],
+            Err(_) if is_newest => &mut history.newest,
+            Err(_) => return,
+        };
+        let Some(object) = &mut version.object else { return };
+        object.value.body = copy.body;
+        if is_newest {
+            // These were allocated among the short-lived data of a request, where they would keep almost empty pages
+            // resident. Allocating them again in a batch packs them together.
+            object.value.uid = Uid::from(object.value.uid.as_str());
+            object.derived = DerivedData::default();
+        }
+    }
+}
