@@ -16,10 +16,15 @@ use crate::transfers::RetentionHold;
 /// The number of entries retained before a checkpoint, so that a slightly lagging follower needs no snapshot. Fewer are
 /// retained if they are large (`purge_when_large`).
 const ENTRIES_RETAINED: u64 = 1000;
+const ENTRIES_RETAINED_WITHOUT_FOLLOWERS: u64 = 8;
 /// Minimum number of entries per purge.
 const PURGE_BATCH_MIN: u64 = 256;
 /// Interval between checks whether a follower has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The last writes of a burst stay in memory until a checkpoint covers them. So a checkpoint is followed by another one
+/// after this delay, if at least `TRAILING_BYTES_MIN` are pending by then.
+const TRAILING_CHECKPOINT_DELAY: Duration = Duration::from_secs(15);
+const TRAILING_BYTES_MIN: u64 = 1 << 20;
 
 pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
     let mut progress = log.raft.watch_snapshot_progress();
@@ -38,7 +43,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
             log.state_machine.checkpoint_due.notify_one();
         }
         if let Some(last) = progress.get() {
-            let purge_index = log.limit_purge_index(last.index.saturating_sub(ENTRIES_RETAINED));
+            let purge_index = log.limit_purge_index(log.last_unneeded_index(last.index));
             let is_worthwhile = purge_index >= log.purged_index() + PURGE_BATCH_MIN;
             if is_worthwhile && log.raft.trigger().purge_log(purge_index).await.is_err() {
                 return;
@@ -47,7 +52,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
         let recheck = async {
             match has_hold {
                 true => log.env.sleep(CATCH_UP_POLL_INTERVAL).await,
-                false => std::future::pending().await,
+                false => request_trailing_checkpoint(&log).await,
             }
         };
         tokio::select! {
@@ -58,7 +63,28 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
     }
 }
 
+/// Never returns; the caller cancels it at the next checkpoint.
+async fn request_trailing_checkpoint(log: &RaftLog) {
+    log.env.sleep(TRAILING_CHECKPOINT_DELAY).await;
+    let checkpoint = log.state_machine.progress.checkpoint(log.env.monotonic());
+    // `age` is `None` until this process has written a checkpoint.
+    if checkpoint.age.is_some() && checkpoint.pending_bytes >= TRAILING_BYTES_MIN {
+        log.state_machine.checkpoint_due.notify_one();
+    }
+    std::future::pending().await
+}
+
 impl RaftLog {
+    fn last_unneeded_index(&self, checkpoint_index: u64) -> u64 {
+        let index = checkpoint_index.saturating_sub(ENTRIES_RETAINED);
+        let is_alone = self.raft.metrics().borrow_watched().membership_config.nodes().count() == 1;
+        // Once the start of the log is purged, a new member needs a snapshot and has no use for the rest.
+        match is_alone && index >= PURGE_BATCH_MIN {
+            true => checkpoint_index - ENTRIES_RETAINED_WITHOUT_FOLLOWERS,
+            false => index,
+        }
+    }
+
     fn purged_index(&self) -> u64 {
         self.raft.metrics().borrow_watched().purged.map_or(0, |it| it.index)
     }

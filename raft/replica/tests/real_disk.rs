@@ -214,6 +214,41 @@ fn disk_use_stays_bounded_under_churn() {
     );
 }
 
+/// Neither the state, the log nor the pending rows of a checkpoint may keep the buffers that were written.
+#[test]
+fn checkpoint_frees_the_bodies_of_replaced_versions() {
+    const OBJECTS: usize = 100;
+    let runtime = HostRuntime::with_http_executors(1);
+    let env = runtime.env().clone();
+    let temp = tempfile::tempdir().unwrap();
+    let test = async {
+        let replica = start(&env, temp.path(), "c1").await;
+        let (store, mut bodies) = (replica.store(), Vec::new());
+        let first_revision = store.revision();
+        for round in 0..15 {
+            let writes = (0..OBJECTS).map(|nth| {
+                let write = put(&format!("a{nth}"), vec![round; 100]);
+                if let Write::Put { value, .. } = &write {
+                    bodies.push(value.body.clone());
+                }
+                let deadline = Deadline::after(env.monotonic(), Duration::from_secs(60));
+                store.propose(Propose::single_write(write), deadline)
+            });
+            futures::future::try_join_all(writes).await.unwrap();
+        }
+        replica.checkpoint().await.unwrap();
+        let n_held = || bodies.iter().filter(|it| !it.is_unique()).count();
+        let deadline = env.monotonic() + Duration::from_secs(60);
+        wait_until(&env, || n_held() == OBJECTS || env.monotonic() > deadline).await;
+        assert_eq!(n_held(), OBJECTS, "only the live objects are in the heap");
+        let changes = store.shared_state().read().changes_after(first_revision, usize::MAX);
+        let watched = changes.unwrap().into_iter().map(|it| it.current.unwrap().value.body);
+        assert!(watched.eq(bodies), "a watch still sees every version");
+        replica.stop().await;
+    };
+    runtime.block_on(test).unwrap();
+}
+
 /// Disk use depends on the live data, not on the total written.
 #[test]
 fn disk_use_shrinks_after_many_updates_of_few_objects() {

@@ -1,4 +1,5 @@
-//! Tests that the MVCC history stays bounded when updates arrive faster than the periodic maintenance runs.
+//! Tests that the MVCC history stays bounded when updates arrive faster than the periodic maintenance runs, and that a
+//! checkpoint covers the end of such a burst.
 
 use std::time::Duration;
 
@@ -24,5 +25,19 @@ fn burst_of_updates_is_compacted_before_the_next_maintenance_run() {
         assert!(peak_bytes <= 2 * limit + CHECKPOINT_BYTES, "{peak_bytes} bytes of history");
         let left_bytes = history_bytes();
         assert!(left_bytes > limit * 3 / 4, "only {left_bytes} bytes are left for slow watchers");
+    });
+}
+
+#[test]
+fn writes_after_the_last_checkpoint_of_a_burst_are_checkpointed() {
+    run(1, |cluster| async move {
+        cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+        cluster.wait_for_leader(&[1]).await;
+        cluster.replica(1).checkpoint().await.unwrap();
+        cluster.write(1, "last", &vec![b'a'; 1 << 20]).await.unwrap();
+        cluster.world.sleep(Duration::from_secs(10)).await;
+        let pending_bytes = || cluster.store(1).status().checkpoint.pending_bytes;
+        assert!(pending_bytes() > 0, "the write itself triggered a checkpoint");
+        cluster.wait_until("the last writes are checkpointed", || pending_bytes() == 0).await;
     });
 }
