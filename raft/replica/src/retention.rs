@@ -24,7 +24,7 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The last writes of a burst stay in memory until a checkpoint covers them. So a checkpoint is followed by another one
 /// after this delay, if at least `TRAILING_BYTES_MIN` are pending by then.
 const TRAILING_CHECKPOINT_DELAY: Duration = Duration::from_secs(15);
-const TRAILING_BYTES_MIN: u64 = 1 << 20;
+const TRAILING_BYTES_MIN: u64 = 512 << 10;
 
 pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
     let mut progress = log.raft.watch_snapshot_progress();

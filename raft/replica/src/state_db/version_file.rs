@@ -145,7 +145,7 @@ impl VersionFile {
             match FileMapping::new(&self.file, len.saturating_mul(2)) {
                 Ok(mapping) => self.mappings.push(mapping),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to map the state machine database; Events and old object versions stay in memory");
+                    tracing::warn!(%error, "failed to map the version file; its objects stay in the heap");
                     return;
                 }
             }

@@ -34,10 +34,12 @@ fn writes_after_the_last_checkpoint_of_a_burst_are_checkpointed() {
         cluster.bootstrap(1, BootstrapMode::NewCluster).await;
         cluster.wait_for_leader(&[1]).await;
         cluster.replica(1).checkpoint().await.unwrap();
-        cluster.write(1, "last", &vec![b'a'; 1 << 20]).await.unwrap();
+        for name in ["a", "b", "c"] {
+            cluster.write(1, name, &vec![b'a'; 200_000]).await.unwrap();
+        }
         cluster.world.sleep(Duration::from_secs(10)).await;
         let pending_bytes = || cluster.store(1).status().checkpoint.pending_bytes;
-        assert!(pending_bytes() > 0, "the write itself triggered a checkpoint");
+        assert!(pending_bytes() > 0, "the writes themselves triggered a checkpoint");
         cluster.wait_until("the last writes are checkpointed", || pending_bytes() == 0).await;
     });
 }
