@@ -22,19 +22,16 @@ impl ClusterState {
     /// make it resident.
     pub fn use_body_copy(&mut self, copy: BodyCopy) {
         let Some(history) = self.keys.get_mut(&copy.key) else { return };
-        let is_newest = history.newest.revision == copy.revision;
         let version = match history.older.binary_search_by_key(&copy.revision, |it| it.revision) {
             Ok(index) => &mut history.older[index],
-            Err(_) if is_newest => &mut history.newest,
+            Err(_) if history.newest.revision == copy.revision => &mut history.newest,
             Err(_) => return,
         };
         let Some(object) = &mut version.object else { return };
         object.value.body = copy.body;
-        if is_newest {
-            // These were allocated among the short-lived data of a request, where they would keep almost empty pages
-            // resident. Allocating them again in a batch packs them together.
-            object.value.uid = Uid::from(object.value.uid.as_str());
-            object.derived = DerivedData::default();
-        }
+        // These were allocated among the short-lived data of a request, where they would keep almost empty pages
+        // resident. Allocating them again in a batch packs them together.
+        object.value.uid = Uid::from(object.value.uid.as_str());
+        object.derived = DerivedData::default();
     }
 }
