@@ -7,6 +7,8 @@ use kactor_json::Value;
 pub struct ManifestFiles {
     /// The pods as written in their files.
     pub pods: Vec<Value>,
+    /// The `FILE: line N: ` of each pod, for errors about it.
+    pub error_prefixes: Vec<String>,
     /// One message for each file that could not be read.
     pub errors: Vec<String>,
 }

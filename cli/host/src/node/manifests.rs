@@ -45,6 +45,7 @@ impl StaticPodSource for ManifestDir {
                     ));
                 }
                 out.pods.push(pod);
+                out.error_prefixes.push(prefix);
             }
         }
         out

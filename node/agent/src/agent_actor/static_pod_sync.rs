@@ -11,7 +11,7 @@ use super::AgentActor;
 use crate::api::{ApiCallError, get_object};
 use crate::dependencies::AgentDependencies;
 use crate::node::static_pods::{
-    MirrorPodAction, plan_mirror_pod_actions, set_owner_and_config_seen_annotation,
+    MirrorPodAction, error_prefix, plan_mirror_pod_actions, set_owner_and_config_seen_annotation,
 };
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,11 +45,15 @@ impl AgentActor {
             return;
         }
         let deps = self.deps.clone();
-        let mut errors = files.errors;
+        let mut errors = files.errors.clone();
         let work = async move {
             for action in actions {
+                let prefix = error_prefix(&files, &deps.config.node_name, &action);
                 errors.extend(
-                    apply_mirror_pod_action(&deps, action).await.err().map(|it| it.to_string()),
+                    apply_mirror_pod_action(&deps, action)
+                        .await
+                        .err()
+                        .map(|it| format!("{prefix}{it}")),
                 );
             }
             errors

@@ -98,6 +98,13 @@ pub(crate) fn plan_mirror_pod_actions(
     actions
 }
 
+/// Returns the file and line of the manifest that an action creates a mirror pod for, as a prefix for errors.
+pub(crate) fn error_prefix(files: &ManifestFiles, node: &str, action: &MirrorPodAction) -> String {
+    let MirrorPodAction::Create(pod) = action else { return String::new() };
+    let index = files.pods.iter().position(|it| key(&mirror_pod(it, node)) == key(pod));
+    index.and_then(|it| files.error_prefixes.get(it)).cloned().unwrap_or_default()
+}
+
 /// Whether a node shutdown terminated or rejected the pod. Such a pod must be recreated here, because a failed pod
 /// never runs again and no controller replaces a static pod.
 fn is_shut_down(pod: &Value) -> bool {
@@ -207,7 +214,15 @@ mod tests {
     }
 
     fn files(pods: Vec<Value>) -> ManifestFiles {
-        ManifestFiles { pods, errors: Vec::new() }
+        ManifestFiles { pods, ..ManifestFiles::default() }
+    }
+
+    #[test]
+    fn error_prefix_names_the_manifest_of_the_pod() {
+        let mut files = files(["a", "b"].map(|it| json!({ "metadata": { "name": it } })).into());
+        files.error_prefixes = vec!["f: line 1: ".to_owned(), "f: line 9: ".to_owned()];
+        let actions = plan_mirror_pod_actions(&files, "n1", &[], None);
+        assert_eq!(error_prefix(&files, "n1", &actions[1]), "f: line 9: ");
     }
 
     /// The mirror pod as stored after its creation.
