@@ -94,6 +94,11 @@ impl Watch {
                 return Poll::Ready(Ok(self.deliver(change)));
             }
         }
+        // A buffered change does not need the hub's lock, which all watchers share.
+        let buffered = self.buffer.lock().queue.pop_front();
+        if let Some(change) = buffered.filter(|it| it.revision > self.delivered_revision) {
+            return Poll::Ready(Ok(self.deliver(change)));
+        }
         // Read the dispatched revision before checking the buffer, so that every change up to that revision is already
         // buffered.
         let dispatched = self.shared_state.hub().dispatched_revision;
