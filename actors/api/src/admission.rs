@@ -138,8 +138,8 @@ impl AdmissionContext<'_> {
             return allocate::allocate_service(&self.deps.allocator, self.kind, self.old, object);
         }
         if self.is_kind("", "Pod") {
-            let occupancy_changed = self.old.is_some_and(occupies_node) != occupies_node(object);
-            return Ok(if occupancy_changed { touch_allocation_key(object) } else { Vec::new() });
+            let is_new_on_node = occupies_node(object) && !self.old.is_some_and(occupies_node);
+            return Ok(if is_new_on_node { touch_allocation_key(object) } else { Vec::new() });
         }
         Ok(Vec::new())
     }
@@ -181,7 +181,6 @@ fn is_terminating(namespace: &StoredObject) -> bool {
 pub(crate) fn release_allocations(deps: &AdmissionDeps, kind: &Kind, old: &Value) -> Vec<Write> {
     match (kind.group, kind.kind) {
         ("", "Service") => allocate::release_service(&deps.allocator, old),
-        ("", "Pod") if occupies_node(old) => touch_allocation_key(old),
         _ => Vec::new(),
     }
 }
@@ -193,7 +192,8 @@ fn occupies_node(pod: &Value) -> bool {
 }
 
 /// Bumps the revision of the internal store key of the pod's node. The scheduler makes its bindings conditional on that
-/// revision, so a binding that was based on the node's old set of pods conflicts.
+/// revision, so a binding that did not count this pod conflicts. A pod that leaves does not bump it: that cannot
+/// overcommit the node, and a stream of deletions would starve the node's bindings.
 fn touch_allocation_key(pod: &Value) -> Vec<Write> {
     allocation_key(json::text(pod, "spec.nodeName"))
         .map(|key| Write::Touch { key })

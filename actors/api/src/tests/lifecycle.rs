@@ -137,7 +137,7 @@ async fn unscheduled_pod_is_deleted_immediately() {
     assert_eq!(fixture.get("pods/a").await.unwrap_err().code, 404);
 }
 
-/// A node's allocation key is an internal store key whose revision is bumped when the node's set of pods changes.
+/// A node's allocation key is an internal store key whose revision is bumped when the node gains a pod.
 #[tokio::test]
 async fn binds_pod_once_and_touches_allocation_key() {
     let fixture = ApiFixture::new().await;
@@ -173,10 +173,7 @@ async fn binds_pod_once_and_touches_allocation_key() {
     );
     assert_eq!(fixture.get("pods/b").await.unwrap()["spec"].get("nodeName"), None);
     fixture.delete("pods/a", json!({"gracePeriodSeconds": 0})).await.unwrap();
-    assert!(
-        allocation_revision(&fixture) > after_bind,
-        "deleting a pod also bumps the allocation key's revision"
-    );
+    assert_eq!(allocation_revision(&fixture), after_bind, "deletions must not fail bindings");
 }
 
 #[tokio::test]
