@@ -3,31 +3,14 @@
 //! Its pages are resident only after they are read, and the kernel can reclaim them at any time. If the disk fails to
 //! read a page back, the process ends with SIGBUS.
 
-use std::ffi::{c_int, c_long, c_void};
+use std::ffi::c_void;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-const PROT_READ: c_int = 1;
-const MAP_SHARED: c_int = 1;
-const MAP_FAILED: usize = usize::MAX;
-const MADV_DONTNEED: c_int = 4;
-
-unsafe extern "C" {
-    fn mmap(
-        address: *mut c_void,
-        len: usize,
-        protection: c_int,
-        flags: c_int,
-        descriptor: c_int,
-        offset: c_long,
-    ) -> *mut c_void;
-    fn munmap(address: *mut c_void, len: usize) -> c_int;
-    fn madvise(address: *mut c_void, len: usize, advice: c_int) -> c_int;
-}
+use libc::{MADV_DONTNEED, MAP_FAILED, MAP_SHARED, PROT_READ, madvise, mmap, munmap};
 
 /// Maps the start of a file. It may extend past the end of the file, so that it also covers later appends.
 pub(super) struct FileMapping {
@@ -39,9 +22,9 @@ impl FileMapping {
     pub fn new(file: &File, capacity: usize) -> io::Result<Arc<Self>> {
         let (anywhere, descriptor) = (std::ptr::null_mut(), file.as_raw_fd());
         // SAFETY: the kernel chooses an unused address, so no existing memory is affected.
-        match unsafe { mmap(anywhere, capacity, PROT_READ, MAP_SHARED, descriptor, 0) } as usize {
+        match unsafe { mmap(anywhere, capacity, PROT_READ, MAP_SHARED, descriptor, 0) } {
             MAP_FAILED => Err(io::Error::last_os_error()),
-            address => Ok(Arc::new(Self { address, capacity })),
+            address => Ok(Arc::new(Self { address: address as usize, capacity })),
         }
     }
 
