@@ -237,7 +237,7 @@ fn delete_options(options: &Options) -> Value {
 
 /// Converts an extension server's error response to a `Status`.
 fn error_status(response: &EgressResponse) -> Status {
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let body = kactor_json::parse(&response.body).unwrap_or_default();
     let message = match json::text(&body, "message") {
         "" => format!("the server responded with status {}", response.code),
         message => message.to_owned(),

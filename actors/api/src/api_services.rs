@@ -185,7 +185,7 @@ impl ApiServiceCache {
             match event {
                 MirrorEvent::Reset => *latest = ApiServices::default(),
                 MirrorEvent::Put(it) => {
-                    let service: Value = serde_json::from_slice(&it.value.body).unwrap_or_default();
+                    let service = kactor_json::parse(&it.value.body).unwrap_or_default();
                     latest.set(it.key.name(), Some(&service));
                 }
                 MirrorEvent::Delete(key) => latest.set(key.name(), None),

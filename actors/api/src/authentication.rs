@@ -61,7 +61,7 @@ impl<'a> UnverifiedJwt<'a> {
         }
         let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, claims) = signing_input.split_once('.')?;
-        let header: Value = serde_json::from_slice(&BASE64.decode(header).ok()?).ok()?;
+        let header = kactor_json::parse(&BASE64.decode(header).ok()?).ok()?;
         Some(Self {
             signing_input,
             algorithm: header["alg"].as_str()?.to_owned(),

@@ -260,7 +260,7 @@ impl Egress for MockEgress {
         let handler = self.find(&target.url());
         Box::pin(async move {
             let handler = handler.ok_or_else(|| EgressError("no such host".to_owned()))?;
-            let request: Value = serde_json::from_slice(&body)
+            let request = kactor_json::parse(&body)
                 .map_err(|error| EgressError(format!("the request is not valid JSON: {error}")))?;
             match handler(&request) {
                 Some(response) => response.map(|it| Bytes::from(it.to_string())),
@@ -289,7 +289,7 @@ impl Egress for MockEgress {
         let handler = self.find(&format!("{}{path}", server.url()));
         Box::pin(async move {
             let handler = handler.ok_or_else(|| EgressError("no such host".to_owned()))?;
-            let body: Value = serde_json::from_slice(&request.body).unwrap_or_default();
+            let body = kactor_json::parse(&request.body).unwrap_or_default();
             let Some(response) = handler(&body) else { return std::future::pending().await };
             Ok(to_response(&response?))
         })
@@ -305,7 +305,7 @@ impl Egress for MockEgress {
         Box::pin(async move {
             let handler =
                 handler.ok_or_else(|| SendError::Unreachable("no such host".to_owned()))?;
-            let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+            let body = kactor_json::parse(&body).unwrap_or_default();
             let Some(response) = handler(&body) else { return std::future::pending().await };
             Ok(to_response(&response.map_err(|it| SendError::Unreachable(it.0))?))
         })

@@ -134,7 +134,7 @@ impl FlowControlCache {
             match event {
                 MirrorEvent::Reset => *config = StoredFlowConfig::default(),
                 MirrorEvent::Put(it) => {
-                    let object: Value = serde_json::from_slice(&it.value.body).unwrap_or_default();
+                    let object = kactor_json::parse(&it.value.body).unwrap_or_default();
                     config.put(it.key.resource(), it.value.uid.as_str(), &object);
                 }
                 MirrorEvent::Delete(key) => config.remove(key.resource(), key.name()),

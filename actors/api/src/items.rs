@@ -33,7 +33,7 @@ impl ApiResponseBody {
             0 => first,
             _ => Bytes::from([&first[..], b"]}"].concat()),
         };
-        let mut list: Value = serde_json::from_slice(&text).expect(VALID_JSON);
+        let mut list = kactor_json::parse(&text).expect(VALID_JSON);
         let parsed = match list.get_mut("items").map(Value::take) {
             Some(Value::Array(items)) => items,
             _ => Vec::new(),

@@ -287,7 +287,7 @@ impl Api {
         stored: &StoredObject,
     ) -> Result<Option<Bytes>, Status> {
         let plaintext = self.codec().plaintext(stored)?;
-        let mut secret: Value = serde_json::from_slice(&plaintext).map_err(internal)?;
+        let mut secret = kactor_json::parse(&plaintext).map_err(internal)?;
         if json::text(&secret, "type") != SERVICE_ACCOUNT_TOKEN
             || json::is_true(&secret, "immutable")
         {

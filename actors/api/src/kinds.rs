@@ -193,7 +193,7 @@ impl KindCache {
 
 /// Returns the kinds of a stored CRD, or none if it is not established.
 fn parse_crd_kinds(name: &str, body: &[u8], name_table: NameTable) -> Vec<Arc<Kind>> {
-    let crd: Value = serde_json::from_slice(body).unwrap_or_default();
+    let crd = kactor_json::parse(body).unwrap_or_default();
     let has_condition = |condition: &str| {
         let mut conditions = json::list(&crd, "status.conditions").iter();
         conditions.any(|it| it["type"] == condition && it["status"] == "True")

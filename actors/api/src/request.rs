@@ -409,7 +409,7 @@ impl ApiResponseBody {
     }
 
     pub fn from_json(value: &Value) -> Self {
-        let bytes = serde_json::to_vec(value).expect("serializing a JSON value cannot fail");
+        let bytes = value.to_vec();
         Self::from(Bytes::from(bytes))
     }
 
@@ -436,7 +436,7 @@ impl ApiResponseBody {
     }
 
     pub fn to_json(&self) -> Value {
-        serde_json::from_slice(&self.to_bytes())
+        kactor_json::parse(&self.to_bytes())
             .expect("API responses are JSON that the API serialized or validated itself")
     }
 }

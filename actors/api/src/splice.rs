@@ -176,7 +176,7 @@ mod tests {
         ] {
             let mut out = Vec::new();
             append_item(&mut out, &serde_json::to_vec(&object).unwrap(), Revision(7));
-            assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), expected);
+            assert_eq!(kactor_json::parse(&out).unwrap(), expected);
         }
     }
 

@@ -181,7 +181,7 @@ impl TokenKeys {
     /// Whether the token's header names the key that signs. The signature is not checked.
     pub(crate) fn is_from_signing_key(&self, token: &str) -> bool {
         let header = BASE64.decode(token.split('.').next().unwrap_or_default()).unwrap_or_default();
-        let header: Value = serde_json::from_slice(&header).unwrap_or_default();
+        let header = kactor_json::parse(&header).unwrap_or_default();
         self.keys.first().is_some_and(|it| header["kid"] == it.id.as_str())
     }
 

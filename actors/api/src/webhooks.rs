@@ -136,7 +136,7 @@ fn phase_of(key: &Key) -> Option<AdmissionPhase> {
 }
 
 fn parse(key: &Key, phase: AdmissionPhase, body: &[u8]) -> Vec<Arc<AdmissionWebhook>> {
-    let configuration: Value = serde_json::from_slice(body).unwrap_or_default();
+    let configuration = kactor_json::parse(body).unwrap_or_default();
     let webhooks = kactor_objects::json::list(&configuration, "webhooks").iter();
     webhooks.map(|it| Arc::new(AdmissionWebhook::parse(key.name(), phase, it))).collect()
 }

@@ -337,7 +337,7 @@ fn openapi_v2(
 fn crd_schema(api: &Api, kind: &ServedKind) -> Option<Value> {
     kind.custom.as_ref()?;
     let stored = api.stored_crd(&kind.group, &kind.resource)?;
-    let mut crd: Value = serde_json::from_slice(&stored.value.body).ok()?;
+    let mut crd = kactor_json::parse(&stored.value.body).ok()?;
     let mut versions = crd.pointer_mut("/spec/versions")?.as_array_mut()?.iter_mut();
     let version = versions.find(|it| it["name"] == kind.version.as_str())?;
     version.pointer_mut("/schema/openAPIV3Schema").map(Value::take)

@@ -127,7 +127,7 @@ impl ApiServer {
             (SystemEndpoint::WhatIf, "POST") => {
                 self.authorize_what_if(&request).await?;
                 let body = self.read_large_body(&request, WHAT_IF_BYTES_MAX).await?;
-                let query: Value = serde_json::from_slice(&body).map_err(|it| {
+                let query = kactor_json::parse(&body).map_err(|it| {
                     Status::bad_request(format!("the request body is not valid JSON: {it}"))
                 })?;
                 let result = self.admin_backend.what_if(request.caller.clone(), query).await;

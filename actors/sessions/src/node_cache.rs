@@ -358,7 +358,7 @@ fn split_into_batches(update: NodeUpdate, position: Option<WatchPosition>) -> Ve
 
 /// Returns the fields of a Node that other nodes need, as API JSON.
 fn summarize_node(node: &[u8]) -> Bytes {
-    let node: Value = serde_json::from_slice(node).unwrap_or_default();
+    let node = kactor_json::parse(node).unwrap_or_default();
     let (meta, spec) = (&node["metadata"], &node["spec"]);
     let addresses = node["status"]["addresses"].as_array();
     let internal = addresses.into_iter().flatten().filter(|it| it["type"] == "InternalIP");

@@ -335,7 +335,7 @@ fn is_transient(rejection: &Rejection) -> bool {
 }
 
 fn is_initial_events_end(event: &WatchEvent) -> bool {
-    let object: Value = serde_json::from_slice(&event.object).unwrap_or_default();
+    let object = kactor_json::parse(&event.object).unwrap_or_default();
     object["metadata"]["annotations"][INITIAL_EVENTS_END_ANNOTATION] == "true"
 }
 

@@ -447,7 +447,7 @@ impl AgentActor {
             return;
         }
         let object: Option<Value> =
-            change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
+            change.object.as_ref().and_then(|it| kactor_json::parse(it).ok());
         if let (true, Some(node)) = (is_this_node, &object) {
             self.pending_admission.constraints = Some(NodeConstraints::from_node(node));
             if let Some(cidrs) = node_object::pod_cidrs(node) {

@@ -19,7 +19,7 @@ pub(crate) enum ApiCallError {
 
 impl ApiCallError {
     pub fn rejected(code: u16, body: &[u8]) -> Self {
-        let status: Value = serde_json::from_slice(body).unwrap_or_default();
+        let status = kactor_json::parse(body).unwrap_or_default();
         Self::Rejected(match status["message"].as_str() {
             Some(message) => message.to_owned(),
             None => format!("the API server returned HTTP {code}"),
@@ -57,7 +57,7 @@ pub(crate) async fn get_object(
     let call = CallApi { verb: ApiVerb::Get, target, options: vec![], body: bytes::Bytes::new() };
     let reply = api.call(call).await?;
     match reply.code {
-        200 => Ok(serde_json::from_slice(&reply.body).ok()),
+        200 => Ok(kactor_json::parse(&reply.body).ok()),
         404 => Ok(None),
         code => Err(ApiCallError::rejected(code, &reply.body)),
     }

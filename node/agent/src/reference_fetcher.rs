@@ -107,7 +107,7 @@ impl ReferenceFetcher {
             body: body.to_string().into(),
         };
         let reply = self.control_plane.call(call).await?;
-        let response: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+        let response = kactor_json::parse(&reply.body).unwrap_or_default();
         match response["status"]["token"].as_str() {
             Some(token) if reply.code < 300 => Ok(token.to_owned()),
             _ => Err(ApiCallError::rejected(reply.code, &reply.body)),

@@ -1,4 +1,4 @@
-//! A pod's status as JSON text. A node holds it for as long as the pod exists, and a parsed `Value` is ten times as
+//! A pod's status as JSON text. A node holds it for as long as the pod exists, and a parsed `Value` is three times as
 //! large.
 
 use bytes::Bytes;
@@ -43,7 +43,7 @@ impl PartialEq for StatusJson {
 
 impl StatusJson {
     pub fn new(status: &Value) -> Self {
-        let json = serde_json::to_vec(status).expect("a JSON value can be printed");
+        let json = status.to_vec();
         Self::from_json(json.into_boxed_slice().into())
     }
 
@@ -85,7 +85,7 @@ impl StatusJson {
 
     /// Returns `Value::Null` if the pod has no status.
     pub fn to_value(&self) -> Value {
-        serde_json::from_slice(&self.json).unwrap_or_default()
+        kactor_json::parse(&self.json).unwrap_or_default()
     }
 }
 

@@ -95,7 +95,7 @@ impl TokenCache {
 /// The token's `exp` claim.
 pub(crate) fn expiry(token: &str) -> Option<Timestamp> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: Value = serde_json::from_slice(&claims).ok()?;
+    let claims = kactor_json::parse(&claims).ok()?;
     Some(Timestamp::from_seconds(claims["exp"].as_u64()?))
 }
 

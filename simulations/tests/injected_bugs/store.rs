@@ -205,7 +205,7 @@ impl BuggyLog {
         {
             *precondition = Precondition::None;
         }
-        let Ok(mut object) = serde_json::from_slice::<Value>(&value.body) else { return };
+        let Ok(mut object) = kactor_json::parse(&value.body) else { return };
         let before = self.stored_object(key);
         let replicas = |it: &Value| it["spec"]["replicas"].as_i64();
         let replica_delta =

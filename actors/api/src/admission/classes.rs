@@ -35,7 +35,7 @@ pub(super) fn find_default(
     resource: &str,
     annotations: &[&str],
 ) -> Option<String> {
-    let parse = |it: StoredObject| serde_json::from_slice::<Value>(&it.value.body).ok();
+    let parse = |it: StoredObject| kactor_json::parse(&it.value.body).ok();
     let is_default =
         |it: &Value| annotations.iter().any(|key| meta::annotation(it, key) == Some("true"));
     list(store, group, resource)

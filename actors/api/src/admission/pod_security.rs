@@ -188,7 +188,7 @@ fn existing_pod_warnings(
     };
     let mut pods_by_reasons: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for stored in &page.items {
-        let pod: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+        let pod = kactor_json::parse(&stored.value.body).unwrap_or_default();
         let violations = checks::evaluate(enforced, &as_pod(&pod));
         if !violations.is_empty() {
             let first = || (stored.key.name().to_owned(), 0);

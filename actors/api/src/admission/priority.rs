@@ -115,7 +115,7 @@ fn default_class(store: &StoreReader) -> Option<Value> {
     classes::list(store, GROUP, RESOURCE)
         .into_iter()
         .filter(may_be_default)
-        .filter_map(|it| serde_json::from_slice::<Value>(&it.value.body).ok())
+        .filter_map(|it| kactor_json::parse(&it.value.body).ok())
         .filter(|it| json::is_true(it, "globalDefault"))
         .min_by_key(|it| json::integer(it, "value").unwrap_or(0))
 }

@@ -80,7 +80,7 @@ fn charge(
     stored: &StoredObject,
     new: Option<&Value>,
 ) -> Result<Option<Write>, Status> {
-    let mut quota: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+    let mut quota = kactor_json::parse(&stored.value.body).unwrap_or_default();
     let change = UsageChange::new(admission, &quota, new);
     let hard = resource_list::parse(json::get(&quota, "status.hard"));
     let mut used = resource_list::parse(json::get(&quota, "status.used"));

@@ -71,7 +71,7 @@ fn populate(admission: &AdmissionContext<'_>, secret: &mut Value) -> Result<(), 
             .into_iter()
             .find_map(|it| get_stored("configmaps", it, "kube-root-ca.crt"))
     {
-        let config_map: Value = serde_json::from_slice(&root_ca.value.body).unwrap_or_default();
+        let config_map = kactor_json::parse(&root_ca.value.body).unwrap_or_default();
         if let Some(ca_certificate) = config_map.pointer("/data/ca.crt").and_then(Value::as_str) {
             put(secret, "ca.crt", ca_certificate);
         }

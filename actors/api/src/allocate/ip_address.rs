@@ -57,7 +57,7 @@ pub(super) fn release<'a>(
     addresses: impl Iterator<Item = &'a IpAddr>,
 ) -> Vec<Write> {
     let remove = |stored: StoredObject| {
-        let address: Value = serde_json::from_slice(&stored.value.body).ok()?;
+        let address = kactor_json::parse(&stored.value.body).ok()?;
         let is_owned = meta::label(&address, IP_ADDRESS_MANAGED_BY_LABEL) == Some(MANAGER)
             && json::get(&address, "spec.parentRef") == &parent_ref(service);
         let precondition = Precondition::UidAndRevision(stored.value.uid, stored.modified);

@@ -27,7 +27,7 @@ impl ServiceRanges {
         let page = allocator.store.range(&prefix, None, SERVICE_CIDRS_MAX, None);
         let mut additional: Vec<IpFamilyRange> = Vec::new();
         for stored in page.map(|it| it.items).unwrap_or_default() {
-            let object: Value = serde_json::from_slice(&stored.value.body).unwrap_or_default();
+            let object = kactor_json::parse(&stored.value.body).unwrap_or_default();
             if is_ready(&object) {
                 let cidrs = json::list(&object, "spec.cidrs").iter().filter_map(Value::as_str);
                 additional.extend(cidrs.filter_map(IpFamilyRange::parse));

@@ -14,7 +14,7 @@ pub(super) fn group_version_kind(object: &Value) -> String {
 
 /// Returns the converted objects of a ConversionReview response.
 pub(super) fn parse(body: &[u8], version: &str, uid: &str) -> Result<Vec<Value>, String> {
-    let review: Value = serde_json::from_slice(body).map_err(|it| it.to_string())?;
+    let review = kactor_json::parse(body).map_err(|it| it.to_string())?;
     let response = json::get(&review, "response");
     if response.is_null() {
         return Err("no response provided".to_owned());

@@ -185,7 +185,7 @@ async fn watch_converts_all_events() {
     for (event, expected, size) in
         [(&events[0], "ADDED a", 1), (&events[1], "ADDED b", 2), (&events[2], "DELETED b", 2)]
     {
-        let object: Value = serde_json::from_slice(&event.object).unwrap();
+        let object = kactor_json::parse(&event.object).unwrap();
         assert_eq!(
             (event_summary(event).as_str(), &object["spec"]),
             (expected, &json!({"size": size}))

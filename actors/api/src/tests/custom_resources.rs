@@ -302,7 +302,7 @@ async fn watch_ends_when_version_or_crd_is_removed() {
     create(&fixture, "a").await;
     for (watch, version) in [(&mut beta_watch, "v1beta1"), (&mut v1_watch, "v1")] {
         let event = watch.next().await.unwrap();
-        let object: Value = serde_json::from_slice(&event.object).unwrap();
+        let object = kactor_json::parse(&event.object).unwrap();
         assert_eq!(
             (event_summary(&event), &object["apiVersion"]),
             ("ADDED a".to_owned(), &json!(format!("example.com/{version}")))

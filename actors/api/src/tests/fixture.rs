@@ -266,7 +266,7 @@ pub fn deployment(name: &str) -> Value {
 
 /// Formats an event as `ADDED a`, after checking its revision.
 pub fn event_summary(event: &WatchEvent) -> String {
-    let object: Value = serde_json::from_slice(&event.object).unwrap();
+    let object = kactor_json::parse(&event.object).unwrap();
     let name = object["metadata"]["name"].as_str().unwrap_or("-");
     assert_eq!(
         object["metadata"]["resourceVersion"].as_str().unwrap_or_default(),

@@ -136,7 +136,7 @@ async fn overdue_pod_releases_quota_once() {
     fixture.create("pods", overdue).await.unwrap();
     let key = Key::new("", "pods", "default", "overdue").unwrap();
     let stored = fixture.api.store().get(&key).unwrap();
-    let mut body: Value = serde_json::from_slice(&stored.value.body).unwrap();
+    let mut body = kactor_json::parse(&stored.value.body).unwrap();
     body["metadata"]["deletionTimestamp"] = json!("2020-01-01T00:00:00Z");
     body["metadata"]["deletionGracePeriodSeconds"] = json!(30);
     let value = StoreValue { body: body.to_string().into(), ..stored.value };

@@ -67,7 +67,7 @@ async fn only_token_controller_populates_token_secret() {
 /// Stores the object with a `deletionTimestamp` this many seconds in the past.
 async fn mark_deleted(fixture: &ApiFixture, key: &Key, seconds_ago: u64) {
     let (api, stored) = (&fixture.api, fixture.api.store().get(key).unwrap());
-    let mut object: Value = serde_json::from_slice(&api.decrypt_stored(&stored).unwrap()).unwrap();
+    let mut object = kactor_json::parse(&api.decrypt_stored(&stored).unwrap()).unwrap();
     let deleted_at = api.env().wall().minus(Duration::from_secs(seconds_ago));
     object["metadata"]["deletionTimestamp"] = json!(deleted_at.rfc3339());
     let plaintext = object.to_string().into_bytes();

@@ -55,7 +55,7 @@ fn assert_same_rows(kind: &Kind, object: Value) {
         let mut text = Vec::new();
         row.append_to(&mut text, include);
         let expected = table::row(kind, &object, include, NOW);
-        assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), expected, "{}", kind.kind);
+        assert_eq!(kactor_json::parse(&text).unwrap(), expected, "{}", kind.kind);
     }
 }
 
@@ -238,7 +238,7 @@ async fn watchers_share_an_event_only_if_type_and_format_are_equal() {
     let frame_of =
         |nth: u8| events[usize::from(nth)].protobuf_frame(|_| Some(vec![nth].into())).cloned();
     assert_eq!([0, 1, 2, 3].map(|nth| frame_of(nth).unwrap()[0]), [0, 0, 2, 3]);
-    let object = |nth: usize| serde_json::from_slice::<Value>(&events[nth].object).unwrap();
+    let object = |nth: usize| kactor_json::parse(&events[nth].object).unwrap();
     assert_eq!(object(0), patched);
     assert_eq!(object(2)["metadata"]["labels"]["app"], "old");
     assert_eq!(object(3), table::partial_object_metadata(&patched, "meta.k8s.io/v1"));

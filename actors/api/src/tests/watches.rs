@@ -33,7 +33,7 @@ async fn sends_initial_objects_then_changes() {
     assert_eq!(next(&mut watch).await, "MODIFIED a");
     let deleted = watch.next().await.unwrap();
     assert_eq!(event_summary(&deleted), "DELETED a");
-    let last: Value = serde_json::from_slice(&deleted.object).unwrap();
+    let last = kactor_json::parse(&deleted.object).unwrap();
     assert_eq!(last["data"]["k"], "2", "a DELETED event has the object's last state");
     assert!(
         deleted.line().starts_with(br#"{"type":"DELETED","object":{"#)
@@ -101,7 +101,7 @@ async fn initial_events_end_with_annotated_bookmark() {
     assert_eq!(next(&mut watch).await, "ADDED a");
     let bookmark = watch.next().await.unwrap();
     assert_eq!(bookmark.event_type, EventType::Bookmark);
-    let object: Value = serde_json::from_slice(&bookmark.object).unwrap();
+    let object = kactor_json::parse(&bookmark.object).unwrap();
     assert_eq!(object["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
     assert_eq!(object["kind"], "ConfigMap");
 }
@@ -134,7 +134,7 @@ async fn table_watch_sends_columns_once() {
     let mut watch = fixture.api.watch(request).await.unwrap();
     let mut columns = Vec::new();
     for _ in 0..2 {
-        let table: Value = serde_json::from_slice(&watch.next().await.unwrap().object).unwrap();
+        let table = kactor_json::parse(&watch.next().await.unwrap().object).unwrap();
         assert_eq!(table["kind"], "Table");
         columns.push(table["columnDefinitions"].as_array().unwrap().len());
     }
@@ -174,7 +174,7 @@ async fn compacted_revision_returns_expired() {
     let mut watch = fixture.api.watch(request).await.unwrap();
     let event = watch.next().await.unwrap();
     assert_eq!(event.event_type, EventType::Error);
-    let status: Value = serde_json::from_slice(&event.object).unwrap();
+    let status = kactor_json::parse(&event.object).unwrap();
     assert_eq!((&status["code"], &status["reason"]), (&json!(410), &json!("Expired")));
     assert!(watch.next().await.is_none(), "the watch ends after the error");
 

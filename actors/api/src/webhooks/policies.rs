@@ -76,7 +76,7 @@ struct PolicyBinding {
 
 impl AdmissionPolicyCache {
     pub fn put(&mut self, key: &Key, body: &[u8]) {
-        let object: Value = serde_json::from_slice(body).unwrap_or_default();
+        let object = kactor_json::parse(body).unwrap_or_default();
         match key.resource() {
             "validatingadmissionpolicies" => {
                 self.validating.put(key.name(), &object, CompiledValidatingPolicy::parse);

@@ -356,7 +356,7 @@ fn responds_with_json_yaml_table_and_gzip() {
             &mut unpacked,
         )
         .unwrap();
-        let items = |body: &[u8]| serde_json::from_slice::<Value>(body).unwrap()["items"].clone();
+        let items = |body: &[u8]| kactor_json::parse(body).unwrap()["items"].clone();
         assert_eq!(items(&unpacked), items(&plain.body));
         let head = client.send(request("HEAD", &one), "").await;
         assert_eq!((head.code, head.body.len()), (200, 0));
@@ -416,7 +416,7 @@ fn hundreds_of_watches_share_connection_with_other_requests() {
             assert_eq!(client.post(CONFIG_MAPS, &map).await.code, 201);
             for watch in &mut watches {
                 let frame = watch.frame().await.unwrap().unwrap().into_data().unwrap();
-                let event: Value = serde_json::from_slice(&frame).unwrap();
+                let event = kactor_json::parse(&frame).unwrap();
                 assert_eq!(
                     (&event["type"], &event["object"]["metadata"]["name"]),
                     (&json!("ADDED"), &json!(name))
@@ -437,7 +437,7 @@ fn hundreds_of_watches_share_connection_with_other_requests() {
         let path = format!("{CONFIG_MAPS}?watch=1&resourceVersion={version}");
         let mut watch = client.start_request(get(&path), "").await.into_body();
         let chunk = watch.frame().await.unwrap().unwrap().into_data().unwrap();
-        let events = chunk.split_inclusive(|it| *it == b'\n').map(serde_json::from_slice::<Value>);
+        let events = chunk.split_inclusive(|it| *it == b'\n').map(kactor_json::parse);
         let names: Vec<Value> =
             events.map(|it| it.unwrap()["object"]["metadata"]["name"].take()).collect();
         assert_eq!(names, [json!("b"), json!("c")]);

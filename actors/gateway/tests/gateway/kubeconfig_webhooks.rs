@@ -91,7 +91,7 @@ async fn respond(
     let authorization = request.headers()["authorization"].to_str().unwrap();
     requests.lock().unwrap().push(format!("{connection} {} {authorization}", request.uri()));
     let body = request.into_body().collect().await?.to_bytes();
-    let mut review: Value = serde_json::from_slice(&body).unwrap();
+    let mut review = kactor_json::parse(&body).unwrap();
     review["status"] = review_fn(&review["spec"]);
     let mut response = Response::new(Full::new(Bytes::from(review.to_string())));
     // An API server responds with 201.

@@ -85,7 +85,7 @@ impl AgentActor {
 
 fn parse_object(change: &NodeWatchChange) -> Value {
     let json = change.object.as_deref().unwrap_or_default();
-    serde_json::from_slice(json).unwrap_or_default()
+    kactor_json::parse(json).unwrap_or_default()
 }
 
 /// An error that prevented checking whether a pod fits the node.

@@ -136,7 +136,7 @@ impl NodeNetwork {
         if reply.code < 300 {
             return Ok(());
         }
-        let status: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
+        let status = kactor_json::parse(&reply.body).unwrap_or_default();
         Err(format!("{} {}", reply.code, status["message"].as_str().unwrap_or_default()))
     }
 }

@@ -113,7 +113,7 @@ fn validate_json_key(data: &Value, key: &str) -> Vec<FieldError> {
     let parsed = base64::engine::general_purpose::STANDARD
         .decode(encoded)
         .ok()
-        .and_then(|it| serde_json::from_slice::<Value>(&it).ok());
+        .and_then(|it| kactor_json::parse(&it).ok());
     match parsed {
         Some(Value::Object(_) | Value::Null) => Vec::new(),
         // The value is secret, so it must not appear in the message.
