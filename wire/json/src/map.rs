@@ -97,6 +97,7 @@ impl Map {
                 let index = position(entries, key)?;
                 Some(&mut entries.make_mut()[index].1)
             }
+            Entries::Tree(entries) if !entries.contains_key(key) => None,
             Entries::Tree(entries) => Arc::make_mut(entries).get_mut(key),
         }
     }
@@ -143,6 +144,7 @@ impl Map {
     pub fn remove(&mut self, key: &str) -> Option<Value> {
         match &mut self.entries {
             Entries::Slice(entries) => Some(entries.remove(position(entries, key)?).1),
+            Entries::Tree(entries) if !entries.contains_key(key) => None,
             Entries::Tree(entries) => Arc::make_mut(entries).remove(key),
         }
     }

@@ -217,7 +217,7 @@ impl FieldSet {
             let Some(Value::Object(other)) = other_nodes.get(element) else {
                 return keeps_unmatched;
             };
-            let is_other_member = other.is_empty() || other.contains_key(MEMBER_KEY);
+            let is_other_member = is_member(other);
             if is_other_member && operation == SetOperation::RecursiveDifference {
                 return false;
             }
@@ -265,8 +265,12 @@ impl FieldSet {
         }
     }
 
-    pub(super) fn get(&self, element: &PathElement) -> Option<FieldSetEntry> {
-        self.nodes.get(&element.0).cloned().map(FieldSetEntry::from_node)
+    /// Returns the paths below the element, or `None` if the element itself is a member. It copies nothing.
+    pub(super) fn below(&self, element: &PathElement) -> Option<FieldSet> {
+        match self.nodes.get(&element.0).and_then(Value::as_object) {
+            None => Some(FieldSet::default()),
+            Some(node) => (!is_member(node)).then(|| FieldSet { nodes: node.clone() }),
+        }
     }
 
     pub(super) fn insert(&mut self, element: PathElement, entry: FieldSetEntry) {
@@ -329,6 +333,10 @@ impl FieldSetEntry {
         }
         Value::Object(nodes)
     }
+}
+
+fn is_member(node: &Map) -> bool {
+    node.is_empty() || node.contains_key(MEMBER_KEY)
 }
 
 /// Whether the value is a valid node in the spelling that `FieldSet` writes. Clients may send other spellings.

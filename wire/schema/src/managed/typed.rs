@@ -271,12 +271,11 @@ fn interleave<'a>(left: &'a [PathElement], right: &'a [PathElement]) -> Vec<&'a 
 /// Returns the value without the fields of the set. A map or list that loses all of its children is kept as an empty
 /// value.
 pub(super) fn remove(node: Option<SchemaNode<'_>>, value: &Value, removed: &FieldSet) -> Value {
-    let keep = |element: &PathElement, child: Option<SchemaNode<'_>>, value: &Value| match removed
-        .get(element)
-    {
-        None => Some(value.clone()),
-        Some(entry) if entry.is_member => None,
-        Some(entry) => Some(remove(child, value, &entry.children)),
+    if removed.is_empty() {
+        return value.clone();
+    }
+    let keep = |element: &PathElement, child: Option<SchemaNode<'_>>, value: &Value| {
+        Some(remove(child, value, &removed.below(element)?))
     };
     match children_of(node, value) {
         Children::Leaf => value.clone(),
