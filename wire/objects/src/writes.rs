@@ -134,8 +134,11 @@ pub fn prepare_subresource(
     };
     let old = &*canonical_stored(kind, old);
     preserve_system_metadata(kind, new, old)?;
-    // A pod spec is expensive to default, and no default of a status depends on one.
-    if name == "status" && kind.strategy.pod_spec.is_some() {
+    // A pod spec is expensive to default, and no default of a status depends on one. The default labels can.
+    if name == "status"
+        && kind.strategy.pod_spec.is_some()
+        && meta::labels(new) == meta::labels(old)
+    {
         json::with_changed_fields(new, old, |it| default_update(kind, it, old));
     } else {
         default_update(kind, new, old);
