@@ -74,8 +74,8 @@ fn parse_json(bytes: &[u8], expected: &str) -> Result<ParsedBody, Status> {
 }
 
 fn parse_yaml(bytes: &[u8]) -> Result<ParsedBody, Status> {
-    // Clients send most applied configurations as JSON, which parses much faster. The two parsers differ only for
-    // duplicate keys and floats (YAML's `1.0` is an integer).
+    // Clients send most applied configurations as JSON, which parses much faster. It then has the limits of
+    // a JSON body. YAML reports duplicate keys differently, and reads `1.0` as an integer.
     if let Ok((value, 0)) = kactor_json::parse_counting_duplicates(bytes)
         && !contains_float(&value)
     {

@@ -262,7 +262,7 @@ impl ObjectWatch {
         self.next_shared().await.map(Arc::unwrap_or_clone)
     }
 
-    /// Returns the next change's event, if it has already arrived and needs no conversion. Registers no waker.
+    /// Returns the next change's event, if it has already arrived and needs no conversion.
     pub fn try_next(&mut self) -> Option<Arc<WatchEvent>> {
         while self.ready_events.is_empty()
             && !self.is_finished
