@@ -186,6 +186,11 @@ pub trait Plugin: Send + Sync {
 /// The QueueSort extension point: orders the pending pods.
 pub trait QueueSort {
     fn compare(&self, a: &PendingPod, b: &PendingPod) -> Ordering;
+
+    /// Whether `compare` depends only on its arguments. If not, the whole queue is sorted at every step.
+    fn has_fixed_order(&self) -> bool {
+        false
+    }
 }
 
 /// The PreFilter and Filter extension points.

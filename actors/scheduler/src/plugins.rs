@@ -30,6 +30,10 @@ impl Plugin for PrioritySort {
 }
 
 impl QueueSort for PrioritySort {
+    fn has_fixed_order(&self) -> bool {
+        true
+    }
+
     fn compare(&self, a: &PendingPod, b: &PendingPod) -> Ordering {
         b.spec
             .priority

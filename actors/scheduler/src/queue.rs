@@ -183,9 +183,20 @@ impl SchedulingQueue {
         [n_active, n_timed - n_unschedulable, n_unschedulable, self.pods.len() - n_active - n_timed]
     }
 
-    /// Takes up to `max` active pods, ordered by `compare`, and marks them as in flight. Each pod is sorted
-    /// once, so every call must pass the same order.
+    /// Takes up to `max` active pods, ordered by `compare`, and marks them as in flight.
     pub fn take(
+        &mut self,
+        now: Duration,
+        max: usize,
+        compare: impl Fn(&PendingPod, &PendingPod) -> std::cmp::Ordering,
+    ) -> Vec<PendingPod> {
+        self.index.sorted.retain(|it| is_active(&self.pods, it));
+        self.index.sorted.make_contiguous().sort_by(|a, b| compare(a, b));
+        self.take_in_fixed_order(now, max, compare)
+    }
+
+    /// Like `take`, but sorts each pod only once, so every call must pass the same order.
+    pub(crate) fn take_in_fixed_order(
         &mut self,
         now: Duration,
         max: usize,
@@ -317,7 +328,10 @@ mod tests {
     fn sorts_each_pod_once_and_follows_changes() {
         let (mut queue, profile) = build_queue("pod/a\npod/b\npod/c\npod/d\npod/e");
         queue.take(secs(0), 1, |a, b| profile.compare(a, b));
-        assert_eq!(queue.take(secs(0), 1, |_, _| panic!("sorted again"))[0].key.name(), "b");
+        assert_eq!(
+            queue.take_in_fixed_order(secs(0), 1, |_, _| panic!("sorted again"))[0].key.name(),
+            "b"
+        );
         queue.remove(&fixture::key_of("pod/d"));
         for pod in fixture::parse("pod/c created=99\npod/f .spec.priority=1").cache().pods().iter()
         {
@@ -325,6 +339,13 @@ mod tests {
         }
         assert_eq!(take(&mut queue, &profile, secs(0)), ["f", "e", "c"]);
         assert_eq!(queue.counts(), [0, 0, 0, 5]);
+    }
+
+    #[test]
+    fn follows_an_order_that_changes() {
+        let (mut queue, _) = build_queue("pod/a\npod/b\npod/c");
+        assert_eq!(queue.take(secs(0), 1, |a, b| a.key.cmp(&b.key))[0].key.name(), "a");
+        assert_eq!(queue.take(secs(0), 1, |a, b| b.key.cmp(&a.key))[0].key.name(), "c");
     }
 
     #[test]

@@ -319,9 +319,12 @@ impl Scheduler {
         self.process_extender_results(cache, now, &mut step);
         let first_profile = self.profiles[0].clone();
         let mut rejected_pods = RejectedPods::default();
-        for pending_pod in
-            self.queue.take(now, PODS_PER_STEP_MAX, |a, b| first_profile.compare(a, b))
-        {
+        let compare = |a: &_, b: &_| first_profile.compare(a, b);
+        let pending_pods = match first_profile.has_fixed_order() {
+            true => self.queue.take_in_fixed_order(now, PODS_PER_STEP_MAX, compare),
+            false => self.queue.take(now, PODS_PER_STEP_MAX, compare),
+        };
+        for pending_pod in pending_pods {
             let (may_reuse_result, n_outcomes) =
                 (self.may_reuse_result(&pending_pod), step.outcomes().len());
             if may_reuse_result

@@ -241,6 +241,11 @@ impl Profile {
         sort.map_or(Ordering::Equal, |it| it.compare(a, b))
     }
 
+    pub(crate) fn has_fixed_order(&self) -> bool {
+        let sort = self.plugins_at(ExtensionPoint::QueueSort).find_map(Plugin::queue_sort);
+        sort.is_none_or(|it| it.has_fixed_order())
+    }
+
     pub fn filters(&self) -> impl Iterator<Item = (&'static str, &dyn Filter)> {
         self.plugins_at(ExtensionPoint::Filter).filter_map(|it| Some((it.name(), it.filter()?)))
     }
