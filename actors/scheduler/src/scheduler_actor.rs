@@ -112,8 +112,12 @@ type BindBatch = (Vec<BindRequest>, Duration);
 fn merge_batches(mut batches: Vec<BindBatch>) -> Vec<BindBatch> {
     if batches.len() >= NODE_BACKLOG_MIN {
         batches.dedup_by(|(next, _), (merged, _)| {
-            // An extender writes the binding itself.
+            // An extender writes the binding itself, and a slow webhook of one namespace must not delay the others.
             let can_merge = merged.len() + next.len() <= SHARED_BATCH_MAX
+                && merged
+                    .iter()
+                    .chain(&*next)
+                    .all(|it| it.pod.namespace() == next[0].pod.namespace())
                 && merged[0].binder.is_none()
                 && next[0].binder.is_none();
             if can_merge {
