@@ -65,7 +65,7 @@ impl FieldMask {
         }
         for (name, value) in stored {
             if matches!(self.for_field(&name), Self::Nothing) {
-                fields.entry(name.into()).or_insert(MergedValue::Stored(value));
+                fields.entry(name).or_insert(MergedValue::Stored(value));
             }
         }
         Ok(MergedValue::Fields(fields))

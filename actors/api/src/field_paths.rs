@@ -150,10 +150,7 @@ impl SourceText {
             };
             let ((name, paths), child) = (&paths.children[position], &mut self.children[position]);
             if !cursor.consume_value(&child.text) {
-                let member = match members.get_mut(*name) {
-                    Some(member) => member,
-                    None => members.get_or_insert(*name, Value::Null),
-                };
+                let member = members.get_or_insert(name, Value::Null);
                 let start = cursor.offset();
                 child.update(paths, member, cursor)?;
                 cursor.text_since(start).clone_into(&mut child.text);
@@ -163,7 +160,7 @@ impl SourceText {
         self.skipped.truncate(n_skipped);
         for ((name, _), child) in paths.children.iter().zip(&mut self.children) {
             if !std::mem::take(&mut child.is_present) && !child.text.is_empty() {
-                members.remove(*name);
+                members.remove(name);
                 *child = Self::default();
             }
         }

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use kactor_json::Value;
 use kactor_objects::custom::NameTable;
 use kactor_objects::registry::{Kind, Registry, Verb, registry};
 use kactor_objects::status::Status;

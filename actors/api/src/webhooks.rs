@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use kactor_json::Value;
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_protocol::store::Key;
 use kactor_store::{MirrorEvent, MirrorWatch};

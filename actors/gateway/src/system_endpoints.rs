@@ -4,7 +4,6 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use kactor_api::{Resource, Status};
-use kactor_json::Value;
 use kactor_metrics::MetricsPage;
 use kactor_protocol::inspection::{self, InspectionQuery, InspectionReply};
 use kactor_protocol::time::Deadline;

@@ -16,7 +16,6 @@ use kactor_api::{
     Api, Caller, EventType, ObjectWatch, Resource, ResponseFormat, Status, User, VersionMatch,
     WatchEvent, WatchRequest,
 };
-use kactor_json::Value;
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_protocol::TraceId;
 use kactor_protocol::frame::Rejection;

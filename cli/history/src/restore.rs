@@ -167,7 +167,7 @@ pub(crate) fn merge_patch_between(from: &Value, to: &Value) -> Value {
     let Value::Object(from) = from else { return to.clone() };
     let Value::Object(to) = to else { return to.clone() };
     let mut patch = Map::new();
-    for (name, old) in from.iter().filter(|(name, _)| !to.contains_key(*name)) {
+    for (name, old) in from.iter().filter(|(name, _)| !to.contains_key(name)) {
         // Others may have added labels or annotations since, which must stay.
         let removal = match (name.as_str(), old) {
             ("labels" | "annotations", Value::Object(_)) => {
@@ -177,7 +177,7 @@ pub(crate) fn merge_patch_between(from: &Value, to: &Value) -> Value {
         };
         patch.insert(name.clone(), removal);
     }
-    for (name, new) in to.iter().filter(|(name, new)| from.get(*name) != Some(*new)) {
+    for (name, new) in to.iter().filter(|(name, new)| from.get(name) != Some(*new)) {
         patch
             .insert(name.clone(), merge_patch_between(from.get(name).unwrap_or(&Value::Null), new));
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kactor_json::{Value, json};
+use kactor_json::json;
 use kactor_pod::references::{
     self, FetchedObjects, RequiredObjects, config_map_entries, secret_entries,
 };

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kactor_json::Value;
 use kactor_pod::references::TokenSpec;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;

@@ -102,7 +102,7 @@ impl<O: Oracle> OracleHarness<O> {
         let meta = body["metadata"].as_object_mut().unwrap();
         meta.insert("name".into(), key.name().into());
         meta.insert("namespace".into(), key.namespace().into());
-        let uid = meta.entry("uid").or_insert_with(|| key.name().into()).clone();
+        let uid = meta.get_or_insert("uid", key.name().into()).clone();
         let write = put(&key, uid.as_str().unwrap(), &body.to_string());
         let event = self.apply_writes(vec![write]);
         self.emit("h1", event)

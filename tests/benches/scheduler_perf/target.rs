@@ -116,7 +116,7 @@ impl BenchTarget {
             resource: resource.clone(),
             operation,
             options: Options::default(),
-            body: body.map(Body::Json),
+            body: body.map(|it| Body::Json(it.into())),
             deadline: Deadline::after(self.env.monotonic(), REQUEST_TIMEOUT),
         };
         let result = plane.api.handle(request).await;

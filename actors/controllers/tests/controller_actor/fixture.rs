@@ -90,10 +90,10 @@ impl ControllerFixture {
             resource: resource(path),
             operation,
             options: Options::default(),
-            body: body.map(Body::Json),
+            body: body.map(|it| Body::Json(it.into())),
             deadline: Deadline::after(self.api.env().monotonic(), TIMEOUT),
         };
-        self.api.handle(request).await.map(|it| it.object.to_json())
+        self.api.handle(request).await.map(|it| it.object.to_json().to_serde())
     }
 
     pub(crate) async fn create(&self, path: &str, body: Value) {

@@ -244,7 +244,10 @@ fn control_host_renews_expiring_certificate_without_disconnect() {
             wait_for_peer_certificate(&b, until).await;
             assert!(a.received.borrow().peers_down.is_empty(), "no connection was lost");
             let state = a.actor_state("host-certificate").await;
-            assert_eq!((&state["renewed"], &state["last_error"]), (&1.into(), &().into()));
+            assert_eq!(
+                (&state["renewed"], &state["last_error"]),
+                (&1.into(), &kactor_json::Value::Null)
+            );
             assert_eq!(b.actor_state("certificates").await["renewed"], 1);
         })
         .unwrap();

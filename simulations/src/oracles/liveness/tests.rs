@@ -52,9 +52,9 @@ fn reports_pending_work_and_accepts_legal_states() {
             (actual.as_ref() != Some(expected)).then(|| format!("{expected}: got {actual:?}")),
         );
         for patch in legal {
-            let mut objects = json!(objects);
-            merge(&mut objects, patch);
-            let actual = violation_of(harness(check, &kactor_json::from_value(objects).unwrap()));
+            let mut objects = json!(objects).to_serde();
+            merge(&mut objects, &patch.to_serde());
+            let actual = violation_of(harness(check, &serde_json::from_value(objects).unwrap()));
             failures.extend(actual.map(|it| format!("{it}, despite the patch {patch}")));
         }
     }

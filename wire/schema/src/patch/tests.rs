@@ -381,7 +381,7 @@ fn operations() -> impl Strategy<Value = Value> {
 fn difference(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
     let mut patch = kactor_json::Map::new();
-    for name in from.keys().filter(|name| !to.contains_key(*name)) {
+    for name in from.keys().filter(|name| !to.contains_key(name)) {
         patch.insert(name.clone(), Value::Null);
     }
     for (name, new) in to {
