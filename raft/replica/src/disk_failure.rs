@@ -50,6 +50,11 @@ fn describe_failure(error: &(dyn Error + 'static)) -> String {
     // Errors that are not I/O errors include their own remedy.
     let remedy = match io_kind {
         None => return text,
+        Some(io::ErrorKind::InvalidData) => {
+            return format!(
+                "{text}. Check the data directory's disk for errors (`dmesg`), then restart kactor"
+            );
+        }
         Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
             "free up space on the data directory's disk"
         }

@@ -18,6 +18,15 @@ pub struct BodyCopy {
 }
 
 impl ClusterState {
+    /// Returns whether `body` has the CRC that this version's body had when it was written.
+    pub fn is_body_intact(&self, key: &Key, revision: Revision, body: &[u8]) -> bool {
+        self.keys.get(key).is_some_and(|history| {
+            let index = history.older.partition_point(|it| it.revision < revision);
+            let version = history.older.get(index).unwrap_or(&history.newest);
+            version.revision == revision && version.body_crc == crc32c::crc32c(body)
+        })
+    }
+
     /// Does nothing if the version has been compacted. The bytes are not compared, because reading a mapped file would
     /// make it resident.
     pub fn use_body_copy(&mut self, copy: BodyCopy) {

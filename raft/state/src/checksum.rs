@@ -43,8 +43,13 @@ pub(crate) struct Checksums {
 }
 
 impl Checksums {
-    pub fn replace(&mut self, previous: Option<&StoredObject>, current: Option<&StoredObject>) {
-        let Some(key) = previous.or(current).map(|it| &it.key) else { return };
+    /// Takes each object with the CRC of its body, and reads no body.
+    pub fn replace(
+        &mut self,
+        previous: Option<(&StoredObject, u32)>,
+        current: Option<(&StoredObject, u32)>,
+    ) {
+        let Some(key) = previous.or(current).map(|(it, _)| &it.key) else { return };
         let range = resource_prefix(key.as_str());
         if !self.ranges.contains_key(range) {
             self.ranges.insert(range.to_owned(), RangeChecksum::default());
@@ -52,18 +57,17 @@ impl Checksums {
         }
         let checksum = self.ranges.get_mut(range).expect("inserted above");
         let size = self.sizes.get_mut(range).expect("inserted above");
-        if let Some(object) = previous {
+        if let Some((object, body_crc)) = previous {
             checksum.n_objects -= 1;
             *size -= object_bytes(object);
-            checksum.hash_sum = checksum.hash_sum.wrapping_sub(hash_object(object));
+            checksum.hash_sum = checksum.hash_sum.wrapping_sub(hash_object(object, body_crc));
         }
-        if let Some(object) = current {
+        if let Some((object, body_crc)) = current {
             checksum.n_objects += 1;
             *size += object_bytes(object);
-            checksum.hash_sum = checksum.hash_sum.wrapping_add(hash_object(object));
+            checksum.hash_sum = checksum.hash_sum.wrapping_add(hash_object(object, body_crc));
         }
         if checksum.n_objects == 0 {
-            assert!(checksum.hash_sum == 0, "an empty range must have a zero checksum");
             self.ranges.remove(range);
             self.sizes.remove(range);
         }
@@ -84,11 +88,10 @@ pub(crate) fn resource_prefix(key: &str) -> &str {
     &key[..end]
 }
 
-pub(crate) fn hash_object(object: &StoredObject) -> u64 {
+pub(crate) fn hash_object(object: &StoredObject, body_crc: u32) -> u64 {
     let value = &object.value;
     let mut identity_crc = crc32c::crc32c(object.key.as_str().as_bytes());
     identity_crc = crc32c::crc32c_append(identity_crc, value.uid.as_str().as_bytes());
-    let body_crc = crc32c::crc32c(&value.body);
     let mut hash = mix(u64::from(identity_crc) << 32 | u64::from(body_crc));
     for field in [
         object.modified.0,

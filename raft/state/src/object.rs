@@ -30,6 +30,16 @@ pub struct StoredObject {
 pub struct KeyVersion {
     pub revision: Revision,
     pub object: Option<StoredObject>,
+    /// The CRC-32C of the body as it was written. The body may later be mapped from a file, which is slow to read and
+    /// can be damaged.
+    pub(crate) body_crc: u32,
+}
+
+impl KeyVersion {
+    pub(crate) fn new(revision: Revision, object: Option<StoredObject>) -> Self {
+        let body_crc = object.as_ref().map_or(0, |it| crc32c::crc32c(&it.value.body));
+        Self { revision, object, body_crc }
+    }
 }
 
 /// All retained versions of a key. `older` is sorted from oldest to newest.

@@ -85,7 +85,7 @@ impl VersionRecord {
             expires_at: it.expires_at,
             derived: DerivedData::default(),
         });
-        (key, KeyVersion { revision, object })
+        (key, KeyVersion::new(revision, object))
     }
 }
 
@@ -177,7 +177,8 @@ impl ClusterState {
     fn rebuild_indexes(&mut self) {
         let keys = std::mem::take(&mut self.keys);
         for history in keys.values() {
-            self.update_indexes(None, history.newest.object.as_ref());
+            let KeyVersion { object, body_crc, .. } = &history.newest;
+            self.update_indexes(None, object.as_ref().map(|it| (it, *body_crc)));
             let older = history.older.iter().filter_map(|it| it.object.as_ref());
             self.history_bytes += older.map(object_bytes).sum::<u64>();
         }

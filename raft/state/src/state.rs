@@ -155,36 +155,45 @@ impl ClusterState {
         previous: Option<StoredObject>,
         current: Option<StoredObject>,
     ) -> Change {
-        self.update_indexes(previous.as_ref(), current.as_ref());
         if let Some(object) = &previous {
             self.history_bytes += object_bytes(object);
         }
-        let version = KeyVersion { revision, object: current.clone() };
+        let version = KeyVersion::new(revision, current.clone());
+        let current_crc = version.body_crc;
+        let mut previous_crc = None;
         match self.keys.get_mut(&key) {
-            Some(history) => history.push(version),
+            Some(history) => {
+                previous_crc = Some(history.newest.body_crc);
+                history.push(version);
+            }
             None => {
                 self.keys.insert(key.clone(), KeyHistory::new(version));
             }
         }
+        self.update_indexes(
+            previous.as_ref().zip(previous_crc),
+            current.as_ref().map(|it| (it, current_crc)),
+        );
         self.changes.push_back((revision, key.clone()));
         Change { revision, key, previous, current, derived: DerivedData::default() }
     }
 
-    /// Updates sizes, checksums and the expiry index when one live object replaces another.
+    /// Updates sizes, checksums and the expiry index when one live object replaces another. Each object comes with the
+    /// CRC of its body.
     pub(crate) fn update_indexes(
         &mut self,
-        previous: Option<&StoredObject>,
-        current: Option<&StoredObject>,
+        previous: Option<(&StoredObject, u32)>,
+        current: Option<(&StoredObject, u32)>,
     ) {
         self.checksums.replace(previous, current);
-        if let Some(object) = previous {
+        if let Some((object, _)) = previous {
             self.n_live_objects -= 1;
             self.live_bytes -= object_bytes(object);
             if let Some(expires_at) = object.expires_at {
                 self.expiring.remove(&(expires_at, object.key.clone()));
             }
         }
-        if let Some(object) = current {
+        if let Some((object, _)) = current {
             self.n_live_objects += 1;
             self.live_bytes += object_bytes(object);
             if let Some(expires_at) = object.expires_at {
@@ -378,7 +387,7 @@ impl ClusterState {
         let to_checksum = |it: &StoredObject| ObjectChecksum {
             key: it.key.clone(),
             modified: it.modified,
-            hash: hash_object(it),
+            hash: hash_object(it, crc32c::crc32c(&it.value.body)),
         };
         self.objects_at(prefix, None, self.revision).map(to_checksum).collect()
     }

@@ -101,8 +101,9 @@ fn plan_write(state: &ClusterState, write: &Write) -> Result<WriteStep, ProposeE
     match write {
         Write::Put { precondition, value, expires_at, .. } => {
             check_precondition(key, precondition, current)?;
+            // The expiry time is compared first, because the body of an expiring object may be on disk.
             if let Some(unchanged) =
-                current.filter(|it| it.value == *value && it.expires_at == *expires_at)
+                current.filter(|it| it.expires_at == *expires_at && it.value == *value)
             {
                 return Ok(WriteStep::Unchanged(unchanged.modified));
             }
@@ -215,7 +216,6 @@ fn was_applied(write: &Write, history: &KeyHistory) -> bool {
     let previous = history.before(newest.revision).and_then(|it| it.object.as_ref());
     match (write, &newest.object) {
         (Write::Put { precondition, value, expires_at, .. }, Some(object)) => {
-            let has_same_value = object.value == *value && object.expires_at == *expires_at;
             let identifies_write = match precondition {
                 Precondition::None => false,
                 Precondition::Absent => {
@@ -226,7 +226,7 @@ fn was_applied(write: &Write, history: &KeyHistory) -> bool {
                 // conflict.
                 Precondition::Revision(_) | Precondition::UidAndRevision(..) => false,
             };
-            has_same_value && identifies_write
+            identifies_write && object.expires_at == *expires_at && object.value == *value
         }
         (Write::Delete { precondition, .. }, None) => {
             previous.is_some_and(|it| match precondition {

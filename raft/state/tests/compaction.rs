@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{ClusterState, Command, CompactionPolicy};
+use kactor_state::{BodyCopy, ClusterState, Command, CompactionPolicy};
 
 const POLICY: CompactionPolicy = CompactionPolicy {
     retention: Duration::from_secs(300),
@@ -134,4 +134,23 @@ fn history_may_grow_to_half_of_live_size() {
         fixture.put(&format!("a{nth}"), 10_000);
     }
     assert!(fixture.compact_if_due().is_some());
+}
+
+#[test]
+fn damaged_body_does_not_affect_the_checksum_after_its_deletion() {
+    let mut fixture = Fixture::new();
+    for name in ["a", "b"] {
+        fixture.put(name, 3);
+    }
+    let mut intact = fixture.state.clone();
+    for (name, revision) in [("a", Revision(1)), ("b", Revision(2))] {
+        let key = Key::new("", "configmaps", "default", name).unwrap();
+        fixture.state.use_body_copy(BodyCopy { key: key.clone(), revision, body: "bad".into() });
+        let proposal =
+            Propose::single_write(Write::Delete { key, precondition: Precondition::None });
+        let command = Command::Transact { now: fixture.now, proposal };
+        intact.apply(intact.applied_index() + 1, command.clone());
+        fixture.apply(command);
+        assert_eq!(fixture.state.checksums(), intact.checksums());
+    }
 }

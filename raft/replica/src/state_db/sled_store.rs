@@ -314,7 +314,8 @@ impl SledStateDb {
         let mut next = Generation::open(&self.dir, number)?;
         #[cfg(test)]
         self.generation.fail_point.arm_next(&mut next.fail_point);
-        next.write_versions(state.version_records(), meta, self.generation.versions.as_ref())?;
+        let source = self.generation.versions.as_ref().map(|it| (it, state));
+        next.write_versions(state.version_records(), meta, source)?;
         next.sync()?;
         next.commit_checkpoint(meta, state.checksum())?;
         sync_marker::set(&next.path);
@@ -379,12 +380,12 @@ impl Generation {
         Ok(())
     }
 
-    /// Writes records that are ordered by key and then by revision. `source` is the file that is being rewritten.
+    /// Writes records that are ordered by key and then by revision. For `source`, see `VersionFile::append`.
     fn write_versions(
         &mut self,
         mut records: impl Iterator<Item = VersionRecord> + Clone,
         meta: &CheckpointMeta,
-        source: Option<&VersionFile>,
+        source: Option<(&VersionFile, &ClusterState)>,
     ) -> Result<(), StateDbError> {
         if !self.has_checkpoint && meta.state.feature_level >= LEVEL_VERSION_FILE {
             self.open_version_file()?;

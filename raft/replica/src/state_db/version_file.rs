@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_protocol::codec;
-use kactor_state::VersionRecord;
+use kactor_state::{ClusterState, VersionRecord};
 use serde::{Deserialize, Serialize};
 
 use super::file_mapping::FileMapping;
@@ -63,12 +63,13 @@ impl VersionFile {
         Ok(versions)
     }
 
-    /// Durably appends the records. Bodies that are mapped from `source` are copied with `pread`, so that a rewrite
-    /// does not make them resident.
+    /// Durably appends the records. In a rewrite, `source` is the old file and the state that the records are from.
+    /// Bodies that are mapped from that file are copied with `pread`, so that they do not become resident, and are
+    /// verified, so that damaged bytes do not get a valid CRC.
     pub fn append(
         &mut self,
         records: &mut dyn Iterator<Item = VersionRecord>,
-        source: Option<&Self>,
+        source: Option<(&Self, &ClusterState)>,
     ) -> io::Result<Vec<VersionLocation>> {
         let mut offset = self.file.metadata()?.len();
         let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &self.file);
@@ -76,10 +77,13 @@ impl VersionFile {
         for mut record in records {
             let body = record.object.as_mut().map(|it| std::mem::take(&mut it.value.body));
             let mut body = body.unwrap_or_default();
-            if let Some(source) = source
+            if let Some((source, state)) = source
                 && let Some(body_offset) = source.offset_of(&body)
             {
                 body = source.read_bytes(body_offset as u64, body.len())?.into();
+                if !state.is_body_intact(&record.key, record.revision, &body) {
+                    return Err(corruption_error(body_offset as u64));
+                }
             }
             let header = codec::encode(&record).map_err(io::Error::other)?;
             writer.write_all(&header)?;
@@ -103,10 +107,7 @@ impl VersionFile {
     /// Reads a version into the heap and verifies it.
     pub fn read(&self, location: VersionLocation) -> io::Result<VersionRecord> {
         let VersionLocation { offset, header_len, crc, .. } = location;
-        let corrupt = || {
-            let message = format!("the file \"{VERSION_FILE}\" is corrupt at offset {offset}");
-            io::Error::new(io::ErrorKind::InvalidData, message)
-        };
+        let corrupt = || corruption_error(offset);
         if location.end() > self.len {
             return Err(corrupt());
         }
@@ -155,4 +156,10 @@ impl VersionFile {
             self.contents = unsafe { mapping.prefix(len) };
         }
     }
+}
+
+fn corruption_error(offset: u64) -> io::Error {
+    let message =
+        format!("the current generation's file \"{VERSION_FILE}\" is corrupt at offset {offset}");
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

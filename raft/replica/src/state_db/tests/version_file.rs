@@ -1,6 +1,7 @@
 //! Tests of format 3: its encoding, the migration to it, damage to its version file, and which bodies leave the heap.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -109,6 +110,21 @@ fn detects_damage_and_ignores_partial_append() {
     store.load().unwrap();
     checkpoint(&mut store, &mut workload, 20);
     assert!(store.load().unwrap().unwrap().state == *workload.state());
+}
+
+#[test]
+fn rewrite_detects_damage_to_mapped_bodies() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().join("store");
+    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(1, 3));
+    checkpoint(&mut store, &mut workload, 30);
+    workload.use_body_copies(store.take_cold_bodies());
+    let path = dir.join("generation-1").join(VERSION_FILE);
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&vec![0; file.metadata().unwrap().len() as usize], 0).unwrap();
+    let error = store.replace(workload.state(), &workload.meta()).unwrap_err();
+    assert!(error.is_corruption(), "{error}");
+    assert!(store.load().unwrap_err().is_corruption(), "the next start finds the damage too");
 }
 
 #[test]
