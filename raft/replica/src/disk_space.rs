@@ -15,7 +15,7 @@ use kactor_runtime::env::Env;
 /// only a small part of the reserve in between.
 const REFRESH_INTERVAL_MS: u64 = 10;
 /// Poll interval while waiting for space.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
 pub(crate) struct DiskSpace {

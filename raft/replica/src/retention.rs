@@ -25,6 +25,7 @@ const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// after this delay, if at least `TRAILING_BYTES_MIN` are pending by then.
 const TRAILING_CHECKPOINT_DELAY: Duration = Duration::from_secs(15);
 const TRAILING_BYTES_MIN: u64 = 512 << 10;
+const REWRITE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
     let mut progress = log.raft.watch_snapshot_progress();
@@ -37,11 +38,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
             log.state_machine.checkpoint_due.notify_one();
         }
         had_hold = has_hold;
-        // The state machine database has grown too large, and the next checkpoint rewrites it.
-        if log.state_machine.needs_rewrite() {
-            // Writes may be blocked, so nothing else would trigger the checkpoint.
-            log.state_machine.checkpoint_due.notify_one();
-        }
+        log.state_machine.request_rewrite_if_due();
         if let Some(last) = progress.get() {
             let purge_index = log.limit_purge_index(log.last_unneeded_index(last.index));
             let is_worthwhile = purge_index >= log.purged_index() + PURGE_BATCH_MIN;
@@ -52,7 +49,7 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
         let recheck = async {
             match has_hold {
                 true => log.env.sleep(CATCH_UP_POLL_INTERVAL).await,
-                false => request_trailing_checkpoint(&log).await,
+                false => request_idle_checkpoints(&log).await,
             }
         };
         tokio::select! {
@@ -64,14 +61,18 @@ pub(crate) async fn purge_after_checkpoints(log: Arc<RaftLog>) {
 }
 
 /// Never returns; the caller cancels it at the next checkpoint.
-async fn request_trailing_checkpoint(log: &RaftLog) {
+async fn request_idle_checkpoints(log: &RaftLog) {
     log.env.sleep(TRAILING_CHECKPOINT_DELAY).await;
     let checkpoint = log.state_machine.progress.checkpoint(log.env.monotonic());
     // `age` is `None` until this process has written a checkpoint.
     if checkpoint.age.is_some() && checkpoint.pending_bytes >= TRAILING_BYTES_MIN {
         log.state_machine.checkpoint_due.notify_one();
     }
-    std::future::pending().await
+    // Garbage ages and disk space is freed without any write that would trigger a checkpoint.
+    loop {
+        log.state_machine.request_rewrite_if_due();
+        log.env.sleep(REWRITE_POLL_INTERVAL).await;
+    }
 }
 
 impl RaftLog {

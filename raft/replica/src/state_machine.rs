@@ -3,7 +3,7 @@
 //!
 //! A checkpoint is what openraft calls a snapshot: once it is durable, the log before it can be purged. Changes are
 //! collected while applying, so a checkpoint's cost depends on what changed, not on the state's size. The database does
-//! not release space, so when it grows far larger than the state, the next checkpoint rewrites it.
+//! not release space, so some checkpoints rewrite it (`rewrite.rs`).
 //!
 //! openraft applies committed entries even before they are in the local journal (WAL). So a checkpoint waits for the
 //! journal: after a crash, a database that is ahead of the journal would look like a rolled-back disk.
@@ -30,7 +30,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::checksum_requests::ChecksumRequests;
 use crate::data_dir::DataDirError;
 use crate::disk_failure::DiskFailure;
-use crate::disk_space::DiskSpace;
+use crate::disk_space::{self, DiskSpace};
 use crate::installed_snapshot;
 use crate::journal_writer::JournalWriter;
 use crate::raft_types::{
@@ -41,31 +41,21 @@ use crate::recovery::panic_message;
 use crate::rejected_entries::{RejectError, RejectedEntries};
 use crate::state_db::{CheckpointMeta, DirtyRows, STATE_DB_FORMAT, StateDb, StateDbError};
 
+mod rewrite;
 mod snapshot_body;
 
+pub(crate) use rewrite::install_bytes;
+use rewrite::{ROW_OVERHEAD_BYTES, RewriteSchedule, checkpoint_bytes, rewrite_bytes};
 pub use snapshot_body::{LiveStateRef, SnapshotBody};
 
 /// The amount of changed data that triggers a checkpoint.
 pub const CHECKPOINT_BYTES: u64 = 8 << 20;
-/// The state machine database is rewritten once it exceeds this multiple of the state's size plus `SLACK_BYTES`. Both
-/// copies exist during the rewrite, and together they should stay within three times the state's size.
-const GROWTH_FACTOR_MAX: u64 = 2;
-const SLACK_BYTES: u64 = 8 << 20;
 /// Maximum number of queued disk jobs.
 const DISK_QUEUE_LEN: usize = 4;
-/// Estimated overhead of a row, in addition to its key and body.
-const ROW_OVERHEAD_BYTES: u64 = 128;
-/// Estimated overhead of sled: partly filled segments and pages being moved.
-const SLED_OVERHEAD_BYTES: u64 = 8 << 20;
 
 pub type Snapshot =
     openraft::Snapshot<CommittedLeaderId, u64, openraft::impls::BasicNode, SnapshotBody>;
 pub type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, openraft::impls::BasicNode>;
-
-/// Estimates the disk space needed to install this state next to the old one.
-pub(crate) fn install_bytes(state: &ClusterState) -> u64 {
-    stored_bytes(state).saturating_mul(2).saturating_add(SLED_OVERHEAD_BYTES)
-}
 
 type DiskJob = Box<dyn FnOnce(&mut dyn StateDb) -> Result<(), StateDbError> + Send>;
 type DiskJobReply = oneshot::Sender<Result<(), StateDbError>>;
@@ -117,8 +107,6 @@ pub(crate) struct ApplyProgress {
     pending_bytes: AtomicU64,
     checkpoint: Mutex<LastCheckpoint>,
     apply_failure: Mutex<Option<ApplyFailure>>,
-    /// The size of the state if the last checkpoint was a rewrite, or `u64::MAX` if it was incremental.
-    last_rewrite_bytes: AtomicU64,
     /// The number of snapshots installed on disk. Incremented by the disk task.
     n_installed: AtomicU64,
 }
@@ -159,6 +147,7 @@ struct ApplyPosition {
     membership: StoredMembership,
     dirty_rows: DirtyRows,
     dirty_bytes: u64,
+    rewrites: RewriteSchedule,
 }
 
 impl StateMachine {
@@ -183,6 +172,7 @@ impl StateMachine {
                     meta.membership_id.map(LogId::from),
                     meta.membership.clone().into(),
                 ),
+                rewrites: RewriteSchedule::after_load(&shared_state.read(), env.monotonic()),
                 ..ApplyPosition::default()
             });
         let progress = Arc::new(ApplyProgress::default());
@@ -210,23 +200,23 @@ impl StateMachine {
             feature_level_max,
             rejected_entries: rejected,
         };
-        if state_machine.is_bloated() {
-            state_machine.checkpoint_due.notify_one();
-        }
+        state_machine.request_rewrite_if_due();
         state_machine
     }
 
-    /// Returns whether the state machine database is much larger than the state.
-    fn is_bloated(&self) -> bool {
-        let state_bytes = stored_bytes(&self.shared_state.read());
-        let bytes_max = state_bytes.saturating_mul(GROWTH_FACTOR_MAX).saturating_add(SLACK_BYTES);
-        self.progress.disk_bytes.load(Ordering::Relaxed) > bytes_max
+    /// Returns whether a rewrite of the database is due and the disk has space for it.
+    fn should_rewrite(&self, rewrites: &mut RewriteSchedule) -> bool {
+        let (state, now) = (self.shared_state.read(), self.env.monotonic());
+        let disk_bytes = self.progress.disk_bytes.load(Ordering::Relaxed);
+        rewrites.is_due(&state, disk_bytes, &self.disk_space, now)
+            && rewrites.check_space(rewrite_bytes(&state), &self.disk_space, now)
     }
 
-    /// Returns whether the database is too large and a rewrite would shrink it.
-    pub(crate) fn needs_rewrite(&self) -> bool {
-        let state_bytes = stored_bytes(&self.shared_state.read());
-        state_bytes < self.progress.last_rewrite_bytes.load(Ordering::Relaxed) && self.is_bloated()
+    /// Requests a checkpoint if it would rewrite the database.
+    pub(crate) fn request_rewrite_if_due(&self) {
+        if self.should_rewrite(&mut self.position().rewrites) {
+            self.checkpoint_due.notify_one();
+        }
     }
 
     /// Durably adopts a peer's rejected entries: log entries that an administrator has marked to be skipped.
@@ -325,8 +315,12 @@ impl StateMachine {
                 let result = self.shared_state.apply(index, command.0);
                 position.collect_dirty_rows(&result);
                 self.progress.pending_bytes.store(position.dirty_bytes, Ordering::Relaxed);
+                let has_compacted = !result.removed_versions.is_empty();
+                if has_compacted {
+                    position.rewrites.record_compaction(self.env.monotonic());
+                }
                 // Reclaim compacted versions on disk too, even if no more writes arrive.
-                let can_reclaim = !result.removed_versions.is_empty() && self.is_bloated();
+                let can_reclaim = has_compacted && self.should_rewrite(&mut position.rewrites);
                 if position.dirty_bytes > CHECKPOINT_BYTES || can_reclaim {
                     self.checkpoint_due.notify_one();
                 }
@@ -344,6 +338,9 @@ impl StateMachine {
         let mut position = self.position();
         let rows_bytes = std::mem::take(&mut position.dirty_bytes);
         self.progress.pending_bytes.store(0, Ordering::Relaxed);
+        let full_state =
+            self.should_rewrite(&mut position.rewrites).then(|| self.shared_state.read().clone());
+        position.rewrites.record_checkpoint(full_state.as_ref());
         PendingCheckpoint {
             rows: std::mem::take(&mut position.dirty_rows),
             rows_bytes,
@@ -351,7 +348,7 @@ impl StateMachine {
             meta: self.meta(&position),
             last_applied: position.last_applied,
             membership: position.membership.clone(),
-            full_state: None,
+            full_state,
             n_installed: self.progress.n_installed.load(Ordering::Relaxed),
             state_machine: self.clone(),
         }
@@ -514,20 +511,9 @@ pub struct PendingCheckpoint {
 }
 
 impl PendingCheckpoint {
-    /// Estimates the disk space needed to write the checkpoint.
-    fn bytes_needed(&self) -> u64 {
-        let rows = match &self.full_state {
-            Some(state) => stored_bytes(state),
-            None => self.rows_bytes,
-        };
-        rows.saturating_mul(2).saturating_add(SLED_OVERHEAD_BYTES)
-    }
-
     /// Writes the checkpoint, unless a later snapshot was installed meanwhile. openraft runs the two concurrently.
     async fn write(&mut self) -> Result<(), StateDbError> {
         let (meta, checksum) = (self.meta.clone(), self.checksum);
-        let last_rewrite_bytes = self.full_state.as_ref().map_or(u64::MAX, stored_bytes);
-        self.state_machine.progress.last_rewrite_bytes.store(last_rewrite_bytes, Ordering::Relaxed);
         let write: DiskJob = match self.full_state.take() {
             Some(state) => Box::new(move |store| store.replace(&state, &meta)),
             None => {
@@ -549,11 +535,31 @@ impl PendingCheckpoint {
         self.state_machine.run_disk_job(Box::new(work)).await
     }
 
+    /// Waits until a rewrite of the current state fits, so that deleting objects also ends the wait.
+    async fn wait_for_rewrite_space(&self, estimate: fn(&ClusterState) -> u64) {
+        let StateMachine { env, shared_state, disk_space, .. } = &self.state_machine;
+        loop {
+            env.sleep(disk_space::POLL_INTERVAL).await;
+            let needed_bytes = estimate(&shared_state.read());
+            if self.state_machine.position().rewrites.check_space(
+                needed_bytes,
+                disk_space,
+                env.monotonic(),
+            ) {
+                return;
+            }
+        }
+    }
+
     /// After the disk filled up, switches to a full rewrite of the current state. Changes collected since the
     /// checkpoint started stay pending and are at worst written twice.
     fn restart_as_rewrite(&mut self) {
-        let position = self.state_machine.position();
+        let mut position = self.state_machine.position();
         let state = self.state_machine.shared_state.read().clone();
+        // A checkpoint that a snapshot has superseded writes nothing.
+        if self.state_machine.progress.n_installed.load(Ordering::Relaxed) == self.n_installed {
+            position.rewrites.record_checkpoint(Some(&state));
+        }
         self.meta = self.state_machine.meta(&position);
         self.last_applied = position.last_applied;
         self.membership = position.membership.clone();
@@ -567,12 +573,20 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingCheckpoint {
     /// Waits indefinitely for disk space. Meanwhile the journal retains all entries, up to its size limit.
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
+        if self.full_state.is_none() {
+            self.state_machine.disk_space.wait_for_free(checkpoint_bytes(self.rows_bytes)).await;
+        }
         loop {
-            self.state_machine.disk_space.wait_for_free(self.bytes_needed()).await;
+            // If a rewrite does not fit, its estimate may have been too low.
+            let retry_estimate: fn(&ClusterState) -> u64 = match self.full_state {
+                Some(_) => |state| install_bytes(state).max(rewrite_bytes(state)),
+                None => rewrite_bytes,
+            };
             match self.write().await {
                 Ok(()) => break,
                 Err(error) if error.is_disk_full() => {
                     tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "waiting for disk space to write a checkpoint");
+                    self.wait_for_rewrite_space(retry_estimate).await;
                     self.restart_as_rewrite();
                     self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
                 }
@@ -593,12 +607,6 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingCheckpoint {
         let shared_state = LiveStateRef(self.state_machine.shared_state.clone());
         Ok(Snapshot { meta, snapshot: SnapshotBody::Live(shared_state) })
     }
-}
-
-/// Estimates the stored size of all versions, including row overhead.
-fn stored_bytes(state: &ClusterState) -> u64 {
-    let rows = state.n_objects().saturating_mul(ROW_OVERHEAD_BYTES);
-    state.live_bytes().saturating_add(state.history_bytes()).saturating_add(rows)
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -625,14 +633,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> PendingCheckpoint {
-        let mut checkpoint = self.take_checkpoint();
-        if self.is_bloated() {
-            // Nothing is applied between the two reads, so this state matches the checkpoint's metadata.
-            let state = self.shared_state.read().clone();
-            let has_space = self.disk_space.free_bytes() > install_bytes(&state);
-            checkpoint.full_state = has_space.then_some(state);
-        }
-        checkpoint
+        self.take_checkpoint()
     }
 
     async fn install_snapshot(

@@ -18,6 +18,8 @@ use crate::state::{ClusterState, REVISION_SAMPLE_INTERVAL_MS, object_bytes};
 
 /// Maximum number of expired objects deleted in one maintenance run.
 pub const EXPIRY_BATCH_LEN_MAX: usize = WRITES_PER_TRANSACTION_MAX;
+/// History of this age is compacted however small it is, so that a quiet store does not keep replaced Secrets forever.
+const SMALL_HISTORY_RETENTION: Duration = Duration::from_secs(3600);
 
 /// Controls how much history is retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub struct CompactionPolicy {
     /// memory overhead.
     pub versions_max: usize,
     /// Age-based compaction is skipped while there are fewer old versions than this and fewer bytes than
-    /// `history_bytes_min`.
+    /// `history_bytes_min`, until they are an hour old.
     pub versions_min: usize,
     pub history_bytes_min: u64,
 }
@@ -115,7 +117,10 @@ impl ClusterState {
             self.n_changes_until(*compact_revision) >= policy.versions_min
                 || self.history_bytes >= policy.history_bytes_min
         };
-        let by_age = self.revision_as_of(now.minus(policy.retention)).filter(is_worthwhile);
+        let by_age =
+            self.revision_as_of(now.minus(policy.retention)).filter(is_worthwhile).or_else(|| {
+                self.revision_as_of(now.minus(policy.retention.max(SMALL_HISTORY_RETENTION)))
+            });
         let history_bytes_max = policy.history_bytes_max.max(self.live_bytes / 2);
         let is_too_large =
             self.history_bytes > history_bytes_max || self.changes.len() > policy.versions_max;

@@ -154,3 +154,14 @@ fn damaged_body_does_not_affect_the_checksum_after_its_deletion() {
         assert_eq!(fixture.state.checksums(), intact.checksums());
     }
 }
+
+#[test]
+fn small_history_is_compacted_once_after_an_hour() {
+    let mut fixture = Fixture::new();
+    fixture.put("a", 10);
+    fixture.put("a", 10);
+    for (seconds, expected) in [(3500, None), (200, Some(Revision(2))), (7200, None)] {
+        fixture.wait(seconds);
+        assert_eq!(fixture.compact_if_due(), expected);
+    }
+}
