@@ -400,8 +400,10 @@ impl Generation {
         for (record, location) in records.zip(locations) {
             let key = row_key(&record.key, record.revision);
             if self.has_checkpoint && cold.lacks_predecessor(&record) {
+                // `get_lt` and `last` iterate backwards, for which sled links a constant of 1 MiB.
+                let mut older = self.rows.range(row_key(&record.key, Revision(0))..key.clone());
+                let previous = older.try_fold(None, |_, row| row.map(Some));
                 // A read can split or merge pages, so it can fail like a write.
-                let previous = self.rows.get_lt(&key);
                 if let Some((previous_key, value)) = self.check_write(previous)?
                     && let Some(revision) = row_revision(&previous_key, &record.key)
                 {
