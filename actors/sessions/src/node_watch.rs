@@ -8,13 +8,15 @@
 //! full mailbox or a broken connection leaves no gap. Changes that happen meanwhile go into the next batch. An API
 //! watch that falls too far behind is closed by the store and resumed here.
 
+use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use kactor_api::request::{Bookmarks, InitialEvents};
 use kactor_api::{
-    Api, Caller, EventType, ObjectWatch, Resource, ResponseFormat, Status, User, VersionMatch,
-    WatchEvent, WatchRequest,
+    Api, Caller, EventType, JsonCursor, ObjectWatch, Resource, ResponseFormat, Status, User,
+    VersionMatch, WatchEvent, WatchRequest,
 };
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_protocol::TraceId;
@@ -117,7 +119,7 @@ impl PendingWatchBatch {
             self.first_added.get_or_insert(event.revision);
         }
         let Some(change) = to_object_change(event) else { return };
-        self.bytes += change.object.as_ref().map_or(0, bytes::Bytes::len);
+        self.bytes += change.object.as_ref().map_or(0, Bytes::len);
         self.last_revision = Some(change.revision);
         self.changes.push(change);
     }
@@ -346,6 +348,56 @@ fn to_object_change(event: &WatchEvent) -> Option<NodeWatchChange> {
         name: key.name().to_owned(),
         uid: uid.clone(),
         revision: event.revision,
-        object: (event.event_type != EventType::Deleted).then(|| event.object.clone()),
+        object: (event.event_type != EventType::Deleted)
+            .then(|| without_managed_fields(&event.object)),
     })
+}
+
+/// A node keeps the text of each of its pods, and never reads this field, which is over a third of it.
+fn without_managed_fields(object: &Bytes) -> Bytes {
+    match managed_fields_range(object) {
+        Some(range) => [&object[..range.start], &object[range.end..]].concat().into(),
+        None => object.clone(),
+    }
+}
+
+/// Returns the position of the member `metadata.managedFields`, including one adjacent comma.
+fn managed_fields_range(object: &[u8]) -> Option<Range<usize>> {
+    let mut cursor = JsonCursor::new(object);
+    (cursor.enter_member("metadata")? && cursor.consume(b'{')).then_some(())?;
+    loop {
+        let (start, name) = (cursor.offset(), cursor.next_member()??);
+        cursor.skip_value()?;
+        if name == b"managedFields" {
+            if object[start] != b',' {
+                cursor.consume(b',');
+            }
+            return Some(start..cursor.offset());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kactor_json::json;
+
+    use super::*;
+
+    #[test]
+    fn removes_only_the_managed_fields_of_the_metadata() {
+        let labels = json!({"managedFields": "x"});
+        for metadata in [
+            json!({}),
+            json!({"name": "a"}),
+            json!({"labels": labels}),
+            json!({"labels": labels, "name": "a"}),
+        ] {
+            let mut object =
+                json!({"kind": "Pod", "metadata": metadata, "spec": {"managedFields": 1}});
+            let expected = Bytes::from(object.to_vec());
+            assert_eq!(without_managed_fields(&expected), expected);
+            object["metadata"]["managedFields"] = json!([{"manager": "]}"}]);
+            assert_eq!(without_managed_fields(&object.to_vec().into()), expected);
+        }
+    }
 }
