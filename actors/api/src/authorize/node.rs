@@ -54,8 +54,8 @@ const VOLUME_TYPES_WITH_SECRET_REF: [&str; 7] =
 pub struct NodeGraph {
     /// Pod (namespace, name) → node.
     pod_nodes: BTreeMap<(String, String), String>,
-    /// Node → pod (namespace, name) → referenced objects.
-    nodes: BTreeMap<String, BTreeMap<(String, String), BTreeSet<PodReference>>>,
+    /// Node → pod (namespace, name) → referenced objects, sorted.
+    nodes: BTreeMap<String, BTreeMap<(String, String), Vec<PodReference>>>,
     /// PersistentVolumes by name.
     volumes: BTreeMap<String, VolumeRefs>,
     /// VolumeAttachment → node.
@@ -108,8 +108,10 @@ impl NodeGraph {
         let (Some(pod), false) = (pod, node.is_empty()) else {
             return;
         };
+        let mut references = Vec::from_iter(pod_references(pod));
+        references.shrink_to_fit();
         self.pod_nodes.insert(key.clone(), node.to_owned());
-        self.nodes.entry(node.to_owned()).or_default().insert(key, pod_references(pod));
+        self.nodes.entry(node.to_owned()).or_default().insert(key, references);
     }
 
     pub fn clear_pods(&mut self) {
@@ -185,7 +187,8 @@ impl NodeGraph {
     /// Whether a pod on the node references the object.
     fn has_reference(&self, node: &str, namespace: &str, reference: &PodReference) -> bool {
         let pods = self.nodes.get(node).into_iter().flatten();
-        pods.filter(|((ns, _), _)| ns == namespace).any(|(_, names)| names.contains(reference))
+        pods.filter(|((ns, _), _)| ns == namespace)
+            .any(|(_, names)| names.binary_search(reference).is_ok())
     }
 
     /// Whether a PersistentVolume used by a pod on the node references the Secret.
