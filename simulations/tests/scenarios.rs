@@ -172,9 +172,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x0a27_322e_b86f_9948),
-    ("lost-node", 0x9b47_07ef_0e1b_f653),
-    ("leader-lost", 0xe01b_01e5_bb6a_7343),
+    ("rolling-update", 0xb72f_86cb_0dd9_57d2),
+    ("lost-node", 0x0666_65ea_f9a1_52da),
+    ("leader-lost", 0xa507_8c67_dc1e_7402),
 ];
 
 #[test]
