@@ -22,10 +22,10 @@ const IDLE_SECONDS: u32 = 60;
 
 const ALLOCATIONS_PER_IDLE_SECOND_MAX: f64 = 200.0;
 const LOG_ENTRIES_PER_POD_MAX: f64 = 11.0;
-const ALLOCATIONS_PER_POD_MAX: f64 = 27_000.0;
+const ALLOCATIONS_PER_POD_MAX: f64 = 9_700.0;
 /// Includes the allocations of everything that observes the write: the controllers' cache, the controllers and the
 /// node.
-const ALLOCATIONS_PER_STATUS_WRITE_MAX: f64 = 5_500.0;
+const ALLOCATIONS_PER_STATUS_WRITE_MAX: f64 = 1_700.0;
 
 fn assert_at_most(name: &str, (total, n): (i64, u32), max: f64) {
     let value = total as f64 / f64::from(n);
