@@ -179,16 +179,10 @@ impl SharedCache {
     async fn handle_change(&self, change: &Change, store: &Store, decode: &DecodeFn) -> Option<()> {
         let (revision, key, current) = (change.revision, &change.key, change.current.as_ref());
         if is_event(key) && self.snapshot().meta(key).is_none() {
-            let is_owner =
-                |it: &StoredObject| self.snapshot().dependents(&it.value.uid).next().is_some();
-            if !current.is_some_and(|it| is_event_needed(it, &self.snapshot()))
-                && !change.previous.as_ref().is_some_and(is_owner)
-            {
+            if !current.is_some_and(|it| is_event_needed(it, &self.snapshot())) {
                 self.advance(revision);
                 return Some(());
             }
-            // The garbage collector finds the dependents through the previous version.
-            self.add_silently(change.previous.as_slice(), decode);
         } else if key.as_str().starts_with(NAMESPACES_PREFIX)
             && !is_namespace_terminating(key.name(), &self.snapshot())
             && let Some(namespace) = current.and_then(|it| decode(it))

@@ -45,26 +45,3 @@ fn collects_event_whose_owner_is_gone() {
         cluster.wait_until("events/default", |it| items(it).is_empty()).await;
     });
 }
-
-#[test]
-fn collects_object_whose_owning_event_is_deleted() {
-    block_on(async |cluster| {
-        cluster.start_all();
-        cluster.create("events/default", event("default", &json!({"name": "a"}))).await;
-        let event = cluster.request(Operation::Get, "events/default/a", None).await.unwrap();
-        let owners = [("a", &event["metadata"]["uid"]), ("b", &json!("gone"))].map(
-            |(name, uid)| json!({"apiVersion": "v1", "kind": "Event", "name": name, "uid": uid}),
-        );
-        cluster
-            .create(
-                "configmaps/default",
-                json!({"metadata": {"name": "c", "ownerReferences": owners}}),
-            )
-            .await;
-        // Once the second reference is removed, the garbage collector has seen that the first owner exists.
-        let has_one_owner = |it: &Value| it["metadata"]["ownerReferences"][1].is_null();
-        cluster.wait_until("configmaps/default/c", |it| it.as_ref().is_ok_and(has_one_owner)).await;
-        cluster.request(Operation::Delete, "events/default/a", None).await.unwrap();
-        cluster.wait_until("configmaps/default/c", Result::is_err).await;
-    });
-}
