@@ -100,8 +100,8 @@ impl<O: Oracle> OracleHarness<O> {
             body["metadata"] = json!({});
         }
         let meta = body["metadata"].as_object_mut().unwrap();
-        meta.insert("name".into(), key.name().into());
-        meta.insert("namespace".into(), key.namespace().into());
+        meta.insert("name", key.name().into());
+        meta.insert("namespace", key.namespace().into());
         let uid = meta.get_or_insert("uid", key.name().into()).clone();
         let write = put(&key, uid.as_str().unwrap(), &body.to_string());
         let event = self.apply_writes(vec![write]);
