@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use kactor_tests::harness::port::ReservedPort;
 use kactor_tests::harness::{process, wait_until};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -35,12 +36,15 @@ impl S3Server {
     /// Reserves the ports and writes the configuration, without starting the server.
     pub fn new_stopped() -> Self {
         let dir = tempfile::Builder::new().prefix("kactor-test-s3-").tempdir().unwrap();
-        let tls = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        // Like `openssl req -x509`, this creates a server certificate with CA:TRUE.
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().unwrap();
         let credentials = [json!({"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY})];
         let identity = json!({"name": "kactor", "credentials": credentials, "actions": ["Admin"]});
         for (name, content) in [
-            ("tls.crt", tls.cert.pem()),
-            ("tls.key", tls.signing_key.serialize_pem()),
+            ("tls.crt", params.self_signed(&key).unwrap().pem()),
+            ("tls.key", key.serialize_pem()),
             ("s3.json", json!({"identities": [identity]}).to_string()),
         ] {
             std::fs::write(dir.path().join(name), content).unwrap();

@@ -187,6 +187,7 @@ fn restores_encrypted_snapshot_from_s3() {
 
     assert_fails(&kactor(&[&list, &over_http, &["--s3-secret-key", "wrong"]]), "403 Forbidden");
     assert_fails(&kactor(&[&list, &bucket, &["--s3-endpoint", &https]]), "certificate");
+    stdout_of(kactor(&[&list, &bucket, &["--s3-endpoint", &https, "--s3-skip-ssl-verify"]]));
     let restore = ["snapshot", "restore", "--yes", "--data-dir", &data_dir];
     for (args, expected) in [
         (&[name][..], "pass the private key with --age-identity"),

@@ -10,8 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use kactor_gateway::{system_roots_pem, tls_client_config};
 use kactor_runtime::env::Env;
 use reqwest::{RequestBuilder, Response, Url};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use rusty_s3::Method;
 
 use self::credentials::{CredentialSource, S3Credentials};
@@ -105,19 +108,12 @@ pub struct S3Client {
 impl S3Client {
     /// Reads the credentials and the CA. Sends no request.
     pub fn new(env: &Env, config: &S3Config) -> anyhow::Result<Self> {
-        // This fails only if a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut builder = reqwest::Client::builder()
+        let builder = reqwest::Client::builder()
             .user_agent(concat!("kactor/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(config.timeout)
             .redirect(reqwest::redirect::Policy::none())
-            .tls_danger_accept_invalid_certs(config.skip_verification);
-        if let Some(file) = &config.ca_file {
-            builder = builder.tls_certs_only(read_certificates(file)?);
-        } else if config.bucket_url.scheme() == "http" {
-            builder = builder.tls_certs_only([]); // Plain HTTP must work on a host without a trust store.
-        }
+            .tls_backend_preconfigured(tls_config(config)?);
         Ok(Self {
             env: env.clone(),
             config: config.clone(),
@@ -252,13 +248,32 @@ fn redact(mut error: reqwest::Error) -> reqwest::Error {
     error
 }
 
-fn read_certificates(file: &Path) -> anyhow::Result<Vec<reqwest::Certificate>> {
+/// Verifies the server as Go does. reqwest's own verifier rejects a self-signed certificate from `openssl req -x509`.
+fn tls_config(config: &S3Config) -> anyhow::Result<rustls::ClientConfig> {
+    let pem = match &config.ca_file {
+        Some(file) => read_certificates(file)?,
+        None => system_roots_pem(),
+    };
+    let bundle = (!config.skip_verification).then_some(pem.as_bytes());
+    // The HTTP client supplies the server's name for each connection.
+    let (_, tls) =
+        tls_client_config("s3", bundle, None).with_context(|| match &config.ca_file {
+            Some(file) => format!("--s3-endpoint-ca {}", file.display()),
+            None => "failed to load the host's trust store".to_owned(),
+        })?;
+    Ok(tls)
+}
+
+fn read_certificates(file: &Path) -> anyhow::Result<String> {
     let pem =
         text_file::read(file).map_err(|it| anyhow!("failed to read --s3-endpoint-ca {it}"))?;
-    let certificates = reqwest::Certificate::from_pem_bundle(pem.as_bytes());
-    certificates.ok().filter(|it| !it.is_empty()).with_context(|| {
-        format!("--s3-endpoint-ca {} contains no valid PEM certificate", file.display())
-    })
+    let has_certificate = CertificateDer::from_pem_slice(pem.as_bytes()).is_ok();
+    ensure!(
+        has_certificate,
+        "--s3-endpoint-ca {} contains no valid PEM certificate",
+        file.display()
+    );
+    Ok(pem)
 }
 
 fn read_chunk(file: &mut File) -> std::io::Result<Option<Vec<u8>>> {
