@@ -323,6 +323,31 @@ fn saves_stopped_cluster_which_then_restarts() {
 }
 
 #[test]
+fn restore_on_a_new_host_keeps_the_cidrs_without_flags() {
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::None);
+    cluster.spawn_with(&["--pod-cidr=10.42.0.0/16", "--service-cidr=10.43.0.0/16"]);
+    cluster.wait_ready();
+    let [online, offline] = ["online", "offline"].map(|it| cluster.dir().join(it));
+    save(&cluster, &online);
+    cluster.stop_with(Signal::SIGTERM);
+    save(&cluster, &offline);
+    for file in [online, offline] {
+        std::fs::remove_dir_all(cluster.data_dir()).unwrap();
+        let result = cluster.kactor(&["snapshot", "restore", path_str(&file), "--yes"]);
+        assert!(result.is_ok(), "{}", result.combined());
+        cluster.restart();
+        let config = cluster.kactor(&["config"]).stdout;
+        for expected in
+            [["pod-cidr", "saved", "10.42.0.0/16"], ["service-cidr", "saved", "10.43.0.0/16"]]
+        {
+            let has_row = config.lines().any(|it| it.split_whitespace().eq(expected));
+            assert!(has_row, "{}: {config}", file.display());
+        }
+        cluster.stop_with(Signal::SIGTERM);
+    }
+}
+
+#[test]
 fn interrupted_restore_blocks_up_and_can_be_repeated() {
     let mut cluster = TestCluster::start(NodeRuntime::None);
     let file = cluster.dir().join("a.snapshot");

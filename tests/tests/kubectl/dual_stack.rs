@@ -106,14 +106,20 @@ fn allocates_both_families_also_after_restart_without_flags() {
     assert!(kubectl.fails(&["get", &second]).contains("NotFound"));
     assert_eq!(kubectl.field("service/plain", ".spec.ipFamilies[*]"), "IPv4");
 
-    // After a restore into an empty data directory, starting without the CIDR flags fails.
+    // After a restore into an empty data directory, the CIDR flags are needed only if the restore did not save them.
     let file = cluster.dir().join("a.snapshot").display().to_string();
     assert!(cluster.kactor(&["snapshot", "save", &file]).is_ok());
     cluster.stop_with(Signal::SIGTERM);
     std::fs::remove_dir_all(cluster.data_dir()).expect("failed to remove the data directory");
     assert!(cluster.kactor(&["snapshot", "restore", &file, "--yes"]).is_ok());
+    let (settings, aside) = (cluster.data_dir().join("settings.json"), cluster.dir().join("aside"));
+    std::fs::rename(&settings, &aside).expect("the restore saved the CIDRs");
     let result = process::run(&mut cluster.up_command(), "");
     assert!(!result.is_ok() && result.stderr.contains(SERVICE_CIDRS), "{}", result.combined());
+    std::fs::rename(&aside, &settings).expect("failed to move the settings back");
+    cluster.restart();
+    let status = cluster.kactor(&["status", "-o", "json"]);
+    assert!(status.stdout.contains(POD_CIDRS), "{}", status.combined());
 }
 
 #[test]

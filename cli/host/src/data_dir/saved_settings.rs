@@ -1,4 +1,5 @@
-//! The values of `--cluster-domain` and `--tls-san`, which later starts reuse and joining hosts inherit.
+//! The values of `--cluster-domain` and `--tls-san`, which later starts reuse and joining hosts inherit, and the
+//! CIDRs of a restored snapshot.
 
 use std::path::PathBuf;
 
@@ -17,11 +18,21 @@ pub(crate) const JOIN_RESPONSE_FIELD: &str = "settings";
 pub struct SavedSettings {
     pub cluster_domain: String,
     pub tls_sans: Vec<TlsSan>,
+    /// A restored snapshot's CIDRs, unless they are the defaults. They apply only until the host has `hosts.json`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_pod_cidr: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_service_cidr: Option<String>,
 }
 
 impl Default for SavedSettings {
     fn default() -> Self {
-        Self { cluster_domain: DEFAULT_CLUSTER_DOMAIN.to_owned(), tls_sans: Vec::new() }
+        Self {
+            cluster_domain: DEFAULT_CLUSTER_DOMAIN.to_owned(),
+            tls_sans: Vec::new(),
+            restored_pod_cidr: None,
+            restored_service_cidr: None,
+        }
     }
 }
 
@@ -53,7 +64,11 @@ mod tests {
     fn reads_first_format() {
         let tls_sans =
             vec![TlsSan::Dns("api.example.com".to_owned()), TlsSan::Ip([192, 0, 2, 7].into())];
-        let settings = SavedSettings { cluster_domain: "edge.example".to_owned(), tls_sans };
+        let settings = SavedSettings {
+            cluster_domain: "edge.example".to_owned(),
+            tls_sans,
+            ..SavedSettings::default()
+        };
         stored_file::tests::check_first_format(
             include_str!("../formats/settings.1.json"),
             &settings,

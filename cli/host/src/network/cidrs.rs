@@ -163,8 +163,8 @@ pub fn validate_fixed(
     Ok(())
 }
 
-/// Rejects starting a dual-stack cluster as IPv4-only, as could happen after a restore into an empty directory without
-/// the flags.
+/// Rejects starting a dual-stack cluster as IPv4-only, as could happen after restoring a snapshot that does not record
+/// the CIDRs.
 pub fn check_stored(services: &str, store: &Store) -> anyhow::Result<()> {
     let key = Key::new("networking.k8s.io", "servicecidrs", "", "kubernetes")?;
     let stored = store.get(&key).and_then(|it| serde_json::from_slice(&it.value.body).ok());

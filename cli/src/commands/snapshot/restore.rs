@@ -35,7 +35,7 @@ use kactor_replica::state_db::SledStateDb;
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_state::ClusterState;
 
-use crate::flags::SnapshotRestoreArgs;
+use crate::flags::{SnapshotRestoreArgs, UpArgs};
 use crate::prompt::confirm;
 
 /// The entries of the data directory that make up a cluster. Everything else in it belongs to the node and is kept.
@@ -203,11 +203,17 @@ fn keep_newer_cas(dir: &DataDir, staging_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Restores the cluster domain, and the API server's extra TLS SANs unless this host has its own.
+/// Restores the CIDRs, the cluster domain, and the API server's extra TLS SANs unless this host has its own.
 fn restore_settings(dir: &DataDir, snapshot: &SnapshotFileInfo) -> anyhow::Result<()> {
-    let Some(domain) = saved_setting(snapshot, CLUSTER_DOMAIN_SETTING) else { return Ok(()) };
     let mut settings = SavedSettings::read(dir)?;
-    if settings.cluster_domain != domain {
+    let custom_cidr = |name: &str, default_value: &str| {
+        saved_setting(snapshot, name).filter(|it| *it != default_value).map(str::to_owned)
+    };
+    settings.restored_pod_cidr = custom_cidr("pod_cidr", UpArgs::DEFAULT_POD_CIDR);
+    settings.restored_service_cidr = custom_cidr("service_cidr", UpArgs::DEFAULT_SERVICE_CIDR);
+    if let Some(domain) = saved_setting(snapshot, CLUSTER_DOMAIN_SETTING)
+        && settings.cluster_domain != domain
+    {
         println!("the cluster domain is now {}, as in the snapshot", escape(domain));
         domain.clone_into(&mut settings.cluster_domain);
     }

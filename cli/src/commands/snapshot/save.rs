@@ -67,15 +67,19 @@ fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> 
         "{} contains no cluster and no kactor is running with it; use another --data-dir",
         dir.root().display()
     );
+    let identity = HostIdentity::read(dir)?;
     // Only the other hosts can confirm the journal entries after the last checkpoint, and a snapshot without them would
     // be stale.
-    if let Some(identity) = HostIdentity::read(dir)?.filter(|it| it.joined || it.hosts.len() > 1) {
+    if let Some(identity) = identity.as_ref().filter(|it| it.joined || it.hosts.len() > 1) {
         bail!(
             "{} is one of several control hosts and is stopped, so its data may be stale; start it with \
                  `kactor up` first, or save on another host",
             identity.node
         );
     }
+    let cidrs = identity.map_or_else(Vec::new, |it| {
+        vec![("pod_cidr".to_owned(), it.pod_cidr), ("service_cidr".to_owned(), it.service_cidr)]
+    });
     let _lock = dir.lock_for_command("snapshot save")?;
     let runtime = HostRuntime::start();
     let env = runtime.env().clone();
@@ -99,7 +103,7 @@ fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> 
             eprintln!("kactor: {problem}");
         }
         let mut writer = SnapshotFileWriter::create(file)?;
-        for chunk in encode_snapshot(&store, dir, Vec::new(), is_current)? {
+        for chunk in encode_snapshot(&store, dir, cidrs, is_current)? {
             writer.write(&chunk)?;
         }
         let snapshot = writer.finish();

@@ -28,7 +28,7 @@ pub(super) fn check_against_cluster(
         }
         check_ip_families(args, &identity.pod_cidr, &identity.service_cidr)?;
     }
-    let (pods, services) = cluster_cidrs(args, identity);
+    let (pods, services) = cluster_cidrs(args, dir, identity);
     let networks = host_networks(args, dir, options, &pods);
     if identity.is_some_and(HostIdentity::has_fixed_cidrs) {
         warn_about_ignored_cidrs(args, &pods, &services);

@@ -7,6 +7,7 @@ use kactor_host::admin_api::settings::SettingSource;
 use kactor_host::config::HostConfig;
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::data_dir::saved_settings::SavedSettings;
 use kactor_host::host_facts;
 use kactor_host::join::{self, JoinOptions};
 use kactor_host::runtime_kind::RuntimeKind;
@@ -84,19 +85,29 @@ fn control_flag_error(args: &UpArgs) -> Option<String> {
 }
 
 /// Returns the pod and Service CIDRs, which must be the same on all hosts of a cluster.
-pub(super) fn cluster_cidrs(args: &UpArgs, identity: Option<&HostIdentity>) -> (String, String) {
-    let Some(identity) = identity else {
-        return (args.pod_cidr.clone(), args.service_cidr.clone());
+pub(super) fn cluster_cidrs(
+    args: &UpArgs,
+    dir: &DataDir,
+    identity: Option<&HostIdentity>,
+) -> (String, String) {
+    let (saved_pods, saved_services) = match identity {
+        Some(it) => (Some(it.pod_cidr.clone()), Some(it.service_cidr.clone())),
+        None => {
+            // `effective_settings` reports an unreadable file before the host starts.
+            let saved = SavedSettings::read(dir).unwrap_or_default();
+            (saved.restored_pod_cidr, saved.restored_service_cidr)
+        }
     };
+    let is_fixed = identity.is_some_and(HostIdentity::has_fixed_cidrs);
     // Nodes and Services keep their addresses, so an omitted flag must not bring back the default range.
-    let choose = |name: &str, requested: &str, saved: &str| {
+    let choose = |name: &str, requested: &str, saved: Option<String>| {
         let is_omitted =
             args.settings.iter().any(|it| it.name == name && it.source == SettingSource::Default);
-        if is_omitted || identity.has_fixed_cidrs() { saved } else { requested }.to_owned()
+        saved.filter(|_| is_omitted || is_fixed).unwrap_or_else(|| requested.to_owned())
     };
     (
-        choose("pod-cidr", &args.pod_cidr, &identity.pod_cidr),
-        choose("service-cidr", &args.service_cidr, &identity.service_cidr),
+        choose("pod-cidr", &args.pod_cidr, saved_pods),
+        choose("service-cidr", &args.service_cidr, saved_services),
     )
 }
 
@@ -106,7 +117,7 @@ pub(super) fn host_config(
     options: JoinOptions,
     identity: Option<HostIdentity>,
 ) -> HostConfig {
-    let (pod_cidr, service_cidr) = cluster_cidrs(args, identity.as_ref());
+    let (pod_cidr, service_cidr) = cluster_cidrs(args, &dir, identity.as_ref());
     HostConfig {
         dir,
         listen: options.listen,
