@@ -17,6 +17,7 @@ mod supervise;
 mod system;
 pub mod watch;
 pub mod window;
+mod yielding;
 
 pub use actix::fut::ActorFuture;
 pub use actor_ref::{ActorRef, Recipient, RequestSender, TELL_WAIT_MAX, UndeliveredMessage};
@@ -35,6 +36,7 @@ pub use system::{
     ActorDown, ActorStartError, ActorSystem, DownReason, LocalDelivery, PeerDown, TooManyWatches,
     traced,
 };
+pub use yielding::yield_now;
 
 /// Common imports for `*_actor.rs` files.
 pub mod prelude {

@@ -8,11 +8,10 @@
 //! namespace controller has to see them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision};
-use kactor_runtime::watch;
+use kactor_runtime::{watch, yield_now};
 use kactor_store::{Change, Store, StoredObject, WatchClosed, WatchItem};
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -303,19 +302,6 @@ fn is_event_needed(event: &StoredObject, cache: &ClusterCache) -> bool {
 fn is_namespace_terminating(name: &str, cache: &ClusterCache) -> bool {
     let key = Key::new("", "namespaces", "", name);
     key.is_ok_and(|it| cache.namespaces().get(&it).is_some_and(|it| it.meta.is_terminating()))
-}
-
-/// Lets the executor's other tasks run.
-async fn yield_now() {
-    let mut has_yielded = false;
-    std::future::poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 fn apply_stored(

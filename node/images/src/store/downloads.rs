@@ -9,9 +9,9 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::task::Poll;
 
 use futures::lock::{Mutex as AsyncMutex, OwnedMutexGuard};
+use kactor_runtime::yield_now;
 
 use super::{ImageStore, SPACE_CHECK_INTERVAL_BYTES};
 use crate::digest::{Digest, HashingStream};
@@ -140,19 +140,6 @@ impl ImageStore {
         }
         Ok(Download { store: self, digest: digest.clone(), path, file, len_at_last_space_check: 0 })
     }
-}
-
-/// Lets the other tasks of this thread run.
-async fn yield_now() {
-    let mut has_yielded = false;
-    std::future::poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
 }
 
 /// A blob that is being downloaded. Dropping it keeps the file for the next attempt.
