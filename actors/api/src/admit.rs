@@ -14,6 +14,7 @@ use kactor_objects::{FieldError, json, meta};
 use crate::admission_output::AdmissionOutput;
 use crate::authorize::escalation;
 use crate::request::DryRun;
+use crate::stage;
 use crate::user_info::to_user_info;
 use crate::webhooks::{AdmissionAttributes, AdmissionOperation};
 use crate::write::WriteContext;
@@ -57,6 +58,7 @@ impl WriteContext<'_> {
         let mut output = AdmissionOutput::default();
         let attributes = self.admission_attributes(operation.operation());
         self.run_mutating_webhooks(&attributes, object, operation, &mut output).await?;
+        stage::begin_next().await;
         owners::drop_duplicates(object, DedupStage::Admitted, &mut output);
         writes::reject_if_invalid(self.kind, object, &self.field_errors(object, old))?;
         if let Some(subresource) = self.subresource {

@@ -19,6 +19,7 @@ use kactor_store::{ReadError, Store};
 use crate::api::Api;
 use crate::author;
 use crate::request::{DryRun, Request};
+use crate::stage;
 
 mod store_limit;
 
@@ -152,6 +153,7 @@ impl Api {
         request: &Request,
         mut plan: WritePlan,
     ) -> Result<CommitOutcome, ProposeError> {
+        stage::begin_next().await;
         plan.guards.extend(self.keyring().guard_for(&plan.writes)?);
         if self.records_authors() {
             author::add_tag(request, &mut plan.guards);

@@ -15,6 +15,7 @@ use crate::api::Api;
 use crate::authorize::attributes::Attributes;
 use crate::kinds::not_allowed;
 use crate::request::{Caller, Operation, Request, Resource, Response};
+use crate::stage;
 
 /// Returns the authorization attributes of a request.
 pub(crate) fn authorization_attributes(request: &Request) -> Attributes {
@@ -102,6 +103,9 @@ impl Api {
         let kind = &*shared_kind;
         check_scope(kind, request)?;
         check_manager(request)?;
+        if request.operation.is_write() {
+            stage::begin_next().await;
+        }
         let mut response = match request.resource.subresource.as_deref() {
             None => self.dispatch_resource(request, kind).await,
             Some(name) => {

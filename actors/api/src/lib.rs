@@ -67,6 +67,7 @@ mod service_account;
 mod service_range;
 mod shared_events;
 mod splice;
+mod stage;
 mod store_reader;
 mod table_rows;
 mod token;
