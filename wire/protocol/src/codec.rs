@@ -4,8 +4,8 @@
 //! directions are limited to `CODEC_BYTES_MAX`: encoding stops there, and decoding rejects a larger length before
 //! allocating. Decoding never panics (see fuzz.rs) and fails unless it consumes all bytes.
 
-use std::io;
-
+use bincode::enc::write::Writer;
+use bincode::error::EncodeError;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -40,8 +40,8 @@ pub enum CodecError {
 /// Encodes `value`. Fails as soon as the output exceeds `CODEC_BYTES_MAX`.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, CodecError> {
     let mut out = BoundedWriter { bytes: Vec::new(), overflowed: false };
-    match bincode::serde::encode_into_std_write(value, &mut out, FORMAT) {
-        Ok(_) => Ok(out.bytes.into()),
+    match bincode::serde::encode_into_writer(value, &mut out, FORMAT) {
+        Ok(()) => Ok(out.bytes.into()),
         Err(_) if out.overflowed => Err(CodecError::TooLarge),
         Err(error) => Err(CodecError::Unencodable { reason: error.to_string() }),
     }
@@ -66,20 +66,30 @@ struct BoundedWriter {
     overflowed: bool,
 }
 
-impl io::Write for BoundedWriter {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        if self.bytes.len() + data.len() > CODEC_BYTES_MAX {
+impl BoundedWriter {
+    #[cold]
+    fn reserve(&mut self, n_bytes: usize) -> Result<(), EncodeError> {
+        let available = CODEC_BYTES_MAX - self.bytes.len();
+        if n_bytes > available {
             self.overflowed = true;
-            return Err(io::ErrorKind::FileTooLarge.into());
+            return Err(EncodeError::UnexpectedEnd);
         }
-        if self.bytes.capacity() - self.bytes.len() < data.len() {
-            self.bytes.reserve(data.len() + SPARE_BYTES);
-        }
-        self.bytes.extend_from_slice(data);
-        Ok(data.len())
+        // The capacity never exceeds the limit, so only a write that needs more capacity can exceed it.
+        self.bytes.reserve_exact((n_bytes + SPARE_BYTES).max(self.bytes.len()).min(available));
+        Ok(())
     }
+}
 
-    fn flush(&mut self) -> io::Result<()> {
+impl Writer for BoundedWriter {
+    #[inline]
+    fn write(&mut self, data: &[u8]) -> Result<(), EncodeError> {
+        if self.bytes.capacity() - self.bytes.len() < data.len() {
+            self.reserve(data.len())?;
+        }
+        match data {
+            [byte] => self.bytes.push(*byte), // Most writes are tags and lengths.
+            _ => self.bytes.extend_from_slice(data),
+        }
         Ok(())
     }
 }

@@ -74,7 +74,28 @@ impl EnvelopeId {
 
 /// `metadata.uid`: distinguishes objects that had the same name at different times.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Uid(pub Arc<str>);
+pub struct Uid(#[serde(deserialize_with = "deserialize_shared_str")] pub Arc<str>);
+
+/// Allocates once. serde's own implementation for `Arc<str>` goes through a `String`.
+pub(crate) fn deserialize_shared_str<'de, D: serde::Deserializer<'de>>(
+    input: D,
+) -> Result<Arc<str>, D::Error> {
+    struct SharedStrVisitor;
+
+    impl serde::de::Visitor<'_> for SharedStrVisitor {
+        type Value = Arc<str>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a string")
+        }
+
+        fn visit_str<E>(self, text: &str) -> Result<Arc<str>, E> {
+            Ok(text.into())
+        }
+    }
+
+    input.deserialize_str(SharedStrVisitor)
+}
 
 impl Uid {
     pub fn new(text: impl Into<Arc<str>>) -> Self {

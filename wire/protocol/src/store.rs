@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid};
+use crate::ids::{LeaderEpoch, ReplicaId, Revision, TraceId, Uid, deserialize_shared_str};
 use crate::time::Timestamp;
 
 /// Maximum number of writes in a transaction, and also of guards (preconditions on keys that it only reads).
@@ -99,11 +99,12 @@ fn validate_key(text: &str) -> Result<(), KeyError> {
     if text.len() > KEY_BYTES_MAX {
         return Err(KeyError::TooLong { len_bytes: text.len() });
     }
-    // `str::split` is slow on short text.
+    // `str::split` and `str::contains` are slow on short text.
     let mut parts = text.as_bytes().split(|it| *it == b'/');
     let lengths: [Option<usize>; 6] = std::array::from_fn(|_| parts.next().map(<[u8]>::len));
     let well_formed = matches!(lengths, [Some(0), _group, Some(1..), _namespace, Some(1..), None]);
-    if well_formed && !text.contains(char::is_control) {
+    let is_printable = text.bytes().all(|it| matches!(it, b' '..=b'~'));
+    if well_formed && (is_printable || !text.contains(char::is_control)) {
         Ok(())
     } else {
         Err(KeyError::Malformed { key: text.into() })
@@ -125,7 +126,7 @@ impl std::borrow::Borrow<str> for Key {
 
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        let text = Arc::<str>::deserialize(input)?;
+        let text = deserialize_shared_str(input)?;
         validate_key(&text).map_err(serde::de::Error::custom)?;
         Ok(Self(text))
     }
