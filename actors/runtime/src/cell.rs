@@ -27,7 +27,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::env::{BoxFuture, Env, Executor, TaskHandle};
 use crate::mailbox::{ControlMessage, Envelope, Mailbox, MailboxItem};
 use crate::message::{ScopeGuard, TraceContext, TraceScope, take_annotation};
-use crate::recorder::{MessageHistory, MessageRecord};
+use crate::message_history::MessageHistory;
 use crate::supervise::{ChildSpec, StopOrder};
 
 /// Inspection data that every actor provides, in addition to implementing actix's `Actor`.
@@ -188,9 +188,8 @@ impl ActorInfo {
     /// The most recent messages that the actor received, newest last.
     pub(crate) fn recent_messages(&self, limit: usize) -> Vec<HandledMessageRow> {
         let stats = self.stats();
-        let mut rows: Vec<_> = stats.records.iter().rev().take(limit).collect();
-        rows.reverse();
-        rows.into_iter().map(|it| it.to_row(&self.address.name)).collect()
+        let last = stats.records.last_sequence();
+        stats.records.rows(&self.address.name, |sequence, _| last - sequence < limit as u64)
     }
 
     pub(crate) fn current_message_row(&self, now: Duration) -> Option<HandlingRow> {
@@ -346,7 +345,7 @@ impl ActorCell {
         stats.current_message = None;
         stats.handled += 1;
         if !annotation.is_empty() {
-            stats.records.annotate_last(annotation);
+            stats.records.annotate_last(&annotation);
         }
     }
 
@@ -356,19 +355,10 @@ impl ActorCell {
         message: &'static str,
         started_at: Duration,
     ) {
-        let record = MessageRecord {
-            sequence: 0, // Assigned by the ring buffer.
-            at: self.env.wall(),
-            from: trace_context.from.clone(),
-            message,
-            message_id: trace_context.message_id,
-            trace: trace_context.trace,
-            cause: trace_context.cause,
-            annotation: Box::default(),
-        };
+        let now = self.env.wall();
         let mut stats = self.info.stats();
         stats.current_message =
             Some(CurrentMessage { message, trace: trace_context.trace, started_at });
-        stats.records.push(record);
+        stats.records.push(now, message, trace_context);
     }
 }

@@ -92,8 +92,8 @@ impl ActorSystem {
     fn tap(&self, actor: &ActorName, after: u64, limit: usize) -> InspectionReply {
         let Some(entry) = self.entry(actor) else { return actor_not_found(actor) };
         let stats = entry.info.stats();
-        let newer = stats.records.iter().filter(|it| it.sequence > after).take(limit);
-        let records: Vec<_> = newer.map(|it| it.to_row(actor)).collect();
+        let mut records = stats.records.rows(actor, |sequence, _| sequence > after);
+        records.truncate(limit);
         // If the counter is below `after`, the cursor is from an earlier run of the actor, so the tap starts over.
         let cursor = after.min(stats.records.last_sequence());
         let next = records.last().map_or(cursor, |it| it.sequence);
@@ -109,8 +109,7 @@ impl ActorSystem {
         for entry in self.entries("") {
             let name = &entry.info.address.name;
             let stats = entry.info.stats();
-            let traced = stats.records.iter().filter(|it| traces.contains(&it.trace));
-            records.extend(traced.map(|it| it.to_row(name)));
+            records.extend(stats.records.rows(name, |_, trace| traces.contains(&trace)));
         }
         // Message IDs are assigned in send order, so they break ties between equal timestamps.
         records.sort_by_key(|it| (it.at, it.envelope_id));

@@ -10,6 +10,7 @@ pub mod env;
 mod inspect;
 mod mailbox;
 mod message;
+mod message_history;
 pub mod quarantine;
 mod recorder;
 mod remote;

@@ -1,18 +1,16 @@
-//! The flight recorder: bounded buffers of each actor's recent messages, trace events about objects, and dead letters.
+//! The flight recorder: bounded buffers of trace events about objects, and of dead letters.
 //!
-//! `kactor trace`, `tap` and `why` read only these. A message record is written when a message is delivered, and a
-//! trace event whenever a component decides, waits for or rejects something. Object bodies are never stored here.
+//! `kactor trace` and `why` read only these and each actor's `MessageHistory`. A trace event is written whenever a
+//! component decides, waits for or rejects something. Object bodies are never stored here.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use kactor_protocol::inspection::{DeadLetterRow, HandledMessageRow, TraceEventRow};
-use kactor_protocol::{ActorName, EnvelopeId, Timestamp, TraceId};
+use kactor_protocol::inspection::{DeadLetterRow, TraceEventRow};
+use kactor_protocol::{EnvelopeId, Timestamp, TraceId};
 
-use crate::message::{MessageOrigin, truncate_utf8};
+use crate::message::truncate_utf8;
 
-/// Number of message records retained per actor.
-pub(crate) const RECORDS_PER_ACTOR_MAX: usize = 64;
 /// Number of trace events retained per object, and in total.
 pub const TRACE_EVENTS_PER_KEY_MAX: usize = 32;
 pub const TRACE_EVENTS_MAX: usize = 8192;
@@ -25,68 +23,6 @@ const REJECTIONS_PER_USER_MAX: usize = 64;
 const REJECTED_USERS_MAX: usize = 128;
 /// Number of dead letters retained; all are counted.
 pub const DEAD_LETTERS_MAX: usize = 256;
-
-/// A record of one message that an actor received.
-#[derive(Debug, Clone)]
-pub(crate) struct MessageRecord {
-    pub sequence: u64,
-    pub at: Timestamp,
-    pub from: MessageOrigin,
-    pub message: &'static str,
-    pub message_id: EnvelopeId,
-    pub trace: TraceId,
-    pub cause: EnvelopeId,
-    pub annotation: Box<str>,
-}
-
-impl MessageRecord {
-    pub(crate) fn to_row(&self, actor: &ActorName) -> HandledMessageRow {
-        HandledMessageRow {
-            sequence: self.sequence,
-            at: self.at,
-            actor: actor.clone(),
-            from: self.from.to_string(),
-            message: self.message.into(),
-            envelope_id: self.message_id,
-            trace: self.trace,
-            cause: self.cause,
-            summary: self.annotation.to_string(),
-        }
-    }
-}
-
-/// A ring buffer of one actor's most recent messages.
-#[derive(Debug, Default)]
-pub(crate) struct MessageHistory {
-    records: VecDeque<MessageRecord>,
-    last_sequence: u64,
-}
-
-impl MessageHistory {
-    pub(crate) fn push(&mut self, mut record: MessageRecord) {
-        self.last_sequence += 1;
-        record.sequence = self.last_sequence;
-        if self.records.len() == RECORDS_PER_ACTOR_MAX {
-            self.records.pop_front();
-        }
-        self.records.push_back(record);
-    }
-
-    /// Annotates the newest record, which was pushed before its handler ran.
-    pub(crate) fn annotate_last(&mut self, text: String) {
-        if let Some(last) = self.records.back_mut() {
-            last.annotation = text.into();
-        }
-    }
-
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &MessageRecord> {
-        self.records.iter()
-    }
-
-    pub(crate) fn last_sequence(&self) -> u64 {
-        self.last_sequence
-    }
-}
 
 /// A decision, wait or rejection that concerns an object. `kactor why` prints `text`, so it must not contain object
 /// bodies or secrets.
@@ -138,10 +74,12 @@ impl TraceEventLog {
         let event = event.truncated();
         let mut state = self.lock();
         state.sequence += 1;
-        let (sequence, key) = (state.sequence, event.key.clone());
-        let state = &mut *state;
-        let (last_sequence, events) = state.by_key.entry(key.clone()).or_default();
-        state.by_sequence.remove(last_sequence);
+        let (sequence, state) = (state.sequence, &mut *state);
+        // Many objects have only one event.
+        let no_events = || (0, VecDeque::with_capacity(1));
+        let (last_sequence, events) =
+            state.by_key.entry(event.key.clone()).or_insert_with(no_events);
+        let key = state.by_sequence.remove(last_sequence).unwrap_or_else(|| event.key.clone());
         *last_sequence = sequence;
         state.by_sequence.insert(sequence, key);
         match events.back_mut() {
