@@ -16,8 +16,11 @@ pub struct ContainerRequests {
 impl ContainerRequests {
     /// Parses the requests of all regular and sidecar containers.
     pub fn parse_all(pod: &Value) -> Vec<Self> {
-        let spec = kactor_json::Value::from(&pod["spec"]);
-        let all_containers = pod_resources::containers(&spec);
+        Self::of_spec(&kactor_json::Value::from(&pod["spec"]))
+    }
+
+    pub(crate) fn of_spec(spec: &kactor_json::Value) -> Vec<Self> {
+        let all_containers = pod_resources::containers(spec);
         let containers = all_containers.filter(|it| it.0 != ContainerRole::Init).map(|it| it.1);
         let parse = |it: &kactor_json::Value| Self {
             name: json::text(it, "name").to_owned(),

@@ -84,8 +84,14 @@ impl Pod {
             .flat_map(|it| json::list(it, "/ports"))
             .map(parse_container_port)
             .collect();
+        let converted = kactor_json::Value::from(body);
         Self {
-            spec: Arc::new(PodSpec::parse(meta.namespace(), &meta.labels, body)),
+            spec: Arc::new(PodSpec::parse_converted(
+                meta.namespace(),
+                &meta.labels,
+                body,
+                &converted,
+            )),
             meta,
             node: json::opt_text(body, "/spec/nodeName").map(Arc::from),
             nominated: json::opt_text(body, "/status/nominatedNodeName").map(Arc::from),
@@ -104,7 +110,7 @@ impl Pod {
             ending: PodTermination::parse(body),
             claim_templates: persistent_volume_claims::parse_ephemeral_templates(body),
             made_claims: json::list(body, "/status/resourceClaimStatuses").to_vec(),
-            container_requests: ContainerRequests::parse_all(body),
+            container_requests: ContainerRequests::of_spec(&converted["spec"]),
             own_requests: Resources::parse(json::find(body, "/spec/resources/requests")),
         }
     }

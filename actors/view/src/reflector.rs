@@ -8,11 +8,13 @@
 //! namespace controller has to see them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use futures::FutureExt;
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision};
 use kactor_runtime::{watch, yield_now};
-use kactor_store::{Change, Store, StoredObject, WatchClosed, WatchItem};
+use kactor_store::{Change, Store, StoredObject, Watch, WatchClosed, WatchItem};
 use serde_json::Value;
 use tokio::sync::Notify;
 
@@ -25,6 +27,7 @@ const BUFFERED_CHANGES_MAX: usize = 8192;
 /// Maximum number of changes applied before yielding to subscribers. Without this limit, a burst would force all of
 /// them to resync.
 const CHANGES_BEFORE_YIELD_MAX: usize = 512;
+const FOLLOWER_PAUSE: Duration = Duration::from_millis(10);
 /// Page size for a full list of the store.
 const PAGE_LEN: usize = 512;
 const EVENTS_PREFIX: &str = "//events/";
@@ -159,7 +162,7 @@ impl SharedCache {
                 if n_applied % CHANGES_BEFORE_YIELD_MAX == 0 {
                     yield_now().await;
                 }
-                match watch.next().await {
+                match next_item(&mut watch, &store).await {
                     Ok(WatchItem::Change(change)) => {
                         if self.handle_change(&change, &store, &decode).await.is_none() {
                             break;
@@ -285,6 +288,17 @@ impl SharedCache {
         Arc::make_mut(&mut lock(&self.shared.cache)).advance(revision);
         self.shared.revision.send_replace(revision);
     }
+}
+
+/// A follower runs no controllers, so it collects changes for a moment instead of being woken for each one.
+async fn next_item(watch: &mut Watch, store: &Store) -> Result<WatchItem, WatchClosed> {
+    if let Some(item) = watch.next().now_or_never() {
+        return item;
+    }
+    if store.leadership().current().local_epoch.is_none() {
+        store.env().sleep(FOLLOWER_PAUSE).await;
+    }
+    watch.next().await
 }
 
 fn is_event(key: &Key) -> bool {

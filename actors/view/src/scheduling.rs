@@ -138,7 +138,16 @@ pub struct PodSpec {
 
 impl PodSpec {
     pub fn parse(namespace: &str, labels: &Labels, body: &Value) -> Self {
-        let pod = &kactor_json::Value::from(body);
+        Self::parse_converted(namespace, labels, body, &kactor_json::Value::from(body))
+    }
+
+    /// Like `parse`, for a caller that has already converted `body` to `pod`.
+    pub(crate) fn parse_converted(
+        namespace: &str,
+        labels: &Labels,
+        body: &Value,
+        pod: &kactor_json::Value,
+    ) -> Self {
         let required = node_affinity::required_terms(pod);
         let has_affinity = json::find(body, "/spec/affinity").is_some();
         let parse_terms = |kind: &str, requirement: &str| match has_affinity {
