@@ -3,6 +3,8 @@
 //! The API server runs them after defaulting and before validation. External inputs (the service account, a generated
 //! suffix) are passed in.
 
+use std::sync::LazyLock;
+
 use kactor_json::{Value, json};
 use kactor_model::well_known;
 pub use kactor_model::well_known::MIRROR_POD_ANNOTATION as MIRROR_POD;
@@ -84,9 +86,8 @@ fn mount_token(pod: &mut Value, suffix: &str) {
 }
 
 fn token_volume(name: &str) -> Value {
-    json!({
-        "name": name,
-        "projected": {
+    static SOURCE: LazyLock<Value> = LazyLock::new(|| {
+        json!({
             "defaultMode": 0o644,
             "sources": [
                 {"serviceAccountToken": {"expirationSeconds": TOKEN_EXPIRATION_SECONDS, "path": "token"}},
@@ -95,8 +96,9 @@ fn token_volume(name: &str) -> Value {
                     {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}},
                 ]}},
             ],
-        },
-    })
+        })
+    });
+    json!({"name": name, "projected": *SOURCE})
 }
 
 /// Adds five-minute tolerations for the not-ready and unreachable taints, unless the pod already tolerates them.
