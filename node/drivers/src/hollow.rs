@@ -398,7 +398,8 @@ impl Driver for HollowDriver {
             state: ContainerState::Created,
             warnings: Vec::new(),
             user: None,
-            spec: spec.clone(),
+            // No process reads the environment, which grows with the number of Services.
+            spec: ContainerSpec { env: Vec::new(), ..spec.clone() },
         });
         sandbox.containers.sort_by(|a, b| {
             (a.id().name.as_str(), a.id().attempt).cmp(&(b.id().name.as_str(), b.id().attempt))
