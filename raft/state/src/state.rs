@@ -5,12 +5,16 @@
 //! `live_bytes` describe the live objects. All of this depends only on the commands, so equal logs produce equal states
 //! (`PartialEq`).
 
+use std::borrow::Borrow;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
-use kactor_protocol::store::{CommitResult, Key, Propose, StoreWriteOutcome, WriteEffect};
+use kactor_protocol::store::{
+    CommitResult, Key, Propose, StoreValue, StoreWriteOutcome, WriteEffect,
+};
 use kactor_protocol::time::Timestamp;
 
 use crate::checksum::{Checksums, ObjectChecksum, RangeChecksum, hash_object};
@@ -74,11 +78,12 @@ impl ClusterState {
     }
 
     /// Applies the log entry at `index`. Never fails: an invalid command is rejected in the outcome.
-    pub fn apply(&mut self, index: u64, command: Command) -> ApplyResult {
+    pub fn apply(&mut self, index: u64, command: impl Borrow<Command>) -> ApplyResult {
+        let command = command.borrow();
         self.applied_index = index;
         self.record_revision_sample(command.now());
-        match command {
-            Command::Transact { proposal, .. } => self.transact(&proposal),
+        match *command {
+            Command::Transact { ref proposal, .. } => self.transact(proposal),
             Command::BeginLeaderEpoch { leader, .. } => {
                 self.leader_epoch = LeaderEpoch(self.leader_epoch.0.saturating_add(1));
                 self.epoch_leader = Some(leader);
@@ -124,19 +129,7 @@ impl ClusterState {
             };
             self.revision = self.revision.next();
             let revision = self.revision;
-            let previous = self.live_object(&key).cloned();
-            // The versions of an object share one allocation of its key.
-            let (key, created) =
-                previous.as_ref().map_or((key, revision), |it| (it.key.clone(), it.created));
-            let current = put.map(|(value, expires_at)| StoredObject {
-                key: key.clone(),
-                value,
-                created,
-                modified: revision,
-                expires_at,
-                derived: DerivedData::default(),
-            });
-            changes.push(Arc::new(self.write(key, revision, previous, current)));
+            changes.push(Arc::new(self.write(key, revision, put)));
             outcomes.push(StoreWriteOutcome { revision, effect: WriteEffect::Changed });
         }
         let committed = CommitResult { revision: self.revision, outcomes };
@@ -147,28 +140,38 @@ impl ClusterState {
         }
     }
 
-    /// Makes `current` the newest version of its key and updates all indexes.
+    /// Adds a version to the key, a tombstone if `put` is `None`, and updates all indexes.
     fn write(
         &mut self,
         key: Key,
         revision: Revision,
-        previous: Option<StoredObject>,
-        current: Option<StoredObject>,
+        put: Option<(StoreValue, Option<Timestamp>)>,
     ) -> Change {
-        if let Some(object) = &previous {
-            self.history_bytes += object_bytes(object);
-        }
+        let entry = self.keys.entry(key);
+        // The versions of an object share one allocation of its key.
+        let key = entry.key().clone();
+        let (previous, previous_crc) = match &entry {
+            Entry::Occupied(it) => (it.get().newest.object.clone(), Some(it.get().newest.body_crc)),
+            Entry::Vacant(_) => (None, None),
+        };
+        let current = put.map(|(value, expires_at)| StoredObject {
+            key: key.clone(),
+            value,
+            created: previous.as_ref().map_or(revision, |it| it.created),
+            modified: revision,
+            expires_at,
+            derived: DerivedData::default(),
+        });
         let version = KeyVersion::new(revision, current.clone());
         let current_crc = version.body_crc;
-        let mut previous_crc = None;
-        match self.keys.get_mut(&key) {
-            Some(history) => {
-                previous_crc = Some(history.newest.body_crc);
-                history.push(version);
+        match entry {
+            Entry::Occupied(it) => it.into_mut().push(version),
+            Entry::Vacant(it) => {
+                it.insert(KeyHistory::new(version));
             }
-            None => {
-                self.keys.insert(key.clone(), KeyHistory::new(version));
-            }
+        }
+        if let Some(object) = &previous {
+            self.history_bytes += object_bytes(object);
         }
         self.update_indexes(
             previous.as_ref().zip(previous_crc),

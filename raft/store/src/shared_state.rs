@@ -4,6 +4,7 @@
 //! page is read, never across an await. Watchers are woken after all locks are released. When `apply` returns, the
 //! change is in every matching watcher's buffer.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Waker;
@@ -83,22 +84,18 @@ impl SharedState {
     }
 
     /// Applies the log entry at `index`, dispatches its changes to watchers, and wakes waiting readers.
-    pub fn apply(&self, index: u64, command: Command) -> ApplyResult {
-        let mut wakers = Vec::new();
-        let trace = match &command {
+    pub fn apply(&self, index: u64, command: impl Borrow<Command>) -> ApplyResult {
+        let (command, mut wakers) = (command.borrow(), Vec::new());
+        let trace = match command {
             Command::Transact { proposal, .. } => proposal.trace,
             _ => TraceId::NONE,
         };
         let (result, revision) = {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-            let result = match &self.observer {
-                None => state.apply(index, command),
-                Some(observer) => {
-                    let result = state.apply(index, command.clone());
-                    observer.applied(&command, &result, &state);
-                    result
-                }
-            };
+            let result = state.apply(index, command);
+            if let Some(observer) = &self.observer {
+                observer.applied(command, &result, &state);
+            }
             let mut hub = self.hub();
             for change in &result.changes {
                 self.traces().push(change.revision, trace);

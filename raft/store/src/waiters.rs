@@ -28,6 +28,9 @@ impl Waiters {
 
     /// Removes and returns the waiters whose target is at most `reached`.
     pub fn take_reached(&mut self, reached: u64) -> Vec<Waker> {
+        if self.waiting.first_key_value().is_none_or(|((target, _), _)| *target > reached) {
+            return Vec::new();
+        }
         let later = self.waiting.split_off(&(reached.saturating_add(1), 0));
         std::mem::replace(&mut self.waiting, later).into_values().collect()
     }
