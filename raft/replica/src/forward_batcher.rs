@@ -7,6 +7,7 @@
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -14,22 +15,29 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kactor_runtime::env::{BoxFuture, Env};
 use kactor_runtime::{TraceContext, current_trace};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 /// How long after a batch the next one starts at the latest, so that a slow or lost write does not block others.
 const BATCH_INTERVAL_MAX: Duration = Duration::from_millis(10);
+/// A batch of this size starts without waiting. It shares most of the cost already, and the hosts would be idle.
+const FULL_BATCH_LEN: usize = 16;
 /// Queue capacity, and therefore the size limit of a batch. Callers wait when the queue is full.
 const QUEUE_LEN: usize = 1024;
 
 pub(crate) struct ForwardBatcher {
     queue: mpsc::Sender<BoxFuture<()>>,
+    has_full_batch: Arc<Notify>,
 }
 
 impl ForwardBatcher {
     /// Returns the batcher and its task, which the caller must spawn.
     pub fn new(env: Env) -> (Self, impl Future<Output = ()>) {
         let (queue, receiver) = mpsc::channel(QUEUE_LEN);
-        (Self { queue }, run_batches(env, receiver))
+        let has_full_batch = Arc::new(Notify::new());
+        (
+            Self { queue, has_full_batch: has_full_batch.clone() },
+            run_batches(env, receiver, has_full_batch),
+        )
     }
 
     /// Runs `write` in the next batch. Dropping the future cancels it. Returns `None` if the task has stopped.
@@ -49,11 +57,18 @@ impl ForwardBatcher {
             let _ = sender.send(output); // The caller may have stopped waiting.
         };
         self.queue.send(Box::pin(job)).await.ok()?;
+        if QUEUE_LEN - self.queue.capacity() == FULL_BATCH_LEN {
+            self.has_full_batch.notify_waiters();
+        }
         Some(result.await.ok()?.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 }
 
-async fn run_batches(env: Env, mut queue: mpsc::Receiver<BoxFuture<()>>) {
+async fn run_batches(
+    env: Env,
+    mut queue: mpsc::Receiver<BoxFuture<()>>,
+    has_full_batch: Arc<Notify>,
+) {
     // Bounded by the store's limit on concurrent proposals.
     let mut in_flight = FuturesUnordered::new();
     let mut next_batch_at = Duration::ZERO;
@@ -64,7 +79,9 @@ async fn run_batches(env: Env, mut queue: mpsc::Receiver<BoxFuture<()>>) {
         };
         let Some(first) = first else { return };
         // The queue is not polled meanwhile, so further writes do not wake this thread.
-        select(pin!(finish_all(&mut in_flight)), env.clock.sleep_until(next_batch_at)).await;
+        let is_full = pin!(has_full_batch.notified());
+        let is_due = select(is_full, env.clock.sleep_until(next_batch_at));
+        select(pin!(finish_all(&mut in_flight)), is_due).await;
         in_flight.push(first);
         in_flight.extend((1..QUEUE_LEN).map_while(|_| queue.try_recv().ok()));
         next_batch_at = env.monotonic() + BATCH_INTERVAL_MAX;
@@ -73,4 +90,41 @@ async fn run_batches(env: Env, mut queue: mpsc::Receiver<BoxFuture<()>>) {
 
 async fn finish_all(in_flight: &mut FuturesUnordered<BoxFuture<()>>) {
     while in_flight.next().await.is_some() {}
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::{join, join_all};
+    use kactor_runtime::env::Executor;
+    use kactor_sim_world::SimWorld;
+
+    use super::*;
+
+    /// Returns how long the last of `n_writes` waits while an earlier write is in flight.
+    fn wait_behind_slow_write(n_writes: usize) -> Duration {
+        SimWorld::run(1, |world| async move {
+            let env = world.host("follower").env().clone();
+            let (batcher, task) = ForwardBatcher::new(env.clone());
+            env.spawn(Executor::Raft, task);
+            let slow = batcher.run(env.sleep(Duration::from_secs(1)));
+            let later = async {
+                env.sleep(Duration::from_millis(1)).await;
+                let (batcher, start) = (&batcher, env.monotonic());
+                let writes = (0..n_writes).map(async |nth| {
+                    // The batcher is already waiting when most of the writes arrive.
+                    env.sleep(Duration::from_millis(nth.min(1) as u64)).await;
+                    batcher.run(async {}).await
+                });
+                join_all(writes).await;
+                env.monotonic() - start
+            };
+            join(slow, later).await.1
+        })
+    }
+
+    #[test]
+    fn only_a_small_batch_waits_for_the_writes_in_flight() {
+        let waits = [FULL_BATCH_LEN / 2, 2 * FULL_BATCH_LEN].map(wait_behind_slow_write);
+        assert_eq!(waits.map(|it| it.as_millis()), [9, 1]);
+    }
 }

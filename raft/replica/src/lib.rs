@@ -7,6 +7,7 @@
 mod burst_compaction;
 mod checksum_requests;
 mod chunk_pacing;
+mod commit_delay;
 mod consistency_check;
 mod convert;
 mod core_exit;

@@ -83,10 +83,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
 /// Returns an upper bound on an entry's size in a message.
 fn entry_size_bound(entry: &Entry) -> usize {
     const OVERHEAD_BYTES: usize = 256;
-    let EntryPayload::Normal(RaftCommand(Command::Transact { proposal, .. })) = &entry.payload
-    else {
-        return OVERHEAD_BYTES;
-    };
+    let EntryPayload::Normal(RaftCommand(command)) = &entry.payload else { return OVERHEAD_BYTES };
+    let Command::Transact { proposal, .. } = &**command else { return OVERHEAD_BYTES };
     let body = |it: &Write| match it {
         Write::Put { value, .. } => value.body.len(),
         Write::Delete { .. } | Write::Touch { .. } | Write::Add { .. } => 0,

@@ -6,15 +6,19 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::Stream;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use kactor_protocol::raft::{LogId, RaftVote, VoteKind};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption};
+use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
+use crate::commit_delay::{ForwardingHosts, delay_commits};
 use crate::convert;
 use crate::disk_space::DiskSpace;
 use crate::peer_problems::PeerProblems;
@@ -33,6 +37,8 @@ const EMPTY_APPEND_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delays between attempts to reach a peer. The last one repeats.
 const BACKOFF_MS: [u64; 4] = [50, 100, 200, 400];
 
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+
 /// Creates one openraft network client per peer.
 #[derive(Clone)]
 pub(crate) struct PeerClientFactory {
@@ -40,6 +46,7 @@ pub(crate) struct PeerClientFactory {
     pub cluster: Arc<str>,
     pub local_id: u64,
     pub acks: AckTracker,
+    pub forwarding_hosts: Arc<ForwardingHosts>,
     pub rollback_detector: Arc<RollbackDetector>,
     pub state_machine: StateMachine,
     pub transfers: Arc<TransferTracker>,
@@ -202,6 +209,21 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let reply = reply.map_err(rpc_error)?;
         self.shared.acks.record_reply(&self.peer, sent, &reply).map_err(rpc_error)?;
         Ok(reply)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let env = self.shared.transfers.env().clone();
+        let (hosts, host) = (self.shared.forwarding_hosts.clone(), self.peer.host.clone());
+        let requests =
+            delay_commits(env.clone(), requests, move || hosts.contains(&host, env.monotonic()));
+        stream_append_sequential(self, requests, option)
     }
 
     async fn vote(

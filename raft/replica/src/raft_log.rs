@@ -27,6 +27,7 @@ use openraft::impls::BasicNode;
 use openraft::raft::ReadPolicy;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 
+use crate::commit_delay::ForwardingHosts;
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
@@ -73,6 +74,7 @@ pub(crate) struct RaftLog {
     pub rollback_detector: Arc<RollbackDetector>,
     /// The entries that peers have acknowledged.
     pub acks: AckTracker,
+    pub forwarding_hosts: Arc<ForwardingHosts>,
     /// The monotonic time of the last message from a leader.
     pub leader_contact_ms: AtomicU64,
     pub env: Env,
@@ -292,7 +294,7 @@ impl RaftLog {
     }
 
     async fn write(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
-        let written = self.raft.client_write(RaftCommand(command)).await;
+        let written = self.raft.client_write(RaftCommand(command.into())).await;
         let response = written.map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(it)) => {
                 ProposeError::NotLeader { leader: it.leader_id.map(ReplicaId) }

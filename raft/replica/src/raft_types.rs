@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_state::{Command, CommandOutcome};
@@ -21,11 +22,11 @@ use crate::record::{EntryRecord, LogIdRecord, MembershipRecord, PayloadRecord, V
 
 /// A command as openraft's application data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RaftCommand(pub Command);
+pub struct RaftCommand(pub Arc<Command>);
 
 impl fmt::Display for RaftCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = match &self.0 {
+        let kind = match &*self.0 {
             Command::Transact { proposal, .. } => {
                 return write!(f, "{} writes", proposal.writes.len());
             }

@@ -4,6 +4,7 @@
 //! term, so a log ID is a term and an index.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kactor_state::Command;
 use serde::{Deserialize, Serialize};
@@ -48,7 +49,7 @@ pub struct EntryRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PayloadRecord {
     Blank,
-    Command(Command),
+    Command(Arc<Command>),
     Membership(MembershipRecord),
 }
 

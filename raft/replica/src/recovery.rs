@@ -143,10 +143,12 @@ pub async fn find_failing_command(
     let last = replay.last.map_or(0, |it| it.index);
     let entry = replay.tail.get(&index).ok_or(RecoveryError::NoEntry { index, last })?;
     let (id, command) = match &entry.payload {
-        PayloadRecord::Command(Command::SetFeatureLevel { level, .. }) => {
-            return Err(RecoveryError::SetsLevel { index, level: *level });
-        }
-        PayloadRecord::Command(command) => (entry.id, command.clone()),
+        PayloadRecord::Command(command) => match **command {
+            Command::SetFeatureLevel { level, .. } => {
+                return Err(RecoveryError::SetsLevel { index, level });
+            }
+            _ => (entry.id, Command::clone(command)),
+        },
         PayloadRecord::Blank | PayloadRecord::Membership(_) => {
             return Err(RecoveryError::NoCommand { index });
         }

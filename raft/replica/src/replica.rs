@@ -26,6 +26,7 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::sync::oneshot;
 
 use crate::burst_compaction::compact_during_bursts;
+use crate::commit_delay::ForwardingHosts;
 use crate::consistency_check::{CompareError, ConsistencyReport, check_consistency_periodically};
 use crate::core_exit::watch_for_core_exit;
 use crate::data_dir::{self, DataDirError, ReplicaIdentity};
@@ -205,12 +206,14 @@ impl Replica {
         let log_store = LogStore::new(recovered, writer.clone());
         let peer_problems = Arc::new(PeerProblems::default());
         let acks = AckTracker::new(peer_problems.clone());
+        let forwarding_hosts = Arc::new(ForwardingHosts::default());
         let transfers = TransferTracker::new(&env, &config.dir, config.segment_bytes);
         let clients = PeerClientFactory {
             transport: transport.clone(),
             cluster: config.identity.cluster.as_str().into(),
             local_id: config.identity.replica,
             acks: acks.clone(),
+            forwarding_hosts: forwarding_hosts.clone(),
             rollback_detector: rollback_detector.clone(),
             state_machine: state_machine.clone(),
             transfers: transfers.clone(),
@@ -231,6 +234,7 @@ impl Replica {
             disk_failure: failure,
             rollback_detector,
             acks,
+            forwarding_hosts,
             leader_contact_ms: AtomicU64::new(now_ms),
             env: env.clone(),
             disk_space,
@@ -481,7 +485,10 @@ async fn build_raft(
 /// supports it.
 fn journal_feature_level(recovered: &RecoveredLog) -> u32 {
     let levels = recovered.entries.values().filter_map(|it| match &it.payload {
-        PayloadRecord::Command(Command::SetFeatureLevel { level, .. }) => Some(*level),
+        PayloadRecord::Command(command) => match **command {
+            Command::SetFeatureLevel { level, .. } => Some(level),
+            _ => None,
+        },
         _ => None,
     });
     levels.max().unwrap_or(0)

@@ -261,9 +261,9 @@ impl StateMachine {
     /// status names the entry.
     fn apply_one(&self, entry: Entry) -> Result<RaftResponse, io::Error> {
         let index = entry.log_id.index;
-        if let EntryPayload::Normal(RaftCommand(Command::SetFeatureLevel { level, .. })) =
-            &entry.payload
-            && let Some(cause) = self.unsupported_level_error(*level)
+        if let EntryPayload::Normal(RaftCommand(command)) = &entry.payload
+            && let Command::SetFeatureLevel { level, .. } = **command
+            && let Some(cause) = self.unsupported_level_error(level)
         {
             return Err(self.record_apply_failure(index, cause));
         }

@@ -54,6 +54,13 @@ impl StoreActor {
         }
     }
 
+    fn record_sender(&self, origin: &MessageOrigin) {
+        if let MessageOrigin::Peer { host, .. } = origin {
+            let log = self.replica.log();
+            log.forwarding_hosts.record(host.as_str(), log.env.monotonic());
+        }
+    }
+
     fn spawn_request(&mut self, request: LocalFuture) {
         self.requests.push(request);
         self.driver_waker.wake_by_ref();
@@ -139,6 +146,7 @@ impl Handler<Ask<Propose>> for StoreActor {
         if self.requests.len() == IN_FLIGHT_MAX {
             return reply.reply(Err(ProposeError::Overloaded));
         }
+        self.record_sender(&trace_context.from);
         // A forwarded proposal is never forwarded again: a follower returns `NotLeader`.
         let is_forwarded = matches!(trace_context.from, MessageOrigin::Peer { .. });
         let replica = self.replica.clone();
@@ -160,6 +168,7 @@ impl Handler<Ask<ReadIndex>> for StoreActor {
         if self.requests.len() == IN_FLIGHT_MAX {
             return reply.reject(Rejection::Overloaded);
         }
+        self.record_sender(&trace_context.from);
         let replica = self.replica.clone();
         let confirmed =
             trace_context.propagate(async move { replica.log().read_index_locally().await });

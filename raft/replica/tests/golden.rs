@@ -55,7 +55,7 @@ fn journal_record_encoding_is_stable() {
     let command = Command::BeginLeaderEpoch { now: Timestamp(1), leader: ReplicaId(1) };
     check("record.head.bin", &JournalRecord::Head { vote: Some(VOTE), purged: Some(ID) });
     check("record.blank.bin", &entry(PayloadRecord::Blank));
-    check("record.command.bin", &entry(PayloadRecord::Command(command)));
+    check("record.command.bin", &entry(PayloadRecord::Command(command.into())));
     check("record.membership.bin", &entry(PayloadRecord::Membership(membership())));
     check("record.vote.bin", &JournalRecord::Vote(VOTE));
     check("record.truncate.bin", &JournalRecord::Truncate { from: 70_000 });

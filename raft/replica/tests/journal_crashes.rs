@@ -38,7 +38,7 @@ fn entry(term: u64, index: u64) -> EntryRecord {
         now: Timestamp(index * 7919),
         leader: ReplicaId(term << 40 | index),
     };
-    EntryRecord { id: LogIdRecord { term, index }, payload: PayloadRecord::Command(command) }
+    EntryRecord { id: LogIdRecord { term, index }, payload: PayloadRecord::Command(command.into()) }
 }
 
 /// The state that the journal has acknowledged.

@@ -22,10 +22,10 @@ fn id(index: u64) -> LogIdRecord {
 }
 
 fn entry(index: u64) -> JournalRecord {
-    let payload = PayloadRecord::Command(Command::Compact {
-        now: Timestamp(index),
-        revision: kactor_protocol::ids::Revision(index),
-    });
+    let payload = PayloadRecord::Command(
+        Command::Compact { now: Timestamp(index), revision: kactor_protocol::ids::Revision(index) }
+            .into(),
+    );
     JournalRecord::Entry(EntryRecord { id: id(index), payload })
 }
 
