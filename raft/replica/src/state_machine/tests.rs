@@ -80,7 +80,7 @@ fn state_with(n_objects: usize, body_len: usize) -> ClusterState {
 }
 
 fn delete_and_compact(state_machine: &StateMachine, objects: std::ops::Range<usize>) {
-    let apply = |command| {
+    let apply = |command: Command| {
         let index = state_machine.shared_state.read().applied_index() + 1;
         let payload = EntryPayload::Normal(RaftCommand(command.into()));
         state_machine.apply_entry(Entry { log_id: LogIdRecord { term: 1, index }.into(), payload });
