@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn keeps_the_text_of_the_newest_records_together() {
-        let name = |nth: u64| ActorName::new(&format!("sender-{nth}")).unwrap();
+        let name = |nth: u64| ActorName::new(format!("sender-{nth}")).unwrap();
         let annotation = |nth: u64| "ü".repeat(nth as usize % 3);
         let mut history = MessageHistory::default();
         for nth in 1..=200 {
