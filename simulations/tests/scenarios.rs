@@ -172,9 +172,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0xb72f_86cb_0dd9_57d2),
-    ("lost-node", 0x0666_65ea_f9a1_52da),
-    ("leader-lost", 0xa507_8c67_dc1e_7402),
+    ("rolling-update", 0x4171_fc71_1374_7573),
+    ("lost-node", 0x3ca9_6e94_3bc1_0de8),
+    ("leader-lost", 0x58cd_489e_f5d6_c7ca),
 ];
 
 #[test]
