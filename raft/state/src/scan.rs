@@ -48,6 +48,24 @@ impl ClusterState {
         Ok(keys.filter_map(move |key| self.history(key)?.as_of(revision)))
     }
 
+    /// Like `changes_after`, for the keys that start with `prefix`. The other changes cost one comparison each.
+    pub fn changes_under(
+        &self,
+        prefix: &str,
+        after: Revision,
+        limit: usize,
+    ) -> Result<Vec<Change>, CompactedError> {
+        self.check_readable(after)?;
+        let start = self.changes.partition_point(|(revision, _)| *revision <= after);
+        let matching = self.changes.range(start..).filter(|it| it.1.as_str().starts_with(prefix));
+        Ok(matching.take(limit).map(|it| self.change(it)).collect())
+    }
+
+    /// Returns the revision and key of every retained change, oldest first.
+    pub fn changed_keys(&self) -> impl Iterator<Item = &(Revision, Key)> {
+        self.changes.iter()
+    }
+
     /// Like `changes_after`, for these keys only.
     pub fn changes_of<'a>(
         &self,

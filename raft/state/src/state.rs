@@ -349,9 +349,7 @@ impl ClusterState {
         after: Revision,
         limit: usize,
     ) -> Result<Vec<Change>, CompactedError> {
-        self.check_readable(after)?;
-        let start = self.changes.partition_point(|(revision, _)| *revision <= after);
-        Ok(self.changes.range(start..).take(limit).map(|it| self.change(it)).collect())
+        self.changes_under("", after, limit)
     }
 
     pub(crate) fn change(&self, (revision, key): &(Revision, Key)) -> Change {

@@ -14,13 +14,14 @@ use kactor_protocol::ids::Revision;
 use kactor_state::{Change, ClusterState, StoredObject};
 
 use crate::key_index::{IndexFn, KeyIndex};
+use crate::resource_revisions::ResourceRevisions;
 use crate::watch::WatchClosed;
 
 /// Maximum number of buffered changes before a watcher is closed as too slow.
 pub const WATCH_BUFFER_LEN_MAX: usize = 4096;
 
 /// Selects the changes that a watcher receives.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone)]
 pub(crate) struct WatchFilter {
     pub prefix: Arc<str>,
     pub index_value: Option<Arc<str>>,
@@ -65,22 +66,28 @@ impl WatchBuffer {
     }
 }
 
+/// Watchers by their ID.
+type Watchers = BTreeMap<u64, Arc<WatchBuffer>>;
+
 /// The registry of active watchers.
 #[derive(Default)]
 pub(crate) struct WatchHub {
     next_id: u64,
-    by_filter: BTreeMap<WatchFilter, BTreeMap<u64, Arc<WatchBuffer>>>,
+    /// By prefix and then by index value, so that a lookup needs no owned `WatchFilter`.
+    by_filter: BTreeMap<Arc<str>, BTreeMap<Option<Arc<str>>, Watchers>>,
     /// The number of watchers whose prefix ends inside a key segment. Such watchers are scanned linearly.
     n_unaligned: usize,
     /// The secondary indexes, by key prefix.
     indexes: BTreeMap<Arc<str>, KeyIndex>,
+    pub resource_revisions: ResourceRevisions,
     /// All changes up to this revision have been dispatched.
     pub dispatched_revision: Revision,
 }
 
 impl WatchHub {
-    pub fn new(dispatched_revision: Revision) -> Self {
-        Self { dispatched_revision, ..Self::default() }
+    pub fn new(state: &ClusterState) -> Self {
+        let resource_revisions = ResourceRevisions::build(state);
+        Self { resource_revisions, dispatched_revision: state.revision(), ..Self::default() }
     }
 
     pub fn set_index_fn(&mut self, prefix: &str, index_fn: IndexFn, state: &ClusterState) {
@@ -92,100 +99,83 @@ impl WatchHub {
     }
 
     pub fn rebuild_indexes(&mut self, state: &ClusterState) {
+        self.resource_revisions = ResourceRevisions::build(state);
         for (prefix, index) in &mut self.indexes {
             *index = KeyIndex::build(prefix, index.index_fn.clone(), state);
         }
     }
 
     pub fn compact_indexes(&mut self, compacted: Revision) {
+        self.resource_revisions.compact(compacted);
         self.indexes.values_mut().for_each(|it| it.compact(compacted));
     }
 
     pub fn add(&mut self, filter: WatchFilter, buffer: Arc<WatchBuffer>) -> u64 {
         self.next_id += 1;
         self.n_unaligned += usize::from(is_unaligned(&filter.prefix));
-        self.by_filter.entry(filter).or_default().insert(self.next_id, buffer);
+        let by_value = self.by_filter.entry(filter.prefix).or_default();
+        by_value.entry(filter.index_value).or_default().insert(self.next_id, buffer);
         self.next_id
     }
 
     pub fn remove(&mut self, filter: &WatchFilter, id: u64) {
-        let Some(watchers) = self.by_filter.get_mut(filter) else { return };
+        let Some(by_value) = self.by_filter.get_mut(&filter.prefix) else { return };
+        let Some(watchers) = by_value.get_mut(&filter.index_value) else { return };
         if watchers.remove(&id).is_some() {
             self.n_unaligned -= usize::from(is_unaligned(&filter.prefix));
         }
         if watchers.is_empty() {
-            self.by_filter.remove(filter);
+            by_value.remove(&filter.index_value);
+        }
+        if by_value.is_empty() {
+            self.by_filter.remove(&filter.prefix);
         }
     }
 
     pub fn n_watchers(&self) -> usize {
-        self.by_filter.values().map(BTreeMap::len).sum()
+        self.by_filter.values().flat_map(BTreeMap::values).map(BTreeMap::len).sum()
     }
 
     pub fn dispatch(&mut self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {
         self.dispatched_revision = change.revision;
+        self.resource_revisions.record(change.revision, &change.key);
         let key = change.key.as_str();
         for (prefix, index) in &mut self.indexes {
             if key.starts_with(&**prefix) {
                 index.record(change);
             }
         }
-        if self.by_filter.is_empty() {
-            return;
-        }
+        let mut push_to = |watchers: Option<&Watchers>| {
+            watchers.into_iter().flat_map(BTreeMap::values).for_each(|it| it.push(change, wakers));
+        };
         for prefix in indexed_prefixes(key) {
-            self.dispatch_to_filter(prefix.into(), None, change, wakers);
-            if let Some(KeyIndex { index_fn, .. }) = self.indexes.get(prefix) {
-                let index_value_of =
-                    |object: &Option<StoredObject>| object.as_ref().and_then(|it| index_fn(it));
-                let (before, after) =
-                    (index_value_of(&change.previous), index_value_of(&change.current));
-                if before != after {
-                    self.dispatch_to_index_value(prefix, before, change, wakers);
-                }
-                self.dispatch_to_index_value(prefix, after, change, wakers);
+            let Some(by_value) = self.by_filter.get(prefix) else { continue };
+            push_to(by_value.get(&None));
+            let Some(KeyIndex { index_fn, .. }) = self.indexes.get(prefix) else { continue };
+            let index_value_of =
+                |object: &Option<StoredObject>| object.as_ref().and_then(|it| index_fn(it));
+            let (before, after) =
+                (index_value_of(&change.previous), index_value_of(&change.current));
+            if before.is_some() && before != after {
+                push_to(by_value.get(&before));
+            }
+            if after.is_some() {
+                push_to(by_value.get(&after));
             }
         }
         if self.n_unaligned > 0 {
-            let unaligned = self.by_filter.iter().filter(|(filter, _)| {
-                filter.index_value.is_none()
-                    && is_unaligned(&filter.prefix)
-                    && key.starts_with(&*filter.prefix)
-                    && *filter.prefix != *key
-            });
-            for (_, watchers) in unaligned {
-                watchers.values().for_each(|it| it.push(change, wakers));
+            for (prefix, by_value) in &self.by_filter {
+                if key.starts_with(&**prefix) && **prefix != *key && is_unaligned(prefix) {
+                    push_to(by_value.get(&None));
+                }
             }
-        }
-    }
-
-    fn dispatch_to_index_value(
-        &self,
-        prefix: &str,
-        index_value: Option<Arc<str>>,
-        change: &Arc<Change>,
-        wakers: &mut Vec<Waker>,
-    ) {
-        if index_value.is_some() {
-            self.dispatch_to_filter(prefix.into(), index_value, change, wakers);
-        }
-    }
-
-    fn dispatch_to_filter(
-        &self,
-        prefix: Arc<str>,
-        index_value: Option<Arc<str>>,
-        change: &Arc<Change>,
-        wakers: &mut Vec<Waker>,
-    ) {
-        if let Some(watchers) = self.by_filter.get(&WatchFilter { prefix, index_value }) {
-            watchers.values().for_each(|it| it.push(change, wakers));
         }
     }
 
     /// Closes every watch.
     pub fn close_all(&mut self, reason: WatchClosed, wakers: &mut Vec<Waker>) {
-        for watchers in std::mem::take(&mut self.by_filter).into_values() {
+        let by_filter = std::mem::take(&mut self.by_filter);
+        for watchers in by_filter.values().flat_map(BTreeMap::values) {
             watchers.values().for_each(|it| it.close(reason, wakers));
         }
         self.n_unaligned = 0;

@@ -12,6 +12,7 @@ mod log;
 mod maintenance;
 mod membership;
 mod mirror;
+mod resource_revisions;
 mod shared_state;
 mod store;
 mod traces;

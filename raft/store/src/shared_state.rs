@@ -69,7 +69,7 @@ impl SharedState {
         state: ClusterState,
         observer: Option<Arc<dyn ApplyObserver>>,
     ) -> Arc<Self> {
-        let hub = WatchHub::new(state.revision());
+        let hub = WatchHub::new(&state);
         if let Some(observer) = &observer {
             observer.installed(&state);
         }

@@ -16,7 +16,7 @@ use crate::hub::{WatchBuffer, WatchFilter, matches_filter};
 use crate::key_index::IndexFn;
 use crate::shared_state::SharedState;
 
-/// Maximum number of changes scanned per read lock while catching up.
+/// Maximum number of changes read per read lock while catching up.
 const CATCH_UP_LEN: usize = 1024;
 
 /// What a watch yields.
@@ -171,14 +171,15 @@ impl Watch {
     /// Returns the next retained changes that may match. An indexed watch reads only its own keys, so that resuming the
     /// watches of all nodes costs as much as reading the history once.
     fn next_page(&self, state: &ClusterState) -> Result<Vec<Change>, CompactedError> {
-        if let Some(value) = &self.filter.index_value {
-            let hub = self.shared_state.hub();
-            if let Some(index) = hub.index(&self.filter.prefix) {
-                let keys = index.candidates(value, None);
-                return state.changes_of(keys, self.scanned_revision, CATCH_UP_LEN);
-            }
+        let (WatchFilter { prefix, index_value }, after) = (&self.filter, self.scanned_revision);
+        let hub = self.shared_state.hub();
+        if let Some((value, index)) = index_value.as_ref().zip(hub.index(prefix)) {
+            return state.changes_of(index.candidates(value, None), after, CATCH_UP_LEN);
         }
-        state.changes_after(self.scanned_revision, CATCH_UP_LEN)
+        // An empty page is still requested, because that fails if the revision has been compacted.
+        let may_have_changed = hub.resource_revisions.may_have_changed(prefix, after);
+        drop(hub);
+        state.changes_under(prefix, after, if may_have_changed { CATCH_UP_LEN } else { 0 })
     }
 }
 

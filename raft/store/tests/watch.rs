@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
+use kactor_counting_allocator::HeapUsage;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
@@ -177,5 +178,21 @@ fn slow_mirror_watch_resumes_without_relist() {
             MirrorEvent::Reset | MirrorEvent::Delete(_) => panic!("unexpected relist or deletion"),
         });
         assert_eq!(received, written);
+    });
+}
+
+#[test]
+fn catching_up_does_not_build_the_changes_of_other_keys() {
+    with_store(|store| async move {
+        for nth in 0..1000 {
+            put(&store, &format!("//pods/busy/p{nth}"), "1").await;
+        }
+        put(&store, "//pods/quiet/p", "1").await;
+        for (prefix, expected) in [("//persistentvolumes/", "~1001"), ("//pods/quiet/", "p@1001")] {
+            let before = HeapUsage::of_this_thread().n_allocations;
+            assert_eq!(drain(&mut store.watch(prefix, Revision::ZERO).unwrap()), expected);
+            let n_allocations = HeapUsage::of_this_thread().n_allocations - before;
+            assert!(n_allocations < 50, "{prefix}: {n_allocations} allocations");
+        }
     });
 }
