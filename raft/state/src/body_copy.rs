@@ -7,6 +7,7 @@ use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::Key;
 
 use crate::derived::DerivedData;
+use crate::object::KeyHistory;
 use crate::state::ClusterState;
 
 /// A copy of one version's body in other memory, such as a mapped file.
@@ -42,5 +43,8 @@ impl ClusterState {
         // resident. Allocating them again in a batch packs them together.
         object.value.uid = Uid::from(object.value.uid.as_str());
         object.derived = DerivedData::default();
+        if history.older.is_empty() {
+            *history = KeyHistory::new(history.newest.clone());
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Stored objects, their versions since the last compaction, and the encoding of counters.
 //!
 //! Keys, UIDs and bodies are reference-counted (`Arc`, `Bytes`), so versions, watches and readers share the same bytes.
-//! A key with a single version needs no allocation beyond its map entry.
 
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
@@ -50,8 +49,8 @@ pub(crate) struct KeyHistory {
 }
 
 impl KeyHistory {
-    pub fn new(newest: KeyVersion) -> Self {
-        Self { newest, older: Vec::new() }
+    pub fn new(newest: KeyVersion) -> Box<Self> {
+        Box::new(Self { newest, older: Vec::new() })
     }
 
     pub fn push(&mut self, version: KeyVersion) {

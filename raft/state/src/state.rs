@@ -61,7 +61,8 @@ pub struct ClusterState {
     pub(crate) restore_epoch: u64,
     /// The cluster-wide version that gates new behavior, like etcd's cluster version.
     pub(crate) feature_level: u32,
-    pub(crate) keys: BTreeMap<Key, KeyHistory>,
+    /// Boxed, because a B-tree node has room for eleven values and is often half empty.
+    pub(crate) keys: BTreeMap<Key, Box<KeyHistory>>,
     pub(crate) changes: VecDeque<(Revision, Key)>,
     pub(crate) expiring: BTreeSet<(Timestamp, Key)>,
     /// Pairs of a timestamp and the revision at that time, oldest first.
@@ -289,7 +290,7 @@ impl ClusterState {
     }
 
     pub(crate) fn history(&self, key: &Key) -> Option<&KeyHistory> {
-        self.keys.get(key)
+        self.keys.get(key).map(Box::as_ref)
     }
 
     /// Reads a key at `revision`. A future revision reads the current state.

@@ -42,7 +42,7 @@ use super::{
 const FORMAT_INLINE: u32 = 2;
 /// The format whose rows refer to the version file.
 const FORMAT_VERSION_FILE: u32 = 3;
-const CACHE_BYTES: u64 = 4 << 20;
+const CACHE_BYTES: u64 = 1 << 20;
 const SEGMENT_BYTES: usize = 256 << 10;
 /// The tree name and key of the checkpoint record.
 const CHECKPOINT_KEY: &[u8] = b"checkpoint";
