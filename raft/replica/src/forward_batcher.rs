@@ -81,7 +81,9 @@ async fn run_batches(
         // The queue is not polled meanwhile, so further writes do not wake this thread.
         let is_full = pin!(has_full_batch.notified());
         let is_due = select(is_full, env.clock.sleep_until(next_batch_at));
-        select(pin!(finish_all(&mut in_flight)), is_due).await;
+        if queue.len() < FULL_BATCH_LEN {
+            select(pin!(finish_all(&mut in_flight)), is_due).await;
+        }
         in_flight.push(first);
         in_flight.extend((1..QUEUE_LEN).map_while(|_| queue.try_recv().ok()));
         next_batch_at = env.monotonic() + BATCH_INTERVAL_MAX;
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
 
     /// Returns how long the last of `n_writes` waits while an earlier write is in flight.
-    fn wait_behind_slow_write(n_writes: usize) -> Duration {
+    fn wait_behind_slow_write(n_writes: usize, head_start_ms: u64) -> Duration {
         SimWorld::run(1, |world| async move {
             let env = world.host("follower").env().clone();
             let (batcher, task) = ForwardBatcher::new(env.clone());
@@ -111,8 +113,10 @@ mod tests {
                 env.sleep(Duration::from_millis(1)).await;
                 let (batcher, start) = (&batcher, env.monotonic());
                 let writes = (0..n_writes).map(async |nth| {
-                    // The batcher is already waiting when most of the writes arrive.
-                    env.sleep(Duration::from_millis(nth.min(1) as u64)).await;
+                    // If the first write has a head start, the batcher is already waiting when the others arrive.
+                    if nth > 0 && head_start_ms > 0 {
+                        env.sleep(Duration::from_millis(head_start_ms)).await;
+                    }
                     batcher.run(async {}).await
                 });
                 join_all(writes).await;
@@ -124,7 +128,8 @@ mod tests {
 
     #[test]
     fn only_a_small_batch_waits_for_the_writes_in_flight() {
-        let waits = [FULL_BATCH_LEN / 2, 2 * FULL_BATCH_LEN].map(wait_behind_slow_write);
-        assert_eq!(waits.map(|it| it.as_millis()), [9, 1]);
+        let (small, full) = (FULL_BATCH_LEN / 2, 2 * FULL_BATCH_LEN);
+        let waits = [(small, 1), (full, 1), (full, 0)].map(|it| wait_behind_slow_write(it.0, it.1));
+        assert_eq!(waits.map(|it| it.as_millis()), [9, 1, 0]);
     }
 }
