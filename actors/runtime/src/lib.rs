@@ -8,6 +8,7 @@ mod cell;
 mod disk;
 pub mod env;
 mod inspect;
+mod local_task_set;
 mod mailbox;
 mod message;
 mod message_history;
@@ -24,6 +25,7 @@ pub use actix::fut::ActorFuture;
 pub use actor_ref::{ActorRef, Recipient, RequestSender, TELL_WAIT_MAX, UndeliveredMessage};
 pub use cell::Inspect;
 pub use kactor_protocol::ErrorChain;
+pub use local_task_set::LocalTaskSet;
 pub use message::{
     ActorMessage, Ask, MessageCodec, MessageOrigin, ReplySender, Tell, TraceContext, annotate,
     current_trace, with_trace,

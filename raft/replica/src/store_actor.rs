@@ -7,17 +7,13 @@
 //!
 //! It runs on the Raft executor, so that a forwarded request does not wait behind controllers or wake another thread.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll, Waker};
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use kactor_protocol::raft::{CompareStates, ReadIndex};
 use kactor_protocol::store::{Propose, ProposeError};
-use kactor_runtime::env::{Executor, LocalFuture};
+use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_runtime::{ActorFuture, ActorStartError, MessageOrigin};
+use kactor_runtime::{ActorStartError, LocalTaskSet, MessageOrigin};
 use kactor_store::CompactionPolicy;
 
 use crate::replica::Replica;
@@ -30,10 +26,7 @@ const IN_FLIGHT_MAX: usize = 1024;
 
 pub struct StoreActor {
     replica: Arc<Replica>,
-    /// Not spawned on the actor's context, because actix polls all of those futures whenever one of them is woken.
-    requests: FuturesUnordered<LocalFuture>,
-    /// Wakes `RequestDriver`, which adding to `requests` does not do.
-    driver_waker: Waker,
+    requests: LocalTaskSet,
     shutdown: ShutdownState,
 }
 
@@ -46,12 +39,7 @@ enum ShutdownState {
 
 impl StoreActor {
     pub fn new(replica: Arc<Replica>) -> Self {
-        Self {
-            replica,
-            requests: FuturesUnordered::new(),
-            driver_waker: Waker::noop().clone(),
-            shutdown: ShutdownState::NotStarted,
-        }
+        Self { replica, requests: LocalTaskSet::default(), shutdown: ShutdownState::NotStarted }
     }
 
     fn record_sender(&self, origin: &MessageOrigin) {
@@ -59,29 +47,6 @@ impl StoreActor {
             let log = self.replica.log();
             log.forwarding_hosts.record(host.as_str(), log.env.monotonic());
         }
-    }
-
-    fn spawn_request(&mut self, request: LocalFuture) {
-        self.requests.push(request);
-        self.driver_waker.wake_by_ref();
-    }
-}
-
-/// Polls the in-flight requests for as long as the actor runs.
-struct RequestDriver;
-
-impl ActorFuture<StoreActor> for RequestDriver {
-    type Output = ();
-
-    fn poll(
-        self: Pin<&mut Self>,
-        actor: &mut StoreActor,
-        _: &mut Context<StoreActor>,
-        task: &mut TaskContext<'_>,
-    ) -> Poll<()> {
-        actor.driver_waker.clone_from(task.waker());
-        while actor.requests.poll_next_unpin(task) == Poll::Ready(Some(())) {}
-        Poll::Pending
     }
 }
 
@@ -107,7 +72,7 @@ impl Actor for StoreActor {
         let replica = self.replica.clone();
         let work = async move { replica.run_maintenance(CompactionPolicy::default()).await };
         ctx.spawn(work.into_actor(self));
-        ctx.spawn(RequestDriver);
+        ctx.spawn(self.requests.driver().into_actor(self));
     }
 
     /// Keeps running until Raft has stopped, so that waiting for this actor also waits for Raft.
@@ -143,7 +108,7 @@ impl Handler<Ask<Propose>> for StoreActor {
     fn handle(&mut self, ask: Ask<Propose>, _: &mut Context<Self>) {
         let Ask { body, trace_context, deadline, reply } = ask;
         annotate(format!("{} writes", body.writes.len()));
-        if self.requests.len() == IN_FLIGHT_MAX {
+        if self.requests.n_running() == IN_FLIGHT_MAX {
             return reply.reply(Err(ProposeError::Overloaded));
         }
         self.record_sender(&trace_context.from);
@@ -156,7 +121,7 @@ impl Handler<Ask<Propose>> for StoreActor {
                 false => replica.store().propose(body, deadline).await,
             }
         });
-        self.spawn_request(Box::pin(async move { reply.reply(proposed.await) }));
+        self.requests.spawn(async move { reply.reply(proposed.await) });
     }
 }
 
@@ -165,14 +130,14 @@ impl Handler<Ask<ReadIndex>> for StoreActor {
 
     fn handle(&mut self, ask: Ask<ReadIndex>, _: &mut Context<Self>) {
         let Ask { trace_context, reply, .. } = ask;
-        if self.requests.len() == IN_FLIGHT_MAX {
+        if self.requests.n_running() == IN_FLIGHT_MAX {
             return reply.reject(Rejection::Overloaded);
         }
         self.record_sender(&trace_context.from);
         let replica = self.replica.clone();
         let confirmed =
             trace_context.propagate(async move { replica.log().read_index_locally().await });
-        self.spawn_request(Box::pin(async move { reply.reply(confirmed.await) }));
+        self.requests.spawn(async move { reply.reply(confirmed.await) });
     }
 }
 
@@ -181,12 +146,12 @@ impl Handler<Ask<CompareStates>> for StoreActor {
 
     fn handle(&mut self, ask: Ask<CompareStates>, _: &mut Context<Self>) {
         let Ask { trace_context, reply, .. } = ask;
-        if self.requests.len() == IN_FLIGHT_MAX {
+        if self.requests.n_running() == IN_FLIGHT_MAX {
             return reply.reject(Rejection::Overloaded);
         }
         let replica = self.replica.clone();
         let compared = trace_context
             .propagate(async move { replica.check_consistency().await.map(Into::into) });
-        self.spawn_request(Box::pin(async move { reply.reply(compared.await) }));
+        self.requests.spawn(async move { reply.reply(compared.await) });
     }
 }
