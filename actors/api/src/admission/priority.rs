@@ -15,7 +15,7 @@ use crate::store_reader::StoreReader;
 const GROUP: &str = "scheduling.k8s.io";
 const RESOURCE: &str = "priorityclasses";
 /// Marks a stored class as the default. Stored bodies are canonical JSON, so other classes need not be parsed.
-const GLOBAL_DEFAULT_JSON: &[u8] = b"\"globalDefault\":true";
+const GLOBAL_DEFAULT_JSON: &str = "\"globalDefault\":true";
 /// The pod fields that come from its PriorityClass.
 const FIELDS: [&str; 2] = ["spec.priority", "spec.preemptionPolicy"];
 
@@ -110,7 +110,7 @@ fn resolve_priority(admission: &AdmissionContext<'_>, pod: &mut Value) -> Result
 /// Returns the global default class. If a race has left several, the one with the lowest value wins.
 fn default_class(store: &StoreReader) -> Option<Value> {
     let may_be_default = |it: &StoredObject| {
-        it.value.body.windows(GLOBAL_DEFAULT_JSON.len()).any(|it| it == GLOBAL_DEFAULT_JSON)
+        str::from_utf8(&it.value.body).is_ok_and(|it| it.contains(GLOBAL_DEFAULT_JSON))
     };
     classes::list(store, GROUP, RESOURCE)
         .into_iter()
