@@ -174,7 +174,7 @@ fn trace_is_independent_of_process_directory_and_environment() {
 const TRACE_HASHES: [(&str, u64); 3] = [
     ("rolling-update", 0x4171_fc71_1374_7573),
     ("lost-node", 0x3ca9_6e94_3bc1_0de8),
-    ("leader-lost", 0x58cd_489e_f5d6_c7ca),
+    ("leader-lost", 0x79f3_9d07_7c7d_75fc),
 ];
 
 #[test]

@@ -496,6 +496,8 @@ impl ObjectWatch {
         };
         let mut event = WatchEvent::new(event_type, &object, revision);
         event.object_id = Some((stored.key.clone(), stored.value.uid.clone()));
+        let is_verbatim = self.format == ResponseFormat::Object && is_served_as_stored(kind);
+        event.stored_body = is_verbatim.then(|| stored.value.body.clone());
         Ok(event)
     }
 

@@ -39,6 +39,8 @@ pub struct WatchEvent {
     pub revision: Revision,
     /// The key and UID of the stored object. `None` for bookmarks and errors.
     pub object_id: Option<(Key, Uid)>,
+    /// The stored text, if `object` differs from it only by the `resourceVersion`.
+    pub stored_body: Option<Bytes>,
     pub watchers: WatcherCount,
     /// `object` is a slice of this buffer.
     line: Bytes,
@@ -72,6 +74,7 @@ impl WatchEvent {
             object,
             revision,
             object_id: None,
+            stored_body: None,
             watchers: WatcherCount::default(),
             line,
             protobuf_frame: Arc::default(),

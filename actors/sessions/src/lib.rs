@@ -15,6 +15,7 @@ pub mod lease_actor;
 pub mod node_cache;
 pub mod node_cache_actor;
 pub mod node_watch;
+pub mod object_format;
 pub mod policies;
 pub mod policy_watch;
 pub mod session_actor;

@@ -9,6 +9,7 @@ use kactor_runtime::prelude::*;
 
 use crate::node_cache::NodeCache;
 use crate::node_watch::NodeWatchTask;
+use crate::object_format::ObjectFormat;
 
 /// Starts this host's node cache.
 pub fn start(system: &ActorSystem, api: &Api) -> Result<NodeCache, ActorStartError> {
@@ -34,6 +35,7 @@ impl Actor for NodeCacheActor {
             node: "all sessions".to_owned(),
             watch_kind: NodeWatchKind::Nodes,
             position: None,
+            format: ObjectFormat::Trimmed,
             sink: self.cache.clone(),
         };
         ctx.spawn(watch.run().into_actor(self));

@@ -8,15 +8,14 @@
 //! full mailbox or a broken connection leaves no gap. Changes that happen meanwhile go into the next batch. An API
 //! watch that falls too far behind is closed by the store and resumed here.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use kactor_api::request::{Bookmarks, InitialEvents};
 use kactor_api::{
-    Api, Caller, EventType, JsonCursor, ObjectWatch, Resource, ResponseFormat, Status, User,
-    VersionMatch, WatchEvent, WatchRequest,
+    Api, Caller, EventType, ObjectWatch, Resource, ResponseFormat, Status, User, VersionMatch,
+    WatchEvent, WatchRequest,
 };
 use kactor_model::well_known::INITIAL_EVENTS_END_ANNOTATION;
 use kactor_protocol::TraceId;
@@ -31,6 +30,7 @@ use kactor_runtime::env::Env;
 use kactor_runtime::{RequestSender, TraceContext};
 
 use crate::call::node_caller;
+use crate::object_format::ObjectFormat;
 
 /// Delay before the watch is restarted.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
@@ -93,6 +93,7 @@ pub struct NodeWatchTask<T> {
     pub node: String,
     pub watch_kind: NodeWatchKind,
     pub position: Option<WatchPosition>,
+    pub format: ObjectFormat,
     pub sink: T,
 }
 
@@ -114,11 +115,11 @@ struct PendingWatchBatch {
 }
 
 impl PendingWatchBatch {
-    fn push(&mut self, event: &WatchEvent) {
+    fn push(&mut self, event: &WatchEvent, format: ObjectFormat) {
         if event.event_type == EventType::Added {
             self.first_added.get_or_insert(event.revision);
         }
-        let Some(change) = to_object_change(event) else { return };
+        let Some(change) = to_object_change(event, format) else { return };
         self.bytes += change.object.as_ref().map_or(0, Bytes::len);
         self.last_revision = Some(change.revision);
         self.changes.push(change);
@@ -230,7 +231,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
                 Some(Some(event)) => match event.event_type {
                     EventType::Error => return Ok(WatchEnd::Relist),
                     EventType::Bookmark => batch.last_revision = Some(event.revision),
-                    _ => batch.push(&event),
+                    _ => batch.push(&event, self.format),
                 },
                 Some(None) if batch.last_revision.is_none() => return Ok(WatchEnd::Resume),
                 None | Some(None) => {
@@ -276,7 +277,7 @@ impl<T: BatchSink> NodeWatchTask<T> {
                     return (!sent).then_some(WatchEnd::NodeGone);
                 }
                 EventType::Bookmark => {}
-                _ => batch.push(&event),
+                _ => batch.push(&event, self.format),
             }
             if batch.is_full() {
                 let PendingWatchBatch { changes, .. } = std::mem::take(&mut batch);
@@ -341,63 +342,13 @@ fn is_initial_events_end(event: &WatchEvent) -> bool {
 }
 
 /// Returns `None` for bookmarks and errors.
-fn to_object_change(event: &WatchEvent) -> Option<NodeWatchChange> {
+fn to_object_change(event: &WatchEvent, format: ObjectFormat) -> Option<NodeWatchChange> {
     let (key, uid) = event.object_id.as_ref()?;
     Some(NodeWatchChange {
         namespace: key.namespace().to_owned(),
         name: key.name().to_owned(),
         uid: uid.clone(),
         revision: event.revision,
-        object: (event.event_type != EventType::Deleted)
-            .then(|| without_managed_fields(&event.object)),
+        object: (event.event_type != EventType::Deleted).then(|| format.text_of(event)),
     })
-}
-
-/// A node keeps the text of each of its pods, and never reads this field, which is over a third of it.
-fn without_managed_fields(object: &Bytes) -> Bytes {
-    match managed_fields_range(object) {
-        Some(range) => [&object[..range.start], &object[range.end..]].concat().into(),
-        None => object.clone(),
-    }
-}
-
-/// Returns the position of the member `metadata.managedFields`, including one adjacent comma.
-fn managed_fields_range(object: &[u8]) -> Option<Range<usize>> {
-    let mut cursor = JsonCursor::new(object);
-    (cursor.enter_member("metadata")? && cursor.consume(b'{')).then_some(())?;
-    loop {
-        let (start, name) = (cursor.offset(), cursor.next_member()??);
-        cursor.skip_value()?;
-        if name == b"managedFields" {
-            if object[start] != b',' {
-                cursor.consume(b',');
-            }
-            return Some(start..cursor.offset());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kactor_json::json;
-
-    use super::*;
-
-    #[test]
-    fn removes_only_the_managed_fields_of_the_metadata() {
-        let labels = json!({"managedFields": "x"});
-        for metadata in [
-            json!({}),
-            json!({"name": "a"}),
-            json!({"labels": labels}),
-            json!({"labels": labels, "name": "a"}),
-        ] {
-            let mut object =
-                json!({"kind": "Pod", "metadata": metadata, "spec": {"managedFields": 1}});
-            let expected = Bytes::from(object.to_vec());
-            assert_eq!(without_managed_fields(&expected), expected);
-            object["metadata"]["managedFields"] = json!([{"manager": "]}"}]);
-            assert_eq!(without_managed_fields(&object.to_vec().into()), expected);
-        }
-    }
 }

@@ -4,26 +4,29 @@
 //! `call.rs` builds the API requests, and `node_watch.rs` builds the batches of watch events. A node's identity is its
 //! host's certificate, so messages from any other host are rejected, whatever they claim. Requests run concurrently.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_api::Api;
 use kactor_json::{Value, json};
 use kactor_protocol::node::{
-    ApiReply, CallApi, CallApiError, Heartbeat, NodeWatchKind, ObjectsChanged, StartNodeWatch,
+    ApiReply, CallApi, Heartbeat, NodeWatchKind, ObjectsChanged, StartNodeWatch,
     StartNodeWatchReply,
 };
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::MessageOrigin;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
+use kactor_runtime::{LocalTaskSet, MessageOrigin};
 
 use crate::call;
 use crate::heartbeats::HeartbeatTracker;
 use crate::internal_calls::{INTERNAL_GROUP, InternalCallSlot};
 use crate::node_cache::NodeCache;
 use crate::node_watch::{NodeWatchTask, restore_epoch};
+use crate::object_format::ObjectFormat;
 use crate::policy_watch::PolicyPublisher;
 use crate::write_limiter::{HostWriteLimits, NodeWriteLimiters};
 
@@ -51,9 +54,26 @@ pub struct SessionActor {
     write_limiters: NodeWriteLimiters,
     watches: BTreeMap<NodeWatchKind, SpawnHandle>,
     last_heartbeat: Option<Timestamp>,
+    calls: LocalTaskSet,
+    call_stats: Rc<RefCell<CallStats>>,
+}
+
+/// The API requests that have finished.
+#[derive(Default)]
+struct CallStats {
     n_calls: u64,
     n_rejected: u64,
     last_rejection: Option<String>,
+}
+
+impl CallStats {
+    fn record(&mut self, reply: &ApiReply, description: &str) {
+        self.n_calls += 1;
+        if reply.code >= 400 {
+            self.n_rejected += 1;
+            self.last_rejection = Some(format!("{description}: {}", reply.code));
+        }
+    }
 }
 
 impl SessionActor {
@@ -65,9 +85,8 @@ impl SessionActor {
             agent,
             watches: BTreeMap::new(),
             last_heartbeat: None,
-            n_calls: 0,
-            n_rejected: 0,
-            last_rejection: None,
+            calls: LocalTaskSet::default(),
+            call_stats: Rc::default(),
         }
     }
 
@@ -84,34 +103,31 @@ impl SessionActor {
         let permitted = format!("only the host of node {}", self.node);
         Rejection::NotPermitted { message: message.to_owned(), permitted }
     }
-
-    fn record_reply(&mut self, reply: &ApiReply, description: String) {
-        self.n_calls += 1;
-        if reply.code >= 400 {
-            self.n_rejected += 1;
-            self.last_rejection = Some(format!("{description}: {}", reply.code));
-        }
-    }
 }
 
 impl Actor for SessionActor {
     type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        ctx.spawn(self.calls.driver().into_actor(self));
+    }
 }
 
 impl Inspect for SessionActor {
     const KIND: &'static str = "NodeSession";
 
     fn state(&self) -> Value {
+        let stats = self.call_stats.borrow();
         json!({
             "node": self.node,
             "connected": self.agent.get().is_some(),
             // The open watches.
             "feeds": self.watches.keys().map(|it| format!("{it:?}")).collect::<Vec<_>>(),
             "last_heartbeat": self.last_heartbeat.map(|it| it.to_string()),
-            "calls": self.n_calls,
+            "calls": stats.n_calls,
             // The number of rejected calls, and the last rejection.
-            "refused": self.n_rejected,
-            "last_refusal": self.last_rejection,
+            "refused": stats.n_rejected,
+            "last_refusal": stats.last_rejection,
         })
     }
 }
@@ -119,7 +135,7 @@ impl Inspect for SessionActor {
 impl Handler<Ask<CallApi>> for SessionActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<CallApi>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<CallApi>, _: &mut Context<Self>) {
         if !self.is_from_node(&ask.trace_context) {
             return ask.reply.reject(self.not_permitted(CallApi::NAME));
         }
@@ -133,12 +149,10 @@ impl Handler<Ask<CallApi>> for SessionActor {
             && let Some(handle) = self.context.internal_calls.get()
         {
             let (env, work) = (self.context.api.env().clone(), handle(&self.node, ask.body));
-            let work = async move { env.run_on(Executor::Api, work).await };
             let responder = ask.reply;
-            ctx.spawn(work.into_actor(self).map(move |reply, _, _| {
-                responder.reply(Ok::<ApiReply, CallApiError>(reply));
-            }));
-            return;
+            return self.calls.spawn(async move {
+                responder.reply(Ok(env.run_on(Executor::Api, work).await));
+            });
         }
         let reply_by = ask.deadline.min(self.call_deadline());
         let limiter = self.write_limiters.for_call(&ask.body);
@@ -148,13 +162,12 @@ impl Handler<Ask<CallApi>> for SessionActor {
         let env = api.env().clone();
         let handled =
             ask.trace_context.propagate(async move { call::handle(&api, request, limiter).await });
-        let work = async move { env.run_on(Executor::Api, handled).await };
-        let responder = ask.reply;
-        ctx.spawn(work.into_actor(self).map(move |reply, actor, _| {
-            actor.record_reply(&reply, description);
-            let result: Result<ApiReply, CallApiError> = Ok(reply);
-            responder.reply(result);
-        }));
+        let (responder, stats) = (ask.reply, self.call_stats.clone());
+        self.calls.spawn(async move {
+            let reply = env.run_on(Executor::Api, handled).await;
+            stats.borrow_mut().record(&reply, &description);
+            responder.reply(Ok(reply));
+        });
     }
 }
 
@@ -194,11 +207,12 @@ impl Handler<Ask<StartNodeWatch>> for SessionActor {
                 let policies = self.context.policies.clone();
                 ctx.spawn(policies.serve_watch(api, node, position, agent).into_actor(self))
             }
-            _ => ctx.spawn(
-                NodeWatchTask { api, node, watch_kind, position, sink: agent }
-                    .run()
-                    .into_actor(self),
-            ),
+            _ => {
+                let is_local = matches!(ask.trace_context.from, MessageOrigin::Local(_));
+                let format = ObjectFormat::for_watch(watch_kind, is_local);
+                let task = NodeWatchTask { api, node, watch_kind, position, format, sink: agent };
+                ctx.spawn(task.run().into_actor(self))
+            }
         };
         // A node that restarts a watch has lost the previous one, so cancel the previous task.
         if let Some(previous) = self.watches.insert(watch_kind, task) {

@@ -29,6 +29,7 @@ use kactor_runtime::prelude::*;
 
 use crate::agent_actor::housekeeping::Housekeeping;
 use crate::agent_actor::pod_entry::{LatestUpdate, PodEntry, PodVersion};
+use crate::agent_actor::pod_object::PodObject;
 use crate::agent_actor::runtime_events::RuntimeEvent;
 use crate::agent_actor::watch_state::{BatchOutcome, NodeWatchState};
 use crate::api::ApiCallError;
@@ -50,6 +51,7 @@ mod notify_deleted;
 mod orphans;
 mod pending_admission;
 mod pod_entry;
+mod pod_object;
 pub(crate) mod pod_resources;
 mod rejection;
 mod resource_allocation;
@@ -83,8 +85,8 @@ pub struct AgentActor {
     /// Pods that wait for an older pod with the same name to be removed, by (namespace, name).
     waiting_for_name: BTreeMap<(String, String), NodeWatchChange>,
     pending_admission: pending_admission::PendingAdmission,
-    /// The latest JSON of every pod on this node, by UID. The kubelet API lists these.
-    pod_objects: BTreeMap<String, Bytes>,
+    /// Every pod on this node, by UID. The kubelet API lists these.
+    pod_objects: BTreeMap<String, PodObject>,
     /// The restore epoch of the last batch of the pod watch. It increases when the cluster is restored from a snapshot.
     restore_epoch: u64,
     watches: BTreeMap<NodeWatchKind, NodeWatchState>,
@@ -305,9 +307,13 @@ impl AgentActor {
         let uid = change.uid.as_str().to_owned();
         let Some(json) = &change.object else {
             self.pod_objects.remove(&uid);
+            if self.pod_objects.is_empty() {
+                self.pod_objects.clear(); // Frees the B-tree's last node.
+            }
             return self.pod_deleted(&change, ctx);
         };
-        self.pod_objects.insert(uid.clone(), json.clone());
+        self.pod_objects
+            .insert(uid.clone(), PodObject { json: json.clone(), revision: change.revision });
         match self.parse_pod(json) {
             Ok(version) => self.add_or_update_pod(change, version, ctx),
             Err(reason) if !self.pods.contains_key(&uid) => {
@@ -597,6 +603,9 @@ impl Handler<Tell<PodFinished>> for AgentActor {
 
     fn handle(&mut self, tell: Tell<PodFinished>, ctx: &mut Context<Self>) {
         let Some(finished) = self.pods.remove(&tell.body.uid) else { return };
+        if self.pods.is_empty() {
+            self.pods.clear(); // Frees the B-tree's last node.
+        }
         self.retry_pending_resizes(ctx);
         if let Some(change) = self.waiting_for_name.remove(&finished.key) {
             // The actor name becomes free once the old actor has stopped.
@@ -625,7 +634,7 @@ impl Handler<Ask<ListPods>> for AgentActor {
     type Result = ();
 
     fn handle(&mut self, ask: Ask<ListPods>, _: &mut Context<Self>) {
-        ask.reply.reply(self.pod_objects.values().cloned().collect());
+        ask.reply.reply(self.pod_objects.values().map(PodObject::to_listed_json).collect());
     }
 }
 

@@ -54,7 +54,7 @@ impl AgentActor {
         ctx.spawn(lookup.into_actor(self).map(move |result, actor, ctx| {
             let Some(mut change) = actor.pending_admission.pods.remove(&uid) else { return };
             // Meanwhile the pod may have terminated or been deleted, or an actor may have been started to delete it.
-            change.object = actor.pod_objects.get(&uid).cloned();
+            change.object = actor.pod_objects.get(&uid).map(|it| it.json.clone());
             let Some(status) = change.object.as_ref().map(StatusJson::of_pod) else { return };
             if status.is_terminal() || actor.pods.contains_key(&uid) {
                 return;

@@ -66,7 +66,7 @@ impl AgentActor {
             ctx.run_later(RETRY_DELAY, move |actor, ctx| {
                 // Retry only if the pod is unchanged. A changed pod has already gone through admission again.
                 let uid = change.uid.as_str();
-                if actor.pod_objects.get(uid) == change.object.as_ref()
+                if actor.pod_objects.get(uid).map(|it| &it.json) == change.object.as_ref()
                     && !actor.pods.contains_key(uid)
                 {
                     actor.reject_pod(&change, &status, &rejection, ctx);

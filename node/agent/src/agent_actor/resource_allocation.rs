@@ -94,7 +94,7 @@ impl AgentActor {
         let pending: Vec<String> = pending.map(|(uid, _)| uid.clone()).collect();
         for uid in pending {
             let Some(desired) = self.pod_objects.get(&uid) else { continue };
-            let Ok(desired) = kactor_pod::spec::parse(desired) else { continue };
+            let Ok(desired) = kactor_pod::spec::parse(&desired.json) else { continue };
             let Some(entry) = self.pods.get(&uid) else { continue };
             let latest = entry.latest.get();
             let pod = self.with_allocated_resources(Arc::new(desired), &latest.status);

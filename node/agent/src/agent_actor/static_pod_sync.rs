@@ -35,7 +35,7 @@ impl AgentActor {
         let is_mirror = |it: &&bytes::Bytes| {
             std::str::from_utf8(it).is_ok_and(|text| text.contains(MIRROR_POD_ANNOTATION))
         };
-        let mirror_pods = self.pod_objects.values().filter(is_mirror);
+        let mirror_pods = self.pod_objects.values().map(|it| &it.json).filter(is_mirror);
         let mirror_pods: Vec<Value> =
             mirror_pods.filter_map(|it| serde_json::from_slice(it).ok()).collect();
         let constraints = self.pending_admission.constraints.as_ref();
