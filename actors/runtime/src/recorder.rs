@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use kactor_protocol::inspection::{DeadLetterRow, TraceEventRow};
 use kactor_protocol::{EnvelopeId, Timestamp, TraceId};
 
 use crate::message::truncate_utf8;
+use crate::system::ActorSystem;
 
 /// Number of trace events retained per object, and in total.
 pub const TRACE_EVENTS_PER_KEY_MAX: usize = 32;
@@ -23,6 +25,9 @@ const REJECTIONS_PER_USER_MAX: usize = 64;
 const REJECTED_USERS_MAX: usize = 128;
 /// Number of dead letters retained; all are counted.
 pub const DEAD_LETTERS_MAX: usize = 256;
+const REPACK_INTERVAL: Duration = Duration::from_secs(15);
+/// The number of new trace events that makes a repack worthwhile.
+const REPACK_EVENTS_MIN: u64 = 1024;
 
 /// A decision, wait or rejection that concerns an object. `kactor why` prints `text`, so it must not contain object
 /// bodies or secrets.
@@ -44,7 +49,7 @@ pub struct TraceEventLog {
     state: Mutex<TraceEventLogState>,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct TraceEventLogState {
     by_key: BTreeMap<String, (u64, VecDeque<TraceEvent>)>,
     /// LRU index: sequence number of an object's last event → key.
@@ -61,10 +66,10 @@ impl TraceEventLogState {
     }
 }
 
-/// Truncates the text and frees the excess capacity, which `String::truncate` retains.
+/// Limits the text and its capacity, which `String::truncate` retains.
 fn truncate_and_shrink(text: String, bytes_max: usize) -> String {
     let mut text = truncate_utf8(text, bytes_max);
-    text.shrink_to_fit();
+    text.shrink_to(bytes_max);
     text
 }
 
@@ -142,6 +147,17 @@ impl TraceEventLog {
         events
     }
 
+    /// Returns the number of events that were ever written.
+    pub(crate) fn n_written(&self) -> u64 {
+        self.lock().sequence
+    }
+
+    /// Moves the events to new allocations.
+    pub(crate) fn repack(&self) {
+        let mut state = self.lock();
+        *state = state.clone();
+    }
+
     /// Returns the number of retained events.
     pub fn len(&self) -> usize {
         let state = self.lock();
@@ -188,11 +204,34 @@ impl DeadLetters {
         state.1.push_back(dead_letter);
     }
 
+    /// Moves the dead letters to new allocations.
+    pub(crate) fn repack(&self) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        *state = state.clone();
+    }
+
     /// Returns the most recent dead letters, newest last, and the total count.
     pub(crate) fn last(&self, limit: usize) -> (Vec<DeadLetterRow>, u64) {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let skip = state.1.len().saturating_sub(limit);
         (state.1.iter().skip(skip).cloned().collect(), state.0)
+    }
+}
+
+impl ActorSystem {
+    /// Copies the records after each burst. They were allocated one by one among short-lived data, where they would
+    /// keep almost empty pages resident. The copies are allocated together. Never returns.
+    pub async fn repack_records_periodically(self) {
+        let mut n_repacked = 0;
+        loop {
+            self.env().sleep(REPACK_INTERVAL).await;
+            let n_written = self.trace_events().n_written();
+            if n_written - n_repacked >= REPACK_EVENTS_MIN {
+                n_repacked = n_written;
+                self.trace_events().repack();
+                self.dead_letters().repack();
+            }
+        }
     }
 }
 

@@ -366,6 +366,9 @@ impl NodeInfoCache {
             return;
         };
         let pod = self.pods[index].remove(key).expect("a placed pod is in its node's pod map");
+        if self.pods[index].is_empty() {
+            self.pods[index].clear(); // Frees the B-tree's last node.
+        }
         self.requested[index].subtract(&pod.spec.requests);
         self.scored[index].subtract(&pod.spec.scored);
         self.decrement_counts(index, &pod);

@@ -197,6 +197,8 @@ struct ObjectGraph {
     dependents: BTreeMap<Uid, BTreeSet<Key>>,
     /// (group, kind) → (resource, version), for the non-built-in kinds seen so far.
     custom_resources: BTreeMap<(String, String), (String, String)>,
+    /// The largest number of objects since the last repack.
+    peak_len: usize,
 }
 
 impl ObjectGraph {
@@ -224,9 +226,21 @@ impl ObjectGraph {
     }
 
     fn remove(&mut self, key: &Key) -> Option<Object> {
+        self.peak_len = self.peak_len.max(self.objects.len());
         let object = self.objects.remove(key)?;
         self.unindex(object.meta());
+        if self.objects.len() < self.peak_len / 2 {
+            self.repack();
+        }
         Some(object)
+    }
+
+    /// Rebuilds the maps after a mass deletion. Their remaining B-tree nodes were allocated one by one among the
+    /// deleted objects, and each would keep an almost empty page resident.
+    fn repack(&mut self) {
+        self.peak_len = self.objects.len();
+        self.objects = std::mem::take(&mut self.objects).into_iter().collect();
+        self.by_uid = std::mem::take(&mut self.by_uid).into_iter().collect();
     }
 
     fn unindex(&mut self, meta: &Meta) {

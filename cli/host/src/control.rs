@@ -282,6 +282,7 @@ impl ControlHost {
             ipv6_listener: ipv6_listener.clone(),
         };
         env.spawn(Executor::Control, api_address.run());
+        env.spawn(Executor::Blocking, system.clone().repack_records_periodically());
         let rejoin =
             local_host.start_actors(config, &records, &replica, (&pki, &issuer, serving_cert))?;
         let kubeconfig_issuer =

@@ -88,6 +88,9 @@ impl TokenCache {
     pub fn remove_pod(&self, uid: &str) {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         tokens.retain(|(pod_uid, _), _| pod_uid != uid);
+        if tokens.is_empty() {
+            tokens.clear(); // Frees the B-tree's last node.
+        }
     }
 }
 

@@ -355,7 +355,11 @@ impl Driver for HollowDriver {
     }
 
     async fn remove_sandbox(&self, id: &SandboxId) -> Result<(), DriverError> {
-        self.inner().sandboxes.remove(id);
+        let sandboxes = &mut self.inner().sandboxes;
+        sandboxes.remove(id);
+        if sandboxes.is_empty() {
+            sandboxes.clear(); // Frees the B-tree's last node.
+        }
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use kactor_json::SmolStr;
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{AttemptState, ObservedPod};
 
@@ -15,13 +16,20 @@ pub struct TerminationLabels {
     /// `container`, `init_container` or `ephemeral_container`.
     pub container_type: &'static str,
     pub exit_code: i32,
-    pub reason: String,
+    pub reason: SmolStr,
 }
 
 /// Written by the pod actors and read by the kubelet API.
-#[derive(Default)]
 pub struct TerminationCounts {
-    series: Mutex<BTreeMap<TerminationLabels, u64>>,
+    /// Sorted by labels.
+    series: Mutex<Vec<(TerminationLabels, u64)>>,
+}
+
+impl Default for TerminationCounts {
+    fn default() -> Self {
+        // Allocated during a mass deletion, the list of each hollow node would keep an almost empty page resident.
+        Self { series: Mutex::new(Vec::with_capacity(4)) }
+    }
 }
 
 impl TerminationCounts {
@@ -38,7 +46,8 @@ impl TerminationCounts {
                 let Some(AttemptState::Terminated(terminated)) = after else { continue };
                 if !matches!(before, Some(AttemptState::Terminated(previous)) if previous.id == terminated.id)
                 {
-                    let (exit_code, reason) = (terminated.exit_code, terminated.reason.clone());
+                    let (exit_code, reason) =
+                        (terminated.exit_code, terminated.reason.as_str().into());
                     self.count(TerminationLabels { container_type, exit_code, reason });
                 }
             }
@@ -47,13 +56,15 @@ impl TerminationCounts {
 
     fn count(&self, labels: TerminationLabels) {
         let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
-        if series.len() < SERIES_MAX || series.contains_key(&labels) {
-            *series.entry(labels).or_default() += 1;
+        match series.binary_search_by(|it| it.0.cmp(&labels)) {
+            Ok(index) => series[index].1 += 1,
+            Err(index) if series.len() < SERIES_MAX => series.insert(index, (labels, 1)),
+            Err(_) => {}
         }
     }
 
     pub fn snapshot(&self) -> BTreeMap<TerminationLabels, u64> {
-        self.series.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.series.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 }
 

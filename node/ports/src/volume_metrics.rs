@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kactor_json::SmolStr;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 
 /// In seconds, as in the kubelet.
@@ -16,16 +17,22 @@ const DRIVER_SERIES_MAX: usize = 64;
 #[derive(Default)]
 pub struct VolumeMetrics(Mutex<VolumeCounters>);
 
-#[derive(Default)]
 struct VolumeCounters {
     /// By pod UID: the plugin of each volume, and whether the volumes are mounted.
     pods: BTreeMap<String, (Vec<String>, bool)>,
     series: Vec<OperationSeries>,
 }
 
+impl Default for VolumeCounters {
+    fn default() -> Self {
+        // Allocated during a rollout, the list of each hollow node would keep an almost empty page resident.
+        Self { pods: BTreeMap::new(), series: Vec::with_capacity(2) }
+    }
+}
+
 struct OperationSeries {
     operation: &'static str,
-    plugin: String,
+    plugin: SmolStr,
     successes: Histogram,
     failures: Histogram,
 }
@@ -62,6 +69,9 @@ impl VolumeMetrics {
         }
         if is_ok {
             pods.remove(pod_uid);
+        }
+        if pods.is_empty() {
+            pods.clear(); // Frees the B-tree's last node.
         }
     }
 
@@ -120,7 +130,7 @@ fn observe(
             return observe(series, operation, plugin, elapsed, is_ok);
         }
         let (successes, failures) = (Histogram::new(BUCKETS), Histogram::new(BUCKETS));
-        series.push(OperationSeries { operation, plugin: plugin.to_owned(), successes, failures });
+        series.push(OperationSeries { operation, plugin: plugin.into(), successes, failures });
     }
     let OperationSeries { successes, failures, .. } = &mut series[index];
     let durations = if is_ok { successes } else { failures };

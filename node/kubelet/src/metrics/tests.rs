@@ -93,7 +93,7 @@ fn probes_page_counts_by_type_and_result() {
 
 #[test]
 fn terminations_are_labeled_by_container_type_exit_code_and_reason() {
-    let reason = "OOMKilled".to_owned();
+    let reason = "OOMKilled".into();
     let labels = TerminationLabels { container_type: "init_container", exit_code: 137, reason };
     expect_test::expect![[r##"
         # HELP kubelet_terminated_containers_total Cumulative number of container terminations.

@@ -22,11 +22,8 @@ fn counts_an_exit_once() {
                 && condition(it, "PodReadyToStartContainers")["status"] == "False"
         };
         node.wait_until("the teardown", async || node.find_status("job", is_torn_down)).await;
-        let labels = TerminationLabels {
-            container_type: "container",
-            exit_code: 3,
-            reason: "Error".to_owned(),
-        };
+        let labels =
+            TerminationLabels { container_type: "container", exit_code: 3, reason: "Error".into() };
         assert_eq!(Vec::from_iter(node.terminations.snapshot()), [(labels, 1)]);
     });
 }
