@@ -29,6 +29,7 @@ use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
 use crate::resources::cpu_policy::CpuTopologyPolicy;
 use crate::resources::devices::{DeviceCleanup, DeviceContext};
+use crate::start_limiter::PodStartLimiter;
 use crate::streams::open::StreamOpener;
 use crate::token_cache::TokenCache;
 use crate::volumes::VolumeContext;
@@ -77,6 +78,8 @@ pub struct AgentDependencies {
     /// Set on the hollow nodes of a cluster copy made by `kactor fork`, so that they do not modify the pods copied from
     /// the original cluster.
     pub pod_filter: Option<PodFilter>,
+    /// Set on the extra hollow nodes of a host, which share it.
+    pub start_limiter: Option<PodStartLimiter>,
 }
 
 impl AgentDependencies {

@@ -23,6 +23,7 @@ mod resources;
 pub mod session_client;
 pub mod shutdown;
 pub mod start;
+pub mod start_limiter;
 pub mod status_json;
 mod streams;
 mod token_cache;

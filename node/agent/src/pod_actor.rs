@@ -43,6 +43,7 @@ use crate::dependencies::AgentDependencies;
 use crate::eviction::storage_eviction;
 use crate::pod_actions::perform_action;
 use crate::pod_actor::runtime_status::{PodRuntimeStatus, read_runtime_status};
+use crate::start_limiter::StartPermit;
 use crate::status_json::StatusJson;
 use crate::volumes::setup::refresh_volumes;
 
@@ -53,6 +54,7 @@ mod probing;
 mod quarantine;
 mod reporting;
 mod runtime_status;
+mod start_permit;
 mod status_delay;
 
 /// How often projected volumes are refreshed (kubelet syncFrequency).
@@ -129,6 +131,7 @@ pub struct PodActor {
     has_reported_quarantine: bool,
     /// When the node first saw the pod. `None` once it has started, or if it was seen before a restart.
     starting_since: Option<Duration>,
+    start_permit: Option<StartPermit>,
 }
 
 /// At most one read of the runtime's state is in flight, and one more can be queued.
@@ -191,11 +194,26 @@ impl PodActor {
             events: PodEventCorrelator::default(),
             has_reported_quarantine: false,
             starting_since,
+            start_permit: None,
         }
     }
 
     fn pod(&self) -> Option<Arc<Pod>> {
         self.desired.as_ref().map(|it| it.pod.clone())
+    }
+
+    /// Starts the first sync and the periodic tasks.
+    fn begin(&mut self, ctx: &mut Context<Self>) {
+        self.sync(ctx);
+        ctx.run_interval(VOLUME_REFRESH_INTERVAL, |actor, ctx| {
+            // Do not pile up calls to a hung CSI driver.
+            if actor.n_volume_refreshes == 0 {
+                actor.refresh_volumes(ctx);
+            }
+        });
+        if self.pod().is_some_and(|it| storage_eviction::has_storage_limit(&it)) {
+            self.check_storage_limits(storage_eviction::MONITORING_PERIOD, ctx);
+        }
     }
 
     /// Starts a sync by reading the container runtime's state. `finish_sync` does the rest.
@@ -258,6 +276,7 @@ impl PodActor {
         if is_queued {
             self.sync(ctx);
         }
+        self.release_start_permit_if_idle();
     }
 
     fn record_start_duration(&mut self, pod: &Pod) {
@@ -522,15 +541,9 @@ impl Actor for PodActor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.sync(ctx);
-        ctx.run_interval(VOLUME_REFRESH_INTERVAL, |actor, ctx| {
-            // Do not pile up calls to a hung CSI driver.
-            if actor.n_volume_refreshes == 0 {
-                actor.refresh_volumes(ctx);
-            }
-        });
-        if self.pod().is_some_and(|it| storage_eviction::has_storage_limit(&it)) {
-            self.check_storage_limits(storage_eviction::MONITORING_PERIOD, ctx);
+        match self.deps.start_limiter.clone() {
+            Some(limiter) => self.begin_when_permitted(limiter, ctx),
+            None => self.begin(ctx),
         }
     }
 }

@@ -32,6 +32,7 @@ use crate::node::node_object::MachineInfo;
 use crate::node::unenforced_policies;
 use crate::session_client::RemoteSessionClient;
 use crate::session_client::session_client_actor::{self, SessionClientActor};
+use crate::start_limiter::PodStartLimiter;
 use crate::streams::streams_actor::{self, NodeStreamsActor, StreamRoutes};
 use crate::token_cache::TokenCache;
 use crate::volumes::backend::VolumeBackend;
@@ -56,6 +57,7 @@ pub struct NodeBackends {
     pub dialer: Arc<dyn PodDialer>,
     pub pull_records: Arc<PullRecords>,
     pub devices: Option<Arc<NodeDevices>>,
+    pub start_limiter: Option<PodStartLimiter>,
 }
 
 impl NodeBackends {
@@ -78,6 +80,7 @@ impl NodeBackends {
             dialer: backends,
             pull_records: Arc::default(),
             devices: None,
+            start_limiter: None,
         }
     }
 
@@ -116,6 +119,7 @@ impl NodeBackends {
             qos_cgroups: None,
             static_pod_source: None,
             pod_filter: None,
+            start_limiter: self.start_limiter.clone(),
         }
     }
 }

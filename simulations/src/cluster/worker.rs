@@ -214,6 +214,7 @@ fn node_dependencies(runtime: &SimContainerRuntime) -> NodeBackends {
         dialer: hollow,
         pull_records: Arc::default(),
         devices: None,
+        start_limiter: None,
     }
 }
 

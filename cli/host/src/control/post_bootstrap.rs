@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kactor_agent::start::NodeBackends;
+use kactor_agent::start_limiter::PodStartLimiter;
 use kactor_api::{Api, ServiceRange};
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
@@ -77,11 +78,15 @@ impl PostBootstrap {
         let control = LocalControlPlane { sessions: &sessions, streams: &self.streams };
         let kubelet = start_local_node(&node, &control, node_dependencies)
             .context("failed to start the node")?;
+        let start_limiter = PodStartLimiter::default();
         for index in 2..=self.config.n_nodes {
             let config = self.config.for_extra_node(index);
             sessions.node_cache.omit_summaries_for(&config.node_name);
             let extra_node = NodeStartContext { config: &config, kind: NodeKind::Extra, ..node };
-            let node_dependencies = NodeBackends::hollow(self.system.env());
+            let node_dependencies = NodeBackends {
+                start_limiter: Some(start_limiter.clone()),
+                ..NodeBackends::hollow(self.system.env())
+            };
             start_local_node(&extra_node, &control, node_dependencies)
                 .with_context(|| format!("failed to start node {}", config.node_name))?;
         }

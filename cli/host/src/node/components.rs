@@ -210,6 +210,7 @@ fn with_host_services(
         dialer: network.clone(),
         pull_records: Arc::new(pull_records),
         devices: Some(Arc::new(devices)),
+        start_limiter: None,
     };
     Ok((backends, network))
 }

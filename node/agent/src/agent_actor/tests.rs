@@ -25,6 +25,7 @@ mod node_shutdown;
 mod node_status;
 mod pending_admission;
 mod restart_all;
+mod start_limiter;
 mod status_writes;
 mod terminations;
 
@@ -132,15 +133,19 @@ impl TestNode {
         kubelet_config: KubeletConfig,
         pods: &[Value],
     ) -> Self {
-        let mut node = Self::start_unsynced(env, runtime, kubelet_config);
+        Self::start_unsynced(env, runtime, kubelet_config).with_initial_pods(pods).await
+    }
+
+    /// Sends the initial lists of the Node and its pods.
+    async fn with_initial_pods(mut self, pods: &[Value]) -> Self {
         let node_object = json!({ "metadata": { "name": "n", "uid": "n" }, "spec": { "podCIDR": "10.9.8.0/24" } });
         for (watch_kind, objects) in
             [(NodeWatchKind::Nodes, &[node_object][..]), (NodeWatchKind::Pods, pods)]
         {
-            node.send_watch_batch(watch_kind, BatchKind::Relist, objects).await;
-            node.send_watch_batch(watch_kind, BatchKind::Complete, &[]).await;
+            self.send_watch_batch(watch_kind, BatchKind::Relist, objects).await;
+            self.send_watch_batch(watch_kind, BatchKind::Complete, &[]).await;
         }
-        node
+        self
     }
 
     /// Starts a node that has not received any watch batch yet.
@@ -148,6 +153,16 @@ impl TestNode {
         env: &Env,
         runtime: &Arc<HollowDriver>,
         kubelet_config: KubeletConfig,
+    ) -> Self {
+        let backends = NodeBackends::with_hollow_driver(runtime.clone());
+        Self::start_with_backends(env, runtime, kubelet_config, backends)
+    }
+
+    fn start_with_backends(
+        env: &Env,
+        runtime: &Arc<HollowDriver>,
+        kubelet_config: KubeletConfig,
+        backends: NodeBackends,
     ) -> Self {
         let name = HostId::new("n").unwrap();
         let system = ActorSystem::new(env.clone(), name, Incarnation(1), LocalDelivery::ByValue);
@@ -164,10 +179,7 @@ impl TestNode {
             node_values,
             memory_bytes: 1 << 40,
         };
-        let (backends, api) = (
-            NodeBackends::with_hollow_driver(runtime.clone()),
-            Arc::new(FakeControlPlane::default()),
-        );
+        let api = Arc::new(FakeControlPlane::default());
         let deps = AgentDependencies {
             kubelet_config: Arc::new(kubelet_config),
             ..backends.agent_dependencies(env, api.clone(), config)

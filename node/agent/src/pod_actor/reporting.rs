@@ -77,6 +77,7 @@ impl PodActor {
             EventRequest::Suppressed => return,
         };
         let control_plane = self.deps.control_plane.clone();
+        let start_permit = self.start_permit.clone();
         // Events are best effort, so a failed request is not retried. As in client-go, a repeated occurrence recreates
         // the Event if the object has expired or was never stored.
         let sent = async move {
@@ -85,7 +86,7 @@ impl PodActor {
                 let _ = control_plane.call(create).await; // Retried if the Event recurs.
             }
         };
-        ctx.spawn(sent.into_actor(self).map(|_, _, _| ()));
+        ctx.spawn(sent.into_actor(self).map(|(), _, _| drop(start_permit)));
     }
 
     /// Whether a pod sync is in progress and the published status is for an older generation of the spec. The pod is
@@ -178,6 +179,7 @@ impl PodActor {
                 actor.final_status = FinalStatus::Sent;
                 actor.sync(ctx);
             }
+            actor.release_start_permit_if_idle();
         }));
     }
 

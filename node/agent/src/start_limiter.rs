@@ -1,0 +1,35 @@
+//! Limits how many pods the hollow nodes of one host start at once.
+//!
+//! Simulated containers end with the process, so after a restart all pods start again. Thousands of nodes share one
+//! executor. Without a limit, each step of each pod would wait for a step of all the others, until heartbeats and
+//! requests time out and their retries add to the load.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// Enough to fill the control host's queue for the nodes' writes.
+pub(crate) const STARTING_PODS_MAX: usize = 256;
+/// After this time a pod no longer counts as starting, so that a slow hook does not block other pods.
+pub(crate) const PERMIT_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// A pod counts as starting until the last clone is dropped.
+pub(crate) type StartPermit = Arc<OwnedSemaphorePermit>;
+
+/// Clones share the limit.
+#[derive(Clone)]
+pub struct PodStartLimiter(Arc<Semaphore>);
+
+impl Default for PodStartLimiter {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(STARTING_PODS_MAX)))
+    }
+}
+
+impl PodStartLimiter {
+    /// Permits are granted in the order of the calls.
+    pub(crate) async fn acquire(self) -> StartPermit {
+        Arc::new(self.0.acquire_owned().await.expect("the semaphore is never closed"))
+    }
+}
