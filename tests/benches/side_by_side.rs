@@ -85,7 +85,7 @@ const DEFAULT_PARTS: &[&str] = &[
     "binary",
 ];
 /// These run only if they are named, or with `all`.
-const LONG_PARTS: &[&str] = &["churn", "largest"];
+const LONG_PARTS: &[&str] = &["workloads", "churn", "largest"];
 
 fn main() -> ExitCode {
     let parts = [DEFAULT_PARTS, LONG_PARTS].concat();
@@ -144,6 +144,7 @@ async fn run(part: &str) -> Vec<Metric> {
         "history" => history::measure().await,
         "fork" => fork::measure().await,
         "binary" => vec![measure_binary()],
+        "workloads" => scheduler::measure_all_workloads(),
         "churn" => churn::measure().await,
         "largest" => rollout::measure_largest().await,
         other => unreachable!("unknown benchmark {other}"),

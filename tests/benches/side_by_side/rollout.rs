@@ -128,6 +128,11 @@ pub async fn measure_largest() -> Vec<Metric> {
     metrics.extend([
         Metric::duration(name("restart until the API is ready"), api),
         Metric::duration(name("until all nodes list their pods"), api + start.elapsed()),
+        Metric::new(
+            name("peak memory after the restart"),
+            usage::peak_mb(&[cluster.pid()]),
+            Unit::Megabytes,
+        ),
     ]);
     metrics
 }
