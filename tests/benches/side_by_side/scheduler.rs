@@ -20,7 +20,7 @@ pub fn measure() -> Vec<Metric> {
     WORKLOADS.into_iter().map_while(measure).collect()
 }
 
-/// Runs every workload for which Kubernetes' CI has a threshold. The others are small variants of these.
+/// Runs every workload for which Kubernetes' CI has a threshold.
 pub fn measure_all_workloads() -> Vec<Metric> {
     let Some(rates) = run(&[""]) else { return Vec::new() };
     let n_unfinished = rates.iter().filter(|it| it.is_none()).count();
