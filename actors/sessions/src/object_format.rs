@@ -8,7 +8,7 @@ use kactor_protocol::node::NodeWatchKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ObjectFormat {
-    /// A copy without `managedFields`, which nodes never read and which are over a third of a pod.
+    /// A copy without `managedFields`. Nodes never read that field, and it is over a third of a pod's text.
     Trimmed,
     /// The store's own buffer, which costs a node in the same process no memory. It has no `resourceVersion`.
     Stored,

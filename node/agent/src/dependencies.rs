@@ -78,7 +78,7 @@ pub struct AgentDependencies {
     /// Set on the hollow nodes of a cluster copy made by `kactor fork`, so that they do not modify the pods copied from
     /// the original cluster.
     pub pod_filter: Option<PodFilter>,
-    /// Set on the extra hollow nodes of a host, which share it.
+    /// Shared by the additional nodes that `--hollow-nodes` creates. `None` on all other nodes.
     pub start_limiter: Option<PodStartLimiter>,
 }
 

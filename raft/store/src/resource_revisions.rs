@@ -9,7 +9,7 @@ use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_state::ClusterState;
 
-/// Covers the changes that have not been compacted.
+/// Maps a key prefix such as `//pods/` to its last change. The entry is removed when that change is compacted.
 #[derive(Default)]
 pub(crate) struct ResourceRevisions {
     by_prefix: BTreeMap<String, Revision>,
