@@ -42,7 +42,6 @@ impl NetlinkConnection {
         request: impl Future<Output = Result<T, rtnetlink::Error>>,
     ) -> io::Result<T> {
         let connection = self.connection.as_mut().ok_or(io::ErrorKind::NotConnected)?;
-        connection.socket_mut().n_received.set(0);
         let mut request = pin!(request);
         let mut context = Context::from_waker(Waker::noop());
         for _ in 0..POLL_ROUNDS_MAX {
@@ -75,12 +74,17 @@ impl NetlinkConnection {
         &mut self,
         entries: impl Stream<Item = Result<T, rtnetlink::Error>>,
     ) -> io::Result<Vec<T>> {
+        let n_before = self.n_received();
         let entries = self.execute(entries.try_collect::<Vec<T>>())?;
         // The `rtnetlink` crate skips messages that it cannot decode. Such an entry must not be mistaken for a missing
         // one.
-        let n_received = self.connection.as_mut().map(|it| it.socket_mut().n_received.get());
-        let n_expected = entries.len() + 1; // NLMSG_DONE
-        if n_received == Some(n_expected) { Ok(entries) } else { Err(invalid_reply()) }
+        let n_expected = n_before + entries.len() + 1; // NLMSG_DONE
+        if self.n_received() == n_expected { Ok(entries) } else { Err(invalid_reply()) }
+    }
+
+    /// Returns the number of messages that the kernel has sent on this connection.
+    pub(super) fn n_received(&mut self) -> usize {
+        self.connection.as_mut().map_or(0, |it| it.socket_mut().n_received.get())
     }
 }
 
@@ -91,7 +95,7 @@ fn invalid_reply() -> io::Error {
 /// A non-blocking netlink socket that needs no reactor. It registers no waker, because `execute` polls it again anyway.
 struct KernelSocket {
     socket: Socket,
-    /// The number of messages received for the current request.
+    /// The number of messages received so far.
     n_received: Cell<usize>,
     /// The error that closed the connection, which the `rtnetlink` crate only logs.
     failure: RefCell<Option<io::Error>>,

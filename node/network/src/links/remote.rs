@@ -6,6 +6,7 @@
 //! unique to this node. All VXLAN state is attached to its device. VXLAN neighbor entries are static and never learned,
 //! so no incoming packet can change them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -57,11 +58,15 @@ pub(super) fn addresses_on_links(
     names: &NetworkNames,
     family: IpFamily,
 ) -> Result<Vec<(NetworkInterface, IpAddr, u8)>, LinkError> {
-    let links: BTreeMap<u32, NetworkInterface> =
-        netlink.links()?.into_iter().map(|it| (it.index, it)).collect();
+    // This runs whenever a pod changes. A pod's link has no IPv4 address on the host's side, so it is not looked up.
+    let mut links = BTreeMap::new();
     let mut out = Vec::new();
     for (index, address, prefix_len) in netlink.addresses_of(family)? {
-        let Some(link) = links.get(&index) else { continue };
+        let link = match links.entry(index) {
+            Entry::Occupied(it) => it.into_mut(),
+            Entry::Vacant(it) => it.insert(netlink.link_by_index(index)?),
+        };
+        let Some(link) = link else { continue };
         if link.name != "lo" && link.is_up && !names.owns_link(&link.name) {
             out.push((link.clone(), address, prefix_len));
         }
@@ -272,4 +277,45 @@ fn sync_vxlan_neighbors(
         }
     }
     Ok(errors)
+}
+
+#[cfg(test)]
+mod tests {
+    use rtnetlink::LinkVeth;
+
+    use super::*;
+    use crate::links::tests::in_test_namespace;
+
+    #[test]
+    fn listing_host_addresses_does_not_read_the_links_of_pods() {
+        in_test_namespace(&[], &[], || {
+            let (names, mut netlink) = (NetworkNames::for_node("a"), RouteSocket::open().unwrap());
+            let add_link = |netlink: &mut RouteSocket, name: &str| {
+                let pair = LinkVeth::new(name, &format!("peer{}", netlink.n_received())).build();
+                netlink.create_link(pair, format!("create {name}")).unwrap();
+                netlink.require_index(name).unwrap()
+            };
+            for (name, host, is_up) in
+                [("eth0", 1, true), ("eth1", 2, false), (names.bridge.as_str(), 3, true)]
+            {
+                let index = add_link(&mut netlink, name);
+                netlink.add_address(index, Ipv4Addr::new(192, 0, 2, host), 32).unwrap();
+                if is_up {
+                    netlink.set_link_up(index, name).unwrap();
+                }
+            }
+            let count_messages = |netlink: &mut RouteSocket| {
+                let n_before = netlink.n_received();
+                let found = addresses_on_links(netlink, &names, IpFamily::V4).unwrap();
+                let found: Vec<_> = found.iter().map(|it| (it.0.name.as_str(), it.1)).collect();
+                assert_eq!(found, [("eth0", IpAddr::from([192, 0, 2, 1]))]);
+                netlink.n_received() - n_before
+            };
+            let without_pods = count_messages(&mut netlink);
+            for nth in 0..10 {
+                add_link(&mut netlink, &names.pod_link(&nth.to_string()));
+            }
+            assert_eq!(count_messages(&mut netlink), without_pods);
+        });
+    }
 }

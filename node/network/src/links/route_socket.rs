@@ -1,7 +1,7 @@
 //! Reads and changes the links, addresses and routes of one network namespace, through the `rtnetlink` crate.
 
-use std::io;
 use std::net::IpAddr;
+use std::{fmt, io};
 
 use futures::Stream;
 use rtnetlink::packet_route::AddressFamily;
@@ -10,7 +10,7 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
 };
-use rtnetlink::{Handle, LinkBridgePort, LinkUnspec, RouteMessageBuilder};
+use rtnetlink::{Handle, LinkBridgePort, LinkGetRequest, LinkUnspec, RouteMessageBuilder};
 
 use super::LinkError;
 use super::netlink::NetlinkConnection;
@@ -92,6 +92,7 @@ impl RouteSocket {
         entries.map_err(|source| LinkError::Failed { action: action.to_owned(), source })
     }
 
+    /// Lists all links. Each pod has one, and decoding them is slow, so prefer `link` or `link_by_index`.
     pub(super) fn links(&mut self) -> Result<Vec<NetworkInterface>, LinkError> {
         let request = self.handle.link().get();
         Ok(self.dump(request.execute(), "list links")?.into_iter().map(read_link).collect())
@@ -163,14 +164,33 @@ impl RouteSocket {
         if name.len() >= libc::IFNAMSIZ {
             return Ok(None);
         }
-        let request = self.handle.link().get().match_name(name);
+        self.get_link(self.handle.link().get().match_name(name), name)
+    }
+
+    pub(super) fn link_by_index(
+        &mut self,
+        index: u32,
+    ) -> Result<Option<NetworkInterface>, LinkError> {
+        self.get_link(self.handle.link().get().match_index(index), index)
+    }
+
+    fn get_link(
+        &mut self,
+        request: LinkGetRequest,
+        link: impl fmt::Display,
+    ) -> Result<Option<NetworkInterface>, LinkError> {
         match self.connection.get(request.execute()) {
             Ok(reply) => Ok(Some(read_link(reply))),
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
             Err(source) => {
-                Err(LinkError::Failed { action: format!("look up link {name}"), source })
+                Err(LinkError::Failed { action: format!("look up link {link}"), source })
             }
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn n_received(&mut self) -> usize {
+        self.connection.n_received()
     }
 
     pub(super) fn require_index(&mut self, name: &str) -> Result<u32, LinkError> {
