@@ -21,6 +21,9 @@ use crate::ownership::{self, FsGroupChangePolicy};
 use crate::payload::{self, PayloadError, WriteOutcome};
 use crate::volume_spec::{HostPathKind, Volume, VolumeSource};
 
+const PROJECTED_DIR: &str = "kubernetes.io~projected";
+const DETACH_FLAGS: MntFlags = MntFlags::MNT_DETACH.union(MntFlags::UMOUNT_NOFOLLOW);
+
 /// Why a volume could not be created or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
@@ -88,7 +91,7 @@ impl PodVolumes {
             VolumeSource::EmptyDir { .. } | VolumeSource::HugePages { .. } => {
                 "kubernetes.io~empty-dir"
             }
-            VolumeSource::Projected { .. } => "kubernetes.io~projected",
+            VolumeSource::Projected { .. } => PROJECTED_DIR,
         };
         self.dir.join("volumes").join(kind).join(&volume.name)
     }
@@ -251,17 +254,27 @@ impl PodVolumes {
         crate::sub_path::unbind_all(&sub_paths)
             .map_err(|it| failed("unmount the subPaths in", &sub_paths, it))?;
         let dir = self.dir.join("volumes");
-        unmount_below(&dir).map_err(|it| failed("unmount everything under", &dir, it))?;
-        for kind in file_system::PLUGIN_DIRS {
-            let plugin_dir = dir.join(kind);
-            remove_mount_points(&plugin_dir).map_err(|it| failed("remove", &plugin_dir, it))?;
-        }
-        match tree::remove(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(failed("remove", &dir, error))
+        let remove_unmounted = || {
+            for kind in file_system::PLUGIN_DIRS {
+                let plugin_dir = dir.join(kind);
+                remove_mount_points(&plugin_dir).map_err(|it| failed("remove", &plugin_dir, it))?;
             }
-            _ => Ok(()),
+            match tree::remove(&dir) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    Err(failed("remove", &dir, error))
+                }
+                _ => Ok(()),
+            }
+        };
+        // Reading the mount table is slow on a full node. Most pods mount only their token, and the removal fails at
+        // any other mount point without entering it.
+        for entry in fs::read_dir(dir.join(PROJECTED_DIR)).into_iter().flatten().flatten() {
+            let _ = umount2(&entry.path(), DETACH_FLAGS); // A volume without secrets is not a mount point.
         }
+        remove_unmounted().or_else(|_| {
+            unmount_below(&dir).map_err(|it| failed("unmount everything under", &dir, it))?;
+            remove_unmounted()
+        })
     }
 }
 
@@ -352,7 +365,7 @@ fn unmount(dir: &Path, should_unmount: fn(&Path, &Path) -> bool) -> io::Result<(
     paths.retain(|it| it.starts_with(&dir) && should_unmount(it, &dir));
     paths.sort(); // Parents before children.
     for path in paths.iter().rev() {
-        umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW)?;
+        umount2(path, DETACH_FLAGS)?;
     }
     Ok(())
 }
@@ -485,9 +498,36 @@ mod tests {
     }
 
     #[test]
+    fn remove_keeps_the_content_of_mounts() {
+        if !nix::unistd::geteuid().is_root() {
+            return kactor_skip::skip("mounting requires root");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let (volumes, host) = (PodVolumes::new(root.path(), "uid", None), root.path().join("host"));
+        fs::create_dir(&host).unwrap();
+        fs::write(host.join("file"), "kept").unwrap();
+        let dir = volumes.dir.join("volumes");
+        for targets in [
+            &["kubernetes.io~projected/token"][..],
+            &["kubernetes.io~projected/token", "kubernetes.io~projected/token"],
+            &["kubernetes.io~projected/config/deep"],
+            &["kubernetes.io~projected/token", "kubernetes.io~empty-dir/v/deep"],
+            &["kubernetes.io~nfs/v"],
+            &[""],
+        ] {
+            for target in targets.iter().map(|it| dir.join(it)) {
+                fs::create_dir_all(&target).unwrap();
+                mount(Some(&host), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
+            }
+            volumes.remove().unwrap();
+            assert!(!dir.exists() && host.join("file").exists(), "{targets:?}");
+        }
+    }
+
+    #[test]
     fn unmount_inside_keeps_root_mount() {
         if !nix::unistd::geteuid().is_root() {
-            return; // Only root can mount.
+            return kactor_skip::skip("mounting requires root");
         }
         let root = tempfile::tempdir().unwrap();
         let (disk, volume) = (root.path().join("disk"), root.path().join("disk/volume"));
