@@ -154,7 +154,7 @@ impl WorkloadRun {
         let template =
             self.template(op, "nodeTemplatePath", DEFAULT_NODE_TEMPLATE)?.context("no template")?;
         let (first, op, n) = (self.n_nodes, op.clone(), count(op));
-        let build_body = move |it: usize| template.node(first + it, &op);
+        let build_body = move |it: usize| template.node(first, it, &op);
         let created = create_objects(&self.target, &core_resource("nodes"), n, build_body).await?;
         self.target.keep_alive(&created.names);
         self.target.wait_nodes_ready().await?;

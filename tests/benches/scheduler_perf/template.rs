@@ -50,8 +50,9 @@ impl Template {
     }
 
     /// Renders a Node with the labels that its kubelet and the workload's `createNodes` operation `op` would set.
-    pub fn node(&self, index: usize, op: &Value) -> Value {
-        let mut node = self.render(index);
+    /// As upstream, the template's index starts at 0 in each operation. `n_earlier` keeps the names unique.
+    pub fn node(&self, n_earlier: usize, nth: usize, op: &Value) -> Value {
+        let (mut node, index) = (self.render(nth), n_earlier + nth);
         let name = match text(&node["metadata"], "name") {
             "" => format!("{}{index}", text(&node["metadata"], "generateName")),
             name => name.to_owned(),
