@@ -20,9 +20,9 @@ pub fn measure() -> Vec<Metric> {
     WORKLOADS.into_iter().map_while(measure).collect()
 }
 
-/// Runs every workload for which Kubernetes' CI has a threshold.
+/// Runs every workload, including those without a threshold, which only a pattern with a slash selects.
 pub fn measure_all_workloads() -> Vec<Metric> {
-    let Some(rates) = run(&[""]) else { return Vec::new() };
+    let Some(rates) = run(&["/"]) else { return Vec::new() };
     let n_unfinished = rates.iter().filter(|it| it.is_none()).count();
     let name = format!("{} scheduler_perf workloads: unfinished", rates.len());
     let percent = 100.0 * n_unfinished as f64 / rates.len() as f64;
