@@ -112,19 +112,12 @@ pub async fn measure_largest() -> Vec<Metric> {
     ];
     // These results took long to get, and the restart may fail.
     print!("{}", table(&metrics));
-    let count = |list: &Value| list["items"].as_array().map_or(0, Vec::len);
-    let (mut pods_by_node, mut connection) = (Vec::new(), None);
-    for node in node_paths {
-        let path = format!("{node}/proxy/pods");
-        let n_pods = count(&poll(&access, &mut connection, &path, |_| true).await);
-        pods_by_node.push((path, n_pods));
-    }
+    let mut expected: Vec<_> =
+        node_paths.iter().map(|it| (format!("{it}/proxy/pods"), 0)).collect();
+    wait_for_node_pods(&access, &mut expected).await;
     let api = restart(&mut cluster, &args).await;
-    // A TLS handshake for each node would add seconds to the result.
-    let (start, mut connection) = (Instant::now(), None);
-    for (path, n_pods) in pods_by_node {
-        poll(&access, &mut connection, &path, |it| count(it) >= n_pods).await;
-    }
+    let start = Instant::now();
+    wait_for_node_pods(&access, &mut expected).await;
     metrics.extend([
         Metric::duration(name("restart until the API is ready"), api),
         Metric::duration(name("until all nodes list their pods"), api + start.elapsed()),
@@ -135,4 +128,18 @@ pub async fn measure_largest() -> Vec<Metric> {
         ),
     ]);
     metrics
+}
+
+/// Polls each path until it lists at least the given number of pods, and replaces that number with the actual one.
+async fn wait_for_node_pods(access: &ClientAccess, expected: &mut [(String, usize)]) {
+    // A busy host answers slowly, so a single client would measure the sum of 5,000 latencies.
+    const CLIENTS: usize = 16;
+    let count = |list: &Value| list["items"].as_array().map_or(0, Vec::len);
+    let clients = expected.chunks_mut(expected.len().div_ceil(CLIENTS)).map(|nodes| async move {
+        let mut connection = None;
+        for (path, n_pods) in nodes {
+            *n_pods = count(&poll(access, &mut connection, path, |it| count(it) >= *n_pods).await);
+        }
+    });
+    futures::future::join_all(clients).await;
 }
