@@ -145,7 +145,7 @@ async fn run(part: &str) -> Vec<Metric> {
         "fork" => fork::measure().await,
         "binary" => vec![measure_binary()],
         "workloads" => scheduler::measure_all_workloads(),
-        "churn" => churn::measure().await,
+        "churn" => churn::measure(),
         "largest" => rollout::measure_largest().await,
         other => unreachable!("unknown benchmark {other}"),
     }

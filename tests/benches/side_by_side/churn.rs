@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, busybox};
+use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, TestHosts, busybox};
 use serde_json::{Value, json};
 
 use crate::kubelet::KubeletCluster;
 use crate::metric::{Goal, Metric, Unit, compare, table};
-use crate::pods::{PODS, pod, start_container_host};
+use crate::pods::{PODS, can_run_containers, pod, start_container_host};
 use crate::{ready, scaled, usage, wait_seconds};
 
 /// The node's pod capacity.
@@ -38,23 +38,52 @@ pub async fn measure_full_node() -> Vec<Metric> {
     ]
 }
 
-pub async fn measure() -> Vec<Metric> {
-    let Some(cluster) = start_container_host().await else { return Vec::new() };
-    let access = ClientAccess::admin(&cluster);
-    let kactor = churn(&access, &[cluster.pid()], || usage::processes_of(&cluster)).await;
+pub fn measure() -> Vec<Metric> {
+    if !can_run_containers() {
+        return Vec::new();
+    }
+    let runtime = tokio::runtime::Handle::current();
+    // `TestHosts` moves its thread into a new network namespace.
+    let kactor = std::thread::scope(|scope| {
+        scope.spawn(|| runtime.block_on(churn_kactor())).join().unwrap()
+    });
     // Print kactor's results now, so that they are not lost if the kubelet's run fails.
     print!("{}", table(&kactor));
-    drop(cluster);
     let peer = KubeletCluster::run(async |it| {
-        churn(&it.control_plane.access, &it.daemon_pids(), || it.pids()).await
+        let pids = ClusterPids { node: it.daemon_pids(), control_plane: it.control_plane.pids() };
+        churn(&it.control_plane.access, &pids, || it.pids()).await
     });
     compare(kactor, &peer.unwrap_or_default())
 }
 
-/// `daemons` is `kactor up`, or the kubelet and containerd. `all_pids` adds the shims and the control plane.
+/// Runs the pods on a worker, so that the node can be measured without the control plane, like a kubelet.
+async fn churn_kactor() -> Vec<Metric> {
+    let mut hosts = TestHosts::new(2).unwrap();
+    hosts.host(0).spawn_with(&["--node-taint", "control-plane=true:NoSchedule"]);
+    hosts.host(0).wait_ready();
+    hosts.host(1).set_runtime("embedded");
+    hosts.join(1, "worker");
+    let [control, worker] = hosts.all() else { unreachable!("there are two hosts") };
+    let tarball = busybox::tarball(worker.dir());
+    let imported = worker.kactor(&["image", "import", tarball.to_str().unwrap()]);
+    assert!(imported.is_ok(), "{}", imported.combined());
+    let access = ClientAccess::from_kubeconfig(&control.kubeconfig()).unwrap();
+    ready::wait_schedulable(&access, 1).await;
+    let pids = ClusterPids { node: vec![worker.pid()], control_plane: vec![control.pid()] };
+    let all_pids = || [control, worker].map(|it| usage::processes_in(it.dir())).concat();
+    churn(&access, &pids, all_pids).await
+}
+
+struct ClusterPids {
+    /// The worker's `kactor up`, or the kubelet and containerd.
+    node: Vec<u32>,
+    control_plane: Vec<u32>,
+}
+
+/// `all_pids` also returns the shims.
 async fn churn(
     access: &ClientAccess,
-    daemons: &[u32],
+    pids: &ClusterPids,
     all_pids: impl Fn() -> Vec<u32>,
 ) -> Vec<Metric> {
     let (mut node, n_pods) = (ChurnedNode::connect(access).await, scaled(PODS_MAX));
@@ -68,7 +97,7 @@ async fn churn(
     let mut metrics = vec![total_memory(&mut node, "before").await];
     let before = usage::machine_cpu_time();
     for minute in 1..=CHURN_MINUTES {
-        let window = churn_window(&mut node, daemons, minute).await;
+        let window = churn_window(&mut node, pids, minute).await;
         // The first window starts with all pods running, so even a slow node keeps up for a while.
         if minute == 2 || minute == CHURN_MINUTES {
             metrics.extend(window);
@@ -81,9 +110,9 @@ async fn churn(
     metrics
 }
 
-async fn churn_window(node: &mut ChurnedNode, daemons: &[u32], number: usize) -> [Metric; 3] {
+async fn churn_window(node: &mut ChurnedNode, pids: &ClusterPids, number: usize) -> [Metric; 4] {
     let window = Duration::from_secs(scaled(60) as u64);
-    let (before, n_before, start) = (usage::cpu_time(daemons), node.n_created, Instant::now());
+    let (before, n_before, start) = (usage::cpu_time(&pids.node), node.n_created, Instant::now());
     let mut ticks = tokio::time::interval_at((start + CHURN_INTERVAL).into(), CHURN_INTERVAL);
     // The oldest pod is only deleted once it is running, so a node that falls behind shows a lower rate.
     while start.elapsed() < window {
@@ -95,14 +124,19 @@ async fn churn_window(node: &mut ChurnedNode, daemons: &[u32], number: usize) ->
     let n_replaced = (node.n_created - n_before) as u32;
     let rate = f64::from(n_replaced) / start.elapsed().as_secs_f64();
     // Per pod, because the two systems may reach different rates.
-    let cpu = (usage::cpu_time(daemons) - before) / n_replaced;
-    let memory = usage::resident_mb(daemons);
-    println!("  window {number}: {rate:.1} pods/s, {memory:.0} MB, {cpu:.1?} of CPU time per pod");
+    let cpu = (usage::cpu_time(&pids.node) - before) / n_replaced;
+    let [memory, control_plane] =
+        [&pids.node, &pids.control_plane].map(|it| usage::resident_mb(it));
+    println!(
+        "  window {number}: {rate:.1} pods/s; node: {memory:.0} MB, {cpu:.1?} of CPU time per pod; \
+         control plane: {control_plane:.0} MB"
+    );
     let name = |what| format!("churn, window {number} of {} s: {what}", window.as_secs());
     [
         Metric::new(name("pods replaced"), rate, Unit::PerSecond),
-        Metric::new(name("daemon memory"), memory, Unit::Megabytes),
-        Metric::duration(name("daemon CPU time per pod"), cpu),
+        Metric::new(name("node memory"), memory, Unit::Megabytes),
+        Metric::duration(name("node CPU time per pod"), cpu),
+        Metric::new(name("control plane memory"), control_plane, Unit::Megabytes),
     ]
 }
 

@@ -38,8 +38,7 @@ pub async fn measure() -> Vec<Metric> {
 
 /// Starts a host with the busybox image, if this machine can run containers.
 pub async fn start_container_host() -> Option<TestCluster> {
-    if !nix::unistd::geteuid().is_root() || !busybox::is_available() {
-        println!("  skipping containers: they need root and the package busybox-static");
+    if !can_run_containers() {
         return None;
     }
     let cluster = TestCluster::start(NodeRuntime::Embedded);
@@ -48,6 +47,15 @@ pub async fn start_container_host() -> Option<TestCluster> {
     assert!(imported.is_ok(), "{}", imported.combined());
     ready::wait_schedulable(&ClientAccess::admin(&cluster), 1).await;
     Some(cluster)
+}
+
+/// Prints the reason if the answer is no.
+pub fn can_run_containers() -> bool {
+    let can_run = nix::unistd::geteuid().is_root() && busybox::is_available();
+    if !can_run {
+        println!("  skipping containers: they need root and the package busybox-static");
+    }
+    can_run
 }
 
 pub fn pod(name: &str, image: &str) -> Value {

@@ -318,9 +318,12 @@ impl TestHost {
         self.is_frozen = false;
     }
 
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("kactor is running").id()
+    }
+
     fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("kactor is running");
-        let pid = i32::try_from(child.id()).expect("pids are positive");
+        let pid = i32::try_from(self.pid()).expect("pids are positive");
         kill(Pid::from_raw(pid), signal).expect("a child can be signalled");
     }
 
