@@ -14,7 +14,7 @@ pub(crate) const STARTING_PODS_MAX: usize = 256;
 /// After this time a pod no longer counts as starting, so that a slow hook does not block other pods.
 pub(crate) const PERMIT_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// A pod's place within the limit. It is released when the last clone of the permit is dropped.
+/// Allows one pod to start. Another pod can get the permit once all of its clones are dropped.
 pub(crate) type StartPermit = Arc<OwnedSemaphorePermit>;
 
 /// Clones share the limit.

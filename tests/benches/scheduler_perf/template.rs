@@ -50,7 +50,8 @@ impl Template {
     }
 
     /// Renders a Node with the labels that its kubelet and the workload's `createNodes` operation `op` would set.
-    /// As upstream, the template's index starts at 0 in each operation. `n_earlier` keeps the names unique.
+    /// `nth` counts from 0 in each operation and replaces `{{.Index}}`, as in Kubernetes. `n_earlier` is the number of
+    /// Nodes that earlier operations created; it keeps the names unique.
     pub fn node(&self, n_earlier: usize, nth: usize, op: &Value) -> Value {
         let (mut node, index) = (self.render(nth), n_earlier + nth);
         let name = match text(&node["metadata"], "name") {

@@ -56,7 +56,7 @@ pub fn measure() -> Vec<Metric> {
     compare(kactor, &peer.unwrap_or_default())
 }
 
-/// Runs the pods on a worker, so that the node can be measured without the control plane, like a kubelet.
+/// Runs the pods on a separate worker host. Like a kubelet, that process contains no control plane.
 async fn churn_kactor() -> Vec<Metric> {
     let mut hosts = TestHosts::new(2).unwrap();
     hosts.host(0).spawn_with(&["--node-taint", "control-plane=true:NoSchedule"]);
@@ -75,12 +75,13 @@ async fn churn_kactor() -> Vec<Metric> {
 }
 
 struct ClusterPids {
-    /// The worker's `kactor up`, or the kubelet and containerd.
+    /// For kactor, the worker's `kactor up` process. For Kubernetes, the kubelet and containerd.
     node: Vec<u32>,
     control_plane: Vec<u32>,
 }
 
-/// `all_pids` also returns the shims.
+/// Fills the node, replaces its pods for ten minutes, and returns the metrics. `all_pids` lists the processes that
+/// count toward the total memory: those in `pids`, and the container shims.
 async fn churn(
     access: &ClientAccess,
     pids: &ClusterPids,

@@ -49,7 +49,7 @@ pub async fn start_container_host() -> Option<TestCluster> {
     Some(cluster)
 }
 
-/// Prints the reason if the answer is no.
+/// Returns whether this machine can run real containers, and prints what is missing if it cannot.
 pub fn can_run_containers() -> bool {
     let can_run = nix::unistd::geteuid().is_root() && busybox::is_available();
     if !can_run {
