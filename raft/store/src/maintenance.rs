@@ -4,41 +4,53 @@
 use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
-use kactor_state::{Command, CompactionPolicy};
+use kactor_state::{Command, CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 
 use crate::store::Store;
 
 /// Interval between maintenance runs, unless an object expires sooner.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 const EXPIRY_DELAY_MIN: Duration = Duration::from_millis(500);
+/// The pause after a full batch of expired objects. It limits their deletion to about 2,500 per second, which leaves
+/// room for other writes.
+const BACKLOG_DELAY: Duration = Duration::from_millis(50);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the maintenance loop until the task is aborted.
 pub async fn run_maintenance_loop(store: Store, policy: CompactionPolicy) {
+    let mut n_deleted = 0;
     loop {
-        let now = store.env().wall();
-        let until_expiry =
-            store.shared_state().read().next_expiry().map(|expires_at| expires_at.since(now));
-        let delay = until_expiry
-            .unwrap_or(MAINTENANCE_INTERVAL)
-            .clamp(EXPIRY_DELAY_MIN, MAINTENANCE_INTERVAL);
+        let delay = match n_deleted {
+            EXPIRY_BATCH_LEN_MAX => BACKLOG_DELAY,
+            _ => time_until_next_run(&store),
+        };
         store.env().sleep(delay).await;
         // `local_epoch` is set only while this replica is the leader.
-        if store.leadership().current().local_epoch.is_some() {
-            run_maintenance(&store, &policy).await;
-        }
+        let is_leader = store.leadership().current().local_epoch.is_some();
+        n_deleted = match is_leader {
+            true => run_maintenance(&store, &policy).await,
+            false => 0,
+        };
     }
 }
 
-/// Runs maintenance once. Rejected proposals are ignored, because the next run plans again.
-async fn run_maintenance(store: &Store, policy: &CompactionPolicy) {
+fn time_until_next_run(store: &Store) -> Duration {
+    let now = store.env().wall();
+    let until_expiry = store.shared_state().read().next_expiry().map(|it| it.since(now));
+    until_expiry.unwrap_or(MAINTENANCE_INTERVAL).clamp(EXPIRY_DELAY_MIN, MAINTENANCE_INTERVAL)
+}
+
+/// Runs maintenance once, and returns the number of expired objects that it deleted. Rejected proposals are ignored,
+/// because the next run plans again.
+async fn run_maintenance(store: &Store, policy: &CompactionPolicy) -> usize {
     let now = store.env().wall();
     let deadline = Deadline::after(store.env().monotonic(), PROPOSE_TIMEOUT);
     let expired = store.shared_state().read().plan_expiry(now);
     let deletions = expired.into_iter().map(|it| store.propose(it, deadline));
-    futures::future::join_all(deletions).await;
+    let results = futures::future::join_all(deletions).await;
     let compact_revision = store.shared_state().read().plan_compaction(policy, now);
     if let Some(revision) = compact_revision {
         let _ = store.submit(Command::Compact { now, revision }, deadline).await;
     }
+    results.iter().filter(|it| it.is_ok()).count()
 }

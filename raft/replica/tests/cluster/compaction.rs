@@ -1,12 +1,13 @@
 //! Tests that the MVCC history stays bounded when updates arrive faster than the periodic maintenance runs, and that a
-//! checkpoint covers the end of such a burst.
+//! checkpoint covers the end of such a burst. Expired objects are deleted as fast as a busy cluster creates them.
 
 use std::time::Duration;
 
+use kactor_protocol::store::{Precondition, Propose, Write};
 use kactor_replica::{BootstrapMode, CHECKPOINT_BYTES};
 use kactor_store::CompactionPolicy;
 
-use crate::cluster::harness::run;
+use crate::cluster::harness::{put, run};
 
 #[test]
 fn burst_of_updates_is_compacted_before_the_next_maintenance_run() {
@@ -41,5 +42,32 @@ fn writes_after_the_last_checkpoint_of_a_burst_are_checkpointed() {
         let pending_bytes = || cluster.store(1).status().checkpoint.pending_bytes;
         assert!(pending_bytes() > 0, "the writes themselves triggered a checkpoint");
         cluster.wait_until("the last writes are checkpointed", || pending_bytes() == 0).await;
+    });
+}
+
+#[test]
+fn backlog_of_expired_objects_is_deleted_before_the_next_maintenance_run() {
+    run(1, |cluster| async move {
+        cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+        cluster.wait_for_leader(&[1]).await;
+        let (store, ttl) = (cluster.store(1), Duration::from_secs(30));
+        let expiry = store.env().wall().plus(ttl);
+        let n_objects = || store.shared_state().read().n_objects();
+        let n_before = n_objects();
+        for transaction in 0..50 {
+            let expiring_put = |nth| {
+                let mut write = put(&format!("e{transaction}-{nth}"), Precondition::None, b"1");
+                if let Write::Put { expires_at, .. } = &mut write {
+                    *expires_at = Some(expiry);
+                }
+                write
+            };
+            let writes = (0..100).map(expiring_put).collect();
+            let proposal = Propose { writes, ..Propose::single_write(expiring_put(0)) };
+            store.propose(proposal, cluster.deadline(1, 5)).await.unwrap();
+        }
+        assert_eq!(n_objects(), n_before + 5000);
+        cluster.world.sleep(ttl + Duration::from_secs(5)).await;
+        assert_eq!(n_objects(), n_before);
     });
 }
