@@ -1,7 +1,8 @@
 //! Briefly delays the appends that only tell a follower the new commit index, so that the next entry can carry it.
 //!
-//! Otherwise each of a series of writes costs two round trips per follower. A follower that forwards requests is told
-//! immediately, because its clients wait until it has applied their writes. Entries are never delayed.
+//! Otherwise each of a series of writes costs two round trips per follower. A follower that forwards a batch learns of
+//! its commit from the reply (`forward_batch.rs`). One that forwards reads or single writes is told immediately,
+//! because its clients wait until it has caught up. Entries are never delayed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,7 +21,7 @@ const DELAY_MAX: Duration = Duration::from_millis(3);
 /// How long after a forwarded request its follower still counts as waiting for commits.
 const FORWARDING_PERIOD: Duration = Duration::from_millis(100);
 
-/// The hosts that have recently forwarded a write or a linearizable read to this replica.
+/// The hosts that have recently forwarded a single write or a linearizable read to this replica.
 #[derive(Default)]
 pub(crate) struct ForwardingHosts {
     last_request_at: Mutex<BTreeMap<String, Duration>>,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::frame::Rejection;
-use kactor_protocol::ids::ReplicaId;
+use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::raft::ReadIndexError;
 use kactor_protocol::store::{Precondition, Propose, ProposeError, Retry, Write};
 use kactor_protocol::time::Deadline;
@@ -20,6 +20,7 @@ use kactor_state::{Command, CommandOutcome};
 use kactor_store::ReadError;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::forward_batch::{ForwardOutcome, ForwardedWrite};
 use crate::raft_log::RaftLog;
 
 /// Give up this long before the deadline, so that the caller receives a definite error: nothing was proposed.
@@ -80,10 +81,7 @@ impl RaftLog {
         let retry_deadline = self.retry_deadline(deadline);
         let mut is_indeterminate = false;
         loop {
-            let attempt = match self.is_follower() {
-                true => self.submit_in_batch(command.clone(), deadline).await,
-                false => self.submit_once(&command, deadline).await,
-            };
+            let attempt = self.submit_once(&command, deadline).await;
             match attempt {
                 ForwardAttempt::Done(result) if is_indeterminate => {
                     return resolve_resent_write(result);
@@ -109,49 +107,42 @@ impl RaftLog {
         }
     }
 
-    fn is_follower(&self) -> bool {
-        self.raft.server_metrics().borrow_watched().current_leader.is_some_and(|it| it != self.id.0)
-    }
-
-    /// Makes one attempt in the next batch, at the replica that is the leader by then.
-    async fn submit_in_batch(
-        &self,
-        command: Command,
-        deadline: Deadline,
-    ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
-        let log = self.weak_self.upgrade().expect("the caller holds a reference");
-        let attempt = async move { log.submit_once(&command, deadline).await };
-        let attempt = self.forward_batcher.run(attempt).await;
-        attempt.unwrap_or(ForwardAttempt::Done(Err(ProposeError::Stopped)))
-    }
-
     async fn submit_once(
         &self,
         command: &Command,
         deadline: Deadline,
     ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
-        match (self.leader(), command) {
-            (Some((id, _)), _) if id == self.id => {
+        let leader = self.raft.server_metrics().borrow_watched().current_leader.map(ReplicaId);
+        match (leader, command) {
+            (Some(id), _) if id == self.id => {
                 match self.submit_locally(command.clone(), deadline).await {
                     Err(ProposeError::NotLeader { .. }) => ForwardAttempt::NotSent,
                     result => ForwardAttempt::Done(result),
                 }
             }
-            (Some((id, Some(host))), Command::Transact { proposal: propose, .. }) => {
-                self.forward((id, &host), propose.clone(), deadline).await
+            (Some(_), Command::Transact { proposal, .. }) => {
+                self.forward(proposal.clone(), deadline).await
             }
             // Other commands are proposed only by the leader's own actors and are not forwarded.
-            (Some((id, _)), _) => {
-                ForwardAttempt::Done(Err(ProposeError::NotLeader { leader: Some(id) }))
-            }
+            (Some(_), _) => ForwardAttempt::Done(Err(ProposeError::NotLeader { leader })),
             (None, _) => ForwardAttempt::NotSent,
         }
     }
 
-    /// Resolves once a replica other than `leader` is known to be the leader.
-    async fn wait_leader_replaced(&self, leader: ReplicaId) {
-        while self.leader().is_none_or(|(id, _)| id == leader) {
-            self.env.sleep(LEADER_POLL_INTERVAL).await;
+    /// Runs `request`, but returns `None` as soon as a replica other than `leader` is known to be the leader.
+    pub(crate) async fn unless_replaced<T>(
+        &self,
+        leader: ReplicaId,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let replaced = async {
+            while self.leader().is_none_or(|(id, _)| id == leader) {
+                self.env.sleep(LEADER_POLL_INTERVAL).await;
+            }
+        };
+        match select(std::pin::pin!(request), std::pin::pin!(replaced)).await {
+            Either::Left((reply, _)) => Some(reply),
+            Either::Right(_) => None,
         }
     }
 
@@ -169,7 +160,6 @@ impl RaftLog {
 
     async fn forward(
         &self,
-        (leader, host): (ReplicaId, &HostId),
         proposal: Propose,
         deadline: Deadline,
     ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
@@ -177,21 +167,17 @@ impl RaftLog {
             true => ForwardAttempt::Indeterminate,
             false => ForwardAttempt::Done(Err(ProposeError::Timeout)),
         };
-        let request = self.transport.propose(host, proposal, deadline);
-        let result = match select(request, std::pin::pin!(self.wait_leader_replaced(leader))).await
-        {
-            Either::Left((result, _)) => result,
-            Either::Right(_) => return indeterminate,
+        let (write, outcome) = ForwardedWrite::new(proposal, deadline);
+        self.forward_batcher.push(write).await;
+        let result = match outcome.await {
+            Ok(ForwardOutcome::Replied(result)) => result,
+            Ok(ForwardOutcome::NoLeader) => return ForwardAttempt::NotSent,
+            Ok(ForwardOutcome::LeaderReplaced) => return indeterminate,
+            Err(_) => return ForwardAttempt::Done(Err(ProposeError::Stopped)),
         };
         match result {
             Ok(Ok(committed)) => {
-                // Wait for the local apply, so that the client reads its own write. The write is committed even if this
-                // wait times out.
-                let applied_locally = self
-                    .wait_unless_stalled(self.shared_state.wait_for_revision(committed.revision));
-                let timeout =
-                    self.env.clock.sleep_until(deadline.at().saturating_sub(DEADLINE_MARGIN));
-                select(std::pin::pin!(applied_locally), timeout).await;
+                self.wait_applied_locally(committed.revision, deadline).await;
                 ForwardAttempt::Done(Ok(CommandOutcome::Committed(committed)))
             }
             Ok(Err(ProposeError::NotLeader { .. })) => ForwardAttempt::NotSent,
@@ -206,11 +192,21 @@ impl RaftLog {
                 Retry::AfterReread if matches!(rejection, Rejection::Lost { .. }) => indeterminate,
                 Retry::AfterReread => ForwardAttempt::Done(Err(ProposeError::Timeout)),
                 Retry::Never => {
-                    tracing::warn!(%host, %rejection, "the leader rejects forwarded writes");
+                    tracing::warn!(%rejection, "the leader rejects forwarded writes");
                     ForwardAttempt::Done(Err(ProposeError::NoQuorum))
                 }
             },
         }
+    }
+
+    /// Waits until the client can read its own write on this replica. The write is committed even if this gives up.
+    async fn wait_applied_locally(&self, revision: Revision, deadline: Deadline) {
+        if self.shared_state.read().revision() >= revision {
+            return;
+        }
+        let applied = self.wait_unless_stalled(self.shared_state.wait_for_revision(revision));
+        let timeout = self.env.clock.sleep_until(deadline.at().saturating_sub(DEADLINE_MARGIN));
+        select(std::pin::pin!(applied), timeout).await;
     }
 
     /// Catches up with the leader, so that a proposer whose write was rejected retries from a state that includes the
@@ -232,10 +228,8 @@ impl RaftLog {
                     .unwrap_or(Ok(Err(ReadIndexError::NoQuorum))),
                 Some((id, Some(host))) => {
                     let request = self.transport.read_index(host, deadline);
-                    match select(request, std::pin::pin!(self.wait_leader_replaced(*id))).await {
-                        Either::Left((result, _)) => result,
-                        Either::Right(_) => Ok(Err(ReadIndexError::NotLeader { leader: None })),
-                    }
+                    let reply = self.unless_replaced(*id, request).await;
+                    reply.unwrap_or(Ok(Err(ReadIndexError::NotLeader { leader: None })))
                 }
                 _ => Ok(Err(ReadIndexError::NotLeader { leader: None })),
             };

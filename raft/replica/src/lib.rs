@@ -4,6 +4,7 @@
 //! (`journal.rs`, on `Env`'s disk). The state machine is checkpointed to sled (`state_db.rs`) off the write path.
 //! Entries are applied to the `SharedState` of `kactor-store`, and higher layers only see a `kactor_store::Store`.
 
+mod append_batch;
 mod burst_compaction;
 mod checksum_requests;
 mod chunk_pacing;
@@ -16,6 +17,7 @@ mod disk_failure;
 mod disk_space;
 mod follower_health;
 mod forward;
+mod forward_batch;
 mod forward_batcher;
 mod idle_ticks;
 mod installed_snapshot;

@@ -11,7 +11,7 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_protocol::raft::APPEND_BYTES_MAX;
-use kactor_protocol::store::Write;
+use kactor_protocol::store::{Propose, Write};
 use kactor_state::Command;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -23,6 +23,8 @@ use crate::record::JournalRecord;
 
 /// Maximum number of entries returned by one read for replication.
 pub(crate) const READ_LEN_MAX: usize = 1024;
+/// An upper bound on the encoded size of an entry, a write or a guard, apart from its key and body.
+const OVERHEAD_BYTES: usize = 256;
 
 #[derive(Clone)]
 pub(crate) struct LogStore {
@@ -81,10 +83,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
 }
 
 /// Returns an upper bound on an entry's size in a message.
-fn entry_size_bound(entry: &Entry) -> usize {
-    const OVERHEAD_BYTES: usize = 256;
+pub(crate) fn entry_size_bound(entry: &Entry) -> usize {
     let EntryPayload::Normal(RaftCommand(command)) = &entry.payload else { return OVERHEAD_BYTES };
     let Command::Transact { proposal, .. } = &**command else { return OVERHEAD_BYTES };
+    proposal_size_bound(proposal)
+}
+
+/// Returns an upper bound on a proposal's size in a message.
+pub(crate) fn proposal_size_bound(proposal: &Propose) -> usize {
     let body = |it: &Write| match it {
         Write::Put { value, .. } => value.body.len(),
         Write::Delete { .. } | Write::Touch { .. } | Write::Add { .. } => 0,

@@ -8,9 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::raft::{
-    AgreeOnRejected, BootReply, CompareError, CompareState, CompareStates, ConfirmBoot,
-    InstallSnapshot, LogId, RaftRejection, ReadIndex, ReadIndexError, RejectedReply, SnapshotReply,
-    StateChecksums, StateComparison, VoteKind,
+    AgreeOnRejected, BatchReply, BootReply, CompareError, CompareState, CompareStates, ConfirmBoot,
+    InstallSnapshot, LogId, ProposeBatch, RaftRejection, ReadIndex, ReadIndexError, RejectedReply,
+    SnapshotReply, StateChecksums, StateComparison, VoteKind,
 };
 use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
@@ -173,6 +173,15 @@ impl RaftTransport for MessageTransport {
         deadline: Deadline,
     ) -> Result<Result<CommitResult, ProposeError>, Rejection> {
         self.remote::<StoreActor>(leader.clone(), STORE).ask(propose, deadline).await
+    }
+
+    async fn propose_batch(
+        &self,
+        leader: &HostId,
+        batch: ProposeBatch,
+        deadline: Deadline,
+    ) -> Result<BatchReply, Rejection> {
+        self.remote::<StoreActor>(leader.clone(), STORE).ask(batch, deadline).await
     }
 
     async fn read_index(

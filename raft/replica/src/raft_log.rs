@@ -5,8 +5,8 @@
 //! applied locally, and for as long as a quorum responds.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_protocol::raft::{RaftRejection, ReadIndexError};
-use kactor_protocol::store::{ProposeError, Write};
+use kactor_protocol::store::{CommitResult, ProposeError, Write};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
 use kactor_state::{Command, CommandOutcome};
@@ -31,6 +31,7 @@ use crate::commit_delay::ForwardingHosts;
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
+use crate::forward_batch::{BatchSupport, ForwardedWrite};
 use crate::forward_batcher::ForwardBatcher;
 use crate::journal_writer::JournalWriter;
 use crate::leader_lease::{self, LeaseStatus};
@@ -62,9 +63,8 @@ const CAPACITY_WAIT_MARGIN: Duration = Duration::from_millis(50);
 pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
 pub(crate) struct RaftLog {
-    /// Lets the methods of `Log`, which take `&self`, pass work to `forward_batcher`.
-    pub weak_self: Weak<RaftLog>,
-    pub forward_batcher: ForwardBatcher,
+    pub forward_batcher: ForwardBatcher<ForwardedWrite>,
+    pub batch_support: BatchSupport,
     pub id: ReplicaId,
     /// This replica's host name. Empty if it is not reachable by other hosts.
     pub host: String,
@@ -262,16 +262,18 @@ impl RaftLog {
         command: Command,
         deadline: Deadline,
     ) -> Result<CommandOutcome, ProposeError> {
+        self.admit(&command, deadline).await?;
+        self.write(command).await
+    }
+
+    /// Waits until the log can take `command`. On error it must not be appended.
+    pub async fn admit(&self, command: &Command, deadline: Deadline) -> Result<(), ProposeError> {
         self.check_fence()?;
         match self.write_state() {
-            WriteState::Open => {
-                self.wait_for_capacity(deadline).await?;
-                self.write(command).await
-            }
+            WriteState::Open => self.wait_for_capacity(deadline).await,
             // While the journal has space, commands that free space are accepted even on a full disk.
-            WriteState::Full { .. } if self.journal_has_space() && frees_space(&command) => {
-                self.wait_for_capacity(deadline).await?;
-                self.write(command).await
+            WriteState::Full { .. } if self.journal_has_space() && frees_space(command) => {
+                self.wait_for_capacity(deadline).await
             }
             WriteState::Full { .. } => Err(ProposeError::Full),
             WriteState::Stopped => Err(ProposeError::Stopped),
@@ -296,12 +298,7 @@ impl RaftLog {
     async fn write(&self, command: Command) -> Result<CommandOutcome, ProposeError> {
         let written = self.raft.client_write(RaftCommand(command.into())).await;
         let response = written.map_err(|error| match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(it)) => {
-                ProposeError::NotLeader { leader: it.leader_id.map(ReplicaId) }
-            }
-            // The entry was overwritten in the local log, but another leader may still commit it.
-            RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => ProposeError::Timeout,
-            RaftError::APIError(_) => ProposeError::NoQuorum,
+            RaftError::APIError(error) => to_propose_error(error),
             RaftError::Fatal(_) => ProposeError::Stopped,
         })?;
         response.data.0.ok_or(ProposeError::Stopped)
@@ -401,6 +398,26 @@ impl RaftLog {
                 return Err(ProposeError::Overloaded);
             }
         }
+    }
+}
+
+pub(crate) fn to_propose_error(error: ClientWriteError<TypeConfig>) -> ProposeError {
+    match error {
+        ClientWriteError::ForwardToLeader(it) => {
+            ProposeError::NotLeader { leader: it.leader_id.map(ReplicaId) }
+        }
+        // The entry was overwritten in the local log, but another leader may still commit it.
+        ClientWriteError::LogEntryDiscarded(_) => ProposeError::Timeout,
+        _ => ProposeError::NoQuorum,
+    }
+}
+
+/// Returns the result of a transaction from the outcome of its command.
+pub(crate) fn to_commit_result(outcome: CommandOutcome) -> Result<CommitResult, ProposeError> {
+    match outcome {
+        CommandOutcome::Committed(committed) => Ok(committed),
+        CommandOutcome::Rejected(error) => Err(error),
+        other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
     }
 }
 

@@ -18,7 +18,7 @@ use kactor_protocol::raft::StateComparison;
 use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
-use kactor_state::{ClusterState, Command, CommandOutcome, CompactionPolicy, FEATURE_LEVEL_MAX};
+use kactor_state::{ClusterState, Command, CompactionPolicy, FEATURE_LEVEL_MAX};
 use kactor_store::{ApplyObserver, MembershipControl, MembershipError, SharedState, Store};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::BasicNode;
@@ -33,6 +33,7 @@ use crate::data_dir::{self, DataDirError, ReplicaIdentity};
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
+use crate::forward_batch::{BatchSupport, forward_batches};
 use crate::forward_batcher::ForwardBatcher;
 use crate::idle_ticks::pause_ticks_while_alone;
 use crate::journal::{JournalError, RecoveredLog, SEGMENT_BYTES};
@@ -43,7 +44,9 @@ use crate::membership::step_down_on_unhealthy_disk;
 use crate::network::{AckTracker, PeerClientFactory};
 use crate::open::{self, OpenedStorage};
 use crate::peer_problems::PeerProblems;
-use crate::raft_log::{Raft, RaftLog, checkpoint_when_due, purge_when_large, watch_leadership};
+use crate::raft_log::{
+    Raft, RaftLog, checkpoint_when_due, purge_when_large, to_commit_result, watch_leadership,
+};
 use crate::raft_types::seed_thread;
 use crate::record::PayloadRecord;
 use crate::rejected_entries::RejectedEntries;
@@ -223,10 +226,10 @@ impl Replica {
         let raft = start_raft(&env, &config, log_store, state_machine.clone(), clients).await?;
         let id = ReplicaId(config.identity.replica);
         let now_ms = u64::try_from(env.monotonic().as_millis()).unwrap_or(u64::MAX);
-        let (forward_batcher, forward_task) = ForwardBatcher::new(env.clone());
-        let log = Arc::new_cyclic(|weak_self| RaftLog {
-            weak_self: weak_self.clone(),
+        let (forward_batcher, forward_queue) = ForwardBatcher::new();
+        let log = Arc::new(RaftLog {
             forward_batcher,
+            batch_support: BatchSupport::default(),
             id,
             host: config.host,
             cluster,
@@ -253,7 +256,7 @@ impl Replica {
         let rpc_handler = Arc::new(RpcHandler { log: log.clone(), snapshots });
         let store = Store::new(env.clone(), shared_state, log.clone());
         let tasks = vec![
-            env.spawn(Executor::Raft, forward_task),
+            env.spawn(Executor::Raft, forward_batches(log.clone(), forward_queue)),
             env.spawn(Executor::Raft, confirm_with_voters(log.clone())),
             env.spawn(Executor::Raft, watch_leadership(log.clone())),
             env.spawn(Executor::Raft, checkpoint_when_due(log.clone())),
@@ -337,14 +340,9 @@ impl Replica {
         let env = &self.log.env;
         let command = Command::Transact { now: env.wall(), proposal };
         let submitted = pin!(self.log.submit_locally(command, deadline));
-        let outcome = match select(submitted, env.clock.sleep_until(deadline.at())).await {
-            Either::Left((outcome, _)) => outcome?,
-            Either::Right(_) => return Err(ProposeError::Timeout),
-        };
-        match outcome {
-            CommandOutcome::Committed(committed) => Ok(committed),
-            CommandOutcome::Rejected(error) => Err(error),
-            other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
+        match select(submitted, env.clock.sleep_until(deadline.at())).await {
+            Either::Left((outcome, _)) => to_commit_result(outcome?),
+            Either::Right(_) => Err(ProposeError::Timeout),
         }
     }
 

@@ -155,8 +155,7 @@ impl RollbackDetector {
         peer: &RaftPeer,
         state_machine: &StateMachine,
     ) -> io::Result<()> {
-        if *self.status.borrow() == Participation::Active && self.confirmed_by().contains(&peer.id)
-        {
+        if self.is_confirmed_by(peer.id) {
             return Ok(());
         }
         let mut status = self.status.subscribe();
@@ -166,6 +165,11 @@ impl RollbackDetector {
             Some(reason) => Err(io::Error::new(io::ErrorKind::NotConnected, reason)),
             None => self.request_confirmation(transport, peer, state_machine).await,
         }
+    }
+
+    /// Returns whether this replica may exchange Raft messages with the peer.
+    pub fn is_confirmed_by(&self, peer: u64) -> bool {
+        *self.status.borrow() == Participation::Active && self.confirmed_by().contains(&peer)
     }
 
     async fn request_confirmation(

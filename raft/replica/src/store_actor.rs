@@ -9,12 +9,13 @@
 
 use std::sync::Arc;
 
-use kactor_protocol::raft::{CompareStates, ReadIndex};
+use kactor_protocol::raft::{BatchReply, CompareStates, ProposeBatch, ReadIndex};
 use kactor_protocol::store::{Propose, ProposeError};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorStartError, LocalTaskSet, MessageOrigin};
 use kactor_store::CompactionPolicy;
+use tokio::sync::Semaphore;
 
 use crate::replica::Replica;
 use crate::report::build_report;
@@ -23,10 +24,13 @@ use crate::report::build_report;
 pub const STORE: &str = "store";
 /// Maximum number of in-flight requests from other hosts. Further ones are rejected as overloaded.
 const IN_FLIGHT_MAX: usize = 1024;
+/// The same limit for the proposals in all batches.
+const BATCHED_IN_FLIGHT_MAX: usize = 1024;
 
 pub struct StoreActor {
     replica: Arc<Replica>,
     requests: LocalTaskSet,
+    batched_proposals: Arc<Semaphore>,
     shutdown: ShutdownState,
 }
 
@@ -39,7 +43,12 @@ enum ShutdownState {
 
 impl StoreActor {
     pub fn new(replica: Arc<Replica>) -> Self {
-        Self { replica, requests: LocalTaskSet::default(), shutdown: ShutdownState::NotStarted }
+        Self {
+            replica,
+            requests: LocalTaskSet::default(),
+            batched_proposals: Arc::new(Semaphore::new(BATCHED_IN_FLIGHT_MAX)),
+            shutdown: ShutdownState::NotStarted,
+        }
     }
 
     fn record_sender(&self, origin: &MessageOrigin) {
@@ -60,6 +69,7 @@ pub fn start(
     let actor = system.start(child, move || StoreActor::new(replica.clone()))?;
     actor
         .accept_remote_asks::<Propose>()
+        .accept_remote_asks::<ProposeBatch>()
         .accept_remote_asks::<ReadIndex>()
         .accept_remote_asks::<CompareStates>();
     Ok(actor)
@@ -122,6 +132,28 @@ impl Handler<Ask<Propose>> for StoreActor {
             }
         });
         self.requests.spawn(async move { reply.reply(proposed.await) });
+    }
+}
+
+impl Handler<Ask<ProposeBatch>> for StoreActor {
+    type Result = ();
+
+    fn handle(&mut self, ask: Ask<ProposeBatch>, _: &mut Context<Self>) {
+        let Ask { body, trace_context, deadline, reply } = ask;
+        let n_proposals = body.proposals.len();
+        annotate(format!("{n_proposals} transactions"));
+        let n_permits = u32::try_from(n_proposals).unwrap_or(u32::MAX);
+        let permits = self.batched_proposals.clone().try_acquire_many_owned(n_permits);
+        if permits.is_err() || self.requests.n_running() == IN_FLIGHT_MAX {
+            let results = vec![Err(ProposeError::Overloaded); n_proposals];
+            return reply.reply(BatchReply { results, committed: None });
+        }
+        // The sender is not recorded as waiting for commits, because the reply carries the commit index.
+        let log = self.replica.log().clone();
+        self.requests.spawn(trace_context.propagate(async move {
+            reply.reply(log.append_batch(body, deadline).await);
+            drop(permits);
+        }));
     }
 }
 

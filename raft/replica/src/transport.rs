@@ -11,8 +11,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::raft::{
-    Boot, BootReply, CompareStates, InstallSnapshot, LogId, RaftRejection, RaftVote, ReadIndex,
-    RejectedReply, SnapshotReply, StateChecksums, VoteKind,
+    BatchReply, Boot, BootReply, CompareStates, InstallSnapshot, LogId, ProposeBatch,
+    RaftRejection, RaftVote, ReadIndex, RejectedReply, SnapshotReply, StateChecksums, VoteKind,
 };
 use kactor_protocol::store::Propose;
 use kactor_protocol::time::Deadline;
@@ -100,6 +100,14 @@ pub trait RaftTransport: Send + Sync {
         propose: Propose,
         deadline: Deadline,
     ) -> Result<<Propose as Message>::Reply, Rejection>;
+
+    /// Forwards several proposals to the leader in one message.
+    async fn propose_batch(
+        &self,
+        leader: &HostId,
+        batch: ProposeBatch,
+        deadline: Deadline,
+    ) -> Result<BatchReply, Rejection>;
 
     /// Requests a read index from the leader.
     async fn read_index(
@@ -242,6 +250,15 @@ impl RaftTransport for NoPeers {
         _: Propose,
         _: Deadline,
     ) -> Result<<Propose as Message>::Reply, Rejection> {
+        no_leader(leader)
+    }
+
+    async fn propose_batch(
+        &self,
+        leader: &HostId,
+        _: ProposeBatch,
+        _: Deadline,
+    ) -> Result<BatchReply, Rejection> {
         no_leader(leader)
     }
 

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
+mod batches;
 mod catch_up;
 mod compaction;
 mod consistency_check;
@@ -9,6 +10,7 @@ mod feature_levels;
 mod forwarding;
 mod full_disk;
 mod harness;
+mod interceptor;
 mod leadership;
 mod membership;
 mod rejected_entries;

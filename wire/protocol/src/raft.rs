@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ReplicaId, Revision};
-use crate::store::Key;
+use crate::store::{CommitResult, Key, Propose, ProposeError};
 
 /// Maximum bytes of entries in one `AppendEntries`, unless a single entry is larger. Even with one more maximum-size
 /// entry (about 4 MB) the message stays below the codec limit.
@@ -118,6 +118,36 @@ pub enum AppendReply {
     Conflict,
     /// The receiver knows a later leader or candidate.
     HigherVote { vote: RaftVote },
+}
+
+/// Maximum number of proposals in one `ProposeBatch`.
+pub const BATCH_LEN_MAX: usize = 256;
+
+/// Forwards independent transactions to the leader, which appends them together.
+///
+/// A follower sends this to the `store` actor on the leader. It holds at most `BATCH_LEN_MAX` proposals, and at most
+/// `APPEND_BYTES_MAX` unless a single one is larger. An overloaded leader rejects all of them. A leader that does not
+/// support this message gets each transaction as a `Propose`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ProposeBatch {
+    pub header: RaftHeader,
+    pub proposals: Vec<BatchedProposal>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BatchedProposal {
+    pub proposal: Propose,
+    /// How much earlier than the message's deadline this proposal's own deadline is.
+    pub earlier_by_ms: u64,
+}
+
+/// The result of `ProposeBatch`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BatchReply {
+    /// One for each proposal, in order.
+    pub results: Vec<Result<CommitResult, ProposeError>>,
+    /// The last committed entry of the batch. The replica `header.to` appended it as the leader of the entry's term.
+    pub committed: Option<LogId>,
 }
 
 /// Distinguishes a pre-vote from a real vote.

@@ -61,6 +61,7 @@ macro_rules! messages {
 messages! {
     101 store::Propose => Result<store::CommitResult, store::ProposeError>, from [Control], Wait;
     102 raft::ReadIndex => Result<u64, raft::ReadIndexError>, from [Control], Wait;
+    103 raft::ProposeBatch => raft::BatchReply, from [Control], Wait;
     111 raft::AppendEntries => Result<raft::AppendReply, raft::RaftRejection>, from [Replica], Wait;
     112 raft::RequestVote => Result<raft::VoteReply, raft::RaftRejection>, from [Replica], Wait;
     113 raft::InstallSnapshot => Result<raft::SnapshotReply, raft::RaftRejection>, from [Replica], Wait, Bulk;

@@ -1,6 +1,6 @@
 //! A test cluster of simulated hosts with one replica each, connected by a `SimNetwork`. Disks survive crashes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -30,6 +30,8 @@ use kactor_sim_world::{FaultyDisk, SimHost, SimNetwork, SimWorld};
 use kactor_state::{ClusterState, Command, CommandOutcome, MetaRecord, RangeChecksum};
 use kactor_store::Store;
 
+use crate::cluster::interceptor::Interceptor;
+
 /// Maximum simulated time to wait for a condition.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const BOOTS_PATH: &str = "/data/boots";
@@ -38,6 +40,9 @@ const BOOTS_HEADER_BYTES: usize = 12;
 pub struct ReplicaCluster {
     pub world: Rc<SimWorld>,
     pub net: SimNetwork,
+    pub interceptor: Interceptor,
+    /// The size of journal segments, and so of the largest entry, on hosts that start from now on.
+    pub segment_bytes: Cell<u64>,
     hosts: RefCell<BTreeMap<u64, Rc<SimHost>>>,
     state_dbs: RefCell<BTreeMap<u64, InMemoryStateDb>>,
     fill_points: RefCell<BTreeMap<u64, FillPoint>>,
@@ -156,6 +161,8 @@ where
         let clock = world.host("network");
         let cluster = Rc::new(ReplicaCluster {
             net: SimNetwork::new(clock.env().clone()),
+            interceptor: Interceptor::default(),
+            segment_bytes: Cell::new(256 << 10),
             world,
             hosts: RefCell::default(),
             state_dbs: RefCell::default(),
@@ -216,7 +223,7 @@ impl ReplicaCluster {
         let env = host.env().clone();
         *self.n_starts.borrow_mut() += 1;
         let incarnation = Incarnation(*self.n_starts.borrow());
-        let transport_handle = self.net.transport(&name);
+        let transport_handle = self.interceptor.wrap(env.clone(), self.net.transport(&name));
         let system = ActorSystem::with_transport(
             env.clone(),
             name.clone(),
@@ -228,7 +235,7 @@ impl ReplicaCluster {
         let identity = ReplicaIdentity { cluster: "c1".into(), replica: id };
         let mut config = ReplicaConfig::new(identity, PathBuf::from("/data"));
         config.host = name.to_string();
-        config.segment_bytes = 256 << 10;
+        config.segment_bytes = self.segment_bytes.get();
         config.reserve_bytes = 1 << 20;
         config.bootstrap = bootstrap;
         config.feature_level_max =

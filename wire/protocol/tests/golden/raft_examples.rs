@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::raft::*;
+use kactor_protocol::store::{CommitResult, Key, Precondition, Propose, ProposeError, Write};
 
 use super::Examples;
 
@@ -26,6 +27,19 @@ pub(super) fn add(out: &mut Examples) {
     confirm_boot(out);
     comparisons(out);
     agree_on_rejected(out);
+    batches(out);
+}
+
+fn batches(out: &mut Examples) {
+    let key = Key::new("", "pods", "default", "web").unwrap();
+    let proposal = Propose::single_write(Write::Delete { key, precondition: Precondition::None });
+    let proposals = vec![BatchedProposal { proposal, earlier_by_ms: 250 }];
+    out.request("one", &ProposeBatch { header: header(), proposals });
+    let committed = CommitResult { revision: Revision(9), outcomes: Vec::new() };
+    let results = vec![Ok(committed), Err(ProposeError::Full)];
+    out.reply::<ProposeBatch>("committed", &BatchReply { results, committed: Some(LAST) });
+    let results = vec![Err(ProposeError::Overloaded)];
+    out.reply::<ProposeBatch>("rejected", &BatchReply { results, committed: None });
 }
 
 /// Replicas agree to skip the log entries that were given to `kactor recover --reject-entry`.
