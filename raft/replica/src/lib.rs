@@ -5,6 +5,7 @@
 //! Entries are applied to the `SharedState` of `kactor-store`, and higher layers only see a `kactor_store::Store`.
 
 mod append_batch;
+mod append_pipeline;
 mod burst_compaction;
 mod checksum_requests;
 mod chunk_pacing;

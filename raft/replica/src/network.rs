@@ -6,18 +6,19 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::Stream;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use futures::{Stream, StreamExt};
 use kactor_protocol::raft::{LogId, RaftVote, VoteKind};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, stream_append_sequential};
+use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 
+use crate::append_pipeline::pipeline_appends;
 use crate::commit_delay::{ForwardingHosts, delay_commits};
 use crate::convert;
 use crate::disk_space::DiskSpace;
@@ -154,6 +155,35 @@ impl PeerClient {
         rollback_detector.ensure_confirmed(&**transport, &self.peer, state_machine).await
     }
 
+    /// Sends an append while `n_ahead` earlier ones are still in flight.
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        option: &RPCOption,
+        n_ahead: u32,
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+        self.ensure_confirmed().await?;
+        let timeout = match n_ahead {
+            0 if request.entries.is_empty() => option.hard_ttl().max(EMPTY_APPEND_TIMEOUT),
+            0 => APPEND_TIMEOUT,
+            // It may have to wait for the sync in progress, and then shares the next one.
+            _ => 2 * APPEND_TIMEOUT,
+        };
+        let sent = SentRange::new(&request);
+        let reply = self.shared.transport.append(&self.peer, request, timeout).await;
+        let now = self.shared.transfers.env().monotonic();
+        let reply = reply.inspect_err(|it| self.shared.acks.record_rejection(&self.peer, now, it));
+        let reply = reply.map_err(rpc_error)?;
+        if n_ahead > 0 && reply == AppendEntriesResponse::Conflict {
+            // The request may have overtaken an earlier one, so this does not show that the peer has lost entries.
+            // openraft retries, starting from the last acknowledged entry.
+            let error = io::Error::other("a pipelined append arrived before its previous entry");
+            return Err(RPCError::Network(NetworkError::new(&error)));
+        }
+        self.shared.acks.record_reply(&self.peer, sent, &reply).map_err(rpc_error)?;
+        Ok(reply)
+    }
+
     async fn send_snapshot(&self, vote: &Vote, snapshot: Snapshot) -> io::Result<Vote> {
         self.confirm().await?;
         let sender = SnapshotSender {
@@ -197,18 +227,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ensure_confirmed().await?;
-        let timeout = match request.entries.is_empty() {
-            true => option.hard_ttl().max(EMPTY_APPEND_TIMEOUT),
-            false => APPEND_TIMEOUT,
-        };
-        let sent = SentRange::new(&request);
-        let reply = self.shared.transport.append(&self.peer, request, timeout).await;
-        let now = self.shared.transfers.env().monotonic();
-        let reply = reply.inspect_err(|it| self.shared.acks.record_rejection(&self.peer, now, it));
-        let reply = reply.map_err(rpc_error)?;
-        self.shared.acks.record_reply(&self.peer, sent, &reply).map_err(rpc_error)?;
-        Ok(reply)
+        self.append(request, &option, 0).await
     }
 
     fn stream_append<'s, S>(
@@ -223,7 +242,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let (hosts, host) = (self.shared.forwarding_hosts.clone(), self.peer.host.clone());
         let requests =
             delay_commits(env.clone(), requests, move || hosts.contains(&host, env.monotonic()));
-        stream_append_sequential(self, requests, option)
+        let client = &*self;
+        let send = move |request, n_ahead| {
+            let option = option.clone();
+            async move { client.append(request, &option, n_ahead).await }
+        };
+        let responses = pipeline_appends(client.shared.transfers.env().clone(), requests, send);
+        Box::pin(async move { Ok(responses.boxed()) })
     }
 
     async fn vote(

@@ -16,7 +16,7 @@ use kactor_protocol::raft::{
 };
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_runtime::{ActorStartError, MessageOrigin};
+use kactor_runtime::{ActorStartError, LocalTaskSet, MessageOrigin};
 
 use crate::replica::Replica;
 use crate::rpc_handler::RpcHandler;
@@ -30,7 +30,7 @@ const IN_FLIGHT_MAX: usize = 256;
 
 pub struct RaftActor {
     handler: Arc<RpcHandler>,
-    n_in_flight: usize,
+    requests: LocalTaskSet,
     n_rejected: u64,
 }
 
@@ -46,7 +46,7 @@ pub fn start(
         .stop_order(StopOrder::Last);
     let actor = system.start(child, move || RaftActor {
         handler: handler.clone(),
-        n_in_flight: 0,
+        requests: LocalTaskSet::default(),
         n_rejected: 0,
     })?;
     actor
@@ -62,6 +62,10 @@ pub fn start(
 
 impl Actor for RaftActor {
     type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Context<Self>) {
+        ctx.spawn(self.requests.driver().into_actor(self));
+    }
 }
 
 impl Inspect for RaftActor {
@@ -69,7 +73,7 @@ impl Inspect for RaftActor {
 
     fn state(&self) -> kactor_json::Value {
         kactor_json::json!({
-            "in_flight": self.n_in_flight,
+            "in_flight": self.requests.n_running(),
             "refused": self.n_rejected,
             "raft": self.handler.report(),
         })
@@ -77,39 +81,31 @@ impl Inspect for RaftActor {
 }
 
 impl RaftActor {
-    /// Handles a request concurrently with others.
-    fn spawn_request<M, F>(&mut self, ctx: &mut Context<Self>, ask: Ask<M>, work: F)
+    /// Handles a request concurrently with others. Requests start in order, which pipelined appends rely on.
+    fn spawn_request<M, F>(&mut self, ask: Ask<M>, work: F)
     where
         M: ActorMessage,
         F: AsyncFnOnce(Arc<RpcHandler>, M) -> M::Reply + 'static,
     {
         let Ask { body, trace_context, reply, .. } = ask;
-        if self.n_in_flight == IN_FLIGHT_MAX {
+        if self.requests.n_running() == IN_FLIGHT_MAX {
             return reply.reject(Rejection::Overloaded);
         }
-        self.n_in_flight += 1;
         let handler = self.handler.clone();
         let task = trace_context.propagate(async move { work(handler, body).await });
-        ctx.spawn(task.into_actor(self).map(|response, actor, _| {
-            actor.n_in_flight -= 1;
-            reply.reply(response);
-        }));
+        self.requests.spawn(async move { reply.reply(task.await) });
     }
 
     /// Like `spawn_request`, but first waits until the sender has checked that this replica did not start from a
     /// rolled-back disk (see `rollback_detector.rs`). Until then the sender must not count any response from this
     /// replica.
-    fn spawn_request_when_confirmed<M, T, F>(
-        &mut self,
-        ctx: &mut Context<Self>,
-        (ask, sender): (Ask<M>, ReplicaId),
-        work: F,
-    ) where
+    fn spawn_request_when_confirmed<M, T, F>(&mut self, (ask, sender): (Ask<M>, ReplicaId), work: F)
+    where
         M: ActorMessage<Reply = Result<T, RaftRejection>>,
         F: AsyncFnOnce(Arc<RpcHandler>, M) -> M::Reply + 'static,
     {
         let origin = ask.trace_context.from.clone();
-        self.spawn_request(ctx, ask, async move |handler, body| {
+        self.spawn_request(ask, async move |handler, body| {
             handler.ensure_confirmed(sender, &origin).await?;
             work(handler, body).await
         });
@@ -128,14 +124,12 @@ impl RaftActor {
 impl Handler<Ask<ConfirmBoot>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<ConfirmBoot>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<ConfirmBoot>, _: &mut Context<Self>) {
         annotate(format!("boot {} of {}", ask.body.boot.number, ask.body.header.from.0));
         let from = ask.trace_context.from.clone();
         match self.check_header(&ask.body.header, None, &from) {
             Ok(()) => {
-                self.spawn_request(ctx, ask, async move |it, body| {
-                    it.confirm_boot(body, &from).await
-                });
+                self.spawn_request(ask, async move |it, body| it.confirm_boot(body, &from).await);
             }
             Err(rejection) => ask.reply.reply(Err(rejection)),
         }
@@ -145,11 +139,9 @@ impl Handler<Ask<ConfirmBoot>> for RaftActor {
 impl Handler<Ask<AgreeOnRejected>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<AgreeOnRejected>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<AgreeOnRejected>, _: &mut Context<Self>) {
         match self.check_header(&ask.body.header, None, &ask.trace_context.from) {
-            Ok(()) => {
-                self.spawn_request(ctx, ask, async |it, body| it.agree_on_rejected(body).await)
-            }
+            Ok(()) => self.spawn_request(ask, async |it, body| it.agree_on_rejected(body).await),
             Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
@@ -158,12 +150,12 @@ impl Handler<Ask<AgreeOnRejected>> for RaftActor {
 impl Handler<Ask<AppendEntries>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<AppendEntries>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<AppendEntries>, _: &mut Context<Self>) {
         annotate(format!("{} entries from {}", ask.body.entries.len(), ask.body.header.from.0));
         match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
                 let sender = ask.body.header.from;
-                self.spawn_request_when_confirmed(ctx, (ask, sender), async |it, body| {
+                self.spawn_request_when_confirmed((ask, sender), async |it, body| {
                     it.append(body).await
                 });
             }
@@ -175,13 +167,13 @@ impl Handler<Ask<AppendEntries>> for RaftActor {
 impl Handler<Ask<RequestVote>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<RequestVote>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<RequestVote>, _: &mut Context<Self>) {
         let RequestVote { header, kind, vote, .. } = &ask.body;
         annotate(format!("{kind:?} vote of term {} for {}", vote.term, header.from.0));
         match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
                 let sender = ask.body.header.from;
-                self.spawn_request_when_confirmed(ctx, (ask, sender), async |it, body| {
+                self.spawn_request_when_confirmed((ask, sender), async |it, body| {
                     it.vote(body).await
                 });
             }
@@ -193,7 +185,7 @@ impl Handler<Ask<RequestVote>> for RaftActor {
 impl Handler<Ask<InstallSnapshot>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<InstallSnapshot>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<InstallSnapshot>, _: &mut Context<Self>) {
         let InstallSnapshot { header, offset, chunk, .. } = &ask.body;
         annotate(format!("{} bytes at {offset} from {}", chunk.len(), header.from.0));
         match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
@@ -203,7 +195,7 @@ impl Handler<Ask<InstallSnapshot>> for RaftActor {
                     MessageOrigin::Peer { host, .. } => host.to_string(),
                     MessageOrigin::Local(_) => String::new(),
                 };
-                self.spawn_request_when_confirmed(ctx, (ask, sender), async move |it, body| {
+                self.spawn_request_when_confirmed((ask, sender), async move |it, body| {
                     it.install_snapshot_chunk(body, &host).await
                 });
             }
@@ -215,9 +207,9 @@ impl Handler<Ask<InstallSnapshot>> for RaftActor {
 impl Handler<Ask<CompareState>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<CompareState>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<CompareState>, _: &mut Context<Self>) {
         match self.check_header(&ask.body.header, None, &ask.trace_context.from) {
-            Ok(()) => self.spawn_request(ctx, ask, async |it, body| it.state_checksums(body).await),
+            Ok(()) => self.spawn_request(ask, async |it, body| it.state_checksums(body).await),
             Err(rejection) => ask.reply.reply(Err(rejection)),
         }
     }
@@ -226,7 +218,7 @@ impl Handler<Ask<CompareState>> for RaftActor {
 impl Handler<Ask<TransferLeader>> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask<TransferLeader>, ctx: &mut Context<Self>) {
+    fn handle(&mut self, ask: Ask<TransferLeader>, _: &mut Context<Self>) {
         annotate(format!(
             "{} transfers leadership to {}",
             ask.body.header.from.0, ask.body.successor.0
@@ -234,7 +226,7 @@ impl Handler<Ask<TransferLeader>> for RaftActor {
         match self.check_header(&ask.body.header, Some(ask.body.vote), &ask.trace_context.from) {
             Ok(()) => {
                 let sender = ask.body.header.from;
-                self.spawn_request_when_confirmed(ctx, (ask, sender), async |it, body| {
+                self.spawn_request_when_confirmed((ask, sender), async |it, body| {
                     it.transfer_leader(body).await
                 });
             }

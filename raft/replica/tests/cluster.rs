@@ -13,6 +13,7 @@ mod harness;
 mod interceptor;
 mod leadership;
 mod membership;
+mod pipelining;
 mod rejected_entries;
 mod replication;
 mod rollback;
