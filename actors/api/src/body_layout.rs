@@ -15,7 +15,7 @@ use crate::json_text::JsonCursor;
 pub(crate) const PODS_PREFIX: &str = "//pods/";
 
 /// Offsets into a decrypted body. The range of a missing field is empty.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct BodyLayout {
     metadata: Range<u32>,
     labels: Range<u32>,
@@ -26,9 +26,12 @@ pub(crate) struct BodyLayout {
 
 impl BodyLayout {
     /// `body` must be the decrypted body of `stored`. Returns `None` if it is malformed.
-    pub fn of<'a>(stored: &'a StoredObject, body: &[u8]) -> Option<&'a Self> {
+    pub fn of<'a>(stored: &'a StoredObject, body: &[u8]) -> Option<Cow<'a, Self>> {
         let compute = || Self::compute(body, stored.key.as_str().starts_with(PODS_PREFIX));
-        stored.derived.get_or_init(compute).as_ref()
+        match stored.derived.get_or_init(compute) {
+            Cow::Borrowed(layout) => layout.as_ref().map(Cow::Borrowed),
+            Cow::Owned(layout) => layout.map(Cow::Owned),
+        }
     }
 
     fn compute(body: &[u8], is_pod: bool) -> Option<Self> {

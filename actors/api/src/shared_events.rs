@@ -40,7 +40,7 @@ impl SharedEvents {
         (kind, format): (&Kind, ResponseFormat),
         encode: impl FnOnce() -> Result<WatchEvent, Status>,
     ) -> Result<Arc<WatchEvent>, Status> {
-        let shared: &Arc<ChangeEvents> = change.derived.get_or_init(Arc::default);
+        let shared: &Arc<ChangeEvents> = &change.derived.get_or_init(Arc::default);
         // The lock is held while encoding, so that watchers on other threads wait instead of repeating the work.
         let mut events = lock(shared);
         if let Some((_, event)) =

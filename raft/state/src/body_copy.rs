@@ -39,10 +39,11 @@ impl ClusterState {
         };
         let Some(object) = &mut version.object else { return };
         object.value.body = copy.body;
+        // Otherwise one `kubectl describe`, which filters all Events, would add cached data to each of them.
+        object.derived = DerivedData::UNCACHED;
         // These were allocated among the short-lived data of a request, where they would keep almost empty pages
         // resident. Allocating them again in a batch packs them together.
         object.value.uid = Uid::from(object.value.uid.as_str());
-        object.derived = DerivedData::default();
         if history.older.is_empty() {
             *history = KeyHistory::new(history.newest.clone());
         }

@@ -1,23 +1,37 @@
 //! A slot for data that readers compute from an immutable value, so that they compute it only once.
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 /// Data computed on demand from a stored version or a change. Clones share it, and it is freed with the last clone.
 ///
 /// It is not part of the replicated state: it is never stored, sent or checksummed, and all slots compare equal.
-#[derive(Clone, Default)]
-pub struct DerivedData(Arc<OnceLock<Box<dyn Any + Send + Sync>>>);
+#[derive(Clone)]
+pub struct DerivedData(Option<Arc<OnceLock<Box<dyn Any + Send + Sync>>>>);
 
 impl DerivedData {
+    /// Takes no memory and keeps nothing, for versions that are numerous and rarely read.
+    pub(crate) const UNCACHED: Self = Self(None);
+
     /// Returns the data, and computes it first if the slot is empty.
     ///
     /// # Panics
     /// If the slot already holds another type.
-    pub fn get_or_init<T: Any + Send + Sync>(&self, compute: impl FnOnce() -> T) -> &T {
-        let data = self.0.get_or_init(|| Box::new(compute()));
-        data.downcast_ref().expect("all readers of a slot must use the same type")
+    pub fn get_or_init<T>(&self, compute: impl FnOnce() -> T) -> Cow<'_, T>
+    where
+        T: Any + Clone + Send + Sync,
+    {
+        let Some(slot) = &self.0 else { return Cow::Owned(compute()) };
+        let data = slot.get_or_init(|| Box::new(compute()));
+        Cow::Borrowed(data.downcast_ref().expect("all readers of a slot must use the same type"))
+    }
+}
+
+impl Default for DerivedData {
+    fn default() -> Self {
+        Self(Some(Arc::default()))
     }
 }
 
@@ -49,5 +63,12 @@ mod tests {
         assert_eq!(**second.get_or_init(|| Arc::new(8)), 7);
         drop(second);
         assert_eq!(Arc::strong_count(&data), 1);
+    }
+
+    #[test]
+    fn uncached_slot_computes_each_time() {
+        let slot = DerivedData::UNCACHED;
+        assert_eq!([1, 2].map(|it| *slot.get_or_init(|| it)), [1, 2]);
+        assert_eq!(slot, DerivedData::default());
     }
 }

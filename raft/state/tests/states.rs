@@ -3,4 +3,5 @@
 mod compaction;
 mod feature_levels;
 mod golden;
+mod memory;
 mod model;

@@ -1,0 +1,39 @@
+//! Limits the heap memory of an Event. A cluster keeps an hour of them, five for each pod that it replaces.
+
+#![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
+
+use bytes::Bytes;
+use kactor_counting_allocator::HeapUsage;
+use kactor_protocol::ids::Uid;
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
+use kactor_protocol::time::Timestamp;
+use kactor_state::{BodyCopy, ClusterState, Command};
+
+const N_EVENTS: u64 = 10_000;
+const BYTES_PER_EVENT_MAX: i64 = 385;
+
+/// Creates an Event, and then moves its body out of the heap as a checkpoint does.
+fn add_event(state: &mut ClusterState, nth: u64) {
+    let name = format!("web-5d8f7c9b6d-{nth:05}.18a3f0c2d4e6b8a0");
+    let key = Key::new("", "events", "default", &name).unwrap();
+    let (uid, body) = (Uid::from(format!("{nth:036}").as_str()), Bytes::from_static(b"{}"));
+    let value = StoreValue { storage_version: 1, flags: 0, uid, body: body.clone() };
+    let (now, expires_at) = (Timestamp(nth), Some(Timestamp(nth + 3_600_000)));
+    let write =
+        Write::Put { key: key.clone(), precondition: Precondition::Absent, value, expires_at };
+    state.apply(nth + 1, Command::Transact { now, proposal: Propose::single_write(write) });
+    state.use_body_copy(BodyCopy { key, revision: state.revision(), body });
+}
+
+#[test]
+fn checkpointed_event_takes_little_heap() {
+    let before = HeapUsage::of_this_thread().live_bytes;
+    let mut state = ClusterState::new();
+    (0..N_EVENTS).for_each(|nth| add_event(&mut state, nth));
+    let compact = Command::Compact { now: Timestamp(N_EVENTS), revision: state.revision() };
+    state.apply(N_EVENTS + 1, compact);
+    assert_eq!(state.n_objects(), N_EVENTS);
+    let bytes_per_event = (HeapUsage::of_this_thread().live_bytes - before) / N_EVENTS as i64;
+    println!("{bytes_per_event} live bytes per Event");
+    assert!(bytes_per_event <= BYTES_PER_EVENT_MAX, "{bytes_per_event} live bytes per Event");
+}
