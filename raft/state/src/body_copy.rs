@@ -7,7 +7,7 @@ use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::Key;
 
 use crate::derived::DerivedData;
-use crate::object::KeyHistory;
+use crate::object::{KeyHistory, KeyVersion};
 use crate::state::ClusterState;
 
 /// A copy of one version's body in other memory, such as a mapped file.
@@ -22,9 +22,10 @@ impl ClusterState {
     /// Returns whether `body` has the CRC that this version's body had when it was written.
     pub fn is_body_intact(&self, key: &Key, revision: Revision, body: &[u8]) -> bool {
         self.keys.get(key).is_some_and(|history| {
-            let index = history.older.partition_point(|it| it.revision < revision);
+            let index = history.older.partition_point(|it| it.revision() < revision);
             let version = history.older.get(index).unwrap_or(&history.newest);
-            version.revision == revision && version.body_crc == crc32c::crc32c(body)
+            version.revision() == revision
+                && version.object_with_crc().map_or(0, |(_, crc)| crc) == crc32c::crc32c(body)
         })
     }
 
@@ -32,12 +33,12 @@ impl ClusterState {
     /// make it resident.
     pub fn use_body_copy(&mut self, copy: BodyCopy) {
         let Some(history) = self.keys.get_mut(&copy.key) else { return };
-        let version = match history.older.binary_search_by_key(&copy.revision, |it| it.revision) {
+        let version = match history.older.binary_search_by_key(&copy.revision, |it| it.revision()) {
             Ok(index) => &mut history.older[index],
-            Err(_) if history.newest.revision == copy.revision => &mut history.newest,
+            Err(_) if history.newest.revision() == copy.revision => &mut history.newest,
             Err(_) => return,
         };
-        let Some(object) = &mut version.object else { return };
+        let KeyVersion::Object { object, .. } = version else { return };
         object.value.body = copy.body;
         // Otherwise one `kubectl describe`, which filters all Events, would add cached data to each of them.
         object.derived = DerivedData::UNCACHED;

@@ -88,8 +88,8 @@ impl ClusterState {
         removed: &mut Vec<(Key, Revision)>,
     ) {
         let Some(history) = self.keys.get_mut(&key) else { return };
-        let n_compacted = history.versions().filter(|it| it.revision <= compact_revision).count();
-        let is_tombstone = |it: &KeyVersion| it.object.is_none();
+        let n_compacted = history.versions().filter(|it| it.revision() <= compact_revision).count();
+        let is_tombstone = |it: &KeyVersion| it.object().is_none();
         let version_at_compact_revision =
             n_compacted.checked_sub(1).and_then(|nth| history.versions().nth(nth));
         // A tombstone at the compaction revision does not need to be retained.
@@ -99,14 +99,14 @@ impl ClusterState {
             // The newest version is a compacted tombstone: remove the key with all its versions.
             let history = self.keys.remove(&key).expect("the key was found above");
             for version in history.versions() {
-                self.history_bytes -= version.object.as_ref().map_or(0, object_bytes);
-                removed.push((key.clone(), version.revision));
+                self.history_bytes -= version.object().map_or(0, object_bytes);
+                removed.push((key.clone(), version.revision()));
             }
             return;
         }
         for version in history.older.drain(..n_removed) {
-            self.history_bytes -= version.object.as_ref().map_or(0, object_bytes);
-            removed.push((key.clone(), version.revision));
+            self.history_bytes -= version.object().map_or(0, object_bytes);
+            removed.push((key.clone(), version.revision()));
         }
         history.older.shrink_to_fit();
     }

@@ -23,7 +23,7 @@ pub use command::{
 };
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
 pub use derived::DerivedData;
-pub use object::{KeyVersion, StoredObject, parse_counter};
+pub use object::{StoredObject, parse_counter};
 pub use record::{MetaRecord, StateRecordError, VersionRecord};
 pub use scan::ScanPage;
 pub use snapshot::{

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
+use thin_vec::ThinVec;
 
 use crate::derived::DerivedData;
 
@@ -24,20 +25,41 @@ pub struct StoredObject {
     pub derived: DerivedData,
 }
 
-/// One version of a key. `object` is `None` for a tombstone.
+/// One version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyVersion {
-    pub revision: Revision,
-    pub object: Option<StoredObject>,
-    /// The CRC-32C of the body as it was written. The body may later be mapped from a file, which is slow to read and
-    /// can be damaged.
-    pub(crate) body_crc: u32,
+pub(crate) enum KeyVersion {
+    /// `body_crc` is the CRC-32C of the body as it was written. The body may later be mapped from a file, which is slow
+    /// to read and can be damaged.
+    Object { object: StoredObject, body_crc: u32 },
+    /// The revision at which the key was deleted.
+    Tombstone(Revision),
 }
 
 impl KeyVersion {
-    pub(crate) fn new(revision: Revision, object: Option<StoredObject>) -> Self {
-        let body_crc = object.as_ref().map_or(0, |it| crc32c::crc32c(&it.value.body));
-        Self { revision, object, body_crc }
+    /// `revision` must be the object's `modified`. Without an object the version is a tombstone.
+    pub fn new(revision: Revision, object: Option<StoredObject>) -> Self {
+        match object {
+            Some(object) => Self::Object { body_crc: crc32c::crc32c(&object.value.body), object },
+            None => Self::Tombstone(revision),
+        }
+    }
+
+    pub fn revision(&self) -> Revision {
+        match self {
+            Self::Object { object, .. } => object.modified,
+            Self::Tombstone(revision) => *revision,
+        }
+    }
+
+    pub fn object(&self) -> Option<&StoredObject> {
+        self.object_with_crc().map(|(object, _)| object)
+    }
+
+    pub fn object_with_crc(&self) -> Option<(&StoredObject, u32)> {
+        match self {
+            Self::Object { object, body_crc } => Some((object, *body_crc)),
+            Self::Tombstone(_) => None,
+        }
     }
 }
 
@@ -45,16 +67,19 @@ impl KeyVersion {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct KeyHistory {
     pub newest: KeyVersion,
-    pub older: Vec<KeyVersion>,
+    pub older: ThinVec<KeyVersion>,
 }
+
+// There is one per key, and the allocator's next size class is 160 bytes.
+const _: () = assert!(size_of::<KeyHistory>() <= 128);
 
 impl KeyHistory {
     pub fn new(newest: KeyVersion) -> Box<Self> {
-        Box::new(Self { newest, older: Vec::new() })
+        Box::new(Self { newest, older: ThinVec::new() })
     }
 
     pub fn push(&mut self, version: KeyVersion) {
-        assert!(version.revision > self.newest.revision, "a key's revisions must increase");
+        assert!(version.revision() > self.newest.revision(), "a key's revisions must increase");
         self.older.push(std::mem::replace(&mut self.newest, version));
     }
 
@@ -64,12 +89,12 @@ impl KeyHistory {
 
     /// Returns the object as of `revision`.
     pub fn as_of(&self, revision: Revision) -> Option<&StoredObject> {
-        self.versions().rev().find(|it| it.revision <= revision).and_then(|it| it.object.as_ref())
+        self.versions().rev().find(|it| it.revision() <= revision).and_then(|it| it.object())
     }
 
     /// Returns the version preceding `revision`, if it is still retained.
     pub fn before(&self, revision: Revision) -> Option<&KeyVersion> {
-        self.versions().rev().find(|it| it.revision < revision)
+        self.versions().rev().find(|it| it.revision() < revision)
     }
 }
 

@@ -106,9 +106,7 @@ impl ClusterState {
     /// Returns all retained versions, ordered by key and then by revision.
     pub fn version_records(&self) -> impl Iterator<Item = VersionRecord> + Clone {
         self.keys.iter().flat_map(|(key, history)| {
-            history
-                .versions()
-                .map(|it| VersionRecord::new(key.clone(), it.revision, it.object.as_ref()))
+            history.versions().map(|it| VersionRecord::new(key.clone(), it.revision(), it.object()))
         })
     }
 
@@ -155,7 +153,7 @@ impl ClusterState {
         version: KeyVersion,
         changes: &mut Vec<(Revision, Key)>,
     ) -> Result<(), StateRecordError> {
-        let revision = version.revision;
+        let revision = version.revision();
         if revision > self.revision {
             return Err(StateRecordError::FutureRevision { key, revision, newest: self.revision });
         }
@@ -163,7 +161,7 @@ impl ClusterState {
             changes.push((revision, key.clone()));
         }
         match self.keys.get_mut(&key) {
-            Some(history) if revision <= history.newest.revision => {
+            Some(history) if revision <= history.newest.revision() => {
                 return Err(StateRecordError::OutOfOrder { key, revision });
             }
             Some(history) => history.push(version),
@@ -177,9 +175,8 @@ impl ClusterState {
     fn rebuild_indexes(&mut self) {
         let keys = std::mem::take(&mut self.keys);
         for history in keys.values() {
-            let KeyVersion { object, body_crc, .. } = &history.newest;
-            self.update_indexes(None, object.as_ref().map(|it| (it, *body_crc)));
-            let older = history.older.iter().filter_map(|it| it.object.as_ref());
+            self.update_indexes(None, history.newest.object_with_crc());
+            let older = history.older.iter().filter_map(|it| it.object());
             self.history_bytes += older.map(object_bytes).sum::<u64>();
         }
         self.keys = keys;

@@ -77,7 +77,7 @@ impl ClusterState {
         let mut changes = Vec::new();
         for key in keys {
             let versions = self.history(key).into_iter().flat_map(|it| it.versions().rev());
-            let revisions = versions.map(|it| it.revision).take_while(|it| *it > after);
+            let revisions = versions.map(|it| it.revision()).take_while(|it| *it > after);
             changes.extend(revisions.map(|revision| (revision, key.clone())));
         }
         changes.sort_unstable_by_key(|(revision, _)| *revision);

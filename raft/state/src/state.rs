@@ -152,9 +152,10 @@ impl ClusterState {
         // The versions of an object share one allocation of its key.
         let key = entry.key().clone();
         let (previous, previous_crc) = match &entry {
-            Entry::Occupied(it) => (it.get().newest.object.clone(), Some(it.get().newest.body_crc)),
+            Entry::Occupied(it) => it.get().newest.object_with_crc().unzip(),
             Entry::Vacant(_) => (None, None),
         };
+        let previous = previous.cloned();
         let current = put.map(|(value, expires_at)| StoredObject {
             key: key.clone(),
             value,
@@ -164,7 +165,7 @@ impl ClusterState {
             derived: DerivedData::default(),
         });
         let version = KeyVersion::new(revision, current.clone());
-        let current_crc = version.body_crc;
+        let current_crc = version.object_with_crc().map(|(_, crc)| crc);
         match entry {
             Entry::Occupied(it) => it.into_mut().push(version),
             Entry::Vacant(it) => {
@@ -174,10 +175,7 @@ impl ClusterState {
         if let Some(object) = &previous {
             self.history_bytes += object_bytes(object);
         }
-        self.update_indexes(
-            previous.as_ref().zip(previous_crc),
-            current.as_ref().map(|it| (it, current_crc)),
-        );
+        self.update_indexes(previous.as_ref().zip(previous_crc), current.as_ref().zip(current_crc));
         self.changes.push_back((revision, key.clone()));
         Change { revision, key, previous, current, derived: DerivedData::default() }
     }
@@ -286,7 +284,7 @@ impl ClusterState {
     }
 
     pub(crate) fn live_object(&self, key: &Key) -> Option<&StoredObject> {
-        self.keys.get(key).and_then(|it| it.newest.object.as_ref())
+        self.keys.get(key).and_then(|it| it.newest.object())
     }
 
     pub(crate) fn history(&self, key: &Key) -> Option<&KeyHistory> {
@@ -355,12 +353,12 @@ impl ClusterState {
 
     pub(crate) fn change(&self, (revision, key): &(Revision, Key)) -> Change {
         let history = self.keys.get(key).expect("every retained change has a key history");
-        let version = history.versions().find(|it| it.revision == *revision);
+        let version = history.versions().find(|it| it.revision() == *revision);
         Change {
             revision: *revision,
             key: key.clone(),
-            previous: history.before(*revision).and_then(|it| it.object.clone()),
-            current: version.and_then(|it| it.object.clone()),
+            previous: history.before(*revision).and_then(|it| it.object().cloned()),
+            current: version.and_then(|it| it.object().cloned()),
             derived: DerivedData::default(),
         }
     }

@@ -204,7 +204,7 @@ fn detect_retry(state: &ClusterState, writes: &[Write]) -> Option<Vec<StoreWrite
         return None;
     }
     let outcome = |it: &Write| StoreWriteOutcome {
-        revision: state.history(it.key()).map_or(state.revision(), |it| it.newest.revision),
+        revision: state.history(it.key()).map_or(state.revision(), |it| it.newest.revision()),
         effect: WriteEffect::Unchanged,
     };
     Some(writes.iter().map(outcome).collect())
@@ -213,8 +213,8 @@ fn detect_retry(state: &ClusterState, writes: &[Write]) -> Option<Vec<StoreWrite
 /// Returns whether the newest version was produced by this exact write.
 fn was_applied(write: &Write, history: &KeyHistory) -> bool {
     let newest = &history.newest;
-    let previous = history.before(newest.revision).and_then(|it| it.object.as_ref());
-    match (write, &newest.object) {
+    let previous = history.before(newest.revision()).and_then(|it| it.object());
+    match (write, newest.object()) {
         (Write::Put { precondition, value, expires_at, .. }, Some(object)) => {
             let identifies_write = match precondition {
                 Precondition::None => false,

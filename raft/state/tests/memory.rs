@@ -10,7 +10,7 @@ use kactor_protocol::time::Timestamp;
 use kactor_state::{BodyCopy, ClusterState, Command};
 
 const N_EVENTS: u64 = 10_000;
-const BYTES_PER_EVENT_MAX: i64 = 385;
+const BYTES_PER_EVENT_MAX: i64 = 360;
 
 /// Creates an Event, and then moves its body out of the heap as a checkpoint does.
 fn add_event(state: &mut ClusterState, nth: u64) {
