@@ -192,7 +192,9 @@ impl RaftLog {
                 Retry::AfterReread if matches!(rejection, Rejection::Lost { .. }) => indeterminate,
                 Retry::AfterReread => ForwardAttempt::Done(Err(ProposeError::Timeout)),
                 Retry::Never => {
-                    tracing::warn!(%rejection, "the leader rejects forwarded writes");
+                    let host = self.leader().and_then(|(_, host)| host);
+                    let host = host.as_ref().map_or("unknown", HostId::as_str);
+                    tracing::warn!(%host, %rejection, "the leader rejects forwarded writes");
                     ForwardAttempt::Done(Err(ProposeError::NoQuorum))
                 }
             },
