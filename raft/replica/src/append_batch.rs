@@ -8,10 +8,10 @@ use futures::future::{join_all, select};
 use kactor_protocol::raft::{BatchReply, BatchedProposal, ProposeBatch};
 use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
-use kactor_state::Command;
+use kactor_state::{Command, CommandOutcome};
 
 use crate::convert;
-use crate::raft_log::{RaftLog, to_commit_result, to_propose_error};
+use crate::raft_log::{RaftLog, to_propose_error};
 use crate::raft_types::RaftCommand;
 
 impl RaftLog {
@@ -67,7 +67,11 @@ impl RaftLog {
             reply.results[position] = match responses.next().await {
                 Some(Ok(Ok(written))) => {
                     reply.committed = Some(convert::log_id_to_wire(written.log_id));
-                    written.response.0.ok_or(ProposeError::Stopped).and_then(to_commit_result)
+                    written
+                        .response
+                        .0
+                        .ok_or(ProposeError::Stopped)
+                        .and_then(CommandOutcome::into_commit_result)
                 }
                 Some(Ok(Err(error))) => Err(to_propose_error(error)),
                 Some(Err(_)) | None => Err(ProposeError::Stopped),

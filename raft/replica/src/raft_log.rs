@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_protocol::raft::{RaftRejection, ReadIndexError};
-use kactor_protocol::store::{CommitResult, ProposeError, Write};
+use kactor_protocol::store::{ProposeError, Write};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
 use kactor_state::{Command, CommandOutcome};
@@ -409,15 +409,6 @@ pub(crate) fn to_propose_error(error: ClientWriteError<TypeConfig>) -> ProposeEr
         // The entry was overwritten in the local log, but another leader may still commit it.
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::Timeout,
         _ => ProposeError::NoQuorum,
-    }
-}
-
-/// Returns the result of a transaction from the outcome of its command.
-pub(crate) fn to_commit_result(outcome: CommandOutcome) -> Result<CommitResult, ProposeError> {
-    match outcome {
-        CommandOutcome::Committed(committed) => Ok(committed),
-        CommandOutcome::Rejected(error) => Err(error),
-        other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
     }
 }
 

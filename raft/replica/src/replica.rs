@@ -44,9 +44,7 @@ use crate::membership::step_down_on_unhealthy_disk;
 use crate::network::{AckTracker, PeerClientFactory};
 use crate::open::{self, OpenedStorage};
 use crate::peer_problems::PeerProblems;
-use crate::raft_log::{
-    Raft, RaftLog, checkpoint_when_due, purge_when_large, to_commit_result, watch_leadership,
-};
+use crate::raft_log::{Raft, RaftLog, checkpoint_when_due, purge_when_large, watch_leadership};
 use crate::raft_types::seed_thread;
 use crate::record::PayloadRecord;
 use crate::rejected_entries::RejectedEntries;
@@ -341,7 +339,7 @@ impl Replica {
         let command = Command::Transact { now: env.wall(), proposal };
         let submitted = pin!(self.log.submit_locally(command, deadline));
         match select(submitted, env.clock.sleep_until(deadline.at())).await {
-            Either::Left((outcome, _)) => to_commit_result(outcome?),
+            Either::Left((outcome, _)) => outcome?.into_commit_result(),
             Either::Right(_) => Err(ProposeError::Timeout),
         }
     }

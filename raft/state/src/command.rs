@@ -120,6 +120,20 @@ pub enum CommandOutcome {
     },
 }
 
+impl CommandOutcome {
+    /// Returns the result of a transaction.
+    ///
+    /// # Panics
+    /// If the command was not `Transact`.
+    pub fn into_commit_result(self) -> Result<CommitResult, ProposeError> {
+        match self {
+            Self::Committed(committed) => Ok(committed),
+            Self::Rejected(error) => Err(error),
+            other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
+        }
+    }
+}
+
 impl ApplyResult {
     pub(crate) fn without_changes(outcome: CommandOutcome) -> Self {
         Self { outcome, changes: Vec::new(), removed_versions: Vec::new() }

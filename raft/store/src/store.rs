@@ -61,11 +61,7 @@ impl Store {
     ) -> Result<CommitResult, ProposeError> {
         propose.check()?;
         let command = Command::Transact { now: self.env.wall(), proposal: propose };
-        match self.submit(command, deadline).await? {
-            CommandOutcome::Committed(committed) => Ok(committed),
-            CommandOutcome::Rejected(error) => Err(error),
-            other => unreachable!("expected a committed or rejected transaction, got {other:?}"),
-        }
+        self.submit(command, deadline).await?.into_commit_result()
     }
 
     /// Submits any command. Used by the store's own background tasks.
