@@ -29,7 +29,8 @@ use crate::raft_types::Vote;
 /// How long the results are held back until the batch is applied locally, which saves each caller a wakeup. Callers
 /// wait longer on their own.
 const APPLY_WAIT_MAX: Duration = Duration::from_millis(10);
-/// How long a leader that does not support batches gets single writes, before it is assumed to be upgraded.
+/// After a leader has rejected `ProposeBatch` as unsupported, writes are sent to it one by one for this long. Then a
+/// batch is tried again, in case the leader has been upgraded.
 const UNSUPPORTED_PERIOD: Duration = Duration::from_secs(60);
 
 pub(crate) struct ForwardedWrite {
@@ -44,7 +45,7 @@ pub(crate) enum ForwardOutcome {
     Replied(Result<Result<CommitResult, ProposeError>, Rejection>),
     /// Nothing was sent, because no other replica is known to be the leader.
     NoLeader,
-    /// The leader was replaced before it replied.
+    /// Another replica became the leader before a reply arrived. The write may or may not be committed.
     LeaderReplaced,
 }
 
@@ -158,7 +159,8 @@ impl RaftLog {
         join_all(writes.into_iter().map(forward)).await;
     }
 
-    /// Tells Raft that `leader` has committed its entry `committed`, and waits briefly until that is applied.
+    /// Passes the commit index from the leader's reply to the local Raft node, and waits up to `APPLY_WAIT_MAX` until
+    /// this replica has applied the entries up to it.
     async fn apply_committed(&self, leader: ReplicaId, committed: LogId) {
         // Without a previous entry, this cannot conflict with the log. Raft commits only as far as the log is known to
         // match that of this leader, and ignores the request if it knows a later one.

@@ -1,8 +1,8 @@
 //! Sends a follower's concurrent writes to the leader together, like Nagle's algorithm: a write is sent immediately if
 //! none is in flight, and otherwise waits briefly for those in flight.
 //!
-//! The writes of a batch share a message (`forward_batch.rs`), an append, a sync on each replica and the wakeups of all
-//! threads involved.
+//! A whole batch needs only one message (`forward_batch.rs`), one append, and one sync on each
+//! replica.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -266,7 +266,8 @@ impl RaftLog {
         self.write(command).await
     }
 
-    /// Waits until the log can take `command`. On error it must not be appended.
+    /// Checks that this replica accepts writes, and waits until the journal has space. If this fails, the caller must
+    /// not append `command`.
     pub async fn admit(&self, command: &Command, deadline: Deadline) -> Result<(), ProposeError> {
         self.check_fence()?;
         match self.write_state() {

@@ -1,5 +1,5 @@
-//! Tests that the MVCC history stays bounded when updates arrive faster than the periodic maintenance runs, and that a
-//! checkpoint covers the end of such a burst. Expired objects are deleted as fast as a busy cluster creates them.
+//! Tests that the store stays bounded under bursts: the MVCC history is compacted, the last writes are checkpointed,
+//! and a backlog of expired objects is deleted promptly.
 
 use std::time::Duration;
 
