@@ -129,18 +129,20 @@ impl RaftLog {
         }
     }
 
-    /// Runs `request`, but returns `None` as soon as a replica other than `leader` is known to be the leader.
-    pub(crate) async fn unless_replaced<T>(
+    /// Waits for the reply to `request`. Drops the request and returns `None` once a replica other than `leader` is
+    /// known to be the leader, or once `is_canceled` returns true.
+    pub(crate) async fn wait_for_reply<T>(
         &self,
         leader: ReplicaId,
         request: impl Future<Output = T>,
+        is_canceled: impl Fn() -> bool,
     ) -> Option<T> {
-        let replaced = async {
-            while self.leader().is_none_or(|(id, _)| id == leader) {
+        let is_obsolete = async {
+            while self.leader().is_none_or(|(id, _)| id == leader) && !is_canceled() {
                 self.env.sleep(LEADER_POLL_INTERVAL).await;
             }
         };
-        match select(std::pin::pin!(request), std::pin::pin!(replaced)).await {
+        match select(std::pin::pin!(request), std::pin::pin!(is_obsolete)).await {
             Either::Left((reply, _)) => Some(reply),
             Either::Right(_) => None,
         }
@@ -230,7 +232,7 @@ impl RaftLog {
                     .unwrap_or(Ok(Err(ReadIndexError::NoQuorum))),
                 Some((id, Some(host))) => {
                     let request = self.transport.read_index(host, deadline);
-                    let reply = self.unless_replaced(*id, request).await;
+                    let reply = self.wait_for_reply(*id, request, || false).await;
                     reply.unwrap_or(Ok(Err(ReadIndexError::NotLeader { leader: None })))
                 }
                 _ => Ok(Err(ReadIndexError::NotLeader { leader: None })),

@@ -56,6 +56,10 @@ impl ForwardedWrite {
         (Self { proposal, deadline, trace: current_trace().0, outcome }, receiver)
     }
 
+    fn is_canceled(&self) -> bool {
+        self.outcome.is_closed()
+    }
+
     fn complete(self, outcome: ForwardOutcome) {
         let _ = self.outcome.send(outcome); // The caller may have stopped waiting.
     }
@@ -106,7 +110,7 @@ fn split_by_size(writes: impl Iterator<Item = ForwardedWrite>) -> Vec<Vec<Forwar
 
 impl RaftLog {
     async fn forward_batch(&self, writes: Vec<ForwardedWrite>) {
-        let writes = writes.into_iter().filter(|it| !it.outcome.is_closed());
+        let writes = writes.into_iter().filter(|it| !it.is_canceled());
         let Some((leader, Some(host))) = self.leader().filter(|(id, _)| *id != self.id) else {
             return writes.for_each(|it| it.complete(ForwardOutcome::NoLeader));
         };
@@ -129,7 +133,8 @@ impl RaftLog {
         // A message belongs to one trace. The other writes continue theirs when they are applied.
         let request = self.transport.propose_batch(leader.1, batch, deadline);
         let request = TraceContext::resume(writes[0].trace, request);
-        let outcome = match self.unless_replaced(leader.0, request).await {
+        let is_canceled = || writes.iter().all(ForwardedWrite::is_canceled);
+        let outcome = match self.wait_for_reply(leader.0, request, is_canceled).await {
             Some(Ok(reply)) => {
                 if let Some(committed) = reply.committed {
                     self.apply_committed(leader.0, committed).await;
@@ -153,7 +158,7 @@ impl RaftLog {
         let forward = async |write: ForwardedWrite| {
             let request = self.transport.propose(leader.1, write.proposal.clone(), write.deadline);
             let request = TraceContext::resume(write.trace, request);
-            let reply = self.unless_replaced(leader.0, request).await;
+            let reply = self.wait_for_reply(leader.0, request, || write.is_canceled()).await;
             write.complete(reply.map_or(ForwardOutcome::LeaderReplaced, ForwardOutcome::Replied));
         };
         join_all(writes.into_iter().map(forward)).await;

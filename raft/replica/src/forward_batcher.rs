@@ -56,7 +56,7 @@ impl<T> BatchQueue<T> {
     /// Calls `send` with each batch, which is in flight until the returned future completes.
     pub async fn run<F: Future<Output = ()>>(self, env: &Env, send: impl Fn(Vec<T>) -> F) {
         let Self { mut queue, has_full_batch } = self;
-        // Bounded by the store's limit on concurrent proposals.
+        // Bounded by the store's limit on concurrent proposals, because a batch ends when no caller waits for it.
         let mut in_flight = FuturesUnordered::new();
         let mut next_batch_at = Duration::ZERO;
         loop {

@@ -1,12 +1,14 @@
 //! Tests the message in which a follower forwards several writes.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::join_all;
+use bytes::Bytes;
+use futures::future::{join_all, select};
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::{ReplicaId, TraceId};
 use kactor_protocol::raft::{AppendEntries, BatchedProposal, ProposeBatch, RaftHeader};
-use kactor_protocol::store::{Precondition, Propose, ProposeError};
+use kactor_protocol::store::{Precondition, Propose, ProposeError, Write};
 use kactor_protocol::{ActorAddress, ActorName, Incarnation, Message};
 use kactor_replica::store_actor::{STORE, StoreActor};
 
@@ -125,5 +127,27 @@ fn only_the_addressed_leader_appends_and_only_within_each_deadline() {
 
         let reply = send(1, ("c1", 1), vec![proposal("many", 0); 2000]).await;
         assert_eq!(reply.results, vec![Err(ProposeError::Overloaded); 2000]);
+    });
+}
+
+/// The store limits only the writes whose callers still wait, so the others must not stay in memory.
+#[test]
+fn unanswered_batch_is_dropped_once_its_callers_stop_waiting() {
+    run(6, |cluster| async move {
+        cluster.start_three().await;
+        cluster
+            .interceptor
+            .on(|_, _: &ProposeBatch| Interception::Delay(Duration::from_secs(3600)));
+        let (body, mut write) = (Bytes::from(vec![1; 100]), put("a", Precondition::None, b""));
+        if let Write::Put { value, .. } = &mut write {
+            value.body = body.clone();
+        }
+        let (store, deadline) = (cluster.store(3), cluster.deadline(3, 3600));
+        {
+            let proposed = pin!(store.propose(Propose::single_write(write), deadline));
+            select(proposed, pin!(cluster.world.sleep(Duration::from_secs(1)))).await;
+            assert!(!body.is_unique());
+        }
+        cluster.wait_until("the follower has dropped the write", || body.is_unique()).await;
     });
 }
