@@ -19,6 +19,7 @@ use kactor_protocol::time::Timestamp;
 use crate::quarantine::{self, Quarantine};
 
 mod disk;
+pub mod durable;
 mod host;
 mod processes;
 mod tasks;

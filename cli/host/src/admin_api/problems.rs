@@ -47,6 +47,10 @@ pub enum ProblemKind {
     Keys,
     /// The process that serves cluster DNS and Ingresses on this host is not running.
     Dataplane,
+    /// A file of the data directory is damaged or missing.
+    DamagedFile,
+    /// A stored object cannot be decrypted.
+    UnreadableObject,
     /// A kind that only a newer kactor knows.
     #[serde(untagged)]
     Other(String),
