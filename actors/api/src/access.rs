@@ -1,5 +1,7 @@
 //! Authentication and authorization as methods of [`Api`], for the HTTP layer and other callers.
 
+use std::time::Duration;
+
 use kactor_objects::status::Status;
 use kactor_protocol::time::Deadline;
 
@@ -10,6 +12,9 @@ use crate::request::{Caller, User};
 use crate::service_account::VerifiedToken;
 use crate::token::TokenError;
 
+/// How long the rejection of a token waits for this host to catch up with the leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Api {
     /// Returns the token's user if the token is valid for one of `audiences`.
     pub async fn authenticate(
@@ -18,7 +23,16 @@ impl Api {
         audiences: &[String],
         deadline: Deadline,
     ) -> Result<VerifiedToken, TokenError> {
-        self.authenticator().authenticate(token, audiences, deadline).await
+        let result = self.authenticator().authenticate(token, audiences, deadline).await;
+        if !matches!(result, Err(TokenError::BoundObjectDeleted { .. })) {
+            return result;
+        }
+        // The token may be so new that this host has not applied the creation of its ServiceAccount or pod.
+        let timeout = Deadline::after(self.env().monotonic(), CATCH_UP_TIMEOUT);
+        match self.catch_up(deadline.earlier(timeout)).await {
+            Ok(()) => self.verify_token(token, audiences),
+            Err(_) => result,
+        }
     }
 
     /// Like [`Api::authenticate`], for service account tokens only.

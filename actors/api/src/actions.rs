@@ -83,6 +83,8 @@ impl Api {
             "Eviction" => self.evict(request, kind, &request_object).await?,
             "TokenRequest" => {
                 check_token_request_metadata(&request.resource, &request_object)?;
+                // The ServiceAccount and the bound object are read from this host's state.
+                self.catch_up(request.deadline).await?;
                 admission::check_token_request(self.admission_deps(), request, &request_object)
                     .await?;
                 let result =

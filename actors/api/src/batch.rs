@@ -13,7 +13,7 @@ use kactor_objects::status::Status;
 use kactor_protocol::store::{ProposeError, Retry, WRITES_PER_TRANSACTION_MAX};
 
 use crate::api::Api;
-use crate::commit::{CommitOutcome, WritePlan, propose_error_status};
+use crate::commit::{CommitOutcome, WritePlan, depends_on_state, propose_error_status};
 use crate::dispatch::{authorization_attributes, check_scope};
 use crate::fields::{self, ManagedFieldsOperation};
 use crate::request::{Operation, PatchType, Request, Response};
@@ -41,6 +41,11 @@ impl BatchEntry {
     }
 }
 
+/// Whether the request's result comes from this host's state alone, without a precondition in the log.
+fn is_decided_locally(entry: &Result<BatchEntry, Status>) -> bool {
+    entry.as_ref().map_or_else(depends_on_state, |it| it.n_writes == 0)
+}
+
 impl Api {
     /// Applies merge patches to distinct objects, with one proposal per `WRITES_PER_TRANSACTION_MAX` requests. Returns
     /// the responses in order.
@@ -63,9 +68,10 @@ impl Api {
 
     async fn commit_batch(&self, requests: &[Request]) -> Vec<Result<Response, Status>> {
         let Some(first) = requests.first() else { return Vec::new() };
-        let mut attempt = 0;
+        let (mut attempt, mut has_caught_up) = (0, false);
         loop {
             attempt += 1;
+            let planned_at = self.store().revision();
             // Planning completes immediately unless a webhook is involved.
             let mut planning = Vec::with_capacity(requests.len());
             for request in requests {
@@ -75,6 +81,14 @@ impl Api {
             let mut entries = Vec::with_capacity(requests.len());
             for planned in join_all(planning).await {
                 entries.push(planned.map(|(entry, plan)| entry.append_to(&mut combined, plan)));
+            }
+            if !has_caught_up && entries.iter().any(is_decided_locally) {
+                has_caught_up = true;
+                match self.is_behind(planned_at, first.deadline).await {
+                    Ok(true) => continue,
+                    Ok(false) => {}
+                    Err(status) => return requests.iter().map(|_| Err(status.clone())).collect(),
+                }
             }
             if combined.writes.is_empty() {
                 return self.batch_responses(requests, entries, &Ok(CommitOutcome::NotWritten));

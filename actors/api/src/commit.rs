@@ -3,9 +3,9 @@
 //!
 //! A [`Transaction`] is a function from the current state to a `WritePlan` (preconditions and store writes) or an
 //! error. It is retried a bounded number of times in two cases: a precondition failed when the Raft entry was applied,
-//! or the transaction returned an error while this host was behind the leader. A write with the client's own
-//! resourceVersion is retried like any other, and the retry returns the correct 409. A write is acknowledged only after
-//! it is committed.
+//! or this host was behind the leader when it planned a result that needs no log entry (an error, a dry run, or a write
+//! that changes nothing). A write with the client's own resourceVersion is retried like any other, and the retry returns
+//! the correct 409. A write is acknowledged only after it is committed.
 
 use std::time::Duration;
 
@@ -74,9 +74,14 @@ impl Api {
     ) -> Result<(D::Output, CommitOutcome), Status> {
         let mut backoff = INITIAL_BACKOFF;
         let mut lock_guard = None;
-        // Once this host has caught up, an error is final. Otherwise constant writes by others could cause endless
-        // retries.
+        // Once this host has caught up, a result without a log entry is final. Otherwise constant writes by others could
+        // cause endless retries.
         let mut has_caught_up = false;
+        let is_dry_run = request.options.dry_run == DryRun::All;
+        if is_dry_run {
+            self.catch_up(request.deadline).await?;
+            has_caught_up = true;
+        }
         for _ in 0..ATTEMPTS_MAX {
             let planned_at = self.store().revision();
             let (mut plan, output) = match transaction.plan().await {
@@ -93,7 +98,12 @@ impl Api {
                 }
             };
             self.converter().convert_to_stored(kind, &mut plan.writes).await?;
-            if request.options.dry_run == DryRun::All || plan.writes.is_empty() {
+            if is_dry_run || plan.writes.is_empty() {
+                // The object may already differ on the leader, in which case this request does change it.
+                if !has_caught_up && self.is_behind(planned_at, request.deadline).await? {
+                    has_caught_up = true;
+                    continue;
+                }
                 return Ok((output, CommitOutcome::NotWritten));
             }
             self.check_store_limit(request, &plan)?;
@@ -172,7 +182,11 @@ impl Api {
     }
 
     /// Catches up with the leader, and returns whether `planned_at` is older than the leader's revision.
-    async fn is_behind(&self, planned_at: Revision, deadline: Deadline) -> Result<bool, Status> {
+    pub(crate) async fn is_behind(
+        &self,
+        planned_at: Revision,
+        deadline: Deadline,
+    ) -> Result<bool, Status> {
         let current = self.store().read_index(deadline).await.map_err(read_error_status)?;
         Ok(current > planned_at)
     }
@@ -184,7 +198,7 @@ impl Api {
 }
 
 /// Whether newer state could have produced a different result.
-fn depends_on_state(status: &Status) -> bool {
+pub(crate) fn depends_on_state(status: &Status) -> bool {
     matches!(
         status.reason,
         StatusReason::NotFound

@@ -15,6 +15,7 @@ mod identity;
 mod impersonation;
 mod invalid_requests;
 mod key_rotation;
+mod lagging_host;
 mod lifecycle;
 mod nodes;
 mod pod_security;
