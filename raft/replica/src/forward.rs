@@ -2,9 +2,8 @@
 //!
 //! If the target is not the leader or cannot be reached, the request is retried until shortly before the deadline. A
 //! request to a leader that has been replaced is canceled immediately, since the connection to a dead host takes
-//! seconds to time out. A write with an unknown outcome is resent only if a duplicate is harmless: a duplicate create
-//! is detected as a retry, and a duplicate of a write with a revision precondition fails with a conflict. A rejection
-//! of the duplicate does not show whether the original was committed, so the outcome stays unknown.
+//! seconds to time out. A write with an unknown outcome is resent only if a duplicate is harmless (`resend.rs`). A
+//! rejection of the duplicate does not show whether the original was committed, so the outcome stays unknown.
 
 use std::future::Future;
 use std::time::Duration;
@@ -14,7 +13,7 @@ use kactor_protocol::HostId;
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::ids::{ReplicaId, Revision};
 use kactor_protocol::raft::ReadIndexError;
-use kactor_protocol::store::{Precondition, Propose, ProposeError, Retry, Write};
+use kactor_protocol::store::{Key, Propose, ProposeError, Retry};
 use kactor_protocol::time::Deadline;
 use kactor_state::{Command, CommandOutcome};
 use kactor_store::ReadError;
@@ -22,6 +21,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::forward_batch::{ForwardOutcome, ForwardedWrite};
 use crate::raft_log::RaftLog;
+use crate::resend::{CreateOutcome, ResendRule, UNREACHABLE_EPOCH, UnansweredCreate};
 
 /// Give up this long before the deadline, so that the caller receives a definite error: nothing was proposed.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(100);
@@ -37,27 +37,8 @@ enum ForwardAttempt<T> {
     NotSent,
     /// The leader did not respond, but may have accepted the request.
     Indeterminate,
-}
-
-/// Returns whether a duplicate of this proposal is harmless, which requires every put and delete to specify what it
-/// replaces.
-fn is_safe_to_resend(proposal: &Propose) -> bool {
-    let preconditions = proposal.writes.iter().filter_map(|it| match it {
-        Write::Put { precondition, .. } => Some((precondition, false)),
-        Write::Delete { precondition, .. } => Some((precondition, true)),
-        Write::Touch { .. } | Write::Add { .. } => None,
-    });
-    let mut is_conditional = false;
-    for (precondition, is_delete) in preconditions {
-        match precondition {
-            Precondition::Absent | Precondition::Revision(_) | Precondition::UidAndRevision(..) => {
-                is_conditional = true;
-            }
-            Precondition::Uid(_) if is_delete => is_conditional = true,
-            Precondition::Uid(_) | Precondition::None => return false,
-        }
-    }
-    is_conditional
+    /// The leader did not respond to a create, and its key has been written since.
+    PossiblyCreated,
 }
 
 /// Maps the result of resending a write whose first attempt had an unknown outcome: any error becomes `Timeout`.
@@ -75,7 +56,7 @@ fn resolve_resent_write(
 impl RaftLog {
     pub(crate) async fn submit_via_leader(
         &self,
-        command: Command,
+        mut command: Command,
         deadline: Deadline,
     ) -> Result<CommandOutcome, ProposeError> {
         let retry_deadline = self.retry_deadline(deadline);
@@ -101,6 +82,13 @@ impl RaftLog {
                     };
                 }
                 ForwardAttempt::Indeterminate => is_indeterminate = true,
+                ForwardAttempt::PossiblyCreated => {
+                    is_indeterminate = true;
+                    let Command::Transact { proposal, .. } = &mut command else {
+                        unreachable!("only transactions are forwarded")
+                    };
+                    proposal.leader_epoch = Some(UNREACHABLE_EPOCH);
+                }
                 ForwardAttempt::NotSent => {}
             }
             self.env.sleep(LEADER_POLL_INTERVAL).await;
@@ -165,16 +153,62 @@ impl RaftLog {
         proposal: Propose,
         deadline: Deadline,
     ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
-        let indeterminate = match is_safe_to_resend(&proposal) {
-            true => ForwardAttempt::Indeterminate,
-            false => ForwardAttempt::Done(Err(ProposeError::Timeout)),
+        match ResendRule::of(&proposal) {
+            ResendRule::Always => self.forward_once(proposal, deadline).await,
+            ResendRule::Create(key) => self.forward_create(proposal, key, deadline).await,
+            ResendRule::Never => match self.forward_once(proposal, deadline).await {
+                ForwardAttempt::Indeterminate => ForwardAttempt::Done(Err(ProposeError::Timeout)),
+                attempt => attempt,
+            },
+        }
+    }
+
+    /// Forwards a create that is valid for one leader epoch. Without a reply, waits until the log shows its outcome.
+    async fn forward_create(
+        &self,
+        proposal: Propose,
+        key: Key,
+        deadline: Deadline,
+    ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
+        let mut create = {
+            let state = self.shared_state.read();
+            UnansweredCreate { key, epoch: state.leader_epoch(), sent_at: state.revision() }
         };
+        loop {
+            let fenced = Propose { leader_epoch: Some(create.epoch), ..proposal.clone() };
+            match self.forward_once(fenced, deadline).await {
+                ForwardAttempt::Done(Err(ProposeError::StaleEpoch { current, .. }))
+                    if current > create.epoch =>
+                {
+                    create.epoch = current;
+                }
+                ForwardAttempt::Indeterminate => break,
+                attempt => return attempt,
+            }
+        }
+        let retry_deadline = self.retry_deadline(deadline);
+        while self.env.monotonic() < retry_deadline {
+            let outcome = create.outcome(&self.shared_state.read());
+            match outcome {
+                CreateOutcome::Pending => self.env.sleep(LEADER_POLL_INTERVAL).await,
+                CreateOutcome::NotApplied => return ForwardAttempt::NotSent,
+                CreateOutcome::PossiblyApplied => return ForwardAttempt::PossiblyCreated,
+            }
+        }
+        ForwardAttempt::Done(Err(ProposeError::Timeout))
+    }
+
+    async fn forward_once(
+        &self,
+        proposal: Propose,
+        deadline: Deadline,
+    ) -> ForwardAttempt<Result<CommandOutcome, ProposeError>> {
         let (write, outcome) = ForwardedWrite::new(proposal, deadline);
         self.forward_batcher.push(write).await;
         let result = match outcome.await {
             Ok(ForwardOutcome::Replied(result)) => result,
             Ok(ForwardOutcome::NoLeader) => return ForwardAttempt::NotSent,
-            Ok(ForwardOutcome::LeaderReplaced) => return indeterminate,
+            Ok(ForwardOutcome::LeaderReplaced) => return ForwardAttempt::Indeterminate,
             Err(_) => return ForwardAttempt::Done(Err(ProposeError::Stopped)),
         };
         match result {
@@ -191,7 +225,9 @@ impl RaftLog {
             }
             Err(rejection) => match rejection.retry() {
                 Retry::Now | Retry::After { .. } => ForwardAttempt::NotSent,
-                Retry::AfterReread if matches!(rejection, Rejection::Lost { .. }) => indeterminate,
+                Retry::AfterReread if matches!(rejection, Rejection::Lost { .. }) => {
+                    ForwardAttempt::Indeterminate
+                }
                 Retry::AfterReread => ForwardAttempt::Done(Err(ProposeError::Timeout)),
                 Retry::Never => {
                     let host = self.leader().and_then(|(_, host)| host);

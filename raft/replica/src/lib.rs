@@ -6,6 +6,7 @@
 
 mod append_batch;
 mod append_pipeline;
+mod boots;
 mod burst_compaction;
 mod checksum_requests;
 mod chunk_pacing;
@@ -35,11 +36,13 @@ pub mod raft_actor;
 mod raft_log;
 mod raft_types;
 mod raft_watch;
+mod read_quorum;
 pub mod record;
 pub mod recovery;
 pub mod rejected_entries;
 mod replica;
 mod report;
+mod resend;
 mod retention;
 mod rollback_detector;
 mod rpc_handler;
@@ -54,6 +57,7 @@ pub mod store_actor;
 mod transfers;
 mod transport;
 
+pub use boots::BootsRecord;
 pub use consistency_check::{CompareError, ConsistencyReport};
 pub use installed_snapshot::InstalledSnapshotRecord;
 pub use message_transport::MessageTransport;
@@ -63,7 +67,6 @@ pub use report::{
     ApplyFailureReport, CheckpointReport, JournalReport, LogReport, ResourceReport, StateReport,
     StoreReport, SyncReport, TransferReport, build_report, resource_name, resource_stats,
 };
-pub use rollback_detector::BootsRecord;
 pub use state_machine::{CHECKPOINT_BYTES, SnapshotBody, SnapshotMeta};
 pub use transport::{BootInfo, NoPeers, RaftPeer, RaftTransport, SnapshotChunks};
 

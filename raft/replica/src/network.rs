@@ -24,6 +24,7 @@ use crate::convert;
 use crate::disk_space::DiskSpace;
 use crate::peer_problems::PeerProblems;
 use crate::raft_types::{TypeConfig, Vote};
+use crate::read_quorum::{ReadQuorum, TermPosition};
 use crate::rollback_detector::RollbackDetector;
 use crate::snapshot_sender::SnapshotSender;
 use crate::state_machine::{Snapshot, SnapshotBody, StateMachine};
@@ -59,11 +60,12 @@ pub(crate) struct PeerClientFactory {
 pub(crate) struct AckTracker {
     last_acked: Arc<Mutex<BTreeMap<u64, (u64, u64)>>>,
     problems: Arc<PeerProblems>,
+    pub read_quorum: Arc<ReadQuorum>,
 }
 
 impl AckTracker {
     pub fn new(problems: Arc<PeerProblems>) -> Self {
-        Self { last_acked: Arc::default(), problems }
+        Self { last_acked: Arc::default(), problems, read_quorum: Arc::default() }
     }
 
     /// Records a peer's acknowledgment. A peer that lacks an entry it acknowledged to the same leader has lost data.
@@ -134,6 +136,12 @@ impl SentRange {
     fn new(request: &AppendEntriesRequest<TypeConfig>) -> Self {
         let prev_index = request.prev_log_id.map_or(0, |it| it.index);
         let last_index = request.entries.last().map_or(prev_index, |it| it.log_id.index);
+        assert_eq!(
+            request.entries.first().map(|it| it.log_id.index + request.entries.len() as u64 - 1),
+            request.entries.last().map(|it| it.log_id.index),
+            "the entries of an append are contiguous"
+        );
+        assert!(request.vote.is_committed(), "only an elected leader appends");
         Self { term: request.vote.leader_id().term, prev_index, last_index }
     }
 }
@@ -170,6 +178,8 @@ impl PeerClient {
             _ => 2 * APPEND_TIMEOUT,
         };
         let sent = SentRange::new(&request);
+        let read_quorum = &self.shared.acks.read_quorum;
+        let sent_at = TermPosition { term: sent.term, sequence: read_quorum.next_sequence() };
         let reply = self.shared.transport.append(&self.peer, request, timeout).await;
         let now = self.shared.transfers.env().monotonic();
         let reply = reply.inspect_err(|it| self.shared.acks.record_rejection(&self.peer, now, it));
@@ -181,6 +191,9 @@ impl PeerClient {
             return Err(RPCError::Network(NetworkError::new(&error)));
         }
         self.shared.acks.record_reply(&self.peer, sent, &reply).map_err(rpc_error)?;
+        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+            read_quorum.record_answer(self.peer.id, sent_at);
+        }
         Ok(reply)
     }
 

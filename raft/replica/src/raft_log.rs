@@ -28,6 +28,7 @@ use openraft::raft::ReadPolicy;
 use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 
 use crate::commit_delay::ForwardingHosts;
+use crate::convert;
 use crate::disk_failure::DiskFailure;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
@@ -38,6 +39,7 @@ use crate::leader_lease::{self, LeaseStatus};
 use crate::network::AckTracker;
 use crate::peer_problems::PeerProblems;
 use crate::raft_types::{RaftCommand, TypeConfig};
+use crate::read_quorum::TermPosition;
 use crate::rollback_detector::RollbackDetector;
 use crate::state_machine::{ApplyProgress, StateMachine};
 use crate::transfers::TransferTracker;
@@ -102,7 +104,7 @@ pub(crate) async fn watch_leadership(log: Arc<RaftLog>) {
     let mut started_epoch: Option<(u64, LeaderEpoch)> = None;
     let mut host_recorded_term: Option<u64> = None;
     let mut retired = pin!(log.rollback_detector.wait_retired());
-    let mut is_retired = false;
+    let mut is_retired = log.rollback_detector.retirement_reason().is_some();
     loop {
         let (mut lease, mut leader) = lease_status(&metrics.borrow_watched());
         // A replica is retired once a rollback of its disk is detected, and must not act as the leader. It could still
@@ -286,13 +288,29 @@ impl RaftLog {
         if self.rollback_detector.retirement_reason().is_some() {
             return Err(ReadIndexError::Stopped);
         }
+        let sequence = self.acks.read_quorum.next_sequence();
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
-            Ok((id, _)) => Ok(id.index()),
+            Ok((id, _)) => {
+                let term = convert::log_id_to_wire(*id.log_id()).term;
+                self.confirm_read(TermPosition { term, sequence }).await.map(|()| id.index())
+            }
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(it))) => {
                 Err(ReadIndexError::NotLeader { leader: it.leader_id.map(ReplicaId) })
             }
             Err(RaftError::APIError(_)) => Err(ReadIndexError::NoQuorum),
             Err(RaftError::Fatal(_)) => Err(ReadIndexError::Stopped),
+        }
+    }
+
+    /// Repeats openraft's check of the quorum (see `read_quorum.rs`). The answers have usually arrived already.
+    async fn confirm_read(&self, read: TermPosition) -> Result<(), ReadIndexError> {
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let voter_sets = membership.membership().get_joint_config();
+        let confirmed = pin!(self.acks.read_quorum.wait_confirmed(self.id.0, voter_sets, read));
+        let timeout = pin!(async { self.env.sleep(leader_lease::LEASE).await });
+        match select(confirmed, timeout).await {
+            Either::Left(_) => Ok(()),
+            Either::Right(_) => Err(ReadIndexError::NoQuorum),
         }
     }
 

@@ -181,9 +181,12 @@ impl Replica {
             recovered.last_id().max(checkpoint.as_ref().and_then(|it| it.meta.last_applied));
         let failure = DiskFailure::default();
         let on_disk = (recovered.vote, last_log_id);
+        let replica_dir = (config.dir.as_path(), config.identity.replica);
         let rollback_detector =
-            RollbackDetector::start(&env, &config.dir, on_disk, failure.clone()).await?;
-        data_loss.iter().for_each(|it| rollback_detector.retire(it));
+            RollbackDetector::start(&env, replica_dir, on_disk, failure.clone()).await?;
+        if let Some(error) = &data_loss {
+            rollback_detector.retire(error).await;
+        }
         let writer = JournalWriter::start(&env, journal, failure.clone());
         let (meta, state) = match checkpoint {
             Some(checkpoint) => (Some(checkpoint.meta), checkpoint.state),
@@ -251,7 +254,7 @@ impl Replica {
             transfers,
         });
         let snapshots = SnapshotReceiver::new(&env, log.transfers.dir().to_owned());
-        let rpc_handler = Arc::new(RpcHandler { log: log.clone(), snapshots });
+        let rpc_handler = Arc::new(RpcHandler::new(log.clone(), snapshots));
         let store = Store::new(env.clone(), shared_state, log.clone());
         let tasks = vec![
             env.spawn(Executor::Raft, forward_batches(log.clone(), forward_queue)),

@@ -2,16 +2,19 @@
 //! the value that other replicas have stored.
 //!
 //! A replica that lost its vote may vote twice in one term, and one that lost entries may help elect a leader that
-//! lacks acknowledged writes. So every start of the process, called a boot, increments a counter on disk before Raft
-//! starts, and two replicas exchange no Raft messages until the peer has confirmed and persisted this boot. This needs
-//! no leader. A peer that has stored a later boot reports the rollback. This replica is then retired: it stops
-//! participating, and its host rejoins as a new replica (`kactor_cluster::rejoin_actor`).
+//! lacks acknowledged writes. So each run of the process, called a boot, has a number on disk, and two replicas exchange
+//! no Raft messages until the peer has confirmed and persisted this boot. This needs no leader. A peer that has stored a
+//! later boot reports the rollback. This replica is then retired: it records that on its disk, stops participating, and
+//! its host rejoins as a new replica (`kactor_cluster::rejoin_actor`).
+//!
+//! A replica first announces the last boot that it finds on its disk, and takes the next number only once a peer has
+//! confirmed that one. Otherwise a few restarts would carry a rolled-back disk past the number that its peers know.
 //!
 //! A rollback to a point after the last process start does not affect the counter; the leader detects it, because the
 //! leader tracks which entries this replica acknowledged. A rollback cannot be detected if no responding peer has a
 //! record of this replica, so at startup all other voters are queried briefly, not just a quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
@@ -24,9 +27,9 @@ use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{Boot, BootReply, LogId, RaftRejection, RaftVote, RejectedReply};
 use kactor_runtime::env::{Disk, Env, Executor};
 use kactor_runtime::watch;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::boots::{BootsRecord, BootsUpdate, RETIRED};
 use crate::data_dir::{DataDirError, read_record, write_record};
 use crate::disk_failure::DiskFailure;
 use crate::journal::JournalError;
@@ -41,19 +44,8 @@ const CONFIRM_ALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between confirmation attempts. Peer connections may not be up yet when a host starts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of peers whose boots are stored. Above it, only current members are retained.
-const PEER_BOOTS_MAX: usize = 64;
-/// Maximum number of announcements waiting to be persisted.
+/// Maximum number of updates waiting to be persisted.
 const QUEUE_LEN: usize = 16;
-
-/// The contents of the `boots` file. Its encoding is persisted and must stay compatible (`tests/golden`).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BootsRecord {
-    /// The number of times that this replica has started.
-    pub boot_count: u64,
-    /// The last boot announced by each peer.
-    pub peer_boots: BTreeMap<u64, Boot>,
-}
 
 /// Whether this replica participates in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,32 +57,34 @@ enum Participation {
     Retired(String),
 }
 
-/// A peer's boot announcement, waiting to be persisted.
-struct BootAnnouncement {
-    from: u64,
-    boot: Boot,
-    members: BTreeSet<u64>,
+/// A change of the `boots` file, waiting to be persisted.
+struct PendingUpdate {
+    update: BootsUpdate,
     done: oneshot::Sender<Result<BootReply, RaftRejection>>,
 }
 
 pub(crate) struct RollbackDetector {
+    local_id: u64,
+    /// Describes this process's boot.
     boot_info: BootInfo,
+    /// The last boot found on disk. `None` once this process's boot has replaced it there.
+    previous_boot: Mutex<Option<Boot>>,
     confirmed_by: Mutex<BTreeSet<u64>>,
     status: watch::Sender<Participation>,
-    announcements: mpsc::Sender<BootAnnouncement>,
+    updates: mpsc::Sender<PendingUpdate>,
 }
 
 impl RollbackDetector {
-    /// Durably increments the boot counter. Call it before Raft starts, on an executor that may block. `vote` and
+    /// Reads the `boots` file, or creates it. Call it before Raft starts, on an executor that may block. `vote` and
     /// `last_log_id` are the values found on disk.
     pub async fn start(
         env: &Env,
-        dir: &Path,
+        (dir, local_id): (&Path, u64),
         (vote, last_log_id): (Option<VoteRecord>, Option<LogIdRecord>),
         failure: DiskFailure,
     ) -> Result<Arc<Self>, DataDirError> {
         let path = dir.join("boots");
-        let mut record = match read_record(env.disk.as_ref(), &path, MAGIC) {
+        let record = match read_record(env.disk.as_ref(), &path, MAGIC) {
             Ok(record) => record.unwrap_or_default(),
             Err(error @ DataDirError::Corrupt { .. }) => {
                 // Restart from zero. If peers have stored a later boot, this replica is replaced as after any data
@@ -100,10 +94,23 @@ impl RollbackDetector {
             }
             Err(error) => return Err(error),
         };
-        record.boot_count += 1;
-        write_record(&env.disk, &path, MAGIC, &record).await?;
+        let boot = Boot { number: record.boot_count + 1, nonce: env.random_u64() };
+        let previous_boot = record.last_boot(local_id);
+        let participation = match record.is_retired(local_id) {
+            true => Participation::Retired(retirement_message(
+                "was found to have lost data before this start, possibly after a disk rollback",
+            )),
+            false => Participation::Confirming,
+        };
+        if let Participation::Retired(reason) = &participation {
+            tracing::error!("{reason}");
+        }
+        let mut writer = BootsWriter { disk: env.disk.clone(), path, local_id, record, failure };
+        if previous_boot.is_none() {
+            writer.persist(BootsUpdate::Advance(boot)).await?;
+        }
         let boot_info = BootInfo {
-            boot: Boot { number: record.boot_count, nonce: env.random_u64() },
+            boot,
             vote: vote.map(|it| RaftVote {
                 term: it.term,
                 voted_for: ReplicaId(it.voted_for),
@@ -111,12 +118,20 @@ impl RollbackDetector {
             }),
             last: last_log_id.map(|it| LogId { term: it.term, index: it.index }),
         };
-        let (announcements, queue) = mpsc::channel(QUEUE_LEN);
-        let writer = BootsWriter { disk: env.disk.clone(), path, record, failure };
+        let (updates, queue) = mpsc::channel(QUEUE_LEN);
         env.spawn(Executor::Journal, writer.run(queue));
-        let (confirmed_by, status) =
-            (Mutex::default(), watch::Sender::new(Participation::Confirming));
-        Ok(Arc::new(Self { boot_info, confirmed_by, status, announcements }))
+        Ok(Arc::new(Self {
+            local_id,
+            boot_info,
+            previous_boot: Mutex::new(previous_boot),
+            confirmed_by: Mutex::default(),
+            status: watch::Sender::new(participation),
+            updates,
+        }))
+    }
+
+    fn previous_boot(&self) -> MutexGuard<'_, Option<Boot>> {
+        self.previous_boot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn confirmed_by(&self) -> MutexGuard<'_, BTreeSet<u64>> {
@@ -132,12 +147,32 @@ impl RollbackDetector {
     }
 
     /// Retires this replica because its own disk shows that it lost data.
-    pub fn retire(&self, error: &JournalError) {
-        tracing::error!(error = %ErrorChain(error), "this replica lost data and will be replaced");
-        self.status.send_replace(Participation::Retired(format!(
-            "this host's store lost data ({error}); it has stopped participating and will rejoin as a new \
-                 replica once a quorum of the other control hosts admits it"
-        )));
+    pub async fn retire(&self, error: &JournalError) {
+        self.retire_because(&format!("lost data ({})", ErrorChain(error))).await;
+    }
+
+    /// Stops participating, now and after a restart. Returns the reason as `kactor status` shows it.
+    async fn retire_because(&self, finding: &str) -> String {
+        let reason = retirement_message(finding);
+        let is_new = self.status.send_if_modified(|status| {
+            let is_new = !matches!(status, Participation::Retired(_));
+            if is_new {
+                *status = Participation::Retired(reason.clone());
+            }
+            is_new
+        });
+        if is_new {
+            self.record_retirement(self.local_id).await;
+            tracing::error!("{reason}");
+        }
+        reason
+    }
+
+    /// Durably records that a replica must never participate again.
+    pub async fn record_retirement(&self, replica: u64) {
+        if let Err(error) = self.update(BootsUpdate::Retire { replica }).await {
+            tracing::error!(replica, %error, "failed to record that a replica has lost data");
+        }
     }
 
     /// Resolves once this replica has been retired.
@@ -181,39 +216,58 @@ impl RollbackDetector {
         if self.confirmed_by().contains(&peer.id) {
             return Ok(());
         }
-        let reason = match transport.confirm_boot(peer, self.boot_info, REQUEST_TIMEOUT).await? {
+        let cause = match self.announce_boot(transport, peer).await? {
             BootReply::Confirmed => {
                 match sync_rejected_entries(transport, peer, state_machine).await? {
                     None => {
+                        assert!(self.previous_boot().is_none(), "a confirmed boot is on disk");
                         self.confirmed_by().insert(peer.id);
                         return Ok(());
                     }
                     Some(reason) => reason,
                 }
             }
+            BootReply::Outdated { known: RETIRED } => {
+                "the peer found earlier that this replica had lost entries".to_owned()
+            }
             BootReply::Outdated { known } => format!(
-                "the peer recorded this replica's start count as {}, but this disk has {}",
-                known.number, self.boot_info.boot.number
+                "the peer recorded start {} of this replica, which this disk lacks",
+                known.number
             ),
             BootReply::LostEntry { index } => {
                 format!("this replica acknowledged entry {index}, which is missing")
             }
         };
-        let reason = format!(
-            "this host's store is inconsistent with the others, possibly after a disk rollback (reported \
-                 by replica {} on {}: {reason}); it has stopped participating and will rejoin as a new replica \
-                 once a quorum of the other control hosts admits it",
+        let finding = format!(
+            "is inconsistent with the others, possibly after a disk rollback (reported by replica {} on {}: \
+             {cause})",
             peer.id, peer.host
         );
-        self.status.send_if_modified(|status| {
-            let is_new = !matches!(status, Participation::Retired(_));
-            if is_new {
-                tracing::error!("{reason}");
-                *status = Participation::Retired(reason.clone());
+        Err(io::Error::new(io::ErrorKind::NotConnected, self.retire_because(&finding).await))
+    }
+
+    /// Announces this process's boot, after the previous one if no peer has confirmed that yet.
+    async fn announce_boot(
+        &self,
+        transport: &dyn RaftTransport,
+        peer: &RaftPeer,
+    ) -> io::Result<BootReply> {
+        let (boot, previous_boot) = (self.boot_info.boot, *self.previous_boot());
+        if let Some(previous_boot) = previous_boot {
+            let previous = BootInfo { boot: previous_boot, ..self.boot_info };
+            match transport.confirm_boot(peer, previous, REQUEST_TIMEOUT).await? {
+                BootReply::Confirmed => {}
+                // A concurrent announcement of this process's boot has overtaken this one.
+                BootReply::Outdated { known } if known == boot => {}
+                rejection => return Ok(rejection),
             }
-            is_new
-        });
-        Err(io::Error::new(io::ErrorKind::NotConnected, reason))
+            let advanced = self.update(BootsUpdate::Advance(boot)).await;
+            if advanced.map_err(io::Error::other)? != BootReply::Confirmed {
+                return Err(io::Error::new(io::ErrorKind::NotConnected, "this replica is retired"));
+            }
+            *self.previous_boot() = None;
+        }
+        transport.confirm_boot(peer, self.boot_info, REQUEST_TIMEOUT).await
     }
 
     /// Asks all other voters to confirm this boot at startup, so that a rollback is detected before a quorum relies on
@@ -250,11 +304,22 @@ impl RollbackDetector {
         boot: Boot,
         members: BTreeSet<u64>,
     ) -> Result<BootReply, RaftRejection> {
+        self.update(BootsUpdate::Announcement { from, boot, members }).await
+    }
+
+    async fn update(&self, update: BootsUpdate) -> Result<BootReply, RaftRejection> {
         let (done, reply) = oneshot::channel();
         // If the writer has exited, this replica has stopped.
-        let _ = self.announcements.send(BootAnnouncement { from, boot, members, done }).await;
+        let _ = self.updates.send(PendingUpdate { update, done }).await;
         reply.await.unwrap_or(Err(RaftRejection::Stopped))
     }
+}
+
+fn retirement_message(finding: &str) -> String {
+    format!(
+        "this host's store {finding}; it has stopped participating and will rejoin as a new replica once a quorum \
+         of the other control hosts admits it"
+    )
 }
 
 /// Synchronizes with a peer the log entries that an administrator has rejected (`rejected_entries.rs`). Returns the
@@ -287,15 +352,16 @@ async fn sync_rejected_entries(
 struct BootsWriter {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    local_id: u64,
     /// The record as it is on disk.
     record: BootsRecord,
     failure: DiskFailure,
 }
 
 impl BootsWriter {
-    async fn run(mut self, mut queue: mpsc::Receiver<BootAnnouncement>) {
-        while let Some(BootAnnouncement { from, boot, members, done }) = queue.recv().await {
-            let reply = match self.record_boot(from, boot, &members).await {
+    async fn run(mut self, mut queue: mpsc::Receiver<PendingUpdate>) {
+        while let Some(PendingUpdate { update, done }) = queue.recv().await {
+            let reply = match self.persist(update).await {
                 Ok(reply) => Ok(reply),
                 // Nothing is lost: the peer retries and is confirmed once there is space.
                 Err(error) if error.is_disk_full() => Err(RaftRejection::Full),
@@ -308,50 +374,13 @@ impl BootsWriter {
         }
     }
 
-    async fn record_boot(
-        &mut self,
-        from: u64,
-        boot: Boot,
-        members: &BTreeSet<u64>,
-    ) -> Result<BootReply, DataDirError> {
-        let recorded_boot = self.record.peer_boots.get(&from).copied();
-        let reply = check_boot(recorded_boot, boot);
-        if reply == BootReply::Confirmed && recorded_boot != Some(boot) {
-            let mut record = self.record.clone();
-            record.peer_boots.insert(from, boot);
-            if record.peer_boots.len() > PEER_BOOTS_MAX {
-                record.peer_boots.retain(|id, _| *id == from || members.contains(id));
-            }
+    async fn persist(&mut self, update: BootsUpdate) -> Result<BootReply, DataDirError> {
+        let mut record = self.record.clone();
+        let reply = record.apply(self.local_id, update);
+        if record != self.record {
             write_record(&self.disk, &self.path, MAGIC, &record).await?;
             self.record = record;
         }
         Ok(reply)
-    }
-}
-
-/// Checks that a replica announcing `boot` has not been rolled back since it announced `recorded_boot`.
-fn check_boot(recorded_boot: Option<Boot>, boot: Boot) -> BootReply {
-    match recorded_boot {
-        Some(recorded_boot) if recorded_boot != boot && recorded_boot.number >= boot.number => {
-            BootReply::Outdated { known: recorded_boot }
-        }
-        _ => BootReply::Confirmed,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rejects_earlier_boot_and_cloned_disk() {
-        let boot = |number, nonce| Boot { number, nonce };
-        let known = Some(boot(5, 7));
-        assert_eq!(check_boot(None, boot(1, 1)), BootReply::Confirmed);
-        assert_eq!(check_boot(known, boot(5, 7)), BootReply::Confirmed, "a repeated announcement");
-        assert_eq!(check_boot(known, boot(6, 1)), BootReply::Confirmed);
-        for earlier in [boot(4, 7), boot(5, 8)] {
-            assert_eq!(check_boot(known, earlier), BootReply::Outdated { known: boot(5, 7) });
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -36,6 +37,8 @@ const COMPARE_WAIT_MAX: Duration = Duration::from_secs(20);
 pub(crate) struct RpcHandler {
     pub log: Arc<RaftLog>,
     pub snapshots: SnapshotReceiver,
+    /// The highest term of any request for a vote or to append that was passed to openraft.
+    highest_term: AtomicU64,
 }
 
 type RpcResult<T> = Result<T, RaftRejection>;
@@ -64,6 +67,10 @@ fn complete_or_response(
 }
 
 impl RpcHandler {
+    pub fn new(log: Arc<RaftLog>, snapshots: SnapshotReceiver) -> Self {
+        Self { log, snapshots, highest_term: AtomicU64::new(0) }
+    }
+
     /// Checks that the message is addressed to this replica and that the sending host matches the replica ID in the
     /// header.
     pub fn check_header(
@@ -141,7 +148,11 @@ impl RpcHandler {
             MessageOrigin::Local(_) => &log.host,
         };
         let reply = match log.acks.lost_entry(id, vote, last) {
-            Some(index) => BootReply::LostEntry { index },
+            Some(index) => {
+                // Only this leader's memory shows the loss, and only until its term ends.
+                log.rollback_detector.record_retirement(id).await;
+                BootReply::LostEntry { index }
+            }
             None => {
                 let members = log.raft.metrics().borrow_watched().membership_config.clone();
                 let members = members.nodes().map(|(id, _)| *id).collect();
@@ -186,6 +197,7 @@ impl RpcHandler {
             self.log.check_append_capacity()?;
         }
         let request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
+        self.highest_term.fetch_max(message.vote.term, Ordering::SeqCst);
         let appended = pin!(self.log.raft.append_entries(request));
         let reply = match message.entries.is_empty() {
             false => appended.await,
@@ -204,6 +216,10 @@ impl RpcHandler {
 
     /// Returns whether this leader's vote and the heartbeat's previous entry are on disk.
     fn is_durable(&self, message: &AppendEntries) -> bool {
+        // openraft publishes its progress some time after it has answered a later leader.
+        if message.vote.term < self.highest_term.load(Ordering::SeqCst) {
+            return false;
+        }
         let Some(flushed) = self.log.raft.watch_log_progress().get() else { return false };
         let last = flushed.last_log_id.map(convert::log_id_to_wire);
         convert::vote_to_wire(&flushed.vote) == message.vote && message.previous <= last
@@ -227,7 +243,10 @@ impl RpcHandler {
         let request = convert::vote_request_from_wire(&message);
         let reply = match message.kind {
             VoteKind::Pre => self.log.raft.pre_vote(request).await,
-            VoteKind::Real | VoteKind::Transfer => self.log.raft.vote(request).await,
+            VoteKind::Real | VoteKind::Transfer => {
+                self.highest_term.fetch_max(message.vote.term, Ordering::SeqCst);
+                self.log.raft.vote(request).await
+            }
         };
         Ok(convert::vote_reply_to_wire(&reply.map_err(stopped_rejection)?))
     }

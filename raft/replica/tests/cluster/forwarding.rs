@@ -215,6 +215,46 @@ fn create_is_resent_and_deduplicated_after_leader_crash() {
 }
 
 #[test]
+fn create_is_not_resent_after_its_object_was_deleted() {
+    for seed in 0..3 {
+        run(seed, |cluster| async move {
+            cluster.start_three().await;
+            cluster.net.partition_one_way(&host_of(1), &host_of(2));
+            let (store, deadline) = (cluster.store(2), cluster.deadline(2, 60));
+            let create = store
+                .propose(Propose::single_write(put("a", Precondition::Absent, b"1")), deadline);
+            let delete_and_crash = async {
+                cluster
+                    .wait_until("the create is committed", || cluster.body(1, "a").is_some())
+                    .await;
+                let delete = Write::Delete { key: key("a"), precondition: Precondition::None };
+                cluster
+                    .store(1)
+                    .propose(Propose::single_write(delete), cluster.deadline(1, 5))
+                    .await
+                    .unwrap();
+                cluster.crash(1).await;
+                cluster.net.heal();
+            };
+            assert_eq!(futures::join!(create, delete_and_crash).0, Err(ProposeError::Timeout));
+            cluster.assert_converged(&[2, 3]).await;
+            assert_eq!(cluster.body(2, "a"), None);
+        });
+    }
+}
+
+#[test]
+fn create_that_never_reached_the_old_leader_goes_to_the_next() {
+    run(1, |cluster| async move {
+        cluster.start_three().await;
+        cluster.net.isolate(&host_of(1));
+        let create = Propose::single_write(put("a", Precondition::Absent, b"1"));
+        let committed = cluster.store(2).propose(create, cluster.deadline(2, 60)).await.unwrap();
+        assert_eq!(committed.outcomes[0].effect, WriteEffect::Changed);
+    });
+}
+
+#[test]
 fn unconditional_write_is_not_resent_and_times_out() {
     write_while_leader_crashes(7, Precondition::None, |result| {
         assert_eq!(result.unwrap_err(), ProposeError::Timeout);

@@ -63,3 +63,41 @@ fn append_that_overtakes_another_is_retried() {
         });
     }
 }
+
+/// The first late acknowledgment commits the entry, so the leader queues an empty append for the other follower. The
+/// second one must not count as the answer to that.
+#[test]
+fn late_acknowledgments_do_not_confirm_a_later_read() {
+    for seed in 0..3 {
+        run(seed, |cluster| async move {
+            cluster.start_three().await;
+            cluster.write(1, "a", b"old").await.unwrap();
+            cluster.world.sleep(Duration::from_secs(1)).await;
+            for (id, ms) in [(2, 1_700), (3, 1_750)] {
+                cluster.net.set_latency(&host_of(id), &host_of(1), Duration::from_millis(ms));
+            }
+            let read_from_deposed_leader = async {
+                cluster.world.sleep(Duration::from_millis(20)).await;
+                for id in [2, 3] {
+                    cluster.net.partition_one_way(&host_of(1), &host_of(id));
+                }
+                let leader = cluster.wait_for_leader(&[2, 3]).await;
+                cluster.write(leader, "a", b"new").await.unwrap();
+                assert_eq!(
+                    cluster.body(1, "other"),
+                    None,
+                    "the acknowledgments are still on their way"
+                );
+                // A read gives up after an election timeout and is then retried, so several start at different times.
+                let read = async |nth: u64| {
+                    cluster.world.sleep(Duration::from_millis(50 * nth)).await;
+                    if cluster.store(1).read_index(cluster.deadline(1, 2)).await.is_ok() {
+                        assert_eq!(cluster.body(1, "a").unwrap().as_ref(), b"new");
+                    }
+                };
+                join_all((0..20).map(read)).await;
+            };
+            let _ = join(cluster.write(1, "other", b"1"), read_from_deposed_leader).await;
+        });
+    }
+}

@@ -96,6 +96,96 @@ fn rollback_does_not_lose_acknowledged_write() {
     });
 }
 
+/// Restarts replica 3 more often than it had started before its rollback.
+async fn restart_repeatedly(cluster: &Rc<ReplicaCluster>) {
+    for _ in 0..4 {
+        cluster.crash(3).await;
+        cluster.restart(3).await;
+        cluster.world.sleep(Duration::from_secs(3)).await;
+    }
+}
+
+async fn assert_write_survives(cluster: &Rc<ReplicaCluster>) {
+    cluster.world.sleep(ELECTION_WAIT).await;
+    assert!(
+        !cluster.is_leader(2) && !cluster.is_leader(3),
+        "a replica without the write was elected"
+    );
+    assert!(is_retired(cluster, 3));
+    cluster.net.heal();
+    let leader = cluster.wait_for_leader(&[1, 2]).await;
+    assert!(cluster.body(leader, "kept").is_some(), "the acknowledged write must survive");
+}
+
+#[test]
+fn retirement_survives_restarts() {
+    run(7, |cluster| async move {
+        cluster.start_three().await;
+        let copy = copy_and_reboot(&cluster, 3).await;
+        roll_back_acknowledged_write(&cluster, &copy).await;
+        restart_repeatedly(&cluster).await;
+        assert_write_survives(&cluster).await;
+    });
+}
+
+#[test]
+fn restarts_that_no_peer_sees_do_not_hide_a_rollback() {
+    run(8, |cluster| async move {
+        cluster.start_three().await;
+        let copy = copy_and_reboot(&cluster, 3).await;
+        cluster.net.isolate(&host_of(2));
+        cluster.write(1, "kept", b"1").await.unwrap();
+        cluster.net.isolate(&host_of(1));
+        cluster.roll_back(3, &copy).await;
+        cluster.restart(3).await;
+        restart_repeatedly(&cluster).await;
+        cluster.net.heal();
+        cluster.net.isolate(&host_of(1));
+        assert_write_survives(&cluster).await;
+    });
+}
+
+/// Only the leader's memory shows this loss, and the second rollback erases the replica's own record of it.
+#[test]
+fn leader_remembers_lost_entries_after_its_own_restart() {
+    run(9, |cluster| async move {
+        cluster.start_three().await;
+        let copy = cluster.copy_disk(3);
+        cluster.write(1, "a", b"1").await.unwrap();
+        cluster.assert_converged(&[1, 2, 3]).await;
+        for _ in 0..2 {
+            cluster.roll_back(3, &copy).await;
+            cluster.restart(3).await;
+            cluster.wait_until("the rollback is detected", || is_retired(&cluster, 3)).await;
+            cluster.crash(2).await;
+            cluster.crash(1).await;
+            cluster.restart(1).await;
+        }
+    });
+}
+
+#[test]
+fn power_cut_at_any_time_during_a_start_retires_no_replica() {
+    run(10, |cluster| async move {
+        cluster.start_three().await;
+        for id in [1, 2, 3] {
+            cluster.host(id).disk().set_sync_time(Duration::from_millis(7));
+        }
+        for ms in (0..200).step_by(5) {
+            for id in [1, 2, 3] {
+                cluster.crash(id).await;
+            }
+            for id in [1, 2, 3] {
+                cluster.restart(id).await;
+            }
+            cluster.world.sleep(Duration::from_millis(ms)).await;
+        }
+        let leader = cluster.wait_for_leader(&[1, 2, 3]).await;
+        cluster.write(leader, "a", b"1").await.unwrap();
+        cluster.assert_converged(&[1, 2, 3]).await;
+    });
+}
+
 #[test]
 fn rolled_back_replica_does_not_vote_twice_in_a_term() {
     run(2, |cluster| async move {
