@@ -6,6 +6,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Waker;
 
@@ -44,6 +45,7 @@ pub struct SharedState {
     traces: Mutex<RecentTraces>,
     waiters: Mutex<ApplyWaiters>,
     leadership: watch::Sender<LeadershipState>,
+    has_caught_up: AtomicBool,
 }
 
 #[derive(Default)]
@@ -80,6 +82,7 @@ impl SharedState {
             traces: Mutex::default(),
             waiters: Mutex::default(),
             leadership: watch::Sender::new(LeadershipState::default()),
+            has_caught_up: AtomicBool::new(false),
         })
     }
 
@@ -92,7 +95,17 @@ impl SharedState {
         };
         let (result, revision) = {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let revision_before = state.revision();
             let result = state.apply(index, command);
+            assert!(state.revision() >= revision_before, "the revision never goes back");
+            assert!(
+                result.changes.is_sorted_by(|a, b| a.revision < b.revision),
+                "watchers receive changes in the order of their revisions"
+            );
+            assert!(
+                result.changes.first().is_none_or(|it| it.revision > revision_before),
+                "a revision is never used twice"
+            );
             if let Some(observer) = &self.observer {
                 observer.applied(command, &result, &state);
             }
@@ -196,6 +209,16 @@ impl SharedState {
 
     pub fn leadership(&self) -> Leadership {
         Leadership::new(self.leadership.subscribe())
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_caught_up(&self) {
+        if !self.has_caught_up() {
+            self.has_caught_up.store(true, Ordering::Release);
+        }
     }
 
     /// Locks the state for reading. Hold the lock only briefly, since it blocks `apply`.

@@ -81,9 +81,16 @@ impl Store {
         let confirmed = async {
             let index = self.log.read_index(deadline).await?;
             self.shared_state.wait_for(WaitTarget::Index(index)).await?;
+            self.shared_state.set_caught_up();
             Ok(self.revision())
         };
         self.with_deadline(deadline, confirmed).await.unwrap_or(Err(ReadError::Timeout))
+    }
+
+    /// Whether a `read_index` has succeeded since this process started. Until then the state is the last checkpoint,
+    /// which may be older than what this host served before.
+    pub fn has_caught_up(&self) -> bool {
+        self.shared_state.has_caught_up()
     }
 
     /// Waits until `revision` is applied locally.

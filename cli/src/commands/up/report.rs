@@ -111,7 +111,7 @@ impl StartupReporter<'_> {
     async fn report_existing_pods(&self, host: &ControlHost, config: &HostConfig) {
         let store = host.api.store();
         // The store may still be replaying its log. Without a leader, the local count is the best available. A host
-        // without a node reports that it is ready at once, so it does not wait here.
+        // without a node does not wait for the count.
         if config.runtime != RuntimeKind::None {
             let _ = store.read_index(host.system.deadline(NO_LEADER_WARNING_DELAY)).await;
         }
@@ -179,8 +179,11 @@ fn ready_message(config: &HostConfig) -> String {
     }
 }
 
-/// Waits until the node is Ready. Returns immediately if this host has no node.
+/// Waits until the API serves objects and the node, if this host has one, is Ready.
 async fn wait_until_ready(env: &Env, host: &ControlHost, config: &HostConfig) {
+    while !host.api.store().has_caught_up() {
+        env.sleep(POLL_INTERVAL).await;
+    }
     if config.runtime == RuntimeKind::None {
         return;
     }

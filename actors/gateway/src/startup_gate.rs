@@ -1,0 +1,84 @@
+//! Holds back requests until this host's store has caught up with the leader once.
+//!
+//! A host restarts from its last checkpoint, which may be hours behind what it served before. That state would bring
+//! back deleted objects, revoked tokens and removed permissions. So the gate comes before authentication.
+
+use std::time::Duration;
+
+use kactor_api::request::GROUP_MASTERS;
+use kactor_api::{Api, Status};
+use kactor_protocol::time::Deadline;
+
+use crate::query::Query;
+use crate::route::{ApiRoute, DiscoveryEndpoint, SystemEndpoint, UiEndpoint};
+use crate::tls::ClientIdentity;
+
+/// How long a request waits, if it would wait for a leader anyway.
+const WAIT_MAX: Duration = Duration::from_secs(15);
+/// How long a read with `resourceVersion=0` waits. Its client expects an immediate answer.
+const LOCAL_READ_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Returns once the request may be served, or fails with 503.
+pub(crate) async fn wait_until_open(
+    api: &Api,
+    peer: &ClientIdentity,
+    (route, query): (&ApiRoute, &Query),
+    deadline: Deadline,
+) -> Result<(), Status> {
+    let is_admin = matches!(peer, ClientIdentity::Verified { subject, .. }
+        if subject.groups.iter().any(|it| it == GROUP_MASTERS));
+    if !depends_on_store(route, is_admin) {
+        return Ok(());
+    }
+    let wait =
+        if query.get("resourceVersion") == Some("0") { LOCAL_READ_WAIT_MAX } else { WAIT_MAX };
+    let deadline = deadline.earlier(Deadline::after(api.env().monotonic(), wait));
+    api.store().read_index(deadline).await.map(drop).map_err(|error| {
+        Status::service_unavailable(format!(
+            "this host has not caught up with the cluster since it started: {error}; `kactor status` shows why"
+        ))
+        .retry_after(1)
+    })
+}
+
+/// Whether the response, or the caller's right to see it, comes from stored objects. An administrator's certificate is
+/// authorized without them, so kactor's own endpoints stay available to diagnose a lost quorum.
+fn depends_on_store(route: &ApiRoute, is_admin: bool) -> bool {
+    match route {
+        ApiRoute::Discovery(DiscoveryEndpoint::Version)
+        | ApiRoute::SystemEndpoint(
+            SystemEndpoint::Health { .. }
+            | SystemEndpoint::Ca
+            | SystemEndpoint::Join
+            | SystemEndpoint::Ui(UiEndpoint::File(_)),
+        ) => false,
+        ApiRoute::SystemEndpoint(SystemEndpoint::Ui(UiEndpoint::Why)) => true,
+        ApiRoute::SystemEndpoint(_) => !is_admin,
+        ApiRoute::Resource { .. } | ApiRoute::Discovery(_) | ApiRoute::Unknown => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::parse_route;
+
+    #[test]
+    fn only_public_endpoints_and_diagnosis_by_an_administrator_bypass_the_gate() {
+        for (path, waits_for_admin, waits_for_others) in [
+            ("/readyz", false, false),
+            ("/version", false, false),
+            ("/kactor/v1/join", false, false),
+            ("/kactor/v1/status", false, true),
+            ("/kactor/v1/history", false, true),
+            ("/metrics", false, true),
+            ("/kactor/v1/ui/why", true, true),
+            ("/apis", true, true),
+            ("/api/v1/namespaces/default/secrets", true, true),
+        ] {
+            let waits =
+                [true, false].map(|is_admin| depends_on_store(&parse_route(path), is_admin));
+            assert_eq!(waits, [waits_for_admin, waits_for_others], "{path}");
+        }
+    }
+}
