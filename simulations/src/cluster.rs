@@ -37,7 +37,7 @@ mod inspection;
 mod state_db;
 mod worker;
 
-pub use client::{SimApiClient, SimApiResponse, SimClientError};
+pub use client::{SimApiClient, SimApiResponse, SimClientError, SimUser};
 pub(crate) use control::ROOT_CA;
 pub use control::{JoinMode, SimControlHost};
 pub use hooks::{NoHooks, SimHooks};

@@ -19,6 +19,7 @@ use kactor_state::{
 };
 use kactor_store::{WatchClosed, WatchItem};
 
+use crate::api_exchange::ApiExchange;
 use crate::object_index::ObjectIndex;
 
 /// The prefix of finalizers owned by simulated clients, which emit an event before removing one.
@@ -55,6 +56,14 @@ pub enum SimEvent {
     CallReturned {
         call: u64,
         result: ClientResult,
+    },
+    /// An API client sent a request to this host. Request IDs are unique within a run.
+    ApiRequestSent {
+        request: u64,
+    },
+    ApiResponseReceived {
+        request: u64,
+        exchange: Arc<ApiExchange>,
     },
     /// A watcher started or resumed after revision `after`.
     WatchStarted {
@@ -290,6 +299,10 @@ impl fmt::Display for SimEvent {
                 write!(f, "client {client} call {call}: {op}")
             }
             Self::CallReturned { call, result } => write!(f, "call {call} returned: {result}"),
+            Self::ApiRequestSent { request } => write!(f, "API request {request} is sent"),
+            Self::ApiResponseReceived { request, exchange } => {
+                write!(f, "API request {request} returned: {}", exchange.summary)
+            }
             Self::WatchStarted { watcher, prefix, after } => {
                 write!(f, "watcher {watcher} watches {prefix:?} after {after}")
             }

@@ -14,6 +14,7 @@ use crate::oracle::Oracle;
 pub mod acknowledged;
 pub mod autoscaling;
 pub mod bound_pods;
+pub mod consistent_api;
 pub mod convergence;
 pub mod cron_jobs;
 pub mod daemon_pods;
@@ -49,6 +50,7 @@ mod harness;
 pub use acknowledged::AcknowledgedWritesOracle;
 pub use autoscaling::AutoscalingOracle;
 pub use bound_pods::BoundPodsOracle;
+pub use consistent_api::ConsistentApiOracle;
 pub use convergence::ConvergenceOracle;
 pub use cron_jobs::CronJobsOracle;
 pub use daemon_pods::DaemonPodsOracle;
@@ -138,7 +140,8 @@ fn new_changes<'a>(
     changes
 }
 
-/// Returns whether the entry was proposed by a leader-only actor rather than a user.
+/// Returns whether the entry was proposed by a leader-only actor rather than a user. A create that a follower forwards
+/// carries a leader epoch too, but scenarios send their manifests to the leader.
 fn is_leader_write(observed: &ObservedEvent) -> bool {
     let SimEvent::EntryApplied(entry) = &observed.event else { return false };
     matches!(&entry.command, Some(Command::Transact { proposal, .. }) if proposal.leader_epoch.is_some())

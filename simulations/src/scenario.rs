@@ -67,6 +67,7 @@ pub const BUILT_IN: &[(&str, &str)] = &[
     ("behind", include_str!("../scenarios/behind.yaml")),
     ("ends", include_str!("../scenarios/ends.yaml")),
     ("chaos", include_str!("../scenarios/chaos.yaml")),
+    ("consistency", include_str!("../scenarios/consistency.yaml")),
     ("etcd-13766", include_str!("../scenarios/etcd-13766.yaml")),
     ("etcd-14370", include_str!("../scenarios/etcd-14370.yaml")),
     ("etcd-14685", include_str!("../scenarios/etcd-14685.yaml")),
@@ -87,6 +88,8 @@ pub struct Scenario {
     pub chaos: FaultProfile,
     /// User actions during the run.
     pub actions: Vec<TimedAction>,
+    /// Whether API clients send requests to all control hosts throughout the run.
+    pub has_api_clients: bool,
     /// How containers behave.
     pub container_behavior: BehaviorRules,
     pub expectations: Vec<Expectation>,
@@ -123,6 +126,8 @@ struct ScenarioFile {
     containers: BehaviorRules,
     #[serde(default)]
     faults: Vec<String>,
+    #[serde(default)]
+    api_clients: bool,
     /// A fault profile, such as `all`, for additional random faults.
     chaos: Option<String>,
     #[serde(default)]
@@ -206,6 +211,7 @@ impl Scenario {
             faults: FaultPlan::new(faults),
             chaos: chaos.map_err(|it| error(format!("chaos: {it}")))?,
             actions,
+            has_api_clients: parsed.api_clients,
             container_behavior: parsed.containers,
             expectations: expect.map_err(error)?,
             duration: duration.map_err(|it| error(format!("lasts: {it}")))?.unwrap_or_default(),
@@ -378,6 +384,9 @@ impl Scenario {
         });
         if self.container_behavior != BehaviorRules::default() {
             text["programs"] = json!(self.container_behavior);
+        }
+        if self.has_api_clients {
+            text["apiClients"] = json!(true);
         }
         if self.chaos != FaultProfile::NoFaults {
             text["chaos"] = json!(self.chaos.as_str());

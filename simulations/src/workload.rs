@@ -39,7 +39,7 @@ pub(crate) async fn run_workload(cluster: &SimCluster) {
 }
 
 /// Picks a random running control host.
-fn random_host(cluster: &SimCluster, rng: &SimRng) -> Option<Rc<SimControlHost>> {
+pub(crate) fn random_host(cluster: &SimCluster, rng: &SimRng) -> Option<Rc<SimControlHost>> {
     let running_hosts: Vec<_> =
         cluster.control_hosts().into_iter().filter(|it| it.is_up()).collect();
     let nth = usize::try_from(rng.below(running_hosts.len() as u64)).unwrap_or(0);

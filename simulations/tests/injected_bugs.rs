@@ -18,6 +18,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod consistency;
 mod disabled_controllers;
 mod disk;
 mod fixtures;

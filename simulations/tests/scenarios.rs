@@ -63,6 +63,7 @@ scenarios! {
     clocks = "clocks",
     lagging_replica = "behind", crash_points = "ends",
     chaos = "chaos",
+    consistency = "consistency",
     etcd_13766 = "etcd-13766",
     etcd_14370 = "etcd-14370",
     etcd_14685 = "etcd-14685",

@@ -1,5 +1,4 @@
-//! An in-process API client: sends HTTP over an in-memory stream to one control host's API server, as the
-//! administrator.
+//! An in-process API client: sends HTTP over an in-memory stream to one control host's API server.
 //!
 //! Like any HTTP client, it gets either a response or an error. After an error, the request may or may not have taken
 //! effect.
@@ -27,6 +26,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub struct SimApiClient {
     env: Env,
+    user: SimUser,
+}
+
+/// The subject of a client's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SimUser {
+    Admin,
+    /// A user who has only the permissions that RBAC grants.
+    Named(&'static str),
 }
 
 /// An API response.
@@ -54,9 +62,13 @@ pub enum SimClientError {
 }
 
 impl SimApiClient {
-    /// `env` belongs to the host that the client runs on.
+    /// `env` belongs to the host that the client runs on. The client is the administrator.
     pub fn new(env: Env) -> Self {
-        Self { env }
+        Self { env, user: SimUser::Admin }
+    }
+
+    pub fn as_user(&self, user: SimUser) -> Self {
+        Self { env: self.env.clone(), user }
     }
 
     /// Sends a request to a control host. `body` is JSON; for a patch, the content type selects the patch type.
@@ -75,7 +87,12 @@ impl SimApiClient {
         let connection = Arc::new(ConnectionInfo {
             peer: ClientIdentity::Verified {
                 chain: Vec::new(),
-                subject: CertificateSubject::admin(),
+                subject: match self.user {
+                    SimUser::Admin => CertificateSubject::admin(),
+                    SimUser::Named(name) => {
+                        CertificateSubject { user: name.to_owned(), groups: Vec::new() }
+                    }
+                },
                 credential_id: "simulated".to_owned(),
                 key_hash: [0; 32],
                 not_after: Timestamp(u64::MAX),

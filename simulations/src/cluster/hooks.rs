@@ -5,11 +5,15 @@
 
 use std::sync::Arc;
 
+use http::Method;
 use kactor_controllers::start::ReconcileHook;
+use kactor_json::Value;
 use kactor_replica::state_db::StateDb;
 use kactor_runtime::Transport;
 use kactor_runtime::env::Disk;
 use kactor_store::{Store, WatchItem};
+
+use super::SimApiResponse;
 
 /// Each method receives a component that a host would use and returns the one to use instead. Called at every host
 /// start.
@@ -36,6 +40,16 @@ pub trait SimHooks {
     /// Wraps the store for the API server only. The oracles see this wrapper's requests.
     fn api_store(&self, _host: &str, store: Store) -> Store {
         store
+    }
+
+    /// May answer a request of the API clients in place of the host that has this store.
+    fn answer_request(
+        &self,
+        _: &Store,
+        _line: (&Method, &str),
+        _body: Option<&Value>,
+    ) -> Option<SimApiResponse> {
+        None
     }
 
     /// Returns a callback that runs before each reconcile. A panic in it happens before the reconcile has any effect.

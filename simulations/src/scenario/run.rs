@@ -11,18 +11,19 @@ use futures::future::FusedFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use super::Scenario;
 use super::cluster_state::{capture_final_state, check_expectation, connected_majority};
 use super::kubectl::{ActionFuture, SimKubectl};
 use super::min_ready::MinReadyOracle;
 use super::pending_pods::PendingPods;
 use super::syntax::Expectation;
+use super::{Scenario, manifests};
+use crate::api_workload::{namespace_manifest, run_api_workload};
 use crate::cluster::{Consensus, NoHooks, SimCluster, SimClusterSpec, SimHooks, SimInstruments};
 use crate::duration_range::DisplayDuration;
 use crate::faults::{Fault, HostFault, TimedFault, inject_faults};
 use crate::oracle::{Oracle, OracleRunner, Violation};
 use crate::oracles::liveness::PENDING_MAX;
-use crate::oracles::{self, ConvergenceOracle};
+use crate::oracles::{self, ConsistentApiOracle, ConvergenceOracle};
 use crate::trace::Trace;
 use crate::workload::run_workload;
 use crate::world::SimWorld;
@@ -107,6 +108,9 @@ pub fn run_traced(config: &RunConfig, trace: &Trace) -> RunReport {
     let scenario = &config.scenario.with_generated_faults(seed);
     SimWorld::run_traced(seed, trace, |world| async move {
         let mut all_oracles = oracles::all();
+        if scenario.has_api_clients {
+            all_oracles.push(Box::new(ConsistentApiOracle::default()));
+        }
         for expectation in &scenario.expectations {
             if let Expectation::MinReady { n, target } = expectation {
                 all_oracles.push(Box::new(MinReadyOracle::new(*n, target, &scenario.kinds)));
@@ -186,7 +190,10 @@ impl ScenarioRunner<'_> {
     /// Runs the scenario and returns its unmet expectations.
     async fn execute(&self) -> Vec<String> {
         let kubectl = SimKubectl::new(self.cluster, &self.scenario.kinds);
-        if let Err(reason) = kubectl.apply(&self.scenario.objects).await {
+        let namespace = self.scenario.has_api_clients.then(namespace_manifest);
+        let mut objects: Vec<_> = manifests::from_objects(Vec::from_iter(namespace)).collect();
+        objects.extend(self.scenario.objects.iter().cloned());
+        if let Err(reason) = kubectl.apply(&objects).await {
             return vec![format!("failed to apply the manifests: {reason}")];
         }
         let mut unmet = self.run_steps(&kubectl).await;
@@ -208,6 +215,7 @@ impl ScenarioRunner<'_> {
         let longest = pending.iter().map(|it| it.within()).max().unwrap_or_default();
         let mut in_progress: FuturesUnordered<ActionFuture> = FuturesUnordered::new();
         let mut workload = pin!(run_workload(self.cluster));
+        let mut api_workload = pin!(run_api_workload(self.cluster));
         loop {
             self.supervise().await;
             let now = self.cluster.world.now() - start;
@@ -232,6 +240,7 @@ impl ScenarioRunner<'_> {
                 () = &mut faults => {}
                 Some(result) = in_progress.next() => unmet.extend(result.err()),
                 () = &mut workload => {}
+                () = &mut api_workload, if self.scenario.has_api_clients => {}
                 () = self.cluster.world.sleep(POLL_INTERVAL) => {}
             }
         }

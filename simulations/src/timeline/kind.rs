@@ -48,6 +48,7 @@ const PREFIXES: &[(&str, EventKind)] = &[
     ("installed the state ", EventKind::Store),
     ("client ", EventKind::Store),
     ("call ", EventKind::Store),
+    ("API request ", EventKind::Store),
     ("watcher ", EventKind::Store),
     ("removes the finalizer ", EventKind::Store),
     ("requests the eviction ", EventKind::UserActions),
