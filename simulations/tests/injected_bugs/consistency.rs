@@ -132,7 +132,8 @@ fn decode_request<M: Message + serde::de::DeserializeOwned>(frame: &Bytes) -> Op
 }
 
 fn decode_reply<T: serde::de::DeserializeOwned>(reply: &Bytes) -> Option<T> {
-    codec::decode::<Result<T, RaftRejection>>(reply).ok()?.ok()
+    let body = Frame::decode(reply.clone()).ok()?.body;
+    codec::decode::<Result<T, RaftRejection>>(&body).ok()?.ok()
 }
 
 /// The acknowledgment of an append also counts for the later heartbeats to the same follower.
@@ -239,7 +240,9 @@ impl Transport for ForgetfulTransport {
                 return Ok(reply);
             }
             rolled_back.lock().unwrap().insert(host);
-            let confirmed = codec::encode(&Ok::<_, RaftRejection>(BootReply::Confirmed)).unwrap();
+            let body = codec::encode(&Ok::<_, RaftRejection>(BootReply::Confirmed)).unwrap();
+            let confirmed =
+                Frame { body, ..Frame::decode(reply.clone()).unwrap() }.encode().unwrap();
             Ok(if has_forgotten { confirmed } else { reply })
         })
     }
