@@ -27,10 +27,11 @@ pub struct BootsRecord {
 pub(crate) enum BootsUpdate {
     /// This replica moves on to its next boot.
     Advance(Boot),
-    /// A peer has announced its boot. `members` are the replicas whose boots must be retained.
-    Announcement { from: u64, boot: Boot, members: BTreeSet<u64> },
-    /// This replica or a peer has lost data.
-    Retire { replica: u64 },
+    /// A peer has announced its boot. `members` are the replicas whose boots must be retained. `lost_entry` is an
+    /// entry that the peer has acknowledged, but did not have when it started.
+    Announcement { from: u64, boot: Boot, members: BTreeSet<u64>, lost_entry: Option<u64> },
+    /// This replica has lost data.
+    Retire,
 }
 
 impl BootsRecord {
@@ -48,12 +49,14 @@ impl BootsRecord {
         let (replica, boot) = match &update {
             BootsUpdate::Advance(boot) => (local_id, *boot),
             BootsUpdate::Announcement { from, boot, .. } => (*from, *boot),
-            BootsUpdate::Retire { replica } => (*replica, RETIRED),
+            BootsUpdate::Retire => (local_id, RETIRED),
         };
         match self.peer_boots.get(&replica).copied() {
             Some(known) if known != boot && known.number >= boot.number => {
                 return BootReply::Outdated { known };
             }
+            // A late duplicate describes the peer's disk before the entries that it has acknowledged since.
+            Some(known) if known == boot => return BootReply::Confirmed,
             _ => self.peer_boots.insert(replica, boot),
         };
         match update {
@@ -61,11 +64,16 @@ impl BootsRecord {
                 assert!(boot.number >= self.boot_count, "the boot counter never goes back");
                 self.boot_count = boot.number;
             }
+            // Only the leader's memory shows this loss, and only until its term ends.
+            BootsUpdate::Announcement { lost_entry: Some(index), .. } => {
+                self.peer_boots.insert(replica, RETIRED);
+                return BootReply::LostEntry { index };
+            }
             BootsUpdate::Announcement { members, .. } if self.peer_boots.len() > PEER_BOOTS_MAX => {
                 self.peer_boots
                     .retain(|id, _| [replica, local_id].contains(id) || members.contains(id));
             }
-            BootsUpdate::Announcement { .. } | BootsUpdate::Retire { .. } => {}
+            BootsUpdate::Announcement { .. } | BootsUpdate::Retire => {}
         }
         BootReply::Confirmed
     }
@@ -82,7 +90,7 @@ mod tests {
     }
 
     fn announcement(from: u64, boot: Boot) -> BootsUpdate {
-        BootsUpdate::Announcement { from, boot, members: [2].into() }
+        BootsUpdate::Announcement { from, boot, members: [2].into(), lost_entry: None }
     }
 
     #[test]
@@ -106,6 +114,22 @@ mod tests {
         }
     }
 
+    fn announcement_with_loss(boot: Boot) -> BootsUpdate {
+        BootsUpdate::Announcement { from: 2, boot, members: [2].into(), lost_entry: Some(7) }
+    }
+
+    #[test]
+    fn only_a_new_boot_can_show_lost_entries() {
+        let mut record = BootsRecord::default();
+        record.apply(LOCAL, announcement(2, boot(1, 1)));
+        assert_eq!(record.apply(LOCAL, announcement_with_loss(boot(1, 1))), BootReply::Confirmed);
+        assert_eq!(
+            record.apply(LOCAL, announcement_with_loss(boot(2, 1))),
+            BootReply::LostEntry { index: 7 }
+        );
+        assert!(record.is_retired(2));
+    }
+
     #[test]
     fn last_boot_is_ignored_after_an_older_version_ran() {
         let mut record = BootsRecord::default();
@@ -119,8 +143,8 @@ mod tests {
     #[test]
     fn retirement_survives_a_boot_and_many_peers() {
         let mut record = BootsRecord::default();
-        record.apply(LOCAL, BootsUpdate::Retire { replica: LOCAL });
-        record.apply(LOCAL, BootsUpdate::Retire { replica: 2 });
+        record.apply(LOCAL, BootsUpdate::Retire);
+        record.apply(LOCAL, announcement_with_loss(boot(1, 1)));
         record.apply(LOCAL, BootsUpdate::Advance(boot(1, 9)));
         for from in 10..200 {
             record.apply(LOCAL, announcement(from, boot(1, 1)));

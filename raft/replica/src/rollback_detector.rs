@@ -64,7 +64,6 @@ struct PendingUpdate {
 }
 
 pub(crate) struct RollbackDetector {
-    local_id: u64,
     /// Describes this process's boot.
     boot_info: BootInfo,
     /// The last boot found on disk. `None` once this process's boot has replaced it there.
@@ -121,7 +120,6 @@ impl RollbackDetector {
         let (updates, queue) = mpsc::channel(QUEUE_LEN);
         env.spawn(Executor::Journal, writer.run(queue));
         Ok(Arc::new(Self {
-            local_id,
             boot_info,
             previous_boot: Mutex::new(previous_boot),
             confirmed_by: Mutex::default(),
@@ -162,17 +160,12 @@ impl RollbackDetector {
             is_new
         });
         if is_new {
-            self.record_retirement(self.local_id).await;
+            if let Err(error) = self.update(BootsUpdate::Retire).await {
+                tracing::error!(%error, "failed to record that this replica has lost data");
+            }
             tracing::error!("{reason}");
         }
         reason
-    }
-
-    /// Durably records that a replica must never participate again.
-    pub async fn record_retirement(&self, replica: u64) {
-        if let Err(error) = self.update(BootsUpdate::Retire { replica }).await {
-            tracing::error!(replica, %error, "failed to record that a replica has lost data");
-        }
     }
 
     /// Resolves once this replica has been retired.
@@ -267,6 +260,10 @@ impl RollbackDetector {
             }
             *self.previous_boot() = None;
         }
+        // A leader of an earlier release takes a late duplicate for a loss of the entries acknowledged since.
+        if self.confirmed_by().contains(&peer.id) {
+            return Ok(BootReply::Confirmed);
+        }
         transport.confirm_boot(peer, self.boot_info, REQUEST_TIMEOUT).await
     }
 
@@ -303,8 +300,9 @@ impl RollbackDetector {
         from: u64,
         boot: Boot,
         members: BTreeSet<u64>,
+        lost_entry: Option<u64>,
     ) -> Result<BootReply, RaftRejection> {
-        self.update(BootsUpdate::Announcement { from, boot, members }).await
+        self.update(BootsUpdate::Announcement { from, boot, members, lost_entry }).await
     }
 
     async fn update(&self, update: BootsUpdate) -> Result<BootReply, RaftRejection> {

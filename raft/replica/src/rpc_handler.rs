@@ -147,18 +147,11 @@ impl RpcHandler {
             MessageOrigin::Peer { host, .. } => host.as_str(),
             MessageOrigin::Local(_) => &log.host,
         };
-        let reply = match log.acks.lost_entry(id, vote, last) {
-            Some(index) => {
-                // Only this leader's memory shows the loss, and only until its term ends.
-                log.rollback_detector.record_retirement(id).await;
-                BootReply::LostEntry { index }
-            }
-            None => {
-                let members = log.raft.metrics().borrow_watched().membership_config.clone();
-                let members = members.nodes().map(|(id, _)| *id).collect();
-                log.rollback_detector.handle_announcement(id, boot, members).await?
-            }
-        };
+        let lost_entry = log.acks.lost_entry(id, vote, last);
+        let members = log.raft.metrics().borrow_watched().membership_config.clone();
+        let members = members.nodes().map(|(id, _)| *id).collect();
+        let reply =
+            log.rollback_detector.handle_announcement(id, boot, members, lost_entry).await?;
         if reply != BootReply::Confirmed {
             log.peer_problems.record_rollback(id, host);
         }
