@@ -39,6 +39,8 @@ impl Api {
         let mut options = request.options.clone();
         delete::merge_delete_options(&mut options, json::get(eviction, "deleteOptions"))?;
         let key = self.object_key(request, kind)?;
+        // No precondition in the log covers a PodDisruptionBudget that this host has not seen yet.
+        self.catch_up(request.deadline).await?;
         let deletion = DeleteParams {
             key: &key,
             options: &options,

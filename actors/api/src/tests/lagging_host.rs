@@ -9,7 +9,7 @@ use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, SharedState, Store};
 
-use super::fixture::ApiFixture;
+use super::fixture::{ApiFixture, pod};
 use crate::request::DryRun;
 use crate::{Api, Operation, PatchType, Request, User};
 
@@ -133,4 +133,23 @@ async fn new_service_account_gets_a_token_and_is_authenticated_at_once() {
     let (token, api) = (request_token(&leader, "second").await, &follower.api);
     let verified = api.authenticate(&token, &api.config().audiences, follower.deadline()).await;
     assert_eq!(verified.unwrap().user.name, "system:serviceaccount:default:second");
+}
+
+#[tokio::test]
+async fn eviction_respects_a_budget_that_only_the_leader_has() {
+    let Hosts { leader, follower, .. } = hosts().await;
+    let mut web = pod("web");
+    web["metadata"]["labels"] = json!({"app": "web"});
+    leader.create("pods", web).await.unwrap();
+    let running = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
+    let (user, operation) = (User::api_server(), Operation::Patch(PatchType::Merge));
+    follower.send_as(&user, operation, "pods/web/status", Some(running)).await.unwrap();
+    let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}});
+    leader
+        .create("poddisruptionbudgets", json!({"metadata": {"name": "web"}, "spec": spec}))
+        .await
+        .unwrap();
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "web"}});
+    assert_eq!(follower.create("pods/web/eviction", eviction).await.unwrap_err().code, 429);
 }
