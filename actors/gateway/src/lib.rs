@@ -36,7 +36,7 @@ mod proxy;
 mod read_body;
 mod remote_documents;
 mod request_audit;
-mod startup_gate;
+mod stale_state_gate;
 mod stream_target;
 mod system_endpoints;
 mod user_limiter;

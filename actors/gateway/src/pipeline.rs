@@ -1,7 +1,7 @@
 //! The request pipeline: authenticates, authorizes, routes, responds and records metrics.
 //!
-//! startup gate → authn → impersonation → authorization → per-user memory limit → API Priority and Fairness → read the
-//! body and run the handler (`resources`).
+//! stale state gate → authn → impersonation → authorization → per-user memory limit → API Priority and Fairness → read
+//! the body and run the handler (`resources`).
 //!
 //! Requests without a body to read (`discovery`, `watch`, `upgrade`) are authorized while they hold
 //! their APF seat. Nothing here knows about specific kinds. Every outcome is a [`Reply`] with an audit ID. A panic
@@ -43,7 +43,7 @@ use crate::request_audit::{self, RequestAudit};
 use crate::request_body::RequestBody;
 use crate::resources;
 use crate::route::{ApiRoute, SystemEndpoint, UiEndpoint, parse_route};
-use crate::startup_gate;
+use crate::stale_state_gate;
 use crate::tls::ClientIdentity;
 use crate::ui;
 use crate::user_limiter::{LimitedResource, SMALL_BODY_BYTES, UserReservation};
@@ -205,11 +205,9 @@ impl ApiServer {
             self.metrics.record_client_certificate(not_after.since(self.env.wall()));
         }
         let deadline = Deadline::after(self.env.monotonic(), REQUEST_TIMEOUT);
-        if !self.api.store().has_caught_up() {
+        if stale_state_gate::is_closed(&self.api, &connection.peer, http.method(), &route) {
             let deadline = self.deadline(&query, kind).unwrap_or(deadline);
-            let target = (&route, &query);
-            Box::pin(startup_gate::wait_until_open(&self.api, &connection.peer, target, deadline))
-                .await?;
+            Box::pin(stale_state_gate::wait_until_open(&self.api, &query, deadline)).await?;
         }
         let ui_token = ui::take_token(&mut http, &route, &connection);
         let authenticated = match &ui_token {

@@ -461,6 +461,10 @@ impl Log for RaftLog {
         self.write_fence.load(Ordering::Acquire)
     }
 
+    fn is_stalled(&self) -> bool {
+        self.stall_reason().is_some()
+    }
+
     fn transfers(&self) -> Vec<SnapshotTransfer> {
         self.transfers.list()
     }
@@ -478,8 +482,8 @@ impl Log for RaftLog {
                 self.rollback_detector.retirement_reason()
             }
             (None, Some(failure), _) => Some(format!(
-                "the store stopped because it failed to apply entry {} ({}); writes are rejected and \
-                     reads return the state before it. If a newer kactor cannot apply it either, stop one \
+                "the store stopped because it failed to apply entry {} ({}); writes and consistent reads \
+                     are rejected. If a newer kactor cannot apply it either, stop one \
                      control host and run `kactor recover --reject-entry {}` there",
                 failure.index, failure.cause, failure.index
             )),

@@ -131,6 +131,12 @@ pub trait Log: Send + Sync {
         false
     }
 
+    /// Whether this replica has a reason not to follow the leader, such as a full disk. Its state may then be far behind
+    /// although it can still forward writes.
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
     /// Returns the snapshot transfers in progress to or from this replica.
     fn transfers(&self) -> Vec<SnapshotTransfer> {
         Vec::new()

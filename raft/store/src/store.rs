@@ -145,6 +145,11 @@ impl Store {
         self.log.is_write_fenced()
     }
 
+    /// See [`Log::is_stalled`].
+    pub fn is_stalled(&self) -> bool {
+        self.log.is_stalled()
+    }
+
     /// Returns the snapshot transfers in progress to or from this replica.
     pub fn transfers(&self) -> Vec<SnapshotTransfer> {
         self.log.transfers()

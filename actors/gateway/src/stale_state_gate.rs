@@ -1,10 +1,14 @@
-//! Holds back requests until this host's store has caught up with the leader once.
+//! Holds back requests while this host's store may be far behind the leader's.
 //!
 //! A host restarts from its last checkpoint, which may be hours behind what it served before. That state would bring
 //! back deleted objects, revoked tokens and removed permissions. So the gate comes before authentication.
+//!
+//! A follower that has stopped applying entries can still forward writes. It must not authorize them with permissions
+//! that have been removed since.
 
 use std::time::Duration;
 
+use http::Method;
 use kactor_api::request::GROUP_MASTERS;
 use kactor_api::{Api, Status};
 use kactor_protocol::time::Deadline;
@@ -18,24 +22,32 @@ const WAIT_MAX: Duration = Duration::from_secs(15);
 /// How long a read with `resourceVersion=0` waits. Its client expects an immediate answer.
 const LOCAL_READ_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Returns once the request may be served, or fails with 503.
-pub(crate) async fn wait_until_open(
+/// Whether the host must catch up with the leader before it serves the request.
+pub(crate) fn is_closed(
     api: &Api,
     peer: &ClientIdentity,
-    (route, query): (&ApiRoute, &Query),
-    deadline: Deadline,
-) -> Result<(), Status> {
+    method: &Method,
+    route: &ApiRoute,
+) -> bool {
     let is_admin = matches!(peer, ClientIdentity::Verified { subject, .. }
         if subject.groups.iter().any(|it| it == GROUP_MASTERS));
-    if !depends_on_store(route, is_admin) {
-        return Ok(());
-    }
+    let is_authorized_by_store = !is_admin && method != Method::GET;
+    (!api.store().has_caught_up() || (is_authorized_by_store && api.store().is_stalled()))
+        && depends_on_store(route, is_admin)
+}
+
+/// Returns once the host has caught up, or fails with 503.
+pub(crate) async fn wait_until_open(
+    api: &Api,
+    query: &Query,
+    deadline: Deadline,
+) -> Result<(), Status> {
     let wait =
         if query.get("resourceVersion") == Some("0") { LOCAL_READ_WAIT_MAX } else { WAIT_MAX };
     let deadline = deadline.earlier(Deadline::after(api.env().monotonic(), wait));
     api.store().read_index(deadline).await.map(drop).map_err(|error| {
         Status::service_unavailable(format!(
-            "this host has not caught up with the cluster since it started: {error}; `kactor status` shows why"
+            "this host has not caught up with the cluster: {error}; `kactor status` shows why"
         ))
         .retry_after(1)
     })
