@@ -6,8 +6,8 @@ use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::Key;
 
-use crate::derived::DerivedData;
-use crate::object::{KeyHistory, KeyVersion};
+use crate::derived::{DamageFlag, DerivedData};
+use crate::object::{DamagedBodyError, KeyHistory, KeyVersion, StoredObject};
 use crate::state::ClusterState;
 
 /// A copy of one version's body in other memory, such as a mapped file.
@@ -16,6 +16,7 @@ pub struct BodyCopy {
     pub key: Key,
     pub revision: Revision,
     pub body: Bytes,
+    pub damage: DamageFlag,
 }
 
 impl ClusterState {
@@ -25,8 +26,14 @@ impl ClusterState {
             let index = history.older.partition_point(|it| it.revision() < revision);
             let version = history.older.get(index).unwrap_or(&history.newest);
             version.revision() == revision
-                && version.object_with_crc().map_or(0, |(_, crc)| crc) == crc32c::crc32c(body)
+                && version.object().map_or(0, StoredObject::body_crc) == crc32c::crc32c(body)
         })
+    }
+
+    /// Checks all mapped bodies (`StoredObject::verify_body`).
+    pub fn verify_bodies(&self) -> Result<(), DamagedBodyError> {
+        let versions = self.keys.values().flat_map(|it| it.versions());
+        versions.filter_map(KeyVersion::object).try_for_each(StoredObject::verify_body)
     }
 
     /// Does nothing if the version has been compacted. The bytes are not compared, because reading a mapped file would
@@ -38,10 +45,10 @@ impl ClusterState {
             Err(_) if history.newest.revision() == copy.revision => &mut history.newest,
             Err(_) => return,
         };
-        let KeyVersion::Object { object, .. } = version else { return };
+        let KeyVersion::Object(object) = version else { return };
+        // This also keeps one `kubectl describe`, which filters all Events, from adding cached data to each of them.
+        object.derived = DerivedData::mapped(object.body_crc(), copy.damage);
         object.value.body = copy.body;
-        // Otherwise one `kubectl describe`, which filters all Events, would add cached data to each of them.
-        object.derived = DerivedData::UNCACHED;
         // These were allocated among the short-lived data of a request, where they would keep almost empty pages
         // resident. Allocating them again in a batch packs them together.
         object.value.uid = Uid::from(object.value.uid.as_str());

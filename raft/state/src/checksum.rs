@@ -43,13 +43,9 @@ pub(crate) struct Checksums {
 }
 
 impl Checksums {
-    /// Takes each object with the CRC of its body, and reads no body.
-    pub fn replace(
-        &mut self,
-        previous: Option<(&StoredObject, u32)>,
-        current: Option<(&StoredObject, u32)>,
-    ) {
-        let Some(key) = previous.or(current).map(|(it, _)| &it.key) else { return };
+    /// Reads no mapped body.
+    pub fn replace(&mut self, previous: Option<&StoredObject>, current: Option<&StoredObject>) {
+        let Some(key) = previous.or(current).map(|it| &it.key) else { return };
         let range = resource_prefix(key.as_str());
         if !self.ranges.contains_key(range) {
             self.ranges.insert(range.to_owned(), RangeChecksum::default());
@@ -57,15 +53,17 @@ impl Checksums {
         }
         let checksum = self.ranges.get_mut(range).expect("inserted above");
         let size = self.sizes.get_mut(range).expect("inserted above");
-        if let Some((object, body_crc)) = previous {
+        if let Some(object) = previous {
             checksum.n_objects -= 1;
             *size -= object_bytes(object);
-            checksum.hash_sum = checksum.hash_sum.wrapping_sub(hash_object(object, body_crc));
+            checksum.hash_sum =
+                checksum.hash_sum.wrapping_sub(hash_object(object, object.body_crc()));
         }
-        if let Some((object, body_crc)) = current {
+        if let Some(object) = current {
             checksum.n_objects += 1;
             *size += object_bytes(object);
-            checksum.hash_sum = checksum.hash_sum.wrapping_add(hash_object(object, body_crc));
+            checksum.hash_sum =
+                checksum.hash_sum.wrapping_add(hash_object(object, object.body_crc()));
         }
         if checksum.n_objects == 0 {
             self.ranges.remove(range);

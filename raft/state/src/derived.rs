@@ -3,17 +3,41 @@
 use std::any::Any;
 use std::borrow::Cow;
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 /// Data computed on demand from a stored version or a change. Clones share it, and it is freed with the last clone.
 ///
 /// It is not part of the replicated state: it is never stored, sent or checksummed, and all slots compare equal.
 #[derive(Clone)]
-pub struct DerivedData(Option<Arc<OnceLock<Box<dyn Any + Send + Sync>>>>);
+pub struct DerivedData(Slot);
+
+#[derive(Clone)]
+enum Slot {
+    Cached(Arc<OnceLock<Box<dyn Any + Send + Sync>>>),
+    /// The version's body is in a mapped file. Such versions are numerous and rarely read, so nothing is cached. The
+    /// slot holds what is needed to verify the body instead.
+    Mapped {
+        body_crc: u32,
+        damage: DamageFlag,
+    },
+}
+
+/// Set once a reader has found a damaged body. All bodies of one file share it.
+pub type DamageFlag = Arc<AtomicBool>;
 
 impl DerivedData {
-    /// Takes no memory and keeps nothing, for versions that are numerous and rarely read.
-    pub(crate) const UNCACHED: Self = Self(None);
+    pub(crate) fn mapped(body_crc: u32, damage: DamageFlag) -> Self {
+        Self(Slot::Mapped { body_crc, damage })
+    }
+
+    /// If the body is mapped, returns the CRC-32C that it was written with, and its file's flag.
+    pub(crate) fn mapping(&self) -> Option<(u32, &DamageFlag)> {
+        match &self.0 {
+            Slot::Cached(_) => None,
+            Slot::Mapped { body_crc, damage } => Some((*body_crc, damage)),
+        }
+    }
 
     /// Returns the data, and computes it first if the slot is empty.
     ///
@@ -23,7 +47,7 @@ impl DerivedData {
     where
         T: Any + Clone + Send + Sync,
     {
-        let Some(slot) = &self.0 else { return Cow::Owned(compute()) };
+        let Slot::Cached(slot) = &self.0 else { return Cow::Owned(compute()) };
         let data = slot.get_or_init(|| Box::new(compute()));
         Cow::Borrowed(data.downcast_ref().expect("all readers of a slot must use the same type"))
     }
@@ -31,7 +55,7 @@ impl DerivedData {
 
 impl Default for DerivedData {
     fn default() -> Self {
-        Self(Some(Arc::default()))
+        Self(Slot::Cached(Arc::default()))
     }
 }
 
@@ -67,7 +91,7 @@ mod tests {
 
     #[test]
     fn uncached_slot_computes_each_time() {
-        let slot = DerivedData::UNCACHED;
+        let slot = DerivedData::mapped(0, DamageFlag::default());
         assert_eq!([1, 2].map(|it| *slot.get_or_init(|| it)), [1, 2]);
         assert_eq!(slot, DerivedData::default());
     }

@@ -22,8 +22,8 @@ pub use command::{
     LEVEL_VERSION_FILE,
 };
 pub use compaction::{CompactionPolicy, EXPIRY_BATCH_LEN_MAX};
-pub use derived::DerivedData;
-pub use object::{StoredObject, parse_counter};
+pub use derived::{DamageFlag, DerivedData};
+pub use object::{DamagedBodyError, StoredObject, parse_counter};
 pub use record::{MetaRecord, StateRecordError, VersionRecord};
 pub use scan::ScanPage;
 pub use snapshot::{

@@ -2,6 +2,8 @@
 //!
 //! Keys, UIDs and bodies are reference-counted (`Arc`, `Bytes`), so versions, watches and readers share the same bytes.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, StoreValue};
@@ -25,39 +27,71 @@ pub struct StoredObject {
     pub derived: DerivedData,
 }
 
+/// A body in a mapped file no longer has the bytes that were written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "revision {revision} of {key} is damaged on this host's disk; `kactor status` says what to do"
+)]
+pub struct DamagedBodyError {
+    pub key: Key,
+    pub revision: Revision,
+}
+
+impl StoredObject {
+    /// Checks a body that is mapped from a file, and does nothing for one in the heap. Expiring objects and replaced
+    /// versions can be mapped, so call this before serving or saving their bodies.
+    pub fn verify_body(&self) -> Result<(), DamagedBodyError> {
+        match self.derived.mapping() {
+            Some((body_crc, damage)) if crc32c::crc32c(&self.value.body) != body_crc => {
+                damage.store(true, Ordering::Relaxed);
+                Err(DamagedBodyError { key: self.key.clone(), revision: self.modified })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The CRC-32C of the body as it was written. A mapped body is not read, since that is slow and it can be damaged.
+    pub(crate) fn body_crc(&self) -> u32 {
+        self.derived.mapping().map_or_else(|| crc32c::crc32c(&self.value.body), |(crc, _)| crc)
+    }
+
+    /// Returns whether this version was written with `value`. A damaged body is compared by its CRC, so that this
+    /// replica decides like the others.
+    pub(crate) fn has_value(&self, value: &StoreValue) -> bool {
+        let Some((body_crc, _)) = self.derived.mapping() else { return self.value == *value };
+        let describe = |it: &StoreValue| (it.storage_version, it.flags, it.body.len());
+        describe(&self.value) == describe(value)
+            && self.value.uid == value.uid
+            && body_crc == crc32c::crc32c(&value.body)
+            && (self.value.body == value.body || self.verify_body().is_err())
+    }
+}
+
 /// One version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeyVersion {
-    /// `body_crc` is the CRC-32C of the body as it was written. The body may later be mapped from a file, which is slow
-    /// to read and can be damaged.
-    Object { object: StoredObject, body_crc: u32 },
+    Object(StoredObject),
     /// The revision at which the key was deleted.
     Tombstone(Revision),
 }
 
 impl KeyVersion {
-    /// `revision` must be the object's `modified`. Without an object the version is a tombstone.
+    /// Without an object the version is a tombstone.
     pub fn new(revision: Revision, object: Option<StoredObject>) -> Self {
-        match object {
-            Some(object) => Self::Object { body_crc: crc32c::crc32c(&object.value.body), object },
-            None => Self::Tombstone(revision),
-        }
+        assert!(object.as_ref().is_none_or(|it| it.modified == revision), "revisions must match");
+        object.map_or(Self::Tombstone(revision), Self::Object)
     }
 
     pub fn revision(&self) -> Revision {
         match self {
-            Self::Object { object, .. } => object.modified,
+            Self::Object(object) => object.modified,
             Self::Tombstone(revision) => *revision,
         }
     }
 
     pub fn object(&self) -> Option<&StoredObject> {
-        self.object_with_crc().map(|(object, _)| object)
-    }
-
-    pub fn object_with_crc(&self) -> Option<(&StoredObject, u32)> {
         match self {
-            Self::Object { object, body_crc } => Some((object, *body_crc)),
+            Self::Object(object) => Some(object),
             Self::Tombstone(_) => None,
         }
     }

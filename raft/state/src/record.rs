@@ -175,7 +175,7 @@ impl ClusterState {
     fn rebuild_indexes(&mut self) {
         let keys = std::mem::take(&mut self.keys);
         for history in keys.values() {
-            self.update_indexes(None, history.newest.object_with_crc());
+            self.update_indexes(None, history.newest.object());
             let older = history.older.iter().filter_map(|it| it.object());
             self.history_bytes += older.map(object_bytes).sum::<u64>();
         }

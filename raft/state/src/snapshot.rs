@@ -8,8 +8,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kactor_protocol::codec;
+use kactor_protocol::store::Key;
 use serde::{Deserialize, Serialize};
 
+use crate::object::{DamagedBodyError, KeyVersion, StoredObject};
 use crate::record::{MetaRecord, StateRecordError, VersionRecord};
 use crate::state::ClusterState;
 
@@ -50,25 +52,44 @@ pub enum SnapshotError {
     ChecksumMismatch,
 }
 
-/// Encodes a state as chunks. Holds a copy of the state's records that shares their bytes.
+/// Encodes a state as chunks. Holds a copy of the state's versions that shares their bytes.
+///
+/// At a damaged body the chunks end without the end marker, so that no reader accepts them.
 pub struct SnapshotWriter {
-    records: Box<dyn Iterator<Item = VersionRecord> + Send>,
+    versions: std::vec::IntoIter<(Key, KeyVersion)>,
     meta: Option<MetaRecord>,
     n_versions: u64,
     checksum: u64,
     finished: bool,
+    is_damaged: bool,
 }
 
 impl SnapshotWriter {
     pub fn new(state: &ClusterState) -> Self {
-        let records: Vec<VersionRecord> = state.version_records().collect();
+        let versions: Vec<_> = state
+            .keys
+            .iter()
+            .flat_map(|(key, history)| history.versions().map(|it| (key.clone(), it.clone())))
+            .collect();
         Self {
             meta: Some(state.meta_record()),
-            n_versions: records.len() as u64,
+            n_versions: versions.len() as u64,
             checksum: state_checksum(state),
-            records: Box::new(records.into_iter()),
+            versions: versions.into_iter(),
             finished: false,
+            is_damaged: false,
         }
+    }
+
+    /// Checks the remaining bodies in advance, for a caller that cannot report an error once it has sent a chunk.
+    pub fn verify_bodies(&self) -> Result<(), DamagedBodyError> {
+        let mut objects = self.versions.as_slice().iter().filter_map(|it| it.1.object());
+        objects.try_for_each(StoredObject::verify_body)
+    }
+
+    /// Returns whether the chunks ended early because of a damaged body.
+    pub fn is_damaged(&self) -> bool {
+        self.is_damaged
     }
 }
 
@@ -83,13 +104,18 @@ impl Iterator for SnapshotWriter {
             header.extend_from_slice(&encode_chunk(&Chunk::Meta(meta)));
             return Some(header.freeze());
         }
-        if self.finished {
+        if self.finished || self.is_damaged {
             return None;
         }
         let mut versions = Vec::new();
         let mut n_bytes = 0;
         while n_bytes < CHUNK_BYTES {
-            let Some(record) = self.records.next() else { break };
+            let Some((key, version)) = self.versions.next() else { break };
+            if version.object().is_some_and(|it| it.verify_body().is_err()) {
+                self.is_damaged = true;
+                return None;
+            }
+            let record = VersionRecord::new(key, version.revision(), version.object());
             n_bytes += record.key.as_str().len()
                 + record.object.as_ref().map_or(0, |it| it.value.body.len())
                 + 64;

@@ -151,21 +151,29 @@ impl ClusterState {
         let entry = self.keys.entry(key);
         // The versions of an object share one allocation of its key.
         let key = entry.key().clone();
-        let (previous, previous_crc) = match &entry {
-            Entry::Occupied(it) => it.get().newest.object_with_crc().unzip(),
-            Entry::Vacant(_) => (None, None),
+        let previous = match &entry {
+            Entry::Occupied(it) => it.get().newest.object().cloned(),
+            Entry::Vacant(_) => None,
         };
-        let previous = previous.cloned();
+        // A touch reuses the previous body. If that is mapped, it must stay verifiable.
+        let derived_for = |value: &StoreValue| match &previous {
+            Some(it)
+                if it.derived.mapping().is_some()
+                    && std::ptr::eq(&*it.value.body, &*value.body) =>
+            {
+                it.derived.clone()
+            }
+            _ => DerivedData::default(),
+        };
         let current = put.map(|(value, expires_at)| StoredObject {
             key: key.clone(),
+            derived: derived_for(&value),
             value,
             created: previous.as_ref().map_or(revision, |it| it.created),
             modified: revision,
             expires_at,
-            derived: DerivedData::default(),
         });
         let version = KeyVersion::new(revision, current.clone());
-        let current_crc = version.object_with_crc().map(|(_, crc)| crc);
         match entry {
             Entry::Occupied(it) => it.into_mut().push(version),
             Entry::Vacant(it) => {
@@ -175,27 +183,27 @@ impl ClusterState {
         if let Some(object) = &previous {
             self.history_bytes += object_bytes(object);
         }
-        self.update_indexes(previous.as_ref().zip(previous_crc), current.as_ref().zip(current_crc));
+        self.update_indexes(previous.as_ref(), current.as_ref());
+        assert!(self.changes.back().is_none_or(|it| it.0 < revision), "revisions must increase");
         self.changes.push_back((revision, key.clone()));
         Change { revision, key, previous, current, derived: DerivedData::default() }
     }
 
-    /// Updates sizes, checksums and the expiry index when one live object replaces another. Each object comes with the
-    /// CRC of its body.
+    /// Updates sizes, checksums and the expiry index when one live object replaces another.
     pub(crate) fn update_indexes(
         &mut self,
-        previous: Option<(&StoredObject, u32)>,
-        current: Option<(&StoredObject, u32)>,
+        previous: Option<&StoredObject>,
+        current: Option<&StoredObject>,
     ) {
         self.checksums.replace(previous, current);
-        if let Some((object, _)) = previous {
+        if let Some(object) = previous {
             self.n_live_objects -= 1;
             self.live_bytes -= object_bytes(object);
             if let Some(expires_at) = object.expires_at {
                 self.expiring.remove(&(expires_at, object.key.clone()));
             }
         }
-        if let Some((object, _)) = current {
+        if let Some(object) = current {
             self.n_live_objects += 1;
             self.live_bytes += object_bytes(object);
             if let Some(expires_at) = object.expires_at {

@@ -103,7 +103,7 @@ fn plan_write(state: &ClusterState, write: &Write) -> Result<WriteStep, ProposeE
             check_precondition(key, precondition, current)?;
             // The expiry time is compared first, because the body of an expiring object may be on disk.
             if let Some(unchanged) =
-                current.filter(|it| it.expires_at == *expires_at && it.value == *value)
+                current.filter(|it| it.expires_at == *expires_at && it.has_value(value))
             {
                 return Ok(WriteStep::Unchanged(unchanged.modified));
             }
@@ -226,7 +226,7 @@ fn was_applied(write: &Write, history: &KeyHistory) -> bool {
                 // conflict.
                 Precondition::Revision(_) | Precondition::UidAndRevision(..) => false,
             };
-            identifies_write && object.expires_at == *expires_at && object.value == *value
+            identifies_write && object.expires_at == *expires_at && object.has_value(value)
         }
         (Write::Delete { precondition, .. }, None) => {
             previous.is_some_and(|it| match precondition {

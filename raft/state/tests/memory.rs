@@ -7,13 +7,13 @@ use kactor_counting_allocator::HeapUsage;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
-use kactor_state::{BodyCopy, ClusterState, Command};
+use kactor_state::{BodyCopy, ClusterState, Command, DamageFlag};
 
 const N_EVENTS: u64 = 10_000;
 const BYTES_PER_EVENT_MAX: i64 = 360;
 
 /// Creates an Event, and then moves its body out of the heap as a checkpoint does.
-fn add_event(state: &mut ClusterState, nth: u64) {
+fn add_event(state: &mut ClusterState, nth: u64, damage: &DamageFlag) {
     let name = format!("web-5d8f7c9b6d-{nth:05}.18a3f0c2d4e6b8a0");
     let key = Key::new("", "events", "default", &name).unwrap();
     let (uid, body) = (Uid::from(format!("{nth:036}").as_str()), Bytes::from_static(b"{}"));
@@ -22,14 +22,14 @@ fn add_event(state: &mut ClusterState, nth: u64) {
     let write =
         Write::Put { key: key.clone(), precondition: Precondition::Absent, value, expires_at };
     state.apply(nth + 1, Command::Transact { now, proposal: Propose::single_write(write) });
-    state.use_body_copy(BodyCopy { key, revision: state.revision(), body });
+    state.use_body_copy(BodyCopy { key, revision: state.revision(), body, damage: damage.clone() });
 }
 
 #[test]
 fn checkpointed_event_takes_little_heap() {
     let before = HeapUsage::of_this_thread().live_bytes;
-    let mut state = ClusterState::new();
-    (0..N_EVENTS).for_each(|nth| add_event(&mut state, nth));
+    let (mut state, damage) = (ClusterState::new(), DamageFlag::default());
+    (0..N_EVENTS).for_each(|nth| add_event(&mut state, nth, &damage));
     let compact = Command::Compact { now: Timestamp(N_EVENTS), revision: state.revision() };
     state.apply(N_EVENTS + 1, compact);
     assert_eq!(state.n_objects(), N_EVENTS);
