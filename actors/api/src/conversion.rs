@@ -105,6 +105,7 @@ impl Converter {
         let desired_version = kind.api_version();
         let mut pending: Vec<(EncodingKey, &mut Bytes)> = Vec::new();
         for it in items {
+            it.verify_body().map_err(|error| Status::internal(&error.to_string()))?;
             let body = &mut it.value.body;
             if stored_version(body).is_some_and(|version| version == desired_version) {
                 continue;

@@ -180,9 +180,10 @@ impl Api {
             && is_served_as_stored(list.kind);
         loop {
             let page_len = PAGE_LEN.min(limit - list.n_items);
-            if needs_only_bodies {
-                let page = selection.scan_bodies(self.store(), after.as_ref(), page_len, revision);
-                let page = page.ok_or_else(&expired_error)?;
+            if needs_only_bodies
+                && let Some(page) =
+                    selection.scan_bodies(self.store(), after.as_ref(), page_len, revision)
+            {
                 page.bodies.into_iter().for_each(|(body, modified)| list.add_body(body, modified));
                 after = page.resume_after;
             } else {

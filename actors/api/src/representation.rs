@@ -146,6 +146,7 @@ impl ObjectCodec {
 
     /// Returns the decrypted stored bytes.
     pub fn plaintext(&self, stored: &StoredObject) -> Result<Bytes, Status> {
+        stored.verify_body().map_err(|error| Status::internal(&error.to_string()))?;
         self.keyring.decrypt(stored).map_err(|error| Status::internal(&error.to_string()))
     }
 

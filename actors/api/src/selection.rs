@@ -114,8 +114,8 @@ impl Selection {
         }
     }
 
-    /// Returns one page of all bodies under the prefix, or `None` if the revision has been compacted. Each costs one
-    /// cache miss, where `scan` has one for every reference count of the object.
+    /// Returns one page of all bodies under the prefix, or `None` if `scan` must be used to report an error. Each
+    /// costs one cache miss, where `scan` has one for every reference count of the object.
     pub fn scan_bodies(
         &self,
         store: &Store,
@@ -129,10 +129,12 @@ impl Selection {
         }
         let mut objects = state.objects_at(&self.prefix, after, revision);
         let mut bodies = Vec::with_capacity(limit);
-        let last = objects
-            .by_ref()
-            .inspect(|it| bodies.push((it.value.body.clone(), it.modified)))
-            .nth(limit - 1);
+        let mut last = None;
+        for object in objects.by_ref().take(limit) {
+            object.verify_body().ok()?;
+            bodies.push((object.value.body.clone(), object.modified));
+            last = Some(object);
+        }
         let resume_after = last.filter(|_| objects.next().is_some()).map(|it| it.key.clone());
         Some(BodyPage { bodies, resume_after })
     }

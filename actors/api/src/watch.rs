@@ -463,7 +463,8 @@ impl ObjectWatch {
     }
 
     fn selects(&self, stored: &StoredObject) -> bool {
-        if self.selection.selects_everything() {
+        // A damaged object is selected, so that encoding it fails the watch.
+        if self.selection.selects_everything() || stored.verify_body().is_err() {
             return true;
         }
         let (codec, kind) = (self.api.codec(), &self.watched_kind.kind);

@@ -519,6 +519,9 @@ impl ClusterRecords {
 fn decode_record<T: DeserializeOwned>(stored: &StoredObject) -> Result<T, UnreadableError> {
     let (body, format) = (&stored.value.body, stored.value.storage_version);
     let subject = || format!("record {}", stored.key);
+    if stored.verify_body().is_err() {
+        return Err(UnreadableError::damaged(subject()));
+    }
     if format > FORMAT {
         return Err(UnreadableError::newer_format(subject(), (format.into(), FORMAT.into()), body));
     }

@@ -29,6 +29,16 @@ impl UnreadableError {
         let reason = format!("cannot be read by kactor {} ({error})", env!("CARGO_PKG_VERSION"));
         Self { subject: subject.into(), reason, required_version: required_version(body) }
     }
+
+    /// This host's copy of the data is damaged.
+    pub fn damaged(subject: String) -> Self {
+        let reason = "is damaged on this host's disk".to_owned();
+        Self {
+            subject,
+            reason,
+            required_version: "a control host whose store is intact".to_owned(),
+        }
+    }
 }
 
 /// Describes the version that wrote `body`, if the body records it.

@@ -41,6 +41,7 @@ pub fn start_cache(system: &ActorSystem, api: &Api) -> SharedCache {
 pub fn cache_decoder(api: &Api) -> DecodeFn {
     let api = api.clone();
     Arc::new(move |stored: &StoredObject| {
+        stored.verify_body().ok()?;
         let value = &stored.value;
         if stored.key.resource() != "secrets" || !stored.key.group().is_empty() {
             return cached_fields::parse(&stored.key, &value.body);

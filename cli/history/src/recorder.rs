@@ -94,6 +94,10 @@ impl Recorder {
         }
         self.processed = Position { revision: change.revision, time };
         let Some(kind) = filter.classify(&self.api, change, author) else { return };
+        // The store reports the damage. In the history, such a body would get a valid checksum.
+        if change.previous.iter().chain(&change.current).any(|it| it.verify_body().is_err()) {
+            return;
+        }
         let [before, after] = [&change.previous, &change.current]
             .map(|it| it.as_ref().map(|it| self.frame.add_body(&it.value)));
         let (revision, key, author) = (change.revision, change.key.clone(), author.to_owned());
