@@ -1,12 +1,12 @@
-//! The state machine database, behind a small trait: sled in production, an in-memory model in the simulator.
+//! The state machine database, behind a small trait: files in production, an in-memory model in the simulator.
 //!
 //! A checkpoint writes the MVCC object versions that changed since the previous checkpoint, then the log ID that they
 //! correspond to. The checkpoint is durable on return, and only then may the journal (WAL) purge earlier entries. An
-//! interrupted checkpoint has no effect on what is loaded (`row_filter.rs`). A restart loads the last checkpoint and
+//! interrupted checkpoint has no effect on what is loaded (`generation.rs`). A restart loads the last checkpoint and
 //! replays the journal's tail.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -14,19 +14,24 @@ use kactor_protocol::codec::CodecError;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_state::{
-    BodyCopy, ClusterState, MetaRecord, RangeChecksum, StateRecordError, VersionRecord,
+    BodyCopy, ClusterState, DamageFlag, MetaRecord, RangeChecksum, StateRecordError, VersionRecord,
 };
 use serde::{Deserialize, Serialize};
 
 use crate::record::{LogIdRecord, MembershipRecord};
 
+mod bus_error;
+mod checkpoint_file;
 mod cold_bodies;
 mod file_mapping;
 mod garbage;
-mod repair;
+mod generation;
+mod generation_dirs;
 mod row_filter;
+mod scrub;
+mod sled_import;
+mod sled_rows;
 mod sled_store;
-mod sync_marker;
 #[cfg(test)]
 mod tests;
 mod version_file;
@@ -67,7 +72,7 @@ pub enum StateDbError {
         path.display()
     )]
     ChecksumMismatch { path: PathBuf, found: u64, expected: u64 },
-    /// A generation is one sled directory. Each full rewrite creates the next one.
+    /// A generation is one directory. Each full rewrite creates the next one.
     #[error("{} refers to generation {generation}, which does not exist", path.display())]
     MissingGeneration { path: PathBuf, generation: u64 },
     #[error(
@@ -109,8 +114,29 @@ impl StateDbError {
     }
 }
 
-/// The newest supported format. Format 2 stores the checkpoint record in its own tree and allows garbage rows next to
-/// the checkpointed ones. Format 3 stores the versions in a file, and their locations in the rows (`version_file.rs`).
+fn io_error(
+    operation: &'static str,
+    path: &Path,
+) -> impl Fn(std::io::Error) -> StateDbError + use<> {
+    let path = path.to_owned();
+    move |source| StateDbError::Io { operation, path: path.clone(), source }
+}
+
+/// Checks a loaded state against the checksum that its checkpoint was written with.
+fn verify_checksum(
+    path: &Path,
+    state: &ClusterState,
+    expected: RangeChecksum,
+) -> Result<(), StateDbError> {
+    if state.checksum() == expected {
+        return Ok(());
+    }
+    let (found, expected) = (state.n_objects(), expected.n_objects);
+    Err(StateDbError::ChecksumMismatch { path: path.to_owned(), found, expected })
+}
+
+/// The newest supported format of sled's rows. Format 2 stores the checkpoint record in its own tree and allows garbage
+/// rows next to the checkpointed ones. In format 3 the rows hold locations in the version file (`version_file.rs`).
 pub const STATE_DB_FORMAT: u32 = 3;
 
 /// Ties the stored object versions to a log position. Its encoding is persisted and must stay compatible
@@ -149,6 +175,12 @@ pub struct LoadedCheckpoint {
 pub trait StateDb: Send {
     fn load(&mut self) -> Result<Option<LoadedCheckpoint>, StateDbError>;
 
+    /// Called if the journal does not continue from what `load` returned. Returns a checkpoint of at least `index_min`
+    /// from a second copy, if there is one.
+    fn load_fallback(&mut self, _index_min: u64) -> Result<Option<LoadedCheckpoint>, StateDbError> {
+        Ok(None)
+    }
+
     /// Atomically and durably writes the rows and their metadata. `checksum` covers the full state. After an error,
     /// only `replace` may be called.
     fn checkpoint(
@@ -174,6 +206,21 @@ pub trait StateDb: Send {
     /// Returns copies of rarely read bodies that were written since the last call. The copies need no heap memory.
     fn take_cold_bodies(&mut self) -> Vec<BodyCopy> {
         Vec::new()
+    }
+
+    /// Returns whether the next checkpoint should be a `replace` if there is space for one.
+    fn prefers_replace(&self) -> bool {
+        false
+    }
+
+    /// Verifies about `bytes_max` more bytes of the stored data. Returns whether that completed a pass over all of it.
+    fn scrub(&mut self, _bytes_max: u64) -> Result<bool, StateDbError> {
+        Ok(true)
+    }
+
+    /// Returns the flag that readers of the cold bodies set if one is damaged.
+    fn damage_flag(&self) -> DamageFlag {
+        DamageFlag::default()
     }
 
     fn bytes_on_disk(&self) -> u64;

@@ -14,23 +14,23 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
-use kactor_state::{ApplyResult, ClusterState, Command, RangeChecksum, VersionRecord};
+use kactor_state::{ApplyResult, ClusterState, Command, VersionRecord};
 use kactor_store::{ApplyFailure, CheckpointStatus, SharedState};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::checksum_requests::ChecksumRequests;
 use crate::data_dir::DataDirError;
 use crate::disk_failure::DiskFailure;
-use crate::disk_space::{self, DiskSpace};
+use crate::disk_space::DiskSpace;
 use crate::installed_snapshot;
 use crate::journal_writer::JournalWriter;
 use crate::raft_types::{
@@ -40,12 +40,15 @@ use crate::record::LogIdRecord;
 use crate::recovery::panic_message;
 use crate::rejected_entries::{RejectError, RejectedEntries};
 use crate::state_db::{CheckpointMeta, DirtyRows, STATE_DB_FORMAT, StateDb, StateDbError};
+use crate::storage_damage::StorageDamage;
 
+mod checkpoint;
 mod rewrite;
 mod snapshot_body;
 
+pub use checkpoint::PendingCheckpoint;
 pub(crate) use rewrite::install_bytes;
-use rewrite::{ROW_OVERHEAD_BYTES, RewriteSchedule, checkpoint_bytes, rewrite_bytes};
+use rewrite::{ROW_OVERHEAD_BYTES, RewriteSchedule, rewrite_bytes};
 pub use snapshot_body::{LiveStateRef, SnapshotBody};
 
 /// The amount of changed data that triggers a checkpoint.
@@ -109,6 +112,11 @@ pub(crate) struct ApplyProgress {
     apply_failure: Mutex<Option<ApplyFailure>>,
     /// The number of snapshots installed on disk. Incremented by the disk task.
     n_installed: AtomicU64,
+    /// `StateDb::prefers_replace` after the last disk job.
+    prefers_replace: AtomicBool,
+    pub damage: StorageDamage,
+    /// The last index that is durable in the database. Updated by the disk task.
+    pub durable_index: AtomicU64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -132,6 +140,15 @@ impl ApplyProgress {
     /// Returns the failure that stopped applying, if any.
     pub fn apply_failure(&self) -> Option<ApplyFailure> {
         self.apply_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn record_durable(&self, meta: &CheckpointMeta) {
+        self.durable_index.store(meta.last_applied.map_or(0, |it| it.index), Ordering::SeqCst);
+    }
+
+    fn observe(&self, state_db: &dyn StateDb) {
+        self.disk_bytes.store(state_db.bytes_on_disk(), Ordering::Relaxed);
+        self.prefers_replace.store(state_db.prefers_replace(), Ordering::Relaxed);
     }
 
     fn record_checkpoint(&self, index: Option<u64>, written_at: Option<Duration>) {
@@ -175,8 +192,10 @@ impl StateMachine {
                 rewrites: RewriteSchedule::after_load(&shared_state.read(), env.monotonic()),
                 ..ApplyPosition::default()
             });
-        let progress = Arc::new(ApplyProgress::default());
-        progress.disk_bytes.store(state_db.bytes_on_disk(), Ordering::Relaxed);
+        let damage = StorageDamage::new(state_db.damage_flag());
+        let progress = Arc::new(ApplyProgress { damage, ..ApplyProgress::default() });
+        progress.observe(state_db.as_ref());
+        loaded_meta.iter().for_each(|it| progress.record_durable(it));
         progress.record_checkpoint(position.last_applied.map(|it| it.index), None);
         let (disk_jobs, queue) = mpsc::channel(DISK_QUEUE_LEN);
         let db_status = watch::Sender::new(StateDbStatus::Open);
@@ -208,7 +227,10 @@ impl StateMachine {
     fn should_rewrite(&self, rewrites: &mut RewriteSchedule) -> bool {
         let (state, now) = (self.shared_state.read(), self.env.monotonic());
         let disk_bytes = self.progress.disk_bytes.load(Ordering::Relaxed);
-        rewrites.is_due(&state, disk_bytes, &self.disk_space, now)
+        let damage = &self.progress.damage;
+        !damage.blocks_rewrite()
+            && (damage.is_repair_due()
+                || rewrites.is_due(&state, disk_bytes, &self.disk_space, now))
             && rewrites.check_space(rewrite_bytes(&state), &self.disk_space, now)
     }
 
@@ -240,8 +262,10 @@ impl StateMachine {
     }
 
     /// Closes the state machine database even if clones of this state machine still exist, such as in a snapshot
-    /// transfer. Otherwise its files would stay locked until the last clone is dropped.
+    /// transfer. Otherwise its files would stay locked until the last clone is dropped. Raft must have stopped, so that
+    /// the journal's end is final.
     pub(crate) async fn close(&self) {
+        self.writer.record_end().await;
         self.db_status.send_if_modified(|it| {
             let is_open = *it == StateDbStatus::Open;
             if is_open {
@@ -333,27 +357,6 @@ impl StateMachine {
         response
     }
 
-    /// Takes the changes for a checkpoint. Called between two entries.
-    fn take_checkpoint(&self) -> PendingCheckpoint {
-        let mut position = self.position();
-        let rows_bytes = std::mem::take(&mut position.dirty_bytes);
-        self.progress.pending_bytes.store(0, Ordering::Relaxed);
-        let full_state =
-            self.should_rewrite(&mut position.rewrites).then(|| self.shared_state.read().clone());
-        position.rewrites.record_checkpoint(full_state.as_ref());
-        PendingCheckpoint {
-            rows: std::mem::take(&mut position.dirty_rows),
-            rows_bytes,
-            checksum: self.shared_state.read().checksum(),
-            meta: self.meta(&position),
-            last_applied: position.last_applied,
-            membership: position.membership.clone(),
-            full_state,
-            n_installed: self.progress.n_installed.load(Ordering::Relaxed),
-            state_machine: self.clone(),
-        }
-    }
-
     fn meta(&self, position: &ApplyPosition) -> CheckpointMeta {
         CheckpointMeta {
             format: STATE_DB_FORMAT,
@@ -369,6 +372,17 @@ impl StateMachine {
         let (done, response) = oneshot::channel();
         self.disk_jobs.send((work, done)).await.map_err(|_| StateDbError::ShuttingDown)?;
         response.await.map_err(|_| StateDbError::ShuttingDown)?
+    }
+
+    /// See `StateDb::scrub`.
+    pub(crate) async fn scrub(&self, bytes_max: u64) -> Result<bool, StateDbError> {
+        let (done, is_complete) = oneshot::channel();
+        let scrub = move |state_db: &mut dyn StateDb| {
+            let _ = done.send(state_db.scrub(bytes_max)?);
+            Ok(())
+        };
+        self.run_disk_job(Box::new(scrub)).await?;
+        is_complete.await.map_err(|_| StateDbError::ShuttingDown)
     }
 
     /// Writes a received snapshot next to the current state, for the `install_snapshot` that follows.
@@ -403,6 +417,8 @@ impl StateMachine {
         let progress = self.progress.clone();
         let replace = move |state_db: &mut dyn StateDb| {
             state_db.replace(&state, &record)?;
+            progress.record_durable(&record);
+            progress.damage.record_rewrite();
             progress.n_installed.fetch_add(1, Ordering::Relaxed);
             Ok(())
         };
@@ -465,7 +481,7 @@ async fn run_disk_jobs(
         };
         let Some((work, done)) = next else { break };
         let result = work(state_db.as_mut());
-        progress.disk_bytes.store(state_db.bytes_on_disk(), Ordering::Relaxed);
+        progress.observe(state_db.as_ref());
         let _ = done.send(result);
     }
 }
@@ -492,120 +508,6 @@ impl ApplyPosition {
             self.dirty_bytes += row_id.0.as_str().len() as u64;
             self.dirty_rows.insert(row_id.clone(), None);
         }
-    }
-}
-
-/// A checkpoint in progress.
-pub struct PendingCheckpoint {
-    rows: DirtyRows,
-    rows_bytes: u64,
-    checksum: RangeChecksum,
-    meta: CheckpointMeta,
-    last_applied: Option<LogId>,
-    membership: StoredMembership,
-    /// Set if the checkpoint rewrites the entire database.
-    full_state: Option<ClusterState>,
-    /// `ApplyProgress::n_installed` when the checkpoint started.
-    n_installed: u64,
-    state_machine: StateMachine,
-}
-
-impl PendingCheckpoint {
-    /// Writes the checkpoint, unless a later snapshot was installed meanwhile. openraft runs the two concurrently.
-    async fn write(&mut self) -> Result<(), StateDbError> {
-        let (meta, checksum) = (self.meta.clone(), self.checksum);
-        let write: DiskJob = match self.full_state.take() {
-            Some(state) => Box::new(move |store| store.replace(&state, &meta)),
-            None => {
-                let rows = std::mem::take(&mut self.rows);
-                Box::new(move |store| store.checkpoint(&rows, &meta, checksum))
-            }
-        };
-        let (progress, n_installed) = (self.state_machine.progress.clone(), self.n_installed);
-        let is_latest = move || progress.n_installed.load(Ordering::Relaxed) == n_installed;
-        let shared_state = self.state_machine.shared_state.clone();
-        let work = move |store: &mut dyn StateDb| {
-            if is_latest() {
-                write(store)?;
-                // This is part of the disk job, so that no snapshot can be installed in between.
-                shared_state.use_body_copies(store.take_cold_bodies());
-            }
-            Ok(())
-        };
-        self.state_machine.run_disk_job(Box::new(work)).await
-    }
-
-    /// Waits until a rewrite of the current state fits, so that deleting objects also ends the wait.
-    async fn wait_for_rewrite_space(&self, estimate: fn(&ClusterState) -> u64) {
-        let StateMachine { env, shared_state, disk_space, .. } = &self.state_machine;
-        loop {
-            env.sleep(disk_space::POLL_INTERVAL).await;
-            let needed_bytes = estimate(&shared_state.read());
-            if self.state_machine.position().rewrites.check_space(
-                needed_bytes,
-                disk_space,
-                env.monotonic(),
-            ) {
-                return;
-            }
-        }
-    }
-
-    /// After the disk filled up, switches to a full rewrite of the current state. Changes collected since the
-    /// checkpoint started stay pending and are at worst written twice.
-    fn restart_as_rewrite(&mut self) {
-        let mut position = self.state_machine.position();
-        let state = self.state_machine.shared_state.read().clone();
-        // A checkpoint that a snapshot has superseded writes nothing.
-        if self.state_machine.progress.n_installed.load(Ordering::Relaxed) == self.n_installed {
-            position.rewrites.record_checkpoint(Some(&state));
-        }
-        self.meta = self.state_machine.meta(&position);
-        self.last_applied = position.last_applied;
-        self.membership = position.membership.clone();
-        self.full_state = Some(state);
-    }
-}
-
-impl RaftSnapshotBuilder<TypeConfig> for PendingCheckpoint {
-    type SnapshotData = SnapshotBody;
-
-    /// Waits indefinitely for disk space. Meanwhile the journal retains all entries, up to its size limit.
-    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
-        if self.full_state.is_none() {
-            self.state_machine.disk_space.wait_for_free(checkpoint_bytes(self.rows_bytes)).await;
-        }
-        loop {
-            // If a rewrite does not fit, its estimate may have been too low.
-            let retry_estimate: fn(&ClusterState) -> u64 = match self.full_state {
-                Some(_) => |state| install_bytes(state).max(rewrite_bytes(state)),
-                None => rewrite_bytes,
-            };
-            match self.write().await {
-                Ok(()) => break,
-                Err(error) if error.is_disk_full() => {
-                    tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "waiting for disk space to write a checkpoint");
-                    self.wait_for_rewrite_space(retry_estimate).await;
-                    self.restart_as_rewrite();
-                    self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
-                }
-                Err(error) => return Err(self.state_machine.fail(error)),
-            }
-        }
-        let state_machine = &self.state_machine;
-        if state_machine.progress.n_installed.load(Ordering::Relaxed) == self.n_installed {
-            state_machine.progress.record_checkpoint(
-                self.last_applied.map(|it| it.index),
-                Some(state_machine.env.monotonic()),
-            );
-        }
-        let meta = SnapshotMeta {
-            last_log_id: self.last_applied,
-            last_membership: self.membership.clone(),
-        };
-        let shared_state = LiveStateRef(self.state_machine.shared_state.clone());
-        Ok(Snapshot { meta, snapshot: SnapshotBody::Live(shared_state) })
     }
 }
 

@@ -40,7 +40,8 @@ impl ColdBodySelector {
 
     pub fn finish(self, file: &VersionFile) -> impl Iterator<Item = BodyCopy> {
         self.cold.into_iter().filter_map(|(key, revision, location)| {
-            Some(BodyCopy { key, revision, body: file.mapped_body(location)? })
+            let (body, damage) = (file.mapped_body(location)?, file.damage_flag().clone());
+            Some(BodyCopy { key, revision, body, damage })
         })
     }
 }

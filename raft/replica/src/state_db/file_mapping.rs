@@ -1,30 +1,40 @@
 //! A read-only memory mapping of an append-only file.
 //!
 //! Its pages are resident only after they are read, and the kernel can reclaim them at any time. If the disk fails to
-//! read a page back, the process ends with SIGBUS.
+//! read a page back, the process exits (`bus_error.rs`).
 
 use std::ffi::c_void;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use libc::{MADV_DONTNEED, MAP_FAILED, MAP_SHARED, PROT_READ, madvise, mmap, munmap};
 
+use super::bus_error::WatchedRange;
+
 /// Maps the start of a file. It may extend past the end of the file, so that it also covers later appends.
 pub(super) struct FileMapping {
     address: usize,
     capacity: usize,
+    watched_range: Option<WatchedRange>,
 }
 
 impl FileMapping {
-    pub fn new(file: &File, capacity: usize) -> io::Result<Arc<Self>> {
+    /// `database_dir` is named if the file cannot be read.
+    pub fn new(file: &File, database_dir: &Path, capacity: usize) -> io::Result<Arc<Self>> {
         let (anywhere, descriptor) = (std::ptr::null_mut(), file.as_raw_fd());
         // SAFETY: the kernel chooses an unused address, so no existing memory is affected.
         match unsafe { mmap(anywhere, capacity, PROT_READ, MAP_SHARED, descriptor, 0) } {
             MAP_FAILED => Err(io::Error::last_os_error()),
-            address => Ok(Arc::new(Self { address: address as usize, capacity })),
+            address => {
+                let mut mapping = Self { address: address as usize, capacity, watched_range: None };
+                mapping.watched_range =
+                    Some(WatchedRange::new(database_dir, mapping.address, capacity)?);
+                Ok(Arc::new(mapping))
+            }
         }
     }
 
@@ -55,6 +65,7 @@ impl FileMapping {
 
 impl Drop for FileMapping {
     fn drop(&mut self) {
+        self.watched_range = None;
         // SAFETY: every slice of the mapping holds a reference to it, so none is left.
         unsafe { munmap(self.address as *mut c_void, self.capacity) };
     }

@@ -8,26 +8,20 @@
 //! a key's remaining garbage always ends with its newest version, which shows whether the key is live.
 
 use kactor_protocol::ids::Revision;
-use kactor_protocol::store::Key;
 use kactor_state::{MetaRecord, VersionRecord};
 
-/// Rows by category, each list in disk order.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ClassifiedRows {
-    pub retained: Vec<VersionRecord>,
-    /// Rows from a later, interrupted checkpoint.
-    pub uncommitted: Vec<(Key, Revision)>,
-    /// Rows that were compacted but not removed yet.
-    pub compacted: Vec<(Key, Revision)>,
-}
+use super::version_file::VersionLocation;
 
-/// Classifies rows, which must arrive ordered by key and then by revision.
+/// A version, and its location if it is in the version file.
+type LocatedVersion = (VersionRecord, Option<VersionLocation>);
+
+/// Selects the checkpoint's rows, which must arrive ordered by key and then by revision.
 pub(super) struct RowClassifier {
     compact_revision: Revision,
     checkpoint_revision: Revision,
-    rows: ClassifiedRows,
+    retained: Vec<LocatedVersion>,
     /// The current key's newest version at or below the compaction revision.
-    newest_compacted: Option<VersionRecord>,
+    newest_compacted: Option<LocatedVersion>,
 }
 
 impl RowClassifier {
@@ -35,36 +29,30 @@ impl RowClassifier {
         Self {
             compact_revision: meta.compacted,
             checkpoint_revision: meta.revision,
-            rows: ClassifiedRows::default(),
+            retained: Vec::new(),
             newest_compacted: None,
         }
     }
 
-    pub fn push(&mut self, row: VersionRecord) {
-        if self.newest_compacted.as_ref().is_some_and(|it| it.key != row.key) {
+    pub fn push(&mut self, row: VersionRecord, location: Option<VersionLocation>) {
+        if self.newest_compacted.as_ref().is_some_and(|it| it.0.key != row.key) {
             self.flush_newest_compacted();
         }
-        if row.revision > self.checkpoint_revision {
-            self.rows.uncommitted.push((row.key, row.revision));
-        } else if row.revision > self.compact_revision {
+        if row.revision <= self.compact_revision {
+            self.newest_compacted = Some((row, location));
+        } else if row.revision <= self.checkpoint_revision {
             self.flush_newest_compacted();
-            self.rows.retained.push(row);
-        } else if let Some(older) = self.newest_compacted.replace(row) {
-            self.rows.compacted.push((older.key, older.revision));
+            self.retained.push((row, location));
         }
     }
 
-    pub fn finish(mut self) -> ClassifiedRows {
+    pub fn finish(mut self) -> Vec<LocatedVersion> {
         self.flush_newest_compacted();
-        self.rows
+        self.retained
     }
 
-    /// Classifies the pending version at the compaction revision. A tombstone there is garbage.
+    /// Retains the pending version at the compaction revision. A tombstone there is garbage.
     fn flush_newest_compacted(&mut self) {
-        match self.newest_compacted.take() {
-            Some(row) if row.object.is_some() => self.rows.retained.push(row),
-            Some(row) => self.rows.compacted.push((row.key, row.revision)),
-            None => {}
-        }
+        self.retained.extend(self.newest_compacted.take().filter(|it| it.0.object.is_some()));
     }
 }

@@ -1,9 +1,9 @@
-//! Tests of sled as kactor uses it: several stores in one process, and crashes at every step of a checkpoint.
+//! Tests of the state machine database on a real disk: crashes, damaged files, and several stores in one process.
 
+mod checkpoint_file;
 mod concurrent_stores;
 mod crashes;
-mod failed_sync;
 mod full_disk;
-mod repair;
+mod sled_damage;
 mod version_file;
 mod workload;

@@ -1,7 +1,7 @@
-//! The append-only file that holds a generation's object versions in format 3. Each row in sled is a `VersionLocation`.
+//! The append-only file that holds a generation's object versions. The checkpoint file lists their locations.
 //!
 //! A version is stored as a header (its `VersionRecord` with an empty body) followed by the body. The file is synced
-//! before sled receives any location, so every row refers to durable bytes, even a row of an interrupted checkpoint.
+//! before any location is stored, so even an interrupted checkpoint refers only to durable bytes.
 //!
 //! The file is mapped into memory, so its bytes must never be changed or truncated. Compacted versions and partial
 //! appends stay in it until the generation is replaced.
@@ -9,12 +9,12 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_protocol::codec;
-use kactor_state::{ClusterState, VersionRecord};
+use kactor_state::{ClusterState, DamageFlag, VersionRecord};
 use serde::{Deserialize, Serialize};
 
 use super::file_mapping::FileMapping;
@@ -44,6 +44,9 @@ impl VersionLocation {
 
 pub(super) struct VersionFile {
     file: File,
+    /// The directory of all generations.
+    database_dir: PathBuf,
+    damage: DamageFlag,
     len: u64,
     /// Each mapping is at least twice as large as the one before it.
     mappings: Vec<Arc<FileMapping>>,
@@ -53,14 +56,20 @@ pub(super) struct VersionFile {
 
 impl VersionFile {
     /// Opens or creates the file in a generation's directory.
-    pub fn open(dir: &Path) -> io::Result<Self> {
+    pub fn open(dir: &Path, damage: DamageFlag) -> io::Result<Self> {
         let path = dir.join(VERSION_FILE);
         let file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
         File::open(dir)?.sync_all()?;
         let len = file.metadata()?.len();
-        let mut versions = Self { file, len, mappings: Vec::new(), contents: Bytes::new() };
+        let database_dir = dir.parent().unwrap_or(dir).to_owned();
+        let mut versions =
+            Self { file, database_dir, damage, len, mappings: Vec::new(), contents: Bytes::new() };
         versions.map_contents();
         Ok(versions)
+    }
+
+    pub fn damage_flag(&self) -> &DamageFlag {
+        &self.damage
     }
 
     /// Durably appends the records. In a rewrite, `source` is the old file and the state that the records are from.
@@ -72,6 +81,9 @@ impl VersionFile {
         source: Option<(&Self, &ClusterState)>,
     ) -> io::Result<Vec<VersionLocation>> {
         let mut offset = self.file.metadata()?.len();
+        if offset < self.len {
+            return Err(corruption_error(offset));
+        }
         let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &self.file);
         let mut locations = Vec::new();
         for mut record in records {
@@ -80,7 +92,7 @@ impl VersionFile {
             if let Some((source, state)) = source
                 && let Some(body_offset) = source.offset_of(&body)
             {
-                body = source.read_bytes(body_offset as u64, body.len())?.into();
+                body = read_bytes(&source.file, body_offset as u64, body.len())?.into();
                 if !state.is_body_intact(&record.key, record.revision, &body) {
                     return Err(corruption_error(body_offset as u64));
                 }
@@ -106,15 +118,12 @@ impl VersionFile {
 
     /// Reads a version into the heap and verifies it.
     pub fn read(&self, location: VersionLocation) -> io::Result<VersionRecord> {
-        let VersionLocation { offset, header_len, crc, .. } = location;
+        let VersionLocation { offset, header_len, .. } = location;
         let corrupt = || corruption_error(offset);
         if location.end() > self.len {
             return Err(corrupt());
         }
-        let bytes = self.read_bytes(offset, (location.end() - offset) as usize)?;
-        if crc32c::crc32c(&bytes) != crc {
-            return Err(corrupt());
-        }
+        let bytes = read_verified(&self.file, location)?;
         let (header, body) = bytes.split_at(header_len as usize);
         let mut record: VersionRecord = codec::decode(header).map_err(|_| corrupt())?;
         if let Some(object) = &mut record.object {
@@ -134,16 +143,10 @@ impl VersionFile {
         self.mappings.iter().find_map(|it| it.offset_of(body))
     }
 
-    fn read_bytes(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        let mut bytes = vec![0; len];
-        self.file.read_exact_at(&mut bytes, offset)?;
-        Ok(bytes)
-    }
-
     fn map_contents(&mut self) {
         let Ok(len) = usize::try_from(self.len) else { return };
         if len > self.mappings.last().map_or(0, |it| it.capacity()) {
-            match FileMapping::new(&self.file, len.saturating_mul(2)) {
+            match FileMapping::new(&self.file, &self.database_dir, len.saturating_mul(2)) {
                 Ok(mapping) => self.mappings.push(mapping),
                 Err(error) => {
                     tracing::warn!(%error, "failed to map the version file; its objects stay in the heap");
@@ -152,9 +155,26 @@ impl VersionFile {
             }
         }
         if let Some(mapping) = self.mappings.last() {
-            // SAFETY: the file has `len` bytes and is only appended to. sled's lock excludes other processes.
+            // SAFETY: the file has `len` bytes and is only appended to. The directory's lock excludes other processes.
             self.contents = unsafe { mapping.prefix(len) };
         }
+    }
+}
+
+/// Reads a version's header and body from a version file.
+pub(super) fn read_verified(file: &File, location: VersionLocation) -> io::Result<Vec<u8>> {
+    let bytes = read_bytes(file, location.offset, (location.end() - location.offset) as usize)?;
+    match crc32c::crc32c(&bytes) == location.crc {
+        true => Ok(bytes),
+        false => Err(corruption_error(location.offset)),
+    }
+}
+
+fn read_bytes(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len];
+    match file.read_exact_at(&mut bytes, offset) {
+        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(corruption_error(offset)),
+        read => read.map(|()| bytes),
     }
 }
 

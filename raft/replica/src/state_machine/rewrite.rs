@@ -14,9 +14,9 @@ use crate::disk_space::DiskSpace;
 const GROWTH_FACTOR_MAX: u64 = 2;
 /// Estimated overhead of a row, in addition to its key and body.
 pub(super) const ROW_OVERHEAD_BYTES: u64 = 128;
-/// Estimated size of a version's header and of its row in sled, in format 3. sled writes a page several
-/// times while it fills: 850 to 1,220 bytes were measured with keys of 80 bytes.
-const VERSION_OVERHEAD_BYTES: u64 = 1280;
+/// Estimated size of a version's header and of its rows in the checkpoint file and in sled, in format 3. sled writes a
+/// page several times while it fills: 950 to 1,320 bytes are needed with keys of 80 bytes.
+const VERSION_OVERHEAD_BYTES: u64 = 1408;
 /// Estimated overhead of sled: partly filled segments and pages being moved.
 const SLED_OVERHEAD_BYTES: u64 = 8 << 20;
 /// Garbage may contain Secrets that were deleted, or encrypted with a retired key.
@@ -65,7 +65,8 @@ impl RewriteSchedule {
         let can_shrink = self.last_rewrite_bytes.is_none_or(|it| state_bytes < it);
         // With small objects, even a new database exceeds the growth factor.
         let bytes_max = (state_bytes * GROWTH_FACTOR_MAX)
-            .max(state_bytes + state.n_objects() * VERSION_OVERHEAD_BYTES);
+            .max(state_bytes + state.n_objects() * VERSION_OVERHEAD_BYTES)
+            + inline_bytes(state) * GROWTH_FACTOR_MAX;
         if can_shrink && disk_bytes > bytes_max + SLED_OVERHEAD_BYTES {
             return true;
         }
@@ -102,7 +103,12 @@ pub(super) fn checkpoint_bytes(rows_bytes: u64) -> u64 {
 
 /// Estimates the disk space needed to install this state next to the old one in any format.
 pub(crate) fn install_bytes(state: &ClusterState) -> u64 {
-    checkpoint_bytes(stored_bytes(state))
+    checkpoint_bytes(stored_bytes(state)).saturating_add(inline_bytes(state))
+}
+
+/// Estimates the size of the second copy of each version that sled's rows hold in format 2.
+fn inline_bytes(state: &ClusterState) -> u64 {
+    if state.feature_level() < LEVEL_VERSION_FILE { stored_bytes(state) } else { 0 }
 }
 
 /// Estimates the disk space needed for a rewrite in the format that the state's feature level selects.

@@ -9,6 +9,7 @@ use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Timestamp;
 use kactor_sim_world::SimWorld;
 use kactor_state::LEVEL_VERSION_FILE;
+use openraft::RaftSnapshotBuilder;
 
 use super::*;
 use crate::journal::Journal;

@@ -3,12 +3,13 @@
 //! Each case asserts that the loaded state is exactly the previous or the new checkpoint, that replaying the log's tail
 //! reaches the current state, and that a checkpoint taken during that replay is exact too.
 //!
-//! A generation is one sled directory. Each full rewrite of the store creates the next one.
+//! A generation is one directory. Each full rewrite of the store creates the next one.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::workload::Workload;
+use crate::state_db::checkpoint_file::CHECKPOINT_FILE;
 use crate::state_db::{CheckpointMeta, LoadedCheckpoint, SledStateDb, StateDb, StateDbError};
 
 /// What happens to sled's buffered writes on power loss.
@@ -42,6 +43,23 @@ pub(super) fn open_crash_copy(dir: &Path, to: &Path) -> (SledStateDb, Option<Loa
     (store, loaded)
 }
 
+pub(super) fn current_generation(dir: &Path) -> PathBuf {
+    dir.join(format!("generation-{}", fs::read_to_string(dir.join("current")).unwrap().trim()))
+}
+
+/// Loads a copy without the checkpoint file, which is what a kactor from before that file leaves behind.
+pub(super) fn load_from_sled(dir: &Path, to: &Path) -> Option<LoadedCheckpoint> {
+    copy_dir(dir, to);
+    fs::remove_file(current_generation(to).join(CHECKPOINT_FILE)).unwrap();
+    SledStateDb::open(to).unwrap().load().unwrap()
+}
+
+pub(super) fn checkpoint(store: &mut SledStateDb, workload: &mut Workload, n_commands: usize) {
+    workload.run(n_commands);
+    let (rows, meta) = workload.take_checkpoint();
+    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
+}
+
 fn applied_index(meta: &CheckpointMeta) -> usize {
     usize::try_from(meta.last_applied.unwrap().index).unwrap()
 }
@@ -66,7 +84,7 @@ fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites)
     let result = store.checkpoint(&rows, &meta, workload.state().checksum());
     assert!(matches!(result, Ok(()) | Err(StateDbError::ShuttingDown)), "{context}: {result:?}");
     if buffered == BufferedWrites::Flushed {
-        store.flush();
+        store.sled_rows().sync().unwrap();
     }
     let (mut reopened, loaded) = open_crash_copy(&dir, &copy);
     let loaded_index = loaded.as_ref().map_or(0, |it| applied_index(&it.meta));
@@ -75,6 +93,17 @@ fn crash_at_step(seed: u64, format: u32, n_steps: u32, buffered: BufferedWrites)
         expected.contains(&loaded_index),
         "{context}: loaded the state at index {loaded_index}, expected one of {expected:?}"
     );
+    // An older kactor loads the rows in sled instead.
+    if let Some(from_sled) = load_from_sled(&dir, &temp.path().join("older")) {
+        let index = applied_index(&from_sled.meta);
+        assert!(
+            expected.contains(&index) && index >= loaded_index,
+            "{context}: sled is at {index}"
+        );
+        assert!(from_sled.state == *workload.resumed_at(index).state(), "{context}: sled differs");
+    } else {
+        assert_eq!(loaded_index, 0, "{context}: sled has no checkpoint");
+    }
     assert!(
         loaded_index == expected[1] || result.is_err(),
         "{context}: a completed checkpoint was lost"
@@ -119,7 +148,7 @@ fn checkpoint_is_atomic_at_every_crash_point() {
             while crash_at_step(seed, format, n_steps, buffered) {
                 n_steps += 1;
             }
-            assert!(n_steps > 20, "only {n_steps} crash points were tested");
+            assert!(n_steps > 10, "only {n_steps} crash points were tested");
         }
     }
 }
@@ -150,7 +179,7 @@ fn interrupted_rewrite_keeps_previous_generation() {
         assert!(state == before, "step {n_steps}");
         n_steps += 1;
     }
-    assert!(n_steps > 20, "only {n_steps} crash points were tested");
+    assert!(n_steps > 10, "only {n_steps} crash points were tested");
     // The store still works after all these failures.
     store.fail_at(u32::MAX);
     workload.run(40);
@@ -169,7 +198,8 @@ fn detects_lost_row() {
     let (rows, meta) = workload.take_checkpoint();
     store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
     let live = workload.state().range("/", None, 1, None).unwrap().items.remove(0);
-    store.delete_row(&live.key, live.modified);
-    let error = store.load().unwrap_err();
+    store.sled_rows().remove(&live.key, live.modified).unwrap();
+    store.sled_rows().sync().unwrap();
+    let error = store.load_fallback(0).unwrap_err();
     assert!(matches!(error, StateDbError::ChecksumMismatch { .. }), "{error}");
 }

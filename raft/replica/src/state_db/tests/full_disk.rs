@@ -1,7 +1,7 @@
 //! Tests of a disk that fills up during a write. Large pages are stored in blob files, and sled hangs on close after
 //! failing to write one.
 //!
-//! A generation is one sled directory. Each full rewrite of the store creates the next one.
+//! A generation is one directory. Each full rewrite of the store creates the next one.
 
 use std::fs;
 use std::path::Path;
@@ -70,7 +70,7 @@ fn prepared_state_is_activated_or_discarded() {
     store.replace(workload.state(), &workload.meta()).unwrap();
     let before = workload.state().clone();
     workload.run(60);
-    store.fail_next_generation_at(10);
+    store.fail_next_generation_at(5);
     store.prepare(workload.state(), &workload.meta()).unwrap_err();
     assert_eq!(
         list_file_names(&store_dir),

@@ -11,16 +11,10 @@ use kactor_protocol::store::{Key, StoreValue};
 use kactor_protocol::time::Timestamp;
 use kactor_state::{ClusterState, DerivedData, StoredObject, VersionRecord};
 
-use super::crashes::{copy_dir, open_crash_copy};
+use super::crashes::{checkpoint, copy_dir, load_from_sled, open_crash_copy};
 use super::workload::Workload;
 use crate::state_db::version_file::{VERSION_FILE, VersionFile, VersionLocation};
 use crate::state_db::{SledStateDb, StateDb};
-
-fn checkpoint(store: &mut SledStateDb, workload: &mut Workload, n_commands: usize) {
-    workload.run(n_commands);
-    let (rows, meta) = workload.take_checkpoint();
-    store.checkpoint(&rows, &meta, workload.state().checksum()).unwrap();
-}
 
 /// Asserts that exactly the replaced and the expiring versions are mapped, and returns their number.
 #[track_caller]
@@ -65,7 +59,7 @@ fn cold_bodies_leave_the_heap_after_checkpoint_rewrite_and_load() {
 #[test]
 fn format_changes_only_with_a_rewrite_at_its_feature_level() {
     let temp = tempfile::tempdir().unwrap();
-    let mut dir = temp.path().join("store");
+    let dir = temp.path().join("store");
     let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::new(2));
     for (step, (level, is_rewrite, format)) in
         [(3, false, 2), (3, true, 2), (4, false, 2), (4, true, 3), (4, false, 3)].iter().enumerate()
@@ -75,12 +69,9 @@ fn format_changes_only_with_a_rewrite_at_its_feature_level() {
         if *is_rewrite {
             store.replace(workload.state(), &workload.meta()).unwrap();
         }
-        let copy = temp.path().join(step.to_string());
-        let (reopened, loaded) = open_crash_copy(&dir, &copy);
-        let loaded = loaded.unwrap();
+        let loaded = load_from_sled(&dir, &temp.path().join(step.to_string())).unwrap();
         assert_eq!(loaded.meta.format, *format, "step {step}");
         assert!(loaded.state == *workload.state(), "step {step}");
-        (store, dir) = (reopened, copy);
     }
 }
 
@@ -142,7 +133,7 @@ fn encoding_is_stable() {
     let records = [(400, Some(&object)), (401, None)]
         .map(|(revision, object)| VersionRecord::new(key.clone(), Revision(revision), object));
     let temp = tempfile::tempdir().unwrap();
-    let mut file = VersionFile::open(temp.path()).unwrap();
+    let mut file = VersionFile::open(temp.path(), Default::default()).unwrap();
     let locations = file.append(&mut records.iter().cloned(), None).unwrap();
     let locations = codec::encode(&locations).unwrap();
     let contents = fs::read(temp.path().join(VERSION_FILE)).unwrap();

@@ -1,0 +1,232 @@
+//! One generation of the state machine database: a version file, a checkpoint file, and the same contents in sled.
+//!
+//! A checkpoint appends and syncs its versions, updates sled, and then appends to and syncs the checkpoint file, which
+//! commits it. A crash at any earlier point leaves only bytes that no committed checkpoint refers to.
+
+use std::path::{Path, PathBuf};
+
+use kactor_protocol::ids::Revision;
+use kactor_protocol::store::Key;
+use kactor_state::{BodyCopy, ClusterState, DamageFlag, RangeChecksum, VersionRecord};
+
+use super::checkpoint_file::{CHECKPOINT_FILE, CheckpointFile, CheckpointIndex, IndexRow};
+use super::cold_bodies::ColdBodySelector;
+use super::generation_dirs::generation_path;
+use super::scrub::ScrubCursor;
+use super::sled_import::ImportedCheckpoint;
+use super::sled_rows::SledRows;
+use super::version_file::{VersionFile, VersionLocation};
+use super::{
+    CheckpointMeta, CheckpointRecord, DirtyRows, LoadedCheckpoint, STATE_DB_FORMAT, StateDbError,
+    io_error, verify_checksum,
+};
+
+pub(super) struct Generation {
+    pub number: u64,
+    pub path: PathBuf,
+    pub versions: VersionFile,
+    /// `None` until an existing generation is loaded.
+    checkpoints: Option<CheckpointFile>,
+    /// `None` if an earlier process created the generation.
+    pub sled: Option<SledRows>,
+    /// The revision of the last checkpoint.
+    revision: Revision,
+    /// The bodies that `take_cold_bodies` has not returned yet.
+    pub cold_bodies: Vec<BodyCopy>,
+    scrub_cursor: ScrubCursor,
+    #[cfg(test)]
+    pub steps_left: Option<u32>,
+}
+
+impl Generation {
+    /// Creates an empty generation. The caller must sync `dir`.
+    pub fn create(dir: &Path, number: u64, damage: DamageFlag) -> Result<Self, StateDbError> {
+        let path = generation_path(dir, number);
+        std::fs::create_dir(&path).map_err(io_error("creating", &path))?;
+        let mut generation = Self::open(dir, number, damage)?;
+        generation.reset_checkpoints(None)?;
+        generation.sled = Some(SledRows::create(&path)?);
+        Ok(generation)
+    }
+
+    /// Opens an existing generation without touching sled's files.
+    pub fn open(dir: &Path, number: u64, damage: DamageFlag) -> Result<Self, StateDbError> {
+        let path = generation_path(dir, number);
+        Ok(Self {
+            number,
+            versions: VersionFile::open(&path, damage).map_err(io_error("opening", &path))?,
+            path,
+            checkpoints: None,
+            sled: None,
+            revision: Revision::ZERO,
+            cold_bodies: Vec::new(),
+            scrub_cursor: ScrubCursor::default(),
+            #[cfg(test)]
+            steps_left: None,
+        })
+    }
+
+    pub fn has_checkpoint_file(&self) -> bool {
+        self.path.join(CHECKPOINT_FILE).exists()
+    }
+
+    /// Replaces the checkpoint file by one with at most this checkpoint.
+    pub fn reset_checkpoints(
+        &mut self,
+        checkpoint: Option<(&[IndexRow], &CheckpointRecord)>,
+    ) -> Result<(), StateDbError> {
+        let file = CheckpointFile::create(&self.path, checkpoint);
+        self.checkpoints = Some(file.map_err(io_error("writing", &self.path))?);
+        Ok(())
+    }
+
+    /// Writes a checkpoint that was only in sled to this generation's own files.
+    pub fn adopt(&mut self, imported: ImportedCheckpoint) -> Result<(), StateDbError> {
+        let ImportedCheckpoint { meta, state, locations } = imported;
+        let locations = match locations {
+            Some(locations) => locations,
+            None => self.append_versions(state.version_records(), None)?,
+        };
+        let to_row = |(it, location): (VersionRecord, _)| (it.key, it.revision, Some(location));
+        let rows: Vec<IndexRow> = state.version_records().zip(locations).map(to_row).collect();
+        self.reset_checkpoints(Some((&rows, &checkpoint_record(&meta, state.checksum()))))
+    }
+
+    /// Reads and verifies the last checkpoint.
+    pub fn load(&mut self) -> Result<Option<LoadedCheckpoint>, StateDbError> {
+        let read_error = io_error("reading", &self.path);
+        let (file, index) = CheckpointFile::open(&self.path).map_err(&read_error)?;
+        self.checkpoints = Some(file);
+        let Some(CheckpointIndex { record, locations }) = index else { return Ok(None) };
+        let CheckpointRecord { meta, n_objects, hash_sum } = record;
+        if meta.format > STATE_DB_FORMAT {
+            return Err(StateDbError::UnsupportedFormat { found: meta.format });
+        }
+        let mut cold = ColdBodySelector::default();
+        let mut records = Vec::with_capacity(locations.len());
+        for location in locations.into_values() {
+            let record = self.versions.read(location).map_err(&read_error)?;
+            cold.push(&record, location);
+            records.push(record);
+        }
+        let mut state = ClusterState::from_records(meta.state.clone(), records)?;
+        verify_checksum(&self.path, &state, RangeChecksum { n_objects, hash_sum })?;
+        cold.finish(&self.versions).for_each(|it| state.use_body_copy(it));
+        self.revision = meta.state.revision;
+        Ok(Some(LoadedCheckpoint { meta, state }))
+    }
+
+    /// Writes the changes since the last checkpoint.
+    pub fn write_changes(
+        &mut self,
+        rows: &DirtyRows,
+        record: &CheckpointRecord,
+    ) -> Result<(), StateDbError> {
+        let last_revision = self.revision;
+        let added = rows.iter().filter_map(move |((key, revision), row)| match row {
+            // This version was created and compacted since the last checkpoint. If it was a tombstone, it must hide the
+            // older rows in sled until they are removed.
+            None if *revision > last_revision => {
+                Some(VersionRecord::new(key.clone(), *revision, None))
+            }
+            _ => row.clone(),
+        });
+        let removed: Vec<_> = rows.iter().filter(|it| it.1.is_none()).map(|it| it.0).collect();
+        self.write_checkpoint(added, &removed, record, None)
+    }
+
+    /// Writes a whole state as the first checkpoint. Some of its bodies may be mapped from `source`.
+    pub fn write_state(
+        &mut self,
+        state: &ClusterState,
+        meta: &CheckpointMeta,
+        source: &VersionFile,
+    ) -> Result<(), StateDbError> {
+        let record = checkpoint_record(meta, state.checksum());
+        self.write_checkpoint(state.version_records(), &[], &record, Some((source, state)))
+    }
+
+    /// `added` must be ordered by key and then by revision.
+    fn write_checkpoint(
+        &mut self,
+        added: impl Iterator<Item = VersionRecord> + Clone,
+        removed: &[&(Key, Revision)],
+        record: &CheckpointRecord,
+        source: Option<(&VersionFile, &ClusterState)>,
+    ) -> Result<(), StateDbError> {
+        let state = &record.meta.state;
+        assert!(state.revision >= self.revision, "a checkpoint's revision never decreases");
+        let locations = self.append_versions(added.clone(), source)?;
+        let (mut cold, mut rows) = (ColdBodySelector::default(), Vec::new());
+        for (version, location) in added.zip(locations) {
+            assert!(version.revision <= state.revision, "a checkpoint has no later versions");
+            self.fail_point()?;
+            if let Some(sled) = &mut self.sled {
+                if cold.lacks_predecessor(&version)
+                    && let Some((revision, at)) =
+                        sled.predecessor(&version.key, version.revision)?
+                {
+                    cold.push_predecessor(version.key.clone(), revision, at);
+                }
+                sled.insert(&version, location, state)?;
+            }
+            cold.push(&version, location);
+            rows.push((version.key, version.revision, Some(location)));
+        }
+        self.commit_in_sled(removed, record)?;
+        rows.extend(removed.iter().map(|(key, revision)| (key.clone(), *revision, None)));
+        self.fail_point()?;
+        let checkpoints = self.checkpoints.as_mut().expect("a generation is loaded before a write");
+        checkpoints.append(&rows, record).map_err(io_error("writing", &self.path))?;
+        self.revision = state.revision;
+        self.cold_bodies.extend(cold.finish(&self.versions));
+        Ok(())
+    }
+
+    fn append_versions(
+        &mut self,
+        mut records: impl Iterator<Item = VersionRecord>,
+        source: Option<(&VersionFile, &ClusterState)>,
+    ) -> Result<Vec<VersionLocation>, StateDbError> {
+        self.versions.append(&mut records, source).map_err(io_error("writing", &self.path))
+    }
+
+    fn commit_in_sled(
+        &mut self,
+        removed: &[&(Key, Revision)],
+        record: &CheckpointRecord,
+    ) -> Result<(), StateDbError> {
+        self.fail_point()?;
+        let Some(sled) = &mut self.sled else { return Ok(()) };
+        sled.commit(record)?;
+        removed.iter().try_for_each(|(key, revision)| sled.remove(key, *revision))?;
+        if removed.is_empty() { Ok(()) } else { sled.sync() }
+    }
+
+    /// See `StateDb::scrub`.
+    pub fn scrub(&mut self, bytes_max: u64) -> Result<bool, StateDbError> {
+        let Some(checkpoints) = &self.checkpoints else { return Ok(true) };
+        let result = self.scrub_cursor.step(&self.path, checkpoints.end(), bytes_max);
+        if !matches!(result, Ok(false)) {
+            self.scrub_cursor = ScrubCursor::default();
+        }
+        result.map_err(io_error("verifying", &self.path))
+    }
+
+    /// Lets tests stop a checkpoint after a given number of steps.
+    fn fail_point(&mut self) -> Result<(), StateDbError> {
+        #[cfg(test)]
+        if let Some(steps_left) = &mut self.steps_left {
+            *steps_left = steps_left.checked_sub(1).ok_or(StateDbError::ShuttingDown)?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn checkpoint_record(
+    meta: &CheckpointMeta,
+    checksum: RangeChecksum,
+) -> CheckpointRecord {
+    let RangeChecksum { n_objects, hash_sum } = checksum;
+    CheckpointRecord { meta: meta.clone(), n_objects, hash_sum }
+}
