@@ -1,14 +1,14 @@
 //! The data directory: its identity, its format version, and the lock that restricts it to one process.
 //!
 //! Nothing is written until all three are checked. Layout: `identity`, `boots` (counts process starts), `lock`,
-//! `journal/` (the WAL), `applied/` (the state machine database).
+//! `journal/` (the WAL), `journal-end`, `applied/` (the state machine database).
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kactor_protocol::codec;
-use kactor_runtime::env::{Disk, OpenMode};
+use kactor_runtime::env::{Disk, OpenMode, durable};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -75,6 +75,11 @@ pub fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaIdenti
     read_record(disk, &dir.join("identity"), MAGIC)
 }
 
+/// Returns whether a replica has started from the directory, which it records after it has opened the journal.
+pub(crate) fn was_started(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.exists(&dir.join("boots"))
+}
+
 /// Reads a single-record file: magic, format, record, checksum. Returns `None` if the file does not exist.
 pub(crate) fn read_record<T: DeserializeOwned>(
     disk: &dyn Disk,
@@ -119,7 +124,7 @@ pub(crate) async fn write_record<T: Serialize>(
     bytes.extend_from_slice(&codec::encode(record).expect("the record is small enough to encode"));
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
     assert!(bytes.len() <= RECORD_BYTES_MAX, "callers must bound the record's size");
-    write_atomically(disk, path, [bytes.into()]).await
+    durable::replace_on(disk.as_ref(), path, &bytes).await.map_err(io_error("writing", path))
 }
 
 /// Writes the identity to a new directory. Rejects a directory that belongs to another cluster or has a newer format.
@@ -144,32 +149,7 @@ async fn write_identity(
     dir: &Path,
     identity: &ReplicaIdentity,
 ) -> Result<(), DataDirError> {
-    disk.create_dir_all(dir).map_err(io_error("creating", dir))?;
     write_record(disk, &dir.join("identity"), MAGIC, identity).await
-}
-
-/// Writes a file atomically: writes a temporary file, syncs it, and renames it.
-pub(crate) async fn write_atomically(
-    disk: &Arc<dyn Disk>,
-    path: &Path,
-    chunks: impl IntoIterator<Item = bytes::Bytes>,
-) -> Result<(), DataDirError> {
-    let temp_path = path.with_extension("new");
-    let file = disk
-        .open(&temp_path, OpenMode::ReadWriteCreate)
-        .map_err(io_error("creating", &temp_path))?;
-    file.truncate(0).map_err(io_error("truncating", &temp_path))?;
-    let mut offset = 0;
-    for chunk in chunks {
-        file.write_all_at(offset, &chunk).map_err(io_error("writing", &temp_path))?;
-        offset += chunk.len() as u64;
-    }
-    file.sync_data().await.map_err(io_error("syncing", &temp_path))?;
-    disk.rename(&temp_path, path).map_err(io_error("renaming", &temp_path))?;
-    match path.parent() {
-        Some(parent) => disk.sync_dir(parent).await.map_err(io_error("syncing", parent)),
-        None => Ok(()),
-    }
 }
 
 /// An exclusive lock on the directory. The kernel releases it when the process exits for any reason.
@@ -181,7 +161,7 @@ pub struct DirLock {
 impl DirLock {
     /// Takes the lock on the real file system. Simulated hosts need no lock, because each has only one process.
     pub fn acquire(dir: &Path) -> Result<Self, DataDirError> {
-        std::fs::create_dir_all(dir).map_err(io_error("creating", dir))?;
+        durable::create_dir_all(dir).map_err(io_error("creating", dir))?;
         let path = dir.join("lock");
         let file = std::fs::OpenOptions::new()
             .create(true)

@@ -20,16 +20,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kactor_protocol::codec;
-use kactor_runtime::env::{Disk, DiskFile, OpenMode};
+use kactor_runtime::env::{Disk, DiskFile, OpenMode, durable};
+use serde::{Deserialize, Serialize};
 
 use crate::record::{JournalRecord, LogIdRecord, VoteRecord};
 
 mod batch;
 mod recovery;
+mod scrub;
 
-pub use recovery::RecoveredLog;
+pub use recovery::{JournalEvidence, RecoveredLog};
 
 use batch::{PendingBatch, encode_batch};
+pub(crate) use scrub::SegmentExtent;
 
 /// Segment size in production.
 pub const SEGMENT_BYTES: u64 = 16 << 20;
@@ -60,6 +63,8 @@ pub enum JournalError {
         dir.display()
     )]
     BehindStateMachine { dir: PathBuf, last: u64, applied_index: u64 },
+    #[error("the journal in {} has lost data: {reason}. Acknowledged writes may be missing", dir.display())]
+    Truncated { dir: PathBuf, reason: String },
     #[error("{} has format {found}, but this kactor supports up to {}; use a newer kactor", path.display(), batch::FORMAT)]
     UnsupportedFormat { path: PathBuf, found: u32 },
     #[error("a batch of {n_bytes} bytes does not fit into a segment of {segment_bytes}")]
@@ -71,7 +76,10 @@ pub enum JournalError {
 impl JournalError {
     /// Returns whether the journal is corrupt, so that reopening it cannot help.
     pub fn is_corruption(&self) -> bool {
-        matches!(self, Self::Corrupt { .. } | Self::BehindStateMachine { .. })
+        matches!(
+            self,
+            Self::Corrupt { .. } | Self::Truncated { .. } | Self::BehindStateMachine { .. }
+        )
     }
 
     fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
@@ -79,10 +87,20 @@ impl JournalError {
     }
 }
 
+/// A position in the journal. The end of the durable data only moves forward, even when entries are truncated or
+/// purged. A stored format (`tests/golden`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct JournalPosition {
+    pub segment: u64,
+    pub offset: u64,
+}
+
 /// A full, read-only segment.
 #[derive(Debug)]
 struct SealedSegment {
     seq: u64,
+    /// The end of its batches.
+    len: u64,
     last_index: Option<u64>,
 }
 
@@ -122,7 +140,44 @@ impl Journal {
         segment_bytes: u64,
         applied_index: Option<u64>,
     ) -> Result<(Self, RecoveredLog), JournalError> {
-        recovery::open(disk, dir, segment_bytes, applied_index).await
+        let evidence = JournalEvidence { applied_index, ..JournalEvidence::default() };
+        Self::open_with_evidence(disk, dir, segment_bytes, evidence).await
+    }
+
+    /// Like `open`, but fails without changing a segment if the journal has less than `evidence` shows that it had.
+    pub async fn open_with_evidence(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        segment_bytes: u64,
+        evidence: JournalEvidence,
+    ) -> Result<(Self, RecoveredLog), JournalError> {
+        recovery::open(disk, dir, segment_bytes, evidence).await
+    }
+
+    /// The end of the durable data.
+    pub fn end(&self) -> JournalPosition {
+        JournalPosition { segment: self.active.seq, offset: self.active.offset }
+    }
+
+    /// Returns the durable part of each segment, oldest first.
+    pub(crate) fn extents(&self) -> Vec<SegmentExtent> {
+        let sealed = self.sealed.iter().map(|it| (it.seq, it.len));
+        let to_extent = |(seq, len)| SegmentExtent {
+            path: segment_path(&self.dir, seq),
+            seq,
+            len,
+            file_len: self.segment_bytes,
+        };
+        sealed.chain([(self.active.seq, self.active.offset)]).map(to_extent).collect()
+    }
+
+    pub fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    /// The directory that contains the journal's directory.
+    pub(crate) fn store_dir(&self) -> &Path {
+        self.dir.parent().unwrap_or(&self.dir)
     }
 
     /// Durably writes the records in order, in as few batches as possible, with one sync per batch.
@@ -187,6 +242,7 @@ impl Journal {
             self.previous_checksum,
         );
         let active = &mut self.active;
+        assert!(active.offset + bytes.len() as u64 <= self.segment_bytes, "a segment never grows");
         active
             .file
             .write_all_at(active.offset, &bytes)
@@ -212,9 +268,14 @@ impl Journal {
     /// Switches to the next segment. Everything written so far is already durable.
     async fn rotate(&mut self) -> Result<(), JournalError> {
         let seq = self.active.seq + 1;
+        assert!(self.sealed.back().is_none_or(|it| it.seq + 2 == seq), "segments have no gaps");
         let next = self.create_segment(seq).await?;
         let old = std::mem::replace(&mut self.active, next);
-        self.sealed.push_back(SealedSegment { seq: old.seq, last_index: old.last_index });
+        self.sealed.push_back(SealedSegment {
+            seq: old.seq,
+            len: old.offset,
+            last_index: old.last_index,
+        });
         Ok(())
     }
 
@@ -224,12 +285,13 @@ impl Journal {
             self.prepare_spare()?;
         }
         let spare = self.spares.pop().expect("prepared above");
-        self.disk.rename(&spare, &path).map_err(JournalError::io("renaming", &spare))?;
+        // The spare holds no data yet, and the sync of its first batch makes its length durable.
+        let renamed = durable::rename_synced_on(self.disk.as_ref(), &spare, &path).await;
+        renamed.map_err(JournalError::io("renaming", &spare))?;
         let file = self
             .disk
             .open(&path, OpenMode::ReadWrite)
             .map_err(JournalError::io("opening", &path))?;
-        self.disk.sync_dir(&self.dir).await.map_err(JournalError::io("syncing", &self.dir))?;
         Ok(ActiveSegment { seq, file, path, offset: 0, last_index: None })
     }
 
@@ -266,19 +328,23 @@ impl Journal {
                 break;
             }
             let path = segment_path(&self.dir, oldest.seq);
-            self.recycle_segment(&path)?;
+            self.recycle_segment(&path).await?;
             self.sealed.pop_front();
         }
         Ok(())
     }
 
-    fn recycle_segment(&mut self, path: &Path) -> Result<(), JournalError> {
+    /// Each removal is durable before the next one, so that a power cut leaves no gap between the segments.
+    async fn recycle_segment(&mut self, path: &Path) -> Result<(), JournalError> {
         if self.spares.len() >= SPARES_MAX {
-            return self.disk.remove_file(path).map_err(JournalError::io("removing", path));
+            self.disk.remove_file(path).map_err(JournalError::io("removing", path))?;
+            let synced = self.disk.sync_dir(&self.dir).await;
+            return synced.map_err(JournalError::io("syncing", &self.dir));
         }
         let spare = self.dir.join(format!("spare-{}", self.next_spare));
         self.next_spare += 1;
-        self.disk.rename(path, &spare).map_err(JournalError::io("renaming", path))?;
+        let renamed = durable::rename_synced_on(self.disk.as_ref(), path, &spare).await;
+        renamed.map_err(JournalError::io("renaming", path))?;
         self.spares.push(spare);
         Ok(())
     }

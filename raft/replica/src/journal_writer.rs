@@ -17,7 +17,8 @@ use openraft::storage::IOFlushed;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::disk_failure::DiskFailure;
-use crate::journal::{Journal, JournalError};
+use crate::journal::{Journal, JournalError, JournalPosition, SegmentExtent};
+use crate::journal_end;
 use crate::raft_types::TypeConfig;
 use crate::record::{JournalRecord, LogIdRecord};
 
@@ -37,8 +38,21 @@ pub(crate) enum WriteCallback {
 }
 
 pub(crate) enum JournalRequest {
-    Write { records: Vec<JournalRecord>, done: WriteCallback },
-    Purge { id: LogIdRecord, done: oneshot::Sender<Result<(), Arc<JournalError>>> },
+    Write {
+        records: Vec<JournalRecord>,
+        done: WriteCallback,
+    },
+    Purge {
+        id: LogIdRecord,
+        done: oneshot::Sender<Result<(), Arc<JournalError>>>,
+    },
+    /// Updates the file `journal-end`.
+    RecordEnd {
+        done: oneshot::Sender<()>,
+    },
+    ListExtents {
+        done: oneshot::Sender<Vec<SegmentExtent>>,
+    },
 }
 
 /// The writer's metrics, for status reports and inspection.
@@ -111,6 +125,7 @@ impl WriterStats {
 pub(crate) struct JournalWriter {
     requests: mpsc::Sender<JournalRequest>,
     pub stats: Arc<WriterStats>,
+    pub segment_bytes: u64,
     failure: DiskFailure,
 }
 
@@ -119,11 +134,12 @@ impl JournalWriter {
         let (requests, queue) = mpsc::channel(QUEUE_LEN);
         let stats = Arc::new(WriterStats::default());
         stats.update_sizes(&journal);
-        let writer = Self { requests, stats, failure };
+        let writer = Self { requests, stats, segment_bytes: journal.segment_bytes(), failure };
+        let recorded_end = journal.end();
         let (stats, failure) = (writer.stats.clone(), writer.failure.clone());
         env.spawn(
             Executor::Journal,
-            WriterTask { env: env.clone(), journal, queue, stats, failure }.run(),
+            WriterTask { env: env.clone(), journal, queue, stats, failure, recorded_end }.run(),
         );
         writer
     }
@@ -150,6 +166,20 @@ impl JournalWriter {
         result.await.unwrap_or_else(|_| Err(self.report_stopped()))
     }
 
+    /// Durably records where the journal ends after all earlier requests. Errors are reported as disk failures.
+    pub async fn record_end(&self) {
+        let (done, result) = oneshot::channel();
+        let _ = self.requests.send(JournalRequest::RecordEnd { done }).await;
+        let _ = result.await;
+    }
+
+    /// Returns the durable part of each segment, or nothing if the writer has stopped.
+    pub async fn extents(&self) -> Vec<SegmentExtent> {
+        let (done, result) = oneshot::channel();
+        let _ = self.requests.send(JournalRequest::ListExtents { done }).await;
+        result.await.unwrap_or_default()
+    }
+
     /// Reports that the writer task is gone, which is treated like a failed sync.
     fn report_stopped(&self) -> Arc<JournalError> {
         let error = Arc::new(JournalError::Poisoned);
@@ -164,6 +194,8 @@ struct WriterTask {
     queue: mpsc::Receiver<JournalRequest>,
     stats: Arc<WriterStats>,
     failure: DiskFailure,
+    /// The position in the file `journal-end`.
+    recorded_end: JournalPosition,
 }
 
 impl WriterTask {
@@ -171,6 +203,25 @@ impl WriterTask {
         while let Some(first) = self.next_request().await {
             self.group_commit(first).await;
             self.prepare_spare();
+            // From now on, the loss of this whole segment is detected even after a crash.
+            if self.recorded_end.offset == 0
+                || self.recorded_end.segment < self.journal.end().segment
+            {
+                self.record_end().await;
+            }
+        }
+    }
+
+    async fn record_end(&mut self) {
+        let end = self.journal.end();
+        assert!(end >= self.recorded_end, "the journal's end never moves back");
+        // Nothing may be synced after a disk failure.
+        if end == self.recorded_end || self.failure.message().is_some() {
+            return;
+        }
+        match journal_end::write(&self.env.disk, self.journal.store_dir(), end).await {
+            Ok(()) => self.recorded_end = end,
+            Err(error) => self.failure.report(&error),
         }
     }
 
@@ -193,7 +244,7 @@ impl WriterTask {
     async fn group_commit(&mut self, first: JournalRequest) {
         let mut records = Vec::new();
         let mut callbacks = Vec::new();
-        let mut purge = None;
+        let mut last_request = None;
         let mut next = Some(first);
         while let Some(request) = next {
             match request {
@@ -201,8 +252,8 @@ impl WriterTask {
                     records.extend(request_records);
                     callbacks.push(done);
                 }
-                JournalRequest::Purge { id, done } => {
-                    purge = Some((id, done));
+                other => {
+                    last_request = Some(other);
                     break;
                 }
             }
@@ -215,11 +266,19 @@ impl WriterTask {
             let written = self.write(&records).await;
             callbacks.into_iter().for_each(|it| complete_request(it, &written));
         }
-        if let Some((id, done)) = purge {
-            let purged = self.journal.purge(id).await.map_err(|error| self.fail(error));
-            self.stats.n_sealed.store(self.journal.n_sealed(), Ordering::Relaxed);
-            self.stats.segments_freed.notify_waiters();
-            let _ = done.send(purged);
+        match last_request {
+            Some(JournalRequest::Purge { id, done }) => {
+                let purged = self.journal.purge(id).await.map_err(|error| self.fail(error));
+                self.stats.n_sealed.store(self.journal.n_sealed(), Ordering::Relaxed);
+                self.stats.segments_freed.notify_waiters();
+                let _ = done.send(purged);
+            }
+            Some(JournalRequest::RecordEnd { done }) => {
+                self.record_end().await;
+                let _ = done.send(());
+            }
+            Some(JournalRequest::ListExtents { done }) => drop(done.send(self.journal.extents())),
+            Some(JournalRequest::Write { .. }) | None => {}
         }
     }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_protocol::raft::APPEND_BYTES_MAX;
@@ -20,6 +21,7 @@ use crate::journal::RecoveredLog;
 use crate::journal_writer::{JournalRequest, JournalWriter, WriteCallback};
 use crate::raft_types::{Entry, LogId, RaftCommand, TypeConfig, Vote};
 use crate::record::JournalRecord;
+use crate::state_machine::ApplyProgress;
 
 /// Maximum number of entries returned by one read for replication.
 pub(crate) const READ_LEN_MAX: usize = 1024;
@@ -30,6 +32,8 @@ const OVERHEAD_BYTES: usize = 256;
 pub(crate) struct LogStore {
     log: Arc<Mutex<LogCache>>,
     writer: JournalWriter,
+    /// `None` in openraft's test suite, which purges entries that were never applied.
+    progress: Option<Arc<ApplyProgress>>,
 }
 
 struct LogCache {
@@ -38,14 +42,27 @@ struct LogCache {
     purged: Option<LogId>,
 }
 
+impl LogCache {
+    /// Recovery would reject a journal that has a gap, so this is checked before it is written.
+    fn assert_is_next(&self, id: LogId) {
+        if let Some(last) = self.entries.values().next_back().map(|it| it.log_id) {
+            assert_eq!(id.index, last.index + 1, "log indexes are contiguous");
+        }
+    }
+}
+
 impl LogStore {
-    pub fn new(recovered: RecoveredLog, writer: JournalWriter) -> Self {
+    pub fn new(
+        recovered: RecoveredLog,
+        writer: JournalWriter,
+        progress: Option<Arc<ApplyProgress>>,
+    ) -> Self {
         let log = LogCache {
             entries: recovered.entries.into_iter().map(|(index, it)| (index, it.into())).collect(),
             vote: recovered.vote.map(Vote::from),
             purged: recovered.purged.map(LogId::from),
         };
-        Self { log: Arc::new(Mutex::new(log)), writer }
+        Self { log: Arc::new(Mutex::new(log)), writer, progress }
     }
 
     fn log(&self) -> MutexGuard<'_, LogCache> {
@@ -116,6 +133,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// Durable on return, since a vote must be persisted before the response is sent.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let term = self.log().vote.map_or(0, |it| it.leader_id().term);
+        assert!(vote.leader_id().term >= term, "the term of the vote never decreases");
         self.writer
             .write(vec![JournalRecord::Vote(vote.into())])
             .await
@@ -137,6 +156,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         {
             let mut log = self.log();
             for entry in entries {
+                log.assert_is_next(entry.log_id);
                 records.push(JournalRecord::Entry(entry.clone().into()));
                 log.entries.insert(entry.log_id.index, entry);
             }
@@ -152,6 +172,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
+        if let Some(progress) = &self.progress {
+            let durable_index = progress.durable_index.load(Ordering::SeqCst);
+            assert!(id.index <= durable_index, "only entries in a durable checkpoint are purged");
+        }
         {
             let mut log = self.log();
             let retained = log.entries.split_off(&(id.index + 1));

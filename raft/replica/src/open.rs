@@ -5,17 +5,19 @@
 //! missing purge record is written here. Any other journal that ends before the last applied entry has lost data,
 //! possibly including votes. A sole replica then fails to start. A replica with peers is replaced
 //! (`rollback_detector.rs`), because the peers still have the data.
+//!
+//! A journal that ends before its recorded end (`journal_end.rs`) is corrupt, like one with a damaged batch.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use kactor_runtime::env::Disk;
 
-use crate::data_dir::{DataDirError, read_identity};
-use crate::installed_snapshot;
-use crate::journal::{Journal, JournalError, RecoveredLog};
+use crate::data_dir::{DataDirError, read_identity, was_started};
+use crate::journal::{Journal, JournalError, JournalEvidence, RecoveredLog};
 use crate::record::LogIdRecord;
 use crate::state_db::{CheckpointMeta, LoadedCheckpoint, StateDb, StateDbError};
+use crate::{installed_snapshot, journal_end};
 
 pub(crate) struct OpenedStorage {
     pub checkpoint: Option<LoadedCheckpoint>,
@@ -35,47 +37,75 @@ pub(crate) async fn open<E>(
 where
     E: From<DataDirError> + From<StateDbError> + From<JournalError>,
 {
-    let checkpoint = state_db.load()?;
-    let meta = checkpoint.as_ref().map(|it| &it.meta);
-    let last_applied = meta.and_then(|it| it.last_applied);
+    let mut checkpoint = state_db.load()?;
+    let mut opened = open_journal::<E>(disk, dir, segment_bytes, checkpoint.as_ref()).await?;
+    if let Err(error) = check_contiguous(last_applied(checkpoint.as_ref()), &opened.1) {
+        let purged_index = opened.1.purged.map_or(0, |it| it.index);
+        drop((checkpoint, opened));
+        checkpoint = Some(state_db.load_fallback(purged_index)?.ok_or(error)?);
+        opened = open_journal::<E>(disk, dir, segment_bytes, checkpoint.as_ref()).await?;
+        check_contiguous(last_applied(checkpoint.as_ref()), &opened.1)?;
+    }
+    let (journal, recovered, data_loss) = opened;
+    if data_loss.is_none() {
+        journal_end::write(disk, dir, journal.end()).await?;
+    }
+    Ok(OpenedStorage { checkpoint, journal, recovered, data_loss })
+}
+
+fn last_applied(checkpoint: Option<&LoadedCheckpoint>) -> Option<LogIdRecord> {
+    checkpoint?.meta.last_applied
+}
+
+/// Opens the journal that must reach `checkpoint`. The last value is `OpenedStorage::data_loss`.
+async fn open_journal<E>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    segment_bytes: u64,
+    checkpoint: Option<&LoadedCheckpoint>,
+) -> Result<(Journal, RecoveredLog, Option<JournalError>), E>
+where
+    E: From<DataDirError> + From<JournalError>,
+{
+    let last_applied = last_applied(checkpoint);
+    let evidence = JournalEvidence {
+        applied_index: last_applied.map(|it| it.index),
+        was_started: was_started(disk.as_ref(), dir),
+        end: journal_end::read(disk.as_ref(), dir)?,
+    };
     let journal_dir = dir.join("journal");
     let open =
-        |applied_index| Journal::open(disk.clone(), &journal_dir, segment_bytes, applied_index);
-    let (journal, recovered, data_loss) =
-        match (open(last_applied.map(|it| it.index)).await, last_applied) {
-            (Err(error @ JournalError::BehindStateMachine { .. }), Some(last_applied_id)) => {
-                let is_snapshot =
-                    installed_snapshot::read(disk.as_ref(), dir)? == Some(last_applied_id);
-                let can_be_replaced =
-                    meta.is_some_and(|it| has_other_voters(disk.as_ref(), dir, it));
-                if !is_snapshot && !can_be_replaced {
-                    return Err(error.into());
-                }
-                let (mut journal, mut recovered) = open(None).await?;
-                // A follower persists its leader's vote before installing a snapshot. If that vote is missing, more
-                // than the purge record was lost.
-                let is_intact =
-                    is_snapshot && recovered.vote.is_some_and(|it| it.term >= last_applied_id.term);
-                if !is_intact && !can_be_replaced {
-                    return Err(error.into());
-                }
-                if is_intact {
-                    tracing::info!(
-                        last_applied_id = last_applied_id.index,
-                        "advancing the journal past an installed snapshot"
-                    );
-                    journal.purge(last_applied_id).await?;
-                }
-                recovered.purge(last_applied_id);
-                (journal, recovered, (!is_intact).then_some(error))
-            }
-            (opened, _) => {
-                let (journal, recovered) = opened?;
-                (journal, recovered, None)
-            }
-        };
-    check_contiguous(last_applied, &recovered)?;
-    Ok(OpenedStorage { checkpoint, journal, recovered, data_loss })
+        |evidence| Journal::open_with_evidence(disk.clone(), &journal_dir, segment_bytes, evidence);
+    let (error, last_applied_id) = match (open(evidence).await, last_applied) {
+        (Err(error @ JournalError::BehindStateMachine { .. }), Some(id)) => (error, id),
+        (opened, _) => {
+            let (journal, recovered) = opened?;
+            return Ok((journal, recovered, None));
+        }
+    };
+    let is_snapshot = installed_snapshot::read(disk.as_ref(), dir)? == Some(last_applied_id);
+    let can_be_replaced =
+        checkpoint.is_some_and(|it| has_other_voters(disk.as_ref(), dir, &it.meta));
+    let (mut journal, mut recovered) = match (is_snapshot, can_be_replaced) {
+        (true, _) => open(JournalEvidence { applied_index: None, ..evidence }).await?,
+        (false, true) => open(JournalEvidence::default()).await?,
+        (false, false) => return Err(error.into()),
+    };
+    // A follower persists its leader's vote before installing a snapshot. If that vote is missing, more than the purge
+    // record was lost.
+    let is_intact = is_snapshot && recovered.vote.is_some_and(|it| it.term >= last_applied_id.term);
+    if !is_intact && !can_be_replaced {
+        return Err(error.into());
+    }
+    if is_intact {
+        tracing::info!(
+            last_applied_id = last_applied_id.index,
+            "advancing the journal past an installed snapshot"
+        );
+        journal.purge(last_applied_id).await?;
+    }
+    recovered.purge(last_applied_id);
+    Ok((journal, recovered, (!is_intact).then_some(error)))
 }
 
 /// Returns whether any other replica is a voter.

@@ -13,6 +13,7 @@ use kactor_protocol::ids::{LeaderEpoch, ReplicaId, Revision};
 use kactor_protocol::raft::Boot;
 use kactor_protocol::time::Timestamp;
 use kactor_replica::data_dir::ReplicaIdentity;
+use kactor_replica::journal::JournalPosition;
 use kactor_replica::record::{
     EntryRecord, JournalRecord, LogIdRecord, MembershipRecord, PayloadRecord, VoteRecord,
 };
@@ -91,6 +92,7 @@ fn metadata_record_encoding_is_stable() {
     );
     check("rejected.bin", &RejectedRecord { entries: [ID].into() });
     check("installed.bin", &InstalledSnapshotRecord { last: ID });
+    check("journal-end.bin", &JournalPosition { segment: 300, offset: 70_000 });
     check("identity.bin", &ReplicaIdentity { cluster: "c1".into(), replica: 7 });
 }
 

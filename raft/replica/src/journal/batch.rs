@@ -91,13 +91,21 @@ pub(super) struct DecodedBatch<'a> {
 
 /// Decodes the batch at `offset`, if it is intact and was written for this segment and offset.
 pub(super) fn decode_batch(segment: &[u8], seq: u64, offset: usize) -> Option<DecodedBatch<'_>> {
-    let bytes = segment.get(offset..)?;
+    decode_first_batch(segment.get(offset..)?, seq, offset as u64)
+}
+
+/// Returns the payload length in the header that `bytes` start with, if it was written for this segment and offset.
+pub(super) fn payload_len(bytes: &[u8], seq: u64, offset: u64) -> Option<usize> {
     let header = bytes.get(..HEADER_BYTES)?;
-    if le_u32(header, 0) != MAGIC || le_u64(header, 8) != seq || le_u64(header, 16) != offset as u64
-    {
-        return None;
-    }
-    let len = le_u32(header, 36) as usize;
+    let is_ours =
+        le_u32(header, 0) == MAGIC && le_u64(header, 8) == seq && le_u64(header, 16) == offset;
+    is_ours.then(|| le_u32(header, 36) as usize)
+}
+
+/// Like `decode_batch`, for the part of the segment that starts at `offset`.
+pub(super) fn decode_first_batch(bytes: &[u8], seq: u64, offset: u64) -> Option<DecodedBatch<'_>> {
+    let len = payload_len(bytes, seq, offset)?;
+    let header = &bytes[..HEADER_BYTES];
     let unpadded = bytes.get(..HEADER_BYTES.checked_add(len)?)?;
     let checksum = le_u32(header, 4);
     if crc32c::crc32c(&unpadded[8..]) != checksum {

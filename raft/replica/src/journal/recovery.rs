@@ -5,6 +5,9 @@
 //! an error and is never repaired. So is a gap in the segments or entries, or a log that ends before the state
 //! machine's last applied entry. The exception is a gap at a purge record: earlier entries are in the state machine
 //! database, so the log may continue at any index. That happens after a snapshot is installed.
+//!
+//! A journal that has lost its end looks like a shorter one. Only what is known from other files reveals that
+//! (`JournalEvidence`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -15,7 +18,8 @@ use kactor_protocol::codec::{self, CodecError};
 use kactor_runtime::env::{Disk, OpenMode};
 
 use super::batch::{DecodedBatch, FORMAT, decode_batch, may_be_unwritten, split_records};
-use super::{ActiveSegment, Journal, JournalError, SealedSegment, segment_path};
+use super::scrub::read_bytes;
+use super::{ActiveSegment, Journal, JournalError, JournalPosition, SealedSegment, segment_path};
 use crate::record::{EntryRecord, JournalRecord, LogIdRecord, VoteRecord};
 
 /// Why a batch with a valid checksum cannot be replayed.
@@ -31,6 +35,17 @@ enum ReplayError {
     VoteRegressed { term: u64 },
     #[error("entry {index} follows entry {last}")]
     EntryGap { index: u64, last: u64 },
+}
+
+/// What other files of the store say about the journal.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct JournalEvidence {
+    /// The last index that is durable in the state machine database.
+    pub applied_index: Option<u64>,
+    /// Whether a replica has started from this journal before. Its first segment was allocated and synced by then.
+    pub was_started: bool,
+    /// A position that the durable data had reached.
+    pub end: Option<JournalPosition>,
 }
 
 /// The contents of a recovered journal.
@@ -111,13 +126,15 @@ struct JournalScan {
     valid_end: u64,
     /// The offset of the last valid batch in the last segment. Everything before it is durable.
     last_batch_offset: usize,
+    /// Describes a segment that is too short for a crash to explain.
+    short_segment: Option<String>,
 }
 
 pub(super) async fn open(
     disk: Arc<dyn Disk>,
     dir: &Path,
     segment_bytes: u64,
-    applied_index: Option<u64>,
+    evidence: JournalEvidence,
 ) -> Result<(Journal, RecoveredLog), JournalError> {
     disk.create_dir_all(dir).map_err(JournalError::io("creating", dir))?;
     sync_ancestors(disk.as_ref(), dir).await?;
@@ -135,10 +152,12 @@ pub(super) async fn open(
         previous_checksum: 0,
         valid_end: 0,
         last_batch_offset: 0,
+        short_segment: None,
     };
     let (sealed, active) = scan.scan_segments(disk.as_ref(), &seqs)?;
     scan.check_gap(dir)?;
-    scan.check_reaches_applied_index(dir, applied_index)?;
+    scan.check_reaches_applied_index(dir, evidence.applied_index)?;
+    scan.check_nothing_is_lost(active.as_ref(), evidence)?;
     let mut journal = Journal {
         disk: disk.clone(),
         dir: dir.to_owned(),
@@ -159,6 +178,8 @@ pub(super) async fn open(
     // The data just read may be unsynced if the process that wrote it crashed before the sync. Make the data durable
     // before acting on it.
     let active = &mut journal.active;
+    // Complete an interrupted allocation. Such a segment's first batch was never acknowledged.
+    active.file.allocate(segment_bytes).map_err(JournalError::io("allocating", &active.path))?;
     rewrite_tail(active, scan.last_batch_offset)
         .map_err(JournalError::io("writing", &active.path))?;
     active.file.sync_data().await.map_err(JournalError::io("syncing", &active.path))?;
@@ -173,13 +194,9 @@ fn rewrite_tail(active: &mut ActiveSegment, start: usize) -> std::io::Result<()>
     let start = start as u64;
     let len =
         usize::try_from(active.offset.saturating_sub(start)).map_err(std::io::Error::other)?;
-    let mut bytes = vec![0; len];
-    let mut n_read = 0;
-    while n_read < len {
-        match active.file.read_at(start + n_read as u64, &mut bytes[n_read..])? {
-            0 => return Err(std::io::ErrorKind::UnexpectedEof.into()),
-            n => n_read += n,
-        }
+    let bytes = read_bytes(active.file.as_ref(), start, len)?;
+    if bytes.len() < len {
+        return Err(std::io::ErrorKind::UnexpectedEof.into());
     }
     if bytes.is_empty() { Ok(()) } else { active.file.write_all_at(start, &bytes) }
 }
@@ -226,6 +243,7 @@ impl JournalScan {
                 }
                 sealed.push_back(SealedSegment {
                     seq: previous.seq,
+                    len: previous.offset,
                     last_index: previous.last_index,
                 });
             }
@@ -233,9 +251,14 @@ impl JournalScan {
                 .open(&path, OpenMode::ReadWrite)
                 .map_err(JournalError::io("opening", &path))?;
             let bytes = read_all(file.as_ref()).map_err(JournalError::io("reading", &path))?;
-            // Complete an interrupted allocation. Such a segment's first batch was never acknowledged.
-            file.allocate(self.segment_bytes).map_err(JournalError::io("allocating", &path))?;
             let (offset, last_index) = self.scan_segment(&path, seq, &bytes, nth == 0)?;
+            // The sync of a segment's first batch makes its length durable.
+            let may_be_new = nth > 0 && nth + 1 == seqs.len() && self.last_batch_offset == 0;
+            if (bytes.len() as u64) < self.segment_bytes && !may_be_new {
+                let (len, expected) = (bytes.len(), self.segment_bytes);
+                self.short_segment =
+                    Some(format!("segment {seq} has {len} bytes instead of {expected}"));
+            }
             active = Some(ActiveSegment { seq, file, path, offset, last_index });
         }
         Ok((sealed, active))
@@ -350,6 +373,30 @@ impl JournalScan {
         }
     }
 
+    fn check_nothing_is_lost(
+        &self,
+        active: Option<&ActiveSegment>,
+        evidence: JournalEvidence,
+    ) -> Result<(), JournalError> {
+        let end = active.map(|it| JournalPosition { segment: it.seq, offset: it.offset });
+        let reason = match (end, evidence.end, &self.short_segment) {
+            (None, recorded, _) if evidence.was_started || recorded.is_some() => {
+                "it has no segment, but this host has run before".to_owned()
+            }
+            (_, _, Some(reason)) if evidence.was_started => reason.clone(),
+            (Some(end), Some(recorded), _) if end < recorded => format!(
+                "it ends at byte {} of segment {}, but had reached byte {} of segment {}",
+                end.offset, end.segment, recorded.offset, recorded.segment
+            ),
+            // A kactor that records the end does so even for an empty journal.
+            (_, None, _) if evidence.was_started && self.valid_end == 0 => {
+                "it is empty, but this host has run before".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(JournalError::Truncated { dir: self.journal_dir.clone(), reason })
+    }
+
     fn check_reaches_applied_index(
         &self,
         dir: &Path,
@@ -371,14 +418,5 @@ impl JournalScan {
 
 fn read_all(file: &dyn kactor_runtime::env::DiskFile) -> std::io::Result<Vec<u8>> {
     let len = usize::try_from(file.len()?).map_err(std::io::Error::other)?;
-    let mut bytes = vec![0; len];
-    let mut n_read = 0;
-    while n_read < len {
-        match file.read_at(n_read as u64, &mut bytes[n_read..])? {
-            0 => break,
-            n => n_read += n,
-        }
-    }
-    bytes.truncate(n_read);
-    Ok(bytes)
+    read_bytes(file, 0, len)
 }

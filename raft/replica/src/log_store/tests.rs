@@ -31,7 +31,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Bui
                 .unwrap();
         let failure = DiskFailure::default();
         let writer = JournalWriter::start(&env, journal, failure.clone());
-        let log = LogStore::new(recovered, writer.clone());
+        let log = LogStore::new(recovered, writer.clone(), None);
         let shared_state = SharedState::new(kactor_state::ClusterState::new());
         let store = Box::new(InMemoryStateDb::default());
         let space = DiskSpace::new(env.clone(), dir.path().to_owned(), 0);

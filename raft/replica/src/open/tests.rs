@@ -5,6 +5,7 @@
 
 use futures::executor::block_on;
 use kactor_protocol::time::Timestamp;
+use kactor_runtime::env::{DiskFile, OpenMode};
 use kactor_sim_world::{FaultyDisk, SimRng};
 use kactor_state::{ClusterState, Command};
 
@@ -148,5 +149,43 @@ fn replica_with_peers_reports_data_loss_without_changing_disk() {
         let message = opened.data_loss.expect("data loss is detected").to_string();
         assert!(message.contains("ends at entry 168, but entry 2668 was applied"), "{message}");
         assert_eq!(opened.recovered.last_id(), Some(id(SNAPSHOT_INDEX)));
+    }
+}
+
+/// There is no checkpoint, so only the files `boots` and `journal-end` show what the journal had.
+#[test]
+fn detects_journal_that_lost_its_end() {
+    type Damage = fn(&dyn Disk, &Path);
+    fn open_file(disk: &dyn Disk, path: &Path) -> Arc<dyn DiskFile> {
+        disk.open(path, OpenMode::ReadWrite).unwrap()
+    }
+    fn zero_from(disk: &dyn Disk, path: &Path, offset: u64) {
+        let zeros = vec![0; (SEGMENT_BYTES - offset) as usize];
+        open_file(disk, path).write_all_at(offset, &zeros).unwrap();
+    }
+    let cases: [(&str, bool, Damage); 5] = [
+        ("removed", false, |disk, path| disk.remove_file(path).unwrap()),
+        ("emptied", false, |disk, path| open_file(disk, path).truncate(0).unwrap()),
+        ("cut", false, |disk, path| open_file(disk, path).truncate(2000).unwrap()),
+        ("zeroed", false, |disk, path| zero_from(disk, path, 0)),
+        ("end zeroed", true, |disk, path| zero_from(disk, path, 2000)),
+    ];
+    for (case, needs_recorded_end, damage) in cases {
+        // A kactor from before `journal-end` leaves only `boots`.
+        for has_recorded_end in [true, needs_recorded_end] {
+            let mut fixture = Fixture::new();
+            if has_recorded_end {
+                fixture.open().unwrap();
+            }
+            fixture.disk.open(Path::new("/data/boots"), OpenMode::CreateNew).unwrap();
+            damage(&*fixture.disk, &fixture.journal_dir().join(format!("{:020}.journal", 1)));
+            for start in 0..2 {
+                let is_detected = matches!(
+                    fixture.open(),
+                    Err(ReplicaStartError::Journal(JournalError::Truncated { .. }))
+                );
+                assert!(is_detected, "{case}, start {start}, recorded end: {has_recorded_end}");
+            }
+        }
     }
 }
