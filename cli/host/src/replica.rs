@@ -4,7 +4,6 @@
 //! left completely unchanged. The keys in `pki/` also record their cluster, because a store combined with another
 //! cluster's keys could not decrypt its Secrets.
 
-use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,7 +17,8 @@ use kactor_replica::{
     store_actor,
 };
 use kactor_runtime::ActorSystem;
-use kactor_runtime::env::Env;
+use kactor_runtime::env::durable::{self, FileAccess};
+use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_store::{MembershipControl, MembershipError, Store};
 
 use self::rebuild::PLACEHOLDER_REPLICA;
@@ -32,7 +32,15 @@ pub mod snapshot;
 pub struct RunningStore {
     replica: Arc<Replica>,
     cluster: String,
+    /// The background check of the store's files. Offline commands have none.
+    storage_check: Option<TaskHandle>,
     _lock: DirLock,
+}
+
+impl Drop for RunningStore {
+    fn drop(&mut self) {
+        self.storage_check.iter().for_each(TaskHandle::abort);
+    }
 }
 
 /// Rejects a directory that this kactor binary must not start from. Changes nothing.
@@ -85,7 +93,7 @@ pub fn identity(env: &Env, dir: &DataDir) -> anyhow::Result<Option<ReplicaIdenti
 /// The store contains every object, so no other user on this host may read its files.
 fn restrict_to_owner(store_dir: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
-    std::fs::create_dir_all(store_dir)
+    durable::create_dir_all(store_dir)
         .and_then(|()| std::fs::set_permissions(store_dir, std::fs::Permissions::from_mode(0o700)))
         .with_context(|| {
             format!("failed to make {} accessible to its owner only", store_dir.display())
@@ -97,12 +105,7 @@ fn write_cluster_name(path: &Path, cluster: &str) -> anyhow::Result<()> {
     if path.exists() {
         return Ok(());
     }
-    let temp_path = path.with_extension("new");
-    let written = std::fs::File::create(&temp_path).and_then(|mut file| {
-        writeln!(file, "{cluster}")?;
-        file.sync_all()?;
-        std::fs::rename(&temp_path, path)
-    });
+    let written = durable::replace(path, format!("{cluster}\n").as_bytes(), FileAccess::Everyone);
     written.with_context(|| format!("failed to write {}", path.display()))
 }
 
@@ -154,7 +157,7 @@ impl RunningStore {
                 Err(error) => return Err(rebuild::with_advice(dir, error)),
             }
         };
-        let running = match opened {
+        let mut running = match opened {
             Ok(running) => running,
             Err(cause) => {
                 let (placeholder, backup) = rebuild::install_placeholder(env, dir).await?;
@@ -167,6 +170,9 @@ impl RunningStore {
             }
         };
         running.start_actors(system)?;
+        let replica = running.replica();
+        let check = async move { replica.check_storage_periodically().await };
+        running.storage_check = Some(env.spawn(Executor::Control, check));
         Ok(running)
     }
 
@@ -189,7 +195,7 @@ impl RunningStore {
         let replica = Replica::start(env.clone(), config, database, transport).await;
         let replica = replica.context("failed to start the store")?;
         write_cluster_name(&dir.cluster_name_file(), &cluster)?;
-        Ok(Self { replica: Arc::new(replica), cluster, _lock: lock })
+        Ok(Self { replica: Arc::new(replica), cluster, storage_check: None, _lock: lock })
     }
 
     /// The ID of the cluster that this store belongs to.

@@ -1,7 +1,7 @@
 //! A Raft replica: the openraft integration, journal (WAL), sled storage and snapshots.
 //!
 //! This is the only crate that uses openraft and sled. Writes are acknowledged once they are in the journal
-//! (`journal.rs`, on `Env`'s disk). The state machine is checkpointed to sled (`state_db.rs`) off the write path.
+//! (`journal.rs`, on `Env`'s disk). The state machine is checkpointed (`state_db.rs`) off the write path.
 //! Entries are applied to the `SharedState` of `kactor-store`, and higher layers only see a `kactor_store::Store`.
 
 mod append_batch;
@@ -15,6 +15,7 @@ mod convert;
 mod core_exit;
 pub mod data_dir;
 mod disk_failure;
+mod disk_reserve;
 mod disk_space;
 mod follower_health;
 mod forward;
@@ -23,6 +24,7 @@ mod forward_batcher;
 mod idle_ticks;
 mod installed_snapshot;
 pub mod journal;
+mod journal_end;
 mod journal_writer;
 mod leader_lease;
 mod log_store;
@@ -30,6 +32,7 @@ mod membership;
 mod message_transport;
 mod network;
 mod open;
+mod page_cache;
 mod peer_problems;
 pub mod raft_actor;
 mod raft_log;
@@ -50,6 +53,8 @@ mod snapshot_source;
 mod stalled;
 pub mod state_db;
 mod state_machine;
+mod storage_check;
+mod storage_damage;
 pub mod store_actor;
 mod transfers;
 mod transport;

@@ -16,7 +16,9 @@ use kactor_protocol::codec;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::{Disk, Env, OpenMode};
-use kactor_state::{ClusterState, Command, SnapshotError, SnapshotReader, SnapshotWriter};
+use kactor_state::{
+    ClusterState, Command, DamagedBodyError, SnapshotError, SnapshotReader, SnapshotWriter,
+};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -123,6 +125,13 @@ pub fn encode(mut header: SnapshotFileHeader, state: &ClusterState) -> SnapshotF
     SnapshotFileEncoder { header: Some(bytes.freeze()), state, hash: Sha256::new() }
 }
 
+impl SnapshotFileEncoder {
+    /// See `SnapshotWriter::verify_bodies`.
+    pub fn verify_bodies(&self) -> Result<(), DamagedBodyError> {
+        self.state.as_ref().map_or(Ok(()), SnapshotWriter::verify_bodies)
+    }
+}
+
 impl Iterator for SnapshotFileEncoder {
     type Item = Bytes;
 
@@ -137,8 +146,9 @@ impl Iterator for SnapshotFileEncoder {
                 Some(chunk)
             }
             None => {
-                self.state = None;
-                Some(Bytes::copy_from_slice(&self.hash.finalize_reset()))
+                // Without the hash, no reader accepts the file.
+                let is_complete = !self.state.take()?.is_damaged();
+                is_complete.then(|| Bytes::copy_from_slice(&self.hash.finalize_reset()))
             }
         }
     }

@@ -176,6 +176,53 @@ fn recovery_includes_checkpoint_and_all_later_entries() {
         .unwrap();
 }
 
+/// Overwrites the first occurrence of `text` in a file, without truncating the file.
+fn damage_text(path: &Path, text: &[u8]) {
+    let offset =
+        std::fs::read(path).unwrap().windows(text.len()).position(|it| it == text).unwrap();
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, b"DAMAGED", offset as u64).unwrap();
+}
+
+#[test]
+fn background_check_reports_damage_and_repairs_the_database() {
+    let runtime = HostRuntime::with_http_executors(1);
+    let env = runtime.env().clone();
+    let temp = tempfile::tempdir().unwrap();
+    let test = async {
+        let replica = start(&env, temp.path(), "c1").await;
+        let problem = || replica.store().status().problem.unwrap_or_default();
+        write(&env, replica.store(), "a", b"replaced version".to_vec()).await;
+        write(&env, replica.store(), "a", b"current version".to_vec()).await;
+        replica.checkpoint().await.unwrap();
+        replica.check_storage().await;
+        assert_eq!(problem(), "");
+
+        // The only copy of a replaced version is in the file, so the repair must wait for its compaction.
+        damage_text(&temp.path().join("state-db/generation-1/versions"), b"replaced version");
+        replica.check_storage().await;
+        assert!(
+            problem().contains("is damaged") && problem().contains("\"versions\""),
+            "{}",
+            problem()
+        );
+        compact_and_checkpoint(&env, &replica).await;
+        assert!(problem().contains("is damaged"), "{}", problem());
+        replica.check_storage().await;
+        let deadline = env.monotonic() + Duration::from_secs(120);
+        wait_until(&env, || problem().contains("has been repaired") || env.monotonic() > deadline)
+            .await;
+        replica.check_storage().await;
+        assert!(problem().contains("has been repaired"), "{}", problem());
+
+        damage_text(&temp.path().join(format!("journal/{:020}.journal", 1)), b"current version");
+        replica.check_storage().await;
+        assert!(problem().contains("1.journal failed: it is corrupt at byte"), "{}", problem());
+        replica.stop().await;
+    };
+    runtime.block_on(test).unwrap();
+}
+
 /// Small, so that the journal's limits are reached after a few writes.
 const SEGMENT_BYTES: u64 = 2 << 20;
 /// The journal's limit (eight sealed segments, the active one and one spare), one being allocated, and one of margin.
@@ -384,7 +431,8 @@ fn slow_checkpoint_applies_backpressure_and_bounds_journal() {
             wait_until(&env, || store.status().problem.is_none()).await;
             let before = store.shared_state().read().checksums().clone();
             replica.stop().await;
-            let replica = start(&env, temp.path(), "c1").await;
+            let state_db = Box::new(reopen(&env, &temp.path().join("state-db")).await);
+            let replica = start_with(&env, temp.path(), state_db).await;
             assert_eq!(*replica.store().shared_state().read().checksums(), before);
             replica.stop().await;
         })

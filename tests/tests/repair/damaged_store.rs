@@ -1,6 +1,8 @@
 //! A damaged store is rebuilt from the other control hosts. A single host restores it from a snapshot.
+//! Damage never goes unnoticed, and damage to sled's files does not matter.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::*;
@@ -19,14 +21,36 @@ fn first_entry(dir: &Path, matches_name: impl Fn(&str) -> bool) -> PathBuf {
 
 /// Corrupts the middle of the written data; the rest of a segment is zeros.
 fn damage_journal(store: &Path) {
-    let segment = first_entry(&store.join("journal"), |it| it.ends_with(".journal"));
-    flip_bit(&segment, |bytes| bytes.iter().rposition(|it| *it != 0).unwrap() / 2);
+    flip_bit(&first_segment(store), |bytes| bytes.iter().rposition(|it| *it != 0).unwrap() / 2);
 }
 
-/// Corrupts sled's snapshot file, which holds its checksummed page table.
-fn damage_sled(store: &Path) {
-    let generation = first_entry(&store.join("applied"), |it| it.starts_with("generation-"));
-    flip_bit(&first_entry(&generation, |it| it.starts_with("snap.")), |bytes| bytes.len() / 2);
+fn first_segment(store: &Path) -> PathBuf {
+    first_entry(&store.join("journal"), |it| it.ends_with(".journal"))
+}
+
+fn generation(host: &TestCluster) -> PathBuf {
+    first_entry(&host.data_dir().join("store/applied"), |it| it.starts_with("generation-"))
+}
+
+fn open_for_writing(path: &Path) -> fs::File {
+    fs::File::options().write(true).open(path).unwrap()
+}
+
+/// Writes more than the 8 MiB that trigger a checkpoint, and waits for that checkpoint.
+fn force_checkpoint(host: &TestCluster, prefix: &str) {
+    let applied = status(host).unwrap()["store"]["log"]["applied"].as_u64().unwrap();
+    for nth in 0..10 {
+        let metadata = json!({ "name": format!("{prefix}-{nth}") });
+        create(
+            host,
+            CONFIG_MAPS,
+            &json!({ "metadata": metadata, "data": { "v": "x".repeat(900_000) } }),
+        );
+    }
+    wait_until("a checkpoint is written", || match &status(host)?["store"]["checkpoint"] {
+        checkpoint if checkpoint["index"].as_u64() > Some(applied) => Ok(()),
+        checkpoint => Err(checkpoint.to_string()),
+    });
 }
 
 fn replica_id(host: &TestCluster) -> u64 {
@@ -46,9 +70,7 @@ fn member_rebuilds_store_as_new_replica_and_keeps_everything_else() {
     let damages: [(usize, Damage); 4] = [
         (0, |host| damage_journal(&host.data_dir().join("store"))),
         (1, |host| {
-            host.restart(); // sled writes its page table when it opens an existing database.
-            host.kill();
-            damage_sled(&host.data_dir().join("store"));
+            open_for_writing(&first_segment(&host.data_dir().join("store"))).set_len(0).unwrap()
         }),
         (2, |host| fs::remove_dir_all(host.data_dir().join("store")).unwrap()),
         (1, |host| drop(follow_advice(host, "kactor recover --rebuild-store"))),
@@ -127,4 +149,100 @@ fn single_host_restores_snapshot_as_advised_and_keeps_pod_and_volume() {
     cluster.restart();
     wait_healthy([&cluster], 1);
     kubectl.wait_for(&["exec", "notes", "--", "cat", "/v/log"], |it| it.trim() == "started");
+}
+
+#[test]
+fn single_host_refuses_to_start_from_a_journal_that_lost_its_end() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    (0..30).for_each(|nth| write(&host, &format!("c{nth}")));
+    follow_advice(&mut host, "kactor down");
+    let segment = first_segment(&host.data_dir().join("store"));
+    let intact = fs::read(&segment).unwrap();
+    let n_used = intact.iter().rposition(|it| *it != 0).unwrap();
+    let zeroed_from = |offset: usize| [&intact[..offset], &vec![0; intact.len() - offset]].concat();
+    for (case, contents) in [
+        ("removed", None),
+        ("emptied", Some(Vec::new())),
+        ("cut in half", Some(intact[..n_used / 2].to_vec())),
+        ("the last two blocks zeroed", Some(zeroed_from((n_used / 4096 - 1) * 4096))),
+    ] {
+        match contents {
+            Some(contents) => fs::write(&segment, contents).unwrap(),
+            None => fs::remove_file(&segment).unwrap(),
+        }
+        host.spawn();
+        assert!(host.try_wait_ready(wait::WAIT_TIMEOUT).is_err(), "{case}: the host started");
+        host.kill_if_started();
+        let error = failed_up(&host, &[]);
+        assert!(
+            error.contains("has lost data") && error.contains("Restore a snapshot"),
+            "{case}: {error}"
+        );
+    }
+    fs::write(&segment, intact).unwrap();
+    host.restart();
+    assert!(is_stored(&host, "c29"));
+    // After a crash, the loss of a whole segment is still detected.
+    host.kill();
+    open_for_writing(&segment).write_all_at(0, &vec![0; 16 << 20]).unwrap();
+    assert!(failed_up(&host, &[]).contains("has lost data"));
+}
+
+#[test]
+fn single_host_needs_none_of_sleds_files() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    // Enough entries for the journal to be purged.
+    (0..1100).for_each(|nth| write(&host, &format!("c{nth}")));
+    force_checkpoint(&host, "first");
+    let damages: [fn(&Path); 3] = [
+        |generation| flip_bit(&generation.join("conf"), |_| 53),
+        |generation| open_for_writing(&generation.join("db")).set_len(4096).unwrap(),
+        |generation| fs::remove_file(generation.join("db")).unwrap(),
+    ];
+    for damage in damages {
+        host.kill();
+        damage(&generation(&host));
+        host.restart();
+        assert!(["c0", "c1099", "first-9"].into_iter().all(|it| is_stored(&host, it)));
+    }
+    // The next checkpoint rebuilds sled's files, which then replace a lost checkpoint file.
+    force_checkpoint(&host, "second");
+    host.kill();
+    fs::write(generation(&host).join("checkpoints"), "").unwrap();
+    host.restart();
+    assert!(["c0", "second-9"].into_iter().all(|it| is_stored(&host, it)));
+    wait_healthy([&host], 1);
+}
+
+#[test]
+fn damaged_event_is_neither_served_nor_saved() {
+    const EVENTS: &str = "/api/v1/namespaces/default/events";
+    let mut host = TestCluster::start(NodeRuntime::None);
+    let involved = json!({ "kind": "Pod", "namespace": "default", "name": "x" });
+    let event = json!({ "metadata": { "name": "ev" }, "involvedObject": involved, "message": "ORIGINALTEXT" });
+    create(&host, EVENTS, &event);
+    force_checkpoint(&host, "large");
+    let versions = generation(&host).join("versions");
+    let offset = fs::read(&versions).unwrap().windows(12).position(|it| it == b"ORIGINALTEXT");
+    open_for_writing(&versions).write_all_at(b"DAMAGED!", offset.unwrap() as u64).unwrap();
+    for path in [
+        format!("{EVENTS}/ev"),
+        EVENTS.to_owned(),
+        format!("{EVENTS}?fieldSelector=involvedObject.name%3Dx"),
+        "/apis/events.k8s.io/v1/events".to_owned(),
+    ] {
+        let error = send(&host, &RestRequest::get(&path)).unwrap_err();
+        assert!(error.starts_with("500") && error.contains("is damaged"), "{path}: {error}");
+    }
+    assert!(wait_problem(&host, "the store is damaged").contains("versions"));
+    let file = host.dir().join("saved");
+    let saved = host.kactor(&["snapshot", "save", file.to_str().unwrap()]);
+    assert!(!saved.is_ok() && saved.stderr.contains("is damaged"), "{}", saved.combined());
+    assert!(!file.exists());
+    assert!(is_stored(&host, "large-0"), "other objects are still served");
+
+    open_for_writing(&versions).set_len(0).unwrap();
+    send(&host, &RestRequest::get(&format!("{EVENTS}/ev"))).unwrap_err();
+    assert_eq!(host.wait_exit().code(), Some(1));
+    assert!(host.stderr().contains("versions: it is truncated"), "{}", host.stderr());
 }

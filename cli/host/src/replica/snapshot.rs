@@ -49,8 +49,9 @@ pub fn encode_snapshot(
         host_flags: settings,
         keys: read_keys(&dir.pki())?.into_iter().chain(read_host_key(dir)).collect(),
     };
-    let state = store.shared_state().read();
-    Ok(snapshot_file::encode(header, &state))
+    let encoder = snapshot_file::encode(header, &store.shared_state().read());
+    encoder.verify_bodies().context("cannot save the snapshot")?;
+    Ok(encoder)
 }
 
 /// Returns the host's settings in the form in which a snapshot records them.

@@ -1,0 +1,141 @@
+//! Reads a running replica's files back from the disk and verifies them, so that damage is found while the state is
+//! still in memory rather than at the next start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::journal::SegmentExtent;
+use crate::page_cache;
+use crate::raft_log::RaftLog;
+use crate::replica::Replica;
+use crate::state_db::StateDbError;
+
+/// A start has just verified everything that it loaded.
+const FIRST_PASS_DELAY: Duration = Duration::from_secs(30);
+/// A step delays checkpoints, so it is short.
+const STEP_BYTES: u64 = 4 << 20;
+const STEP_INTERVAL: Duration = Duration::from_secs(4);
+/// The pause after a pass is `PAUSE_MIN` plus this multiple of its duration. On average less than 100 KiB/s are read.
+const PAUSE_FACTOR: u32 = 10;
+const PAUSE_MIN: Duration = Duration::from_secs(120);
+/// How often a damaged database is checked for whether it can be repaired.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+const REPAIRED_REPORT_DURATION: Duration = Duration::from_secs(3600);
+
+impl Replica {
+    /// Verifies the stored data again and again, and repairs the database. Runs until it is dropped.
+    pub async fn check_storage_periodically(&self) {
+        let log = self.log();
+        let verify = async {
+            log.env.sleep(FIRST_PASS_DELAY).await;
+            loop {
+                let start = log.env.monotonic();
+                log.verify_storage(STEP_INTERVAL).await;
+                let elapsed = log.env.monotonic().saturating_sub(start);
+                log.env.sleep(PAUSE_MIN + elapsed * PAUSE_FACTOR).await;
+            }
+        };
+        let repair = async {
+            let mut reported_for = Duration::ZERO;
+            loop {
+                log.env.sleep(REPAIR_INTERVAL).await;
+                log.repair_if_possible().await;
+                let damage = &log.progress.damage;
+                reported_for = if damage.has_repaired() {
+                    reported_for + REPAIR_INTERVAL
+                } else {
+                    Duration::ZERO
+                };
+                if reported_for >= REPAIRED_REPORT_DURATION {
+                    damage.forget_repaired();
+                }
+            }
+        };
+        futures::future::join(verify, repair).await;
+    }
+
+    /// Verifies the stored data once, without pauses. Damage is reported in the store's status.
+    pub async fn check_storage(&self) {
+        self.log().verify_storage(Duration::ZERO).await;
+    }
+}
+
+impl RaftLog {
+    async fn verify_storage(&self, step_interval: Duration) {
+        loop {
+            match self.state_machine.scrub(STEP_BYTES).await {
+                Ok(false) => self.env.sleep(step_interval).await,
+                Ok(true) => break,
+                Err(StateDbError::ShuttingDown) => return,
+                Err(error) => {
+                    if !is_out_of_resources(&error) {
+                        self.progress.damage.record_in_database(&error);
+                    }
+                    break;
+                }
+            }
+        }
+        self.repair_if_possible().await;
+        let mut damage = None;
+        for extent in self.writer.extents().await {
+            if damage.is_none() {
+                damage = self.verify_segment(Arc::new(extent), step_interval).await;
+            }
+        }
+        self.progress.damage.record_journal_check(damage);
+        self.writer.record_end().await;
+    }
+
+    /// Returns a description of the segment's damage, if any.
+    async fn verify_segment(
+        &self,
+        extent: Arc<SegmentExtent>,
+        step_interval: Duration,
+    ) -> Option<String> {
+        let mut offset = 0;
+        loop {
+            let (disk, step_extent) = (self.env.disk.clone(), extent.clone());
+            let step = async move {
+                if offset == 0 {
+                    page_cache::evict(&step_extent.path, step_extent.len);
+                }
+                step_extent.verify(disk.as_ref(), offset, STEP_BYTES)
+            };
+            match self.env.blocking(step).await? {
+                Ok(next) if next >= extent.len => return None,
+                Ok(next) => offset = next,
+                Err(error) => {
+                    // The segment may have been purged and reused in the meantime.
+                    let is_in_use =
+                        self.writer.extents().await.iter().any(|it| it.seq == extent.seq);
+                    return (is_in_use && !is_out_of_resources(&error))
+                        .then(|| format!("verifying {} failed: {error}", extent.path.display()));
+                }
+            }
+            self.env.sleep(step_interval).await;
+        }
+    }
+
+    /// Requests a rewrite of a damaged database if no retained version depends on the damaged bytes.
+    async fn repair_if_possible(&self) {
+        if !self.progress.damage.blocks_rewrite() {
+            return;
+        }
+        let state = self.shared_state.read().clone();
+        match self.env.blocking(async move { state.verify_bodies() }).await {
+            Some(Ok(())) => {
+                self.progress.damage.allow_repair();
+                self.state_machine.request_rewrite_if_due();
+            }
+            Some(Err(error)) => tracing::error!(%error, "cannot repair the store's database yet"),
+            None => {}
+        }
+    }
+}
+
+/// Returns whether the process lacked memory or file descriptors, which says nothing about the file.
+fn is_out_of_resources(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut chain = std::iter::successors(Some(error), |it| it.source());
+    let code = chain.find_map(|it| it.downcast_ref::<std::io::Error>()?.raw_os_error());
+    matches!(code, Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM))
+}
