@@ -29,12 +29,17 @@ struct CachedSpace {
     free_bytes: AtomicU64,
     /// The time of the last check, or 0 before the first one.
     checked_ms: AtomicU64,
+    /// The time before which low space is not reported to the leader again.
+    next_report_ms: AtomicU64,
 }
 
 impl DiskSpace {
     pub fn new(env: Env, dir: PathBuf, reserve_bytes: u64) -> Self {
-        let cache =
-            CachedSpace { free_bytes: AtomicU64::new(u64::MAX), checked_ms: AtomicU64::new(0) };
+        let cache = CachedSpace {
+            free_bytes: AtomicU64::new(u64::MAX),
+            checked_ms: AtomicU64::new(0),
+            next_report_ms: AtomicU64::new(0),
+        };
         Self { env, dir, reserve_bytes, cache: Arc::new(cache) }
     }
 
@@ -51,6 +56,22 @@ impl DiskSpace {
 
     pub fn is_low(&self) -> bool {
         self.free_bytes() < self.reserve_bytes
+    }
+
+    /// The part of the reserve that a follower keeps for deletions (`disk_reserve.rs`).
+    pub fn floor_bytes(&self) -> u64 {
+        self.reserve_bytes / 4
+    }
+
+    /// Returns true at most once per `interval`.
+    pub fn take_report_turn(&self, interval: Duration) -> bool {
+        let to_ms = |it: Duration| u64::try_from(it.as_millis()).unwrap_or(u64::MAX);
+        let now = self.env.monotonic();
+        let is_due = to_ms(now) >= self.cache.next_report_ms.load(Ordering::Relaxed);
+        if is_due {
+            self.cache.next_report_ms.store(to_ms(now + interval), Ordering::Relaxed);
+        }
+        is_due
     }
 
     /// After a write failed for lack of space, waits at least one poll interval and until the reserve is free again.

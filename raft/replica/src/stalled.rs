@@ -33,7 +33,7 @@ impl RaftLog {
         if self.leader().is_some_and(|(id, _)| id == self.id) {
             return None;
         }
-        if self.disk_space.is_low() || self.writer.stats.is_full.load(Ordering::Relaxed) {
+        if self.is_out_of_reserve() {
             return Some("its disk is almost full".to_owned());
         }
         let incoming = self
@@ -44,6 +44,12 @@ impl RaftLog {
         incoming.map(|it| {
             format!("it fell behind and is receiving a snapshot ({} MiB so far)", it.bytes >> 20)
         })
+    }
+
+    /// Returns whether this replica has used the part of its reserve in which it still accepts all log entries.
+    fn is_out_of_reserve(&self) -> bool {
+        self.disk_space.free_bytes() < self.disk_space.floor_bytes()
+            || self.writer.stats.is_full.load(Ordering::Relaxed)
     }
 
     /// Waits for `applied`, but fails early if this replica is stalled.
@@ -72,10 +78,14 @@ impl RaftLog {
     ) -> String {
         let is_follower = metrics.state != ServerState::Leader && metrics.current_leader.is_some();
         let consequence = match is_follower {
+            true if !self.is_out_of_reserve() => {
+                "this host uses the reserve to keep up with the leader. Writes other than deletions are rejected \
+                     unless a quorum of the control hosts has space"
+            }
             true => {
-                "this host accepts no log entries until space is freed. Writes are still forwarded to the \
-                     leader, but local reads are stale and consistent reads are rejected; use another control \
-                     host"
+                "this host accepts only the log entries that a quorum needs until space is freed. Writes are still \
+                     forwarded to the leader, but once this host falls behind, local reads are stale and consistent \
+                     reads are rejected; use another control host"
             }
             false => "writes are rejected until space is freed, but reads still work",
         };

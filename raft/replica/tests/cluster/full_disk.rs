@@ -1,12 +1,12 @@
-//! Tests that a host accepts writes again once its full disk has space, however it was freed.
+//! Tests that deletions and reads work on almost full disks, and that writes resume once there is space.
 
 use std::time::Duration;
 
-use kactor_protocol::store::{Precondition, Propose, Write};
+use kactor_protocol::store::{Precondition, Propose, ProposeError, Write};
 use kactor_replica::BootstrapMode;
 use kactor_store::WriteState;
 
-use crate::cluster::harness::{key, run};
+use crate::cluster::harness::{key, put, run};
 
 /// Builds deletions with long names, so that a few of them fill half a journal (WAL) segment.
 fn deletions(nth: usize) -> Propose {
@@ -51,6 +51,45 @@ fn recycled_segment_clears_disk_full_state() {
             let is_open = || store.status().write_state == WriteState::Open;
             cluster.wait_until("writes are accepted again", is_open).await;
             cluster.write(1, "after", b"1").await.unwrap();
+        });
+    }
+}
+
+/// The harness reserves 1 MiB, of which a follower keeps a quarter for deletions.
+#[test]
+fn quorum_on_almost_full_disks_commits_deletions_and_confirms_reads() {
+    for (full_hosts, free_bytes) in
+        [(&[1, 2, 3][..], 800 << 10), (&[2, 3], 800 << 10), (&[1, 2, 3], 100 << 10)]
+    {
+        run(1, |cluster| async move {
+            let case = format!("{free_bytes} bytes free on {full_hosts:?}");
+            cluster.start_three().await;
+            cluster.write(1, "old", b"1").await.unwrap();
+            cluster.assert_converged(&[1, 2, 3]).await;
+            full_hosts
+                .iter()
+                .for_each(|it| cluster.host(*it).disk().set_free_bytes(Some(free_bytes)));
+            // A leader with a full disk hands over, so the next leader's first entries need the reserve too.
+            cluster.world.sleep(Duration::from_secs(15)).await;
+            let propose = async |write| {
+                cluster.store(3).propose(Propose::single_write(write), cluster.deadline(3, 5)).await
+            };
+            if !full_hosts.contains(&1) {
+                // This write is how the leader learns that its followers are short of space.
+                propose(put("first", Precondition::Absent, b"1")).await.unwrap();
+            }
+            let created = propose(put("new", Precondition::Absent, b"1")).await;
+            assert_eq!(created, Err(ProposeError::Full), "{case}");
+            propose(Write::Delete { key: key("old"), precondition: Precondition::None })
+                .await
+                .expect(&case);
+            for host in 1..=3 {
+                cluster.store(host).read_index(cluster.deadline(host, 5)).await.expect(&case);
+                assert_eq!(cluster.body(host, "old"), None, "{case}");
+            }
+            full_hosts.iter().for_each(|it| cluster.host(*it).disk().set_free_bytes(None));
+            cluster.world.sleep(Duration::from_secs(15)).await;
+            propose(put("new", Precondition::Absent, b"1")).await.expect(&case);
         });
     }
 }
