@@ -102,7 +102,7 @@ impl AckTracker {
     /// Records a peer's rejection, so that the status can explain why it is not catching up.
     fn record_rejection(&self, peer: &RaftPeer, now: Duration, error: &io::Error) {
         if let Some(rejection) = as_rejection(error) {
-            self.problems.record_rejection(peer.id, now, rejection.to_string());
+            self.problems.record_rejection(peer.id, now, rejection);
         }
     }
 

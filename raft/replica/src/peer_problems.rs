@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kactor_protocol::raft::RaftRejection;
+
 /// Problems are shown in `LogStatus::problem` until the peer recovers.
 #[derive(Default)]
 pub(crate) struct PeerProblems(Mutex<ProblemsByReplica>);
@@ -15,6 +17,8 @@ struct ProblemsByReplica {
     mismatches: BTreeMap<u64, String>,
     /// The time and reason of each replica's last rejection of entries.
     rejections: BTreeMap<u64, (Duration, String)>,
+    /// When each replica last reported that its disk is almost full.
+    full_at: BTreeMap<u64, Duration>,
 }
 
 impl PeerProblems {
@@ -46,8 +50,17 @@ impl PeerProblems {
     }
 
     /// Records that a replica is rejecting entries, with the reason that it gave.
-    pub fn record_rejection(&self, replica: u64, now: Duration, reason: String) {
-        self.lock().rejections.insert(replica, (now, reason));
+    pub fn record_rejection(&self, replica: u64, now: Duration, reason: &RaftRejection) {
+        let mut problems = self.lock();
+        problems.rejections.insert(replica, (now, reason.to_string()));
+        if matches!(reason, RaftRejection::Full) {
+            problems.full_at.insert(replica, now);
+        }
+    }
+
+    /// Returns the replicas that reported an almost full disk at or after `since`.
+    pub fn full_since(&self, since: Duration) -> Vec<u64> {
+        self.lock().full_at.iter().filter(|it| *it.1 >= since).map(|it| *it.0).collect()
     }
 
     /// Records that a replica accepts entries.
@@ -84,6 +97,7 @@ impl PeerProblems {
         let mut problems = self.lock();
         problems.data_loss.retain(|id, _| is_member(*id));
         problems.mismatches.retain(|id, _| is_member(*id));
+        problems.full_at.retain(|id, _| is_member(*id));
         problems.rejections.retain(|id, _| is_member(*id));
     }
 

@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_protocol::raft::{RaftRejection, ReadIndexError};
-use kactor_protocol::store::{ProposeError, Write};
+use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
 use kactor_state::{Command, CommandOutcome};
@@ -29,6 +29,7 @@ use openraft::{ChangeMembers, Instant as _, RaftMetrics, ServerState};
 
 use crate::commit_delay::ForwardingHosts;
 use crate::disk_failure::DiskFailure;
+use crate::disk_reserve::frees_space;
 use crate::disk_space::DiskSpace;
 use crate::follower_health::LastIndexSamples;
 use crate::forward_batch::{BatchSupport, ForwardedWrite};
@@ -271,6 +272,9 @@ impl RaftLog {
     pub async fn admit(&self, command: &Command, deadline: Deadline) -> Result<(), ProposeError> {
         self.check_fence()?;
         match self.write_state() {
+            WriteState::Open if !frees_space(command) && self.is_quorum_low_on_space() => {
+                Err(ProposeError::Full)
+            }
             WriteState::Open => self.wait_for_capacity(deadline).await,
             // While the journal has space, commands that free space are accepted even on a full disk.
             WriteState::Full { .. } if self.journal_has_space() && frees_space(command) => {
@@ -330,7 +334,7 @@ impl RaftLog {
 
     /// Checks whether this follower can accept entries. The leader resends rejected ones.
     pub fn check_append_capacity(&self) -> Result<(), RaftRejection> {
-        if self.disk_space.is_low() || !self.journal_has_space() {
+        if !self.journal_has_space() {
             return Err(RaftRejection::Full);
         }
         let n_sealed = self.writer.stats.n_sealed.load(Ordering::Relaxed);
@@ -413,17 +417,6 @@ pub(crate) fn to_propose_error(error: ClientWriteError<TypeConfig>) -> ProposeEr
     }
 }
 
-/// Returns true for compactions and deletions, without which space could not be freed through the API.
-fn frees_space(command: &Command) -> bool {
-    match command {
-        Command::Compact { .. } => true,
-        Command::Transact { proposal, .. } => {
-            proposal.writes.iter().all(|it| matches!(it, Write::Delete { .. }))
-        }
-        _ => false,
-    }
-}
-
 #[async_trait]
 impl Log for RaftLog {
     async fn submit(
@@ -454,6 +447,9 @@ impl Log for RaftLog {
         let stats = &self.writer.stats;
         let write_state = self.write_state();
         let apply_failure = self.progress.apply_failure();
+        let has_other_voters =
+            current_metrics.membership_config.voter_ids().any(|it| it != self.id.0);
+        let damage = self.progress.damage.problem(&self.disk_space.dir, has_other_voters);
         let problem = match (self.disk_failure.message(), &apply_failure, write_state) {
             (Some(message), ..) => Some(message.to_string()),
             _ if self.rollback_detector.retirement_reason().is_some() => {
@@ -465,6 +461,7 @@ impl Log for RaftLog {
                      control host and run `kactor recover --reject-entry {}` there",
                 failure.index, failure.cause, failure.index
             )),
+            _ if damage.is_some() => damage,
             (None, None, WriteState::Full { free_bytes, reserve_bytes }) => {
                 Some(self.disk_full_problem(&current_metrics, (free_bytes, reserve_bytes)))
             }
@@ -478,7 +475,8 @@ impl Log for RaftLog {
                         current_metrics.membership_config.get_node(&id).is_some()
                     })
                 })
-                .or_else(|| self.replication_problem(&current_metrics)),
+                .or_else(|| self.replication_problem(&current_metrics))
+                .or_else(|| self.progress.damage.repaired_problem()),
         };
         LogStatus {
             replica: self.id,

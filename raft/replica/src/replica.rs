@@ -204,7 +204,8 @@ impl Replica {
         };
         let state_machine =
             StateMachine::new(&env, shared_state.clone(), storage, disk_space.clone());
-        let log_store = LogStore::new(recovered, writer.clone());
+        let log_store =
+            LogStore::new(recovered, writer.clone(), Some(state_machine.progress.clone()));
         let peer_problems = Arc::new(PeerProblems::default());
         let acks = AckTracker::new(peer_problems.clone());
         let forwarding_hosts = Arc::new(ForwardingHosts::default());

@@ -182,10 +182,11 @@ impl RpcHandler {
     /// replica would start elections.
     pub async fn append(&self, message: AppendEntries) -> RpcResult<AppendReply> {
         self.log.record_leader_contact();
+        let request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
         if !message.entries.is_empty() {
             self.log.check_append_capacity()?;
+            self.log.check_append_space(&request)?;
         }
-        let request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
         let appended = pin!(self.log.raft.append_entries(request));
         let reply = match message.entries.is_empty() {
             false => appended.await,
