@@ -59,7 +59,7 @@ fn recycled_segment_clears_disk_full_state() {
 #[test]
 fn quorum_on_almost_full_disks_commits_deletions_and_confirms_reads() {
     for (full_hosts, free_bytes) in
-        [(&[1, 2, 3][..], 800 << 10), (&[2, 3], 800 << 10), (&[1, 2, 3], 100 << 10)]
+        [(&[1, 2, 3][..], 800 << 10), (&[2, 3][..], 800 << 10), (&[1, 2, 3][..], 100 << 10)]
     {
         run(1, |cluster| async move {
             let case = format!("{free_bytes} bytes free on {full_hosts:?}");
@@ -71,7 +71,7 @@ fn quorum_on_almost_full_disks_commits_deletions_and_confirms_reads() {
                 .for_each(|it| cluster.host(*it).disk().set_free_bytes(Some(free_bytes)));
             // A leader with a full disk hands over, so the next leader's first entries need the reserve too.
             cluster.world.sleep(Duration::from_secs(15)).await;
-            let propose = async |write| {
+            let propose = async |write: Write| {
                 cluster.store(3).propose(Propose::single_write(write), cluster.deadline(3, 5)).await
             };
             if !full_hosts.contains(&1) {
