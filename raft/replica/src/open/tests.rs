@@ -166,9 +166,9 @@ fn detects_journal_that_lost_its_end() {
     let cases: [(&str, bool, Damage); 5] = [
         ("removed", false, |disk, path| disk.remove_file(path).unwrap()),
         ("emptied", false, |disk, path| open_file(disk, path).truncate(0).unwrap()),
-        ("cut", false, |disk, path| open_file(disk, path).truncate(2000).unwrap()),
+        ("cut", false, |disk, path| open_file(disk, path).truncate(1000).unwrap()),
         ("zeroed", false, |disk, path| zero_from(disk, path, 0)),
-        ("end zeroed", true, |disk, path| zero_from(disk, path, 2000)),
+        ("end zeroed", true, |disk, path| zero_from(disk, path, 1000)),
     ];
     for (case, needs_recorded_end, damage) in cases {
         // A kactor from before `journal-end` leaves only `boots`.
