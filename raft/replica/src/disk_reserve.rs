@@ -74,8 +74,11 @@ impl RaftLog {
         if !disk.is_low() {
             return Ok(());
         }
-        let n_bytes = request.entries.iter().map(entry_size_bound).sum::<usize>() as u64;
-        let first_write = request.entries.iter().find(|it| takes_space(it));
+        // A new leader resends entries that this replica has, to find out where their logs match.
+        let last_index = self.raft.metrics().borrow_watched().last_log_index;
+        let mut missing = request.entries.iter().filter(|it| Some(it.log_id.index) > last_index);
+        let n_bytes = missing.clone().map(entry_size_bound).sum::<usize>() as u64;
+        let first_write = missing.find(|it| takes_space(it));
         let append = LowSpaceAppend {
             is_above_floor: disk.free_bytes() >= disk.floor_bytes() + n_bytes,
             // Half a segment is free, or a spare one is allocated. Other appends may be in flight too.
