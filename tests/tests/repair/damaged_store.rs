@@ -184,7 +184,7 @@ fn single_host_refuses_to_start_from_a_journal_that_lost_its_end() {
     assert!(is_stored(&host, "c29"));
     // After a crash, the loss of a whole segment is still detected.
     host.kill();
-    open_for_writing(&segment).write_all_at(0, &vec![0; 16 << 20]).unwrap();
+    open_for_writing(&segment).write_all_at(&vec![0; 16 << 20], 0).unwrap();
     assert!(failed_up(&host, &[]).contains("has lost data"));
 }
 
