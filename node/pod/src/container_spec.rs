@@ -18,7 +18,7 @@ use kactor_model::quantity::Quantity;
 
 use crate::environment::command_and_args;
 use crate::huge_pages;
-use crate::limits::get_quantity;
+use crate::limits::{get_quantity, pod_memory_limit};
 use crate::requests::{pod_requests, qos_class};
 use crate::spec::{
     Container, Pod, SeLinuxOptions, SeccompProfile, SupplementalGroupsPolicy, VolumeList,
@@ -87,15 +87,15 @@ pub fn sandbox_spec(pod: &Pod, domain: &str) -> SandboxSpec {
 
 /// Returns the resources of the pod cgroup: the CPU shares that its containers divide, and its pod-level limits.
 pub fn pod_cgroup_resources(pod: &Pod) -> CgroupLimits {
-    let limit = |name: &str| {
-        let overhead = get_quantity(&pod.spec.overhead, name).unwrap_or(Quantity::ZERO);
-        get_quantity(&pod.spec.resources.limits, name).map(|it| it.plus(overhead))
-    };
+    let overhead = |name: &str| get_quantity(&pod.spec.overhead, name).unwrap_or(Quantity::ZERO);
+    let cpu_limit = get_quantity(&pod.spec.resources.limits, "cpu");
+    // If the pod-level resources have no memory limit, the kubelet uses the sum of the containers' limits.
+    let memory_limit = pod_memory_limit(pod).filter(|_| !pod.spec.resources.is_empty());
     CgroupLimits {
         cpu_shares: Some(cpu_shares(pod_requests(pod).cpu_milli)),
-        cpu_quota_us: limit("cpu").map(|it| cpu_quota_us(it.milli_value())),
+        cpu_quota_us: cpu_limit.map(|it| cpu_quota_us(it.plus(overhead("cpu")).milli_value())),
         cpu_period_us: Some(CPU_PERIOD_US),
-        memory_limit_bytes: limit("memory").map(|it| it.value()),
+        memory_limit_bytes: memory_limit.map(|it| it.saturating_add(overhead("memory").value())),
         ..CgroupLimits::default()
     }
 }

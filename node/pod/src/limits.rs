@@ -46,7 +46,7 @@ fn concurrent_peak(
 }
 
 /// A pod has a memory limit if it sets one at pod level, or if all of its containers do.
-fn pod_memory_limit(pod: &Pod) -> Option<i64> {
+pub(crate) fn pod_memory_limit(pod: &Pod) -> Option<i64> {
     if let Some(pod_level) = get_quantity(&pod.spec.resources.limits, "memory") {
         return Some(pod_level.value());
     }

@@ -120,9 +120,12 @@ fn cgroups_follow_qos_class_requests_and_pod_level_resize() {
     kubectl.ok(&["patch", "pod", "pod-level", "--subresource=resize", "-p", patch]);
     wait_pod_field(&kubectl, "pod-level", ".status.resources.limits.memory", |it| it == "128Mi");
     let pod_cgroup = format!("kubepods/burstable/pod{}", uid(&kubectl, "pod-level"));
-    // The pod's cgroup gets some extra memory for the shim.
-    wait_for_cgroup(&cluster, &pod_cgroup, MEMORY, |_, it| (128..160).contains(&(it >> 20)));
+    wait_for_cgroup(&cluster, &pod_cgroup, MEMORY, |_, it| it == 128 << 20);
     wait_for_shares(&pod_cgroup, 512);
     wait_for_shares("kubepods/burstable", 512);
+    let cpu_only = r#"{"spec":{"resources":{"requests":{"cpu":"750m"}}}}"#;
+    kubectl.ok(&["patch", "pod", "pod-level", "--subresource=resize", "-p", cpu_only]);
+    wait_for_shares(&pod_cgroup, 768);
+    wait_for_cgroup(&cluster, &pod_cgroup, MEMORY, |_, it| it == 128 << 20);
     assert_eq!(kubectl.field("pod/pod-level", ".status.containerStatuses[0].restartCount"), "0");
 }

@@ -16,7 +16,6 @@ use kactor_images::error::driver_error;
 use kactor_images::rooted_dir::{RootedDir, normalize_path};
 use kactor_images::{command, store};
 
-use super::resize::with_shim_overhead;
 use super::status::is_shim_alive;
 use super::user_namespace::bind_idmapped;
 use super::{EmbeddedDriverInner, declared_volumes};
@@ -67,9 +66,8 @@ impl EmbeddedDriverInner {
             SandboxRecord { format: FORMAT_VERSION, spec: spec.clone(), created: self.env.wall() };
         write_json(&pod.sandbox_json(), &record).map_err(io_error("writing sandbox.json"))?;
         let pod_cgroup = self.cgroup(spec);
-        let limits = with_shim_overhead(&spec.resources);
         self.hierarchy
-            .create(&pod_cgroup, &limits)
+            .create(&pod_cgroup, &spec.resources)
             .map_err(io_error("creating the pod's cgroup"))?;
         let shim_cgroup = format!("{pod_cgroup}/shim");
         create_leaf_cgroup(&self.hierarchy, &shim_cgroup)

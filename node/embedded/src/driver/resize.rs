@@ -7,16 +7,6 @@ use super::EmbeddedDriverInner;
 use crate::layout::{container_dir_name, write_json};
 use crate::records::{self, ContainerRecord, SandboxRecord};
 
-/// Memory allowance for the shim, which runs in the pod's cgroup next to the containers.
-const SHIM_OVERHEAD_BYTES: i64 = 16 << 20;
-
-/// Adds the shim's allowance to a pod's limits, so that its containers get their full share.
-pub(super) fn with_shim_overhead(limits: &CgroupLimits) -> CgroupLimits {
-    let memory_limit_bytes =
-        limits.memory_limit_bytes.map(|it| it.saturating_add(SHIM_OVERHEAD_BYTES));
-    CgroupLimits { memory_limit_bytes, ..limits.clone() }
-}
-
 impl EmbeddedDriverInner {
     pub(super) fn resize_sandbox(
         &self,
@@ -28,7 +18,7 @@ impl EmbeddedDriverInner {
         let mut record = record.ok_or_else(|| DriverError::SandboxNotFound(id.clone()))?;
         let io_error = |it| DriverError::io(format!("changing the limits of pod {id}"), it);
         let cgroup = self.cgroup(&record.spec);
-        self.hierarchy.update(&cgroup, &with_shim_overhead(limits)).map_err(io_error)?;
+        self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
         record.spec.resources = limits.clone();
         write_json(&file, &record).map_err(io_error)
     }

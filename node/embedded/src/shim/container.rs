@@ -261,11 +261,16 @@ impl ShimContainer {
         Ok(device_filter::enforce(&self.launch.cgroups, rules.unwrap_or_default())?)
     }
 
-    /// Sets `oom_score_adj` on the container's process. If it were set on the shim, later containers would inherit it.
+    /// Sets `oom_score_adj` on the container's process.
     fn adjust_oom_score(&mut self, pid: i32) {
         let Some(score) = self.launch.oom_score_adj else {
             return;
         };
+        // When the pod reaches its memory limit, the kernel must kill a container and not the shim, which is in the
+        // pod's cgroup too. If the host rejects this, it rejects the container's score as well.
+        if score < 0 {
+            let _ = fs::write("/proc/self/oom_score_adj", "-999");
+        }
         if let Err(error) = set_oom_score(pid, score) {
             let warning = format!("failed to set oom_score_adj {score}: {error}");
             self.record.warnings.push(warning);

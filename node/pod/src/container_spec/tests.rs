@@ -199,6 +199,17 @@ fn containers_inherit_pod_level_resources() {
 }
 
 #[test]
+fn pod_level_resources_without_memory_limit_get_the_sum_of_the_containers() {
+    let limited = r#"{"name":"a","resources":{"limits":{"memory":"100"}}}"#;
+    for (second, expected) in [(limited, Some(200)), (r#"{"name":"b"}"#, None)] {
+        let pod = pod(&format!(
+            r#""containers":[{limited},{second}],"resources":{{"limits":{{"cpu":"1"}}}}"#
+        ));
+        assert_eq!(pod_cgroup_resources(&pod).memory_limit_bytes, expected);
+    }
+}
+
+#[test]
 fn oom_score_protects_node_critical_pods_and_sidecars() {
     let container = |name: &str, bytes: u32, extra_fields: &str| {
         format!(
