@@ -159,7 +159,7 @@ fn is_zero(value: &Value) -> bool {
 }
 
 /// Returns the zero value as JSON, or null for a type without a fixed zero value.
-pub(crate) fn zero_of(node: SchemaNode<'_>) -> Value {
+pub fn zero_of(node: SchemaNode<'_>) -> Value {
     match node.shape() {
         NodeShape::Struct(_) | NodeShape::Map(_) => Value::Object(Map::new()),
         NodeShape::List(_) => Value::Array(Vec::new()),

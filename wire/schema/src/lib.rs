@@ -15,7 +15,7 @@ pub mod managed;
 pub mod patch;
 pub mod schema;
 
-pub use canonical::{canonicalize, drop_zeros, is_canonical};
+pub use canonical::{canonicalize, drop_zeros, is_canonical, zero_of};
 pub use check::{
     FieldProblem, FieldProblemKind, TypeError, check_converted_types, check_fields, check_types,
     problems_in_order, strict_message, yaml_message,
@@ -23,5 +23,5 @@ pub use check::{
 pub use decode::{DecodedJson, decode};
 pub use schema::{
     FieldSchema, ListSchema, ListType, NodeShape, OwnershipField, OwnershipSchema, PatchStrategy,
-    Scalar, Schema, SchemaNode, StructSchema, ZeroValue,
+    Scalar, Schema, SchemaNode, StructSchema, UnsetValue, ZeroValue,
 };

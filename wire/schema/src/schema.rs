@@ -158,6 +158,19 @@ pub(crate) struct FieldEntry {
     default: Option<Value>,
     granular: bool,
     zero_value: ZeroValue,
+    unset_value: UnsetValue,
+}
+
+/// What a response of Kubernetes contains for a field that is not set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UnsetValue {
+    Omitted,
+    /// The zero value of the field's type, which is null for a time.
+    Zero,
+    /// Null: a pointer, list or map without `omitempty`.
+    Null,
+    /// Like `Null`, and an empty list is null too, because Kubernetes stores the object as protobuf.
+    NullIfEmpty,
 }
 
 /// How Kubernetes' Go type serializes a field that is not set.
@@ -404,6 +417,10 @@ impl<'a> FieldSchema<'a> {
 
     pub fn zero_value(self) -> ZeroValue {
         self.entry.zero_value
+    }
+
+    pub fn unset_value(self) -> UnsetValue {
+        self.entry.unset_value
     }
 
     /// The key by which strategic merge finds an element of this list.

@@ -2,10 +2,10 @@
 """Write data/facts.json.deflate: the types of the Kubernetes API, without descriptions.
 
 Run it manually when the Kubernetes version changes; it is not part of the build:
-    tools/facts.py PATH/TO/swagger.json PATH/TO/api PATH/TO/apimachinery [VERSION]
-The last two are checkouts of github.com/kubernetes/api and github.com/kubernetes/apimachinery at the same version.
+    tools/facts.py PATH/TO/swagger.json PATH/TO/CHECKOUTS [VERSION]
+The directory has a checkout of each of `go_types.REPOSITORIES` at the same version.
 They are needed because the OpenAPI document does not show which fields are pointers.
-The output format is described in README.md and parsed by src/schema/facts.rs.
+The output format is described in README.md and parsed by src/schema/built_in.rs.
 """
 import json
 import pathlib
@@ -81,8 +81,12 @@ def definition(name, schema, types):
     else:
         assert schema["type"] == "object", name
         row["p"] = {f: field(name, f, s) for f, s in sorted(schema.get("properties", {}).items())}
-        if (letters := types.letters(name, row["p"])) and letters.strip(go_types.KEPT):
+        if (letters := types.zero_letters(name, row["p"])) and letters.strip(go_types.KEPT):
             row["z"] = letters
+        # The API server gives an empty list `"items":[]`.
+        is_list = name.endswith("List") and "items" in row["p"]
+        if not is_list and (letters := types.unset_letters(name, row["p"])) and letters.strip(go_types.ABSENT):
+            row["u"] = letters
     if schema.get("required"):
         row["r"] = schema["required"]
     if schema.get("x-kubernetes-map-type") == "atomic":
@@ -92,9 +96,9 @@ def definition(name, schema, types):
 
 def main():
     document = json.loads(pathlib.Path(sys.argv[1]).read_text())
-    types = go_types.Types(sys.argv[2], sys.argv[3])
+    types = go_types.Types(sys.argv[2])
     rows = [definition(n, s, types) for n, s in sorted(document["definitions"].items())]
-    version = sys.argv[4] if len(sys.argv) > 4 else "v1.36.0"
+    version = sys.argv[3] if len(sys.argv) > 3 else "v1.36.0"
     text = json.dumps({"version": version, "definitions": rows}, separators=(",", ":"))
     target = pathlib.Path(__file__).parent.parent / "data" / "facts.json.deflate"
     compressor = zlib.compressobj(9, zlib.DEFLATED, -15)

@@ -1,7 +1,7 @@
 """Determines from the Go declarations how each field of a Kubernetes type is serialized when it is unset.
 
-`Types(API, APIMACHINERY)` takes checkouts (or exports) of github.com/kubernetes/api and
-github.com/kubernetes/apimachinery. Only field names, tags and the shape of types are used.
+`Types(DIRECTORY)` takes a directory with checkouts (or exports) of the `REPOSITORIES` of github.com/kubernetes.
+Only field names, tags and the shape of types are used.
 """
 import pathlib
 import re
@@ -14,25 +14,40 @@ SCALARS |= {"float32", "float64"}
 # Types with custom serialization. The code for each kind handles their unset values.
 CUSTOM_SERIALIZED = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1"}
 
+REPOSITORIES = ("api", "apimachinery", "apiextensions-apiserver", "kube-aggregator")
+# Protobuf cannot tell an empty list from nil, so an empty list is read from storage as nil. These packages' objects
+# are not stored, or keep their empty lists.
+KEEP_EMPTY_LISTS = ("k8s.io/api/authentication/", "k8s.io/api/authorization/", "k8s.io/apimachinery/", "k8s.io/apiextensions-apiserver/")
+
 KEPT, OMITTED, WRITTEN = ".", "o", "w"
+ABSENT, ZERO, NULL, NULL_IF_EMPTY = ".", "z", "n", "e"
 
 
 class Types:
-    def __init__(self, api, apimachinery):
-        self.roots = {"k8s.io/api": pathlib.Path(api), "k8s.io/apimachinery": pathlib.Path(apimachinery)}
+    def __init__(self, directory):
+        self.roots = {f"k8s.io/{name}": pathlib.Path(directory, name) for name in REPOSITORIES}
         self.packages = {}
 
-    def letters(self, definition, fields):
+    def zero_letters(self, definition, fields):
         """One letter per field: `.` a zero value is kept, `o` it is omitted, `w` it is always written."""
+        # These letters determine the stored form. CRDs and APIServices normalize theirs in their own code.
+        if definition.startswith(("io.k8s.api.", "io.k8s.apimachinery.")):
+            return self.letters(definition, fields, self.zero_letter)
+
+    def unset_letters(self, definition, fields):
+        """One letter per field for what an unset field is in a response: `.` absent, `z` zero, `n` or `e` null."""
+        return self.letters(definition, fields, self.unset_letter)
+
+    def letters(self, definition, fields, letter):
         package, name = self.package_of(definition)
         struct = self.types(package).get(name) if package else None
         if not struct or struct[0] != "struct":
             return None
         known = self.fields(package, name)
-        return "".join(known.get(field, KEPT) for field in fields)
+        return "".join(letter(*known[field]) if field in known else "." for field in fields)
 
     def package_of(self, definition):
-        for prefix, root in (("io.k8s.api.", "k8s.io/api"), ("io.k8s.apimachinery.", "k8s.io/apimachinery")):
+        for prefix, root in ((f"io.k8s.{name}.", f"k8s.io/{name}") for name in REPOSITORIES):
             if definition.startswith(prefix):
                 *directories, name = definition.removeprefix(prefix).split(".")
                 return "/".join([root, *directories]), name
@@ -94,10 +109,21 @@ class Types:
                 inner = self.resolve(package, imports, go_type.lstrip("*"))
                 known |= self.fields(*inner) if inner[1] in self.types(inner[0]) else {}
             elif json_name != "-":
-                known[json_name] = self.letter(package, imports, go_type, options)
+                known[json_name] = (package, imports, go_type, options)
         return known
 
-    def letter(self, package, imports, go_type, options):
+    def unset_letter(self, package, imports, go_type, options):
+        kind = self.kind(package, imports, go_type)
+        is_pointer = go_type.startswith(("*", "interface"))
+        # `omitempty` never omits a struct, and the types with custom serialization are structs.
+        is_struct = kind in ("struct", "kept") and not is_pointer
+        if "omitzero" in options or ("omitempty" in options and not is_struct):
+            return ABSENT
+        if kind == "many":
+            return NULL if package.startswith(KEEP_EMPTY_LISTS) else NULL_IF_EMPTY
+        return NULL if is_pointer else ZERO
+
+    def zero_letter(self, package, imports, go_type, options):
         kind = self.kind(package, imports, go_type)
         if kind == "kept":
             return KEPT

@@ -5,7 +5,7 @@
 
 use super::{
     FieldEntry, GroupVersionKindName, ListType, NodeEntry, PatchStrategy, Scalar, SchemaTable,
-    TypeDefinition, ZeroValue,
+    TypeDefinition, UnsetValue, ZeroValue,
 };
 use kactor_json::Value;
 use serde::Deserialize;
@@ -44,6 +44,10 @@ struct FileDefinition {
     #[serde(default)]
     #[serde(rename = "z")]
     zero_values: String,
+    /// One letter per field, in order, for its `UnsetValue`.
+    #[serde(default)]
+    #[serde(rename = "u")]
+    unset_values: String,
 }
 
 #[derive(Deserialize)]
@@ -108,6 +112,7 @@ impl SchemaTable {
 
     fn definition(&mut self, file: FileDefinition) -> TypeDefinition {
         let mut zero_value_codes = file.zero_values.chars();
+        let mut unset_value_codes = file.unset_values.chars();
         let fields: Vec<FieldEntry> = file
             .properties
             .into_iter()
@@ -133,6 +138,7 @@ impl SchemaTable {
                     default,
                     granular,
                     zero_value,
+                    unset_value: parse_unset_value(unset_value_codes.next()),
                 }
             })
             .collect();
@@ -205,6 +211,16 @@ fn parse_zero_value(code: Option<char>) -> ZeroValue {
         Some('o') => ZeroValue::Omitted,
         Some('w') => ZeroValue::AlwaysWritten,
         Some(other) => panic!("data/facts.json.deflate has an unknown zero-value code {other:?}"),
+    }
+}
+
+fn parse_unset_value(code: Option<char>) -> UnsetValue {
+    match code {
+        None | Some('.') => UnsetValue::Omitted,
+        Some('z') => UnsetValue::Zero,
+        Some('n') => UnsetValue::Null,
+        Some('e') => UnsetValue::NullIfEmpty,
+        Some(other) => panic!("data/facts.json.deflate has an unknown unset-value code {other:?}"),
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::{
     BUILT_IN, FieldEntry, ListType, NodeEntry, PatchStrategy, Scalar, Schema, SchemaTable,
-    TypeDefinition, ZeroValue, definition,
+    TypeDefinition, UnsetValue, ZeroValue, definition,
 };
 use kactor_json::Value;
 use std::collections::BTreeMap;
@@ -195,6 +195,7 @@ impl TableBuilder {
             default: field.default.clone(),
             granular: field.granular,
             zero_value: field.zero_value,
+            unset_value: field.unset_value,
         }
     }
 }
@@ -211,6 +212,7 @@ fn field_entry(name: &str, node: u32, default: Option<Value>) -> FieldEntry {
         default,
         granular: false,
         zero_value: ZeroValue::KeptIfSet,
+        unset_value: UnsetValue::Omitted,
     }
 }
 
