@@ -26,6 +26,7 @@ mod default_storage_class;
 mod default_toleration_seconds;
 pub(crate) mod deps;
 mod device_admin_access;
+mod flow_schema_status;
 mod limit_ranger;
 mod mountable_secrets;
 mod node_restriction;
@@ -77,6 +78,7 @@ static PLUGINS: &[&dyn AdmissionPlugin] = &[
     &pod_resize::PodResizeValidator,
     &tls_secret::TlsSecret,
     &token_secret::TokenSecret,
+    &flow_schema_status::FlowSchemaStatus,
     &policy_params::PolicyParams,
     &device_admin_access::DeviceAdminAccess,
     &resource_claim_status::ResourceClaimStatus,

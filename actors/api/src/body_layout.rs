@@ -1,15 +1,17 @@
 //! The byte offsets of commonly read fields in a stored object's JSON. They are computed at most once per revision of
 //! the object, and freed with it.
 //!
-//! The layout holds offsets and a Pod's node name, but no other content, so it is safe to keep for Secrets.
+//! The layout holds offsets, field names and a Pod's node name, but no other content, so it is safe to keep for Secrets.
 
 use std::borrow::Cow;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use kactor_schema::Schema;
 use kactor_store::StoredObject;
 
 use crate::json_text::JsonCursor;
+use crate::unset_fields::UnsetFields;
 
 /// The key prefix of Pods.
 pub(crate) const PODS_PREFIX: &str = "//pods/";
@@ -22,6 +24,8 @@ pub(crate) struct BodyLayout {
     managed_fields: Range<u32>,
     /// `spec.nodeName`, if the object is a bound Pod.
     pub node_name: Option<Arc<str>>,
+    /// Empty until a client reads the object as JSON.
+    unset_fields: OnceLock<Box<UnsetFields>>,
 }
 
 impl BodyLayout {
@@ -98,6 +102,24 @@ impl BodyLayout {
 
 fn to_usize_range(range: &Range<u32>) -> Range<usize> {
     range.start as usize..range.end as usize
+}
+
+/// Returns the fields that a stored object lacks. `body` must be its decrypted body, and `schema` that of its storage
+/// version.
+pub(crate) fn unset_fields_of<'a>(
+    stored: &'a StoredObject,
+    body: &[u8],
+    schema: &Schema,
+) -> Cow<'a, UnsetFields> {
+    let find = || UnsetFields::find(schema, body);
+    // The store soon drops the derived data of objects that expire, such as Events.
+    match stored.expires_at.is_none().then(|| BodyLayout::of(stored, body)).flatten() {
+        // The clone has no spare capacity.
+        Some(Cow::Borrowed(layout)) => {
+            Cow::Borrowed(layout.unset_fields.get_or_init(|| Box::new(find().clone())))
+        }
+        _ => Cow::Owned(find()),
+    }
 }
 
 /// Returns a stored Pod's `spec.nodeName`, by which the store indexes Pods. Pods are not encrypted.

@@ -10,7 +10,7 @@
 
 use futures::future::{BoxFuture, try_join_all};
 use kactor_json::{Value, json};
-use kactor_model::well_known::SERVICE_NAME_LABEL;
+use kactor_model::well_known::{CRON_TIME_ZONE_ANNOTATION, HOST_TIME_ZONE, SERVICE_NAME_LABEL};
 use kactor_objects::kinds::api_service;
 use kactor_objects::kinds::priority_class::SYSTEM_CLASSES;
 use kactor_objects::status::{Status, StatusReason};
@@ -71,9 +71,7 @@ impl Api {
         endpoints: &[Endpoint],
         deadline: Deadline,
     ) -> Result<(), Status> {
-        let namespaces = NAMESPACES.iter().map(
-            |name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}),
-        );
+        let namespaces = NAMESPACES.iter().copied().map(namespace);
         let base_objects = namespaces.chain(SYSTEM_CLASSES.iter().map(priority_class));
         let versions = self.built_in_versions();
         let api_services =
@@ -209,6 +207,16 @@ impl Api {
             }),
         ]
     }
+}
+
+/// An existing namespace is never repaired, so only a new cluster gets the annotation.
+fn namespace(name: &str) -> Value {
+    let mut namespace =
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+    if name == "kube-system" {
+        namespace["metadata"]["annotations"] = json!({CRON_TIME_ZONE_ANNOTATION: HOST_TIME_ZONE});
+    }
+    namespace
 }
 
 fn priority_class((name, value, description): &(&str, i64, &str)) -> Value {

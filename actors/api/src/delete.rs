@@ -184,7 +184,9 @@ impl Api {
                 let defaults = DeleteParams::new(&stored.key, &options);
                 let deletion = DeleteParams { extend_transaction: &check_uid, ..defaults };
                 match self.commit_delete(request, kind, &deletion).await {
-                    Ok(_) => items.push(self.listed_item(kind, &stored).await?),
+                    Ok(_) => {
+                        items.push(self.listed_item(kind, &stored, request.options.format).await?)
+                    }
                     Err(status) if status.code == 404 => {} // It was deleted concurrently.
                     Err(status) => return Err(status),
                 }
@@ -211,9 +213,17 @@ impl Api {
 
     /// Returns the object as it was listed before its deletion. It is kept as JSON bytes, because a parsed value is
     /// many times larger.
-    async fn listed_item(&self, kind: &Kind, stored: &StoredObject) -> Result<Bytes, Status> {
+    async fn listed_item(
+        &self,
+        kind: &Kind,
+        stored: &StoredObject,
+        format: ResponseFormat,
+    ) -> Result<Bytes, Status> {
         let converted = self.converter().convert_object(kind, stored).await?;
         let mut object = self.codec().decode_object(kind, &converted, converted.modified)?;
+        if format == ResponseFormat::CompleteObject {
+            object = crate::unset_fields::add_to_value(kind, &object);
+        }
         if kind.custom.is_none() {
             json::remove(&mut object, "apiVersion");
             json::remove(&mut object, "kind");

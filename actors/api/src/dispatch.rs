@@ -14,8 +14,9 @@ use tracing::Instrument;
 use crate::api::Api;
 use crate::authorize::attributes::Attributes;
 use crate::kinds::not_allowed;
-use crate::request::{Caller, Operation, Request, Resource, Response};
+use crate::request::{Caller, Operation, Request, Resource, Response, ResponseFormat};
 use crate::stage;
+use crate::unset_fields;
 
 /// Returns the authorization attributes of a request.
 pub(crate) fn authorization_attributes(request: &Request) -> Attributes {
@@ -113,6 +114,13 @@ impl Api {
                 self.dispatch_subresource(request, kind, subresource).await
             }
         }?;
+        // Reads of stored objects and collections add these fields themselves, object by object.
+        if request.options.format == ResponseFormat::CompleteObject
+            && request.operation.is_write()
+            && request.operation != Operation::DeleteCollection
+        {
+            response.object = unset_fields::add_to_text(kind, response.object.to_bytes()).into();
+        }
         response.warnings.extend(kind.deprecation_warning());
         Ok(response)
     }

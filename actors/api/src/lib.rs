@@ -71,6 +71,7 @@ mod stage;
 mod store_reader;
 mod table_rows;
 mod token;
+mod unset_fields;
 mod user_info;
 pub mod watch;
 mod watch_event;

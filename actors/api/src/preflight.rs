@@ -74,7 +74,9 @@ impl Api {
         };
         let has_objects = matches!(
             options.format,
-            ResponseFormat::Object | ResponseFormat::Table(IncludeObject::Object)
+            ResponseFormat::Object
+                | ResponseFormat::CompleteObject
+                | ResponseFormat::Table(IncludeObject::Object)
         );
         // Only a list is capped at `PARTIAL_LIST_BYTES_MAX`. A list whose response turns out larger can still be
         // rejected, but a deletecollection has deleted the objects by then.

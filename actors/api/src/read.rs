@@ -4,6 +4,8 @@
 //! retained history. Stored bodies go into the response as text, and only the fields that a selector or a Table's cells
 //! need are parsed. The response is a sequence of chunks, so a list of ten thousand pods is never one buffer.
 
+use std::ops::Range;
+
 use bytes::{Buf, Bytes};
 use kactor_json::{Value, json};
 use kactor_objects::json;
@@ -12,18 +14,22 @@ use kactor_objects::status::Status;
 use kactor_objects::table::{self, ColumnDefinitions};
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
+use kactor_schema::Schema;
 use kactor_store::StoredObject;
 
 use crate::api::Api;
 use crate::body_chunk::BodyChunk;
-use crate::body_layout::BodyLayout;
+use crate::body_layout::{BodyLayout, unset_fields_of};
 use crate::continue_token::ContinueToken;
-use crate::representation::{is_served_as_stored, storage_of, to_json_bytes};
-use crate::request::{ApiResponseBody, Request, Response, ResponseFormat};
+use crate::representation::{
+    effective_format, is_served_as_stored, storage_of, table_row, to_json_bytes,
+};
+use crate::request::{ApiResponseBody, IncludeObject, Request, Response, ResponseFormat};
 use crate::resource_version::{self, ReadAt, RequestedVersion};
 use crate::selection::Selection;
 use crate::splice;
 use crate::table_rows::RowPrinter;
+use crate::unset_fields::{self, UnsetFields};
 
 /// Number of objects read from the store at a time.
 const PAGE_LEN: usize = 500;
@@ -33,6 +39,8 @@ const CHUNK_BYTES: usize = 56 << 10;
 /// A response refers to a stored body only if it uses all but this many bytes of it. A reference keeps the whole body
 /// alive, but only the response's length counts against the user's memory limit.
 const UNUSED_BYTES_MAX: usize = 128;
+/// A shorter part of a stored body is cheaper to copy than to refer to.
+const REFERENCED_BYTES_MIN: usize = 256;
 
 impl Api {
     pub(crate) async fn get(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
@@ -40,16 +48,20 @@ impl Api {
         self.wait_for_version(version, request.deadline).await?;
         let current = self.stored_object(request, kind)?;
         let stored = self.converter().convert_object(kind, &current).await?;
-        let object = match request.options.format {
-            ResponseFormat::Object => {
-                ApiResponseBody::from(self.codec().encode(kind, &stored, stored.modified)?)
-            }
-            format => ApiResponseBody::from(self.codec().encode_as(
-                kind,
-                &self.codec().decode_object(kind, &stored, stored.modified)?,
-                format,
-            )),
-        };
+        let object =
+            match request.options.format {
+                ResponseFormat::Object => {
+                    ApiResponseBody::from(self.codec().encode(kind, &stored, stored.modified)?)
+                }
+                ResponseFormat::CompleteObject => ApiResponseBody::from(
+                    self.codec().encode_complete(kind, &stored, stored.modified)?,
+                ),
+                format => ApiResponseBody::from(self.codec().encode_as(
+                    kind,
+                    &self.codec().decode_object(kind, &stored, stored.modified)?,
+                    format,
+                )),
+            };
         Ok(Response { revision: Some(stored.modified), ..Response::new(200, object) })
     }
 
@@ -231,6 +243,8 @@ struct ListWriter<'a> {
     api: &'a Api,
     kind: &'a Kind,
     format: ResponseFormat,
+    /// The kind's schema, if the response contains objects that can have unset fields.
+    unset_fields_schema: Option<&'a Schema>,
     rows: RowPrinter<'a>,
     chunks: Vec<BodyChunk>,
     /// The text of the open chunk, and the stored bodies that will be inserted into it.
@@ -243,10 +257,15 @@ struct ListWriter<'a> {
 impl<'a> ListWriter<'a> {
     fn new(api: &'a Api, kind: &'a Kind, format: ResponseFormat) -> Self {
         let rows = RowPrinter::new(kind, api.env().wall());
+        let is_complete = matches!(
+            format,
+            ResponseFormat::CompleteObject | ResponseFormat::Table(IncludeObject::Object)
+        );
         Self {
             api,
             kind,
-            format,
+            format: effective_format(kind, format),
+            unset_fields_schema: unset_fields::schema_of(kind).filter(|_| is_complete),
             rows,
             chunks: Vec::new(),
             buffer: Vec::new(),
@@ -271,13 +290,17 @@ impl<'a> ListWriter<'a> {
             return Ok(());
         }
         match self.format {
-            ResponseFormat::Object => {
+            ResponseFormat::Object | ResponseFormat::CompleteObject => {
                 // Custom resources keep `apiVersion` and `kind` in lists.
                 if self.kind.custom.is_none() {
                     json::remove(&mut object, "apiVersion");
                     json::remove(&mut object, "kind");
                 }
-                self.begin_item().extend_from_slice(&to_json_bytes(&object));
+                let mut item = Bytes::from(to_json_bytes(&object));
+                if let Some(schema) = self.unset_fields_schema {
+                    item = UnsetFields::find(schema, &item).apply(item);
+                }
+                self.begin_item().extend_from_slice(&item);
             }
             ResponseFormat::Metadata => {
                 let item =
@@ -286,7 +309,7 @@ impl<'a> ListWriter<'a> {
             }
             ResponseFormat::Table(include) => {
                 let now = self.api.env().wall();
-                let row = to_json_bytes(&table::row(self.kind, &object, include, now));
+                let row = to_json_bytes(&table_row(self.kind, &object, include, now));
                 self.begin_item().extend_from_slice(&row);
             }
         }
@@ -296,14 +319,20 @@ impl<'a> ListWriter<'a> {
     /// Adds an object by copying its stored text. Adds nothing and returns `None` if the body is malformed.
     fn add_verbatim(&mut self, stored: &StoredObject, body: &Bytes) -> Option<()> {
         let revision = stored.modified;
+        let unset = self.unset_fields_schema.map(|it| unset_fields_of(stored, body, it));
         match self.format {
-            ResponseFormat::Object => self.add_body(body.clone(), revision),
+            ResponseFormat::Object | ResponseFormat::CompleteObject => match unset {
+                Some(unset) => self.add_edited_body(body, &unset, revision),
+                None => self.add_body(body.clone(), revision),
+            },
             ResponseFormat::Metadata => {
                 let metadata = BodyLayout::of(stored, body)?.metadata(body);
                 splice::append_partial_metadata(self.begin_item(), metadata, revision);
             }
             ResponseFormat::Table(include) => {
-                let row = self.rows.row(stored, body)?;
+                let complete = unset.map(|it| it.apply(body.clone()));
+                let mut row = self.rows.row(stored, body)?;
+                row.body = complete.as_ref().unwrap_or(body);
                 row.append_to(self.begin_item(), include);
             }
         }
@@ -314,11 +343,40 @@ impl<'a> ListWriter<'a> {
         let rest = splice::append_item_head(self.begin_item(), &body, revision);
         body.advance(rest);
         if rest <= UNUSED_BYTES_MAX {
-            self.inserted_bytes += body.len();
-            self.insertions.push((self.buffer.len(), body));
+            self.insert(body);
         } else {
             self.buffer.extend_from_slice(&body);
         }
+    }
+
+    /// Like `add_body`. The response refers to the parts of the stored body between the edits.
+    fn add_edited_body(&mut self, body: &Bytes, unset: &UnsetFields, revision: Revision) {
+        let item_start = self.begin_item().len();
+        let mut start = splice::append_item_head(&mut self.buffer, body, revision);
+        if start > UNUSED_BYTES_MAX || unset.edits().next().is_some_and(|it| it.0.start < start) {
+            self.buffer.truncate(item_start);
+            let body = unset.apply(body.clone());
+            let rest = splice::append_item_head(&mut self.buffer, &body, revision);
+            return self.buffer.extend_from_slice(&body[rest..]);
+        }
+        for (replaced, text) in unset.edits() {
+            self.append_part(body, start..replaced.start);
+            self.buffer.extend_from_slice(text);
+            start = replaced.end;
+        }
+        self.append_part(body, start..body.len());
+    }
+
+    fn append_part(&mut self, body: &Bytes, part: Range<usize>) {
+        match part.len() {
+            ..REFERENCED_BYTES_MIN => self.buffer.extend_from_slice(&body[part]),
+            _ => self.insert(body.slice(part)),
+        }
+    }
+
+    fn insert(&mut self, part: Bytes) {
+        self.inserted_bytes += part.len();
+        self.insertions.push((self.buffer.len(), part));
     }
 
     /// Returns the buffer to which the next item must be appended.
@@ -351,7 +409,9 @@ impl<'a> ListWriter<'a> {
     /// Returns the JSON that precedes the first item or row.
     fn list_prefix(&self, metadata: Value) -> String {
         let (api_version, kind) = match self.format {
-            ResponseFormat::Object => (self.kind.api_version(), self.kind.list_kind()),
+            ResponseFormat::Object | ResponseFormat::CompleteObject => {
+                (self.kind.api_version(), self.kind.list_kind())
+            }
             ResponseFormat::Metadata => {
                 ("meta.k8s.io/v1".to_owned(), "PartialObjectMetadataList".to_owned())
             }

@@ -22,10 +22,11 @@ use kactor_runtime::env::Env;
 use kactor_store::StoredObject;
 use serde::Deserialize;
 
-use crate::body_layout::BodyLayout;
+use crate::body_layout::{BodyLayout, unset_fields_of};
 use crate::keyring::Keyring;
 use crate::request::{IncludeObject, ResponseFormat};
 use crate::splice;
+use crate::unset_fields;
 
 /// Kinds whose bodies are stored encrypted, by stored group and resource.
 const ENCRYPTED_RESOURCES: &[(&str, &str)] = &[("", "secrets")];
@@ -47,6 +48,16 @@ fn is_verbatim(kind: &Kind, storage: &StorageDescriptor) -> bool {
 /// Whether `ObjectCodec::verbatim_body` would return the kind's bodies as they are stored.
 pub(crate) fn is_served_as_stored(kind: &Kind) -> bool {
     kind.storage_info().is_some_and(|it| is_verbatim(kind, it) && !is_encrypted(it))
+}
+
+/// Returns `Object` in place of `CompleteObject` if the two are equal for the kind, because it is cheaper.
+pub(crate) fn effective_format(kind: &Kind, format: ResponseFormat) -> ResponseFormat {
+    match format {
+        ResponseFormat::CompleteObject if unset_fields::schema_of(kind).is_none() => {
+            ResponseFormat::Object
+        }
+        _ => format,
+    }
 }
 
 /// The API version of `meta.k8s.io` objects in responses.
@@ -88,6 +99,23 @@ impl ObjectCodec {
         })
     }
 
+    /// Like `encode`, for `ResponseFormat::CompleteObject`.
+    pub fn encode_complete(
+        &self,
+        kind: &Kind,
+        stored: &StoredObject,
+        revision: Revision,
+    ) -> Result<Bytes, Status> {
+        match unset_fields::schema_of(kind) {
+            Some(schema) if is_served_as_stored(kind) => {
+                let body = &stored.value.body;
+                let body = unset_fields_of(stored, body, schema).apply(body.clone());
+                Ok(splice::with_revision(&body, revision))
+            }
+            _ => Ok(unset_fields::add_to_text(kind, self.encode(kind, stored, revision)?)),
+        }
+    }
+
     /// Returns the decrypted stored bytes if they need no change other than adding the revision.
     pub fn verbatim_body(
         &self,
@@ -109,16 +137,7 @@ impl ObjectCodec {
         let object = kactor_json::parse(&plaintext).map_err(|error| {
             Status::internal(&format!("failed to decode stored object {}: {error}", stored.key))
         })?;
-        let mut object = (storage.from_storage)(object);
-        if let Some(custom) = &kind.custom {
-            // The body may be in any former storage version. Either all versions have the same fields, or
-            // `conversion.rs` has converted it.
-            let stored_version = meta::api_version(&object).to_owned();
-            custom.prune_as(&stored_version, &mut object);
-            custom.apply_stored_version_defaults(&mut object);
-            json::set(&mut object, "apiVersion", kind.api_version());
-            custom.prune(&mut object);
-        }
+        let mut object = to_served_form(kind, storage, object);
         meta::set_resource_version(&mut object, revision);
         Ok(object)
     }
@@ -167,10 +186,10 @@ impl ObjectCodec {
         Ok(self.encode_as(kind, &object, ResponseFormat::Metadata))
     }
 
-    /// Encodes a decoded object in the requested format.
+    /// Encodes a decoded object in the requested format. `Api::dispatch` adds the unset fields of a `CompleteObject`.
     pub fn encode_as(&self, kind: &Kind, object: &Value, format: ResponseFormat) -> Bytes {
         let bytes = match format {
-            ResponseFormat::Object => to_json_bytes(object),
+            ResponseFormat::Object | ResponseFormat::CompleteObject => to_json_bytes(object),
             ResponseFormat::Metadata => {
                 to_json_bytes(&table::partial_object_metadata(object, META_API_VERSION))
             }
@@ -184,6 +203,35 @@ impl ObjectCodec {
         };
         Bytes::from(bytes)
     }
+}
+
+/// Converts a parsed stored body to what a read returns, apart from the resourceVersion.
+pub(crate) fn to_served_form(kind: &Kind, storage: &StorageDescriptor, stored: Value) -> Value {
+    let mut object = (storage.from_storage)(stored);
+    if let Some(custom) = &kind.custom {
+        // The body may be in any former storage version. Either all versions have the same fields, or
+        // `conversion.rs` has converted it.
+        let stored_version = meta::api_version(&object).to_owned();
+        custom.prune_as(&stored_version, &mut object);
+        custom.apply_stored_version_defaults(&mut object);
+        json::set(&mut object, "apiVersion", kind.api_version());
+        custom.prune(&mut object);
+    }
+    object
+}
+
+/// The Table row of a decoded object.
+pub(crate) fn table_row(
+    kind: &Kind,
+    object: &Value,
+    include: IncludeObject,
+    now: Timestamp,
+) -> Value {
+    let mut row = table::row(kind, object, include, now);
+    if include == IncludeObject::Object {
+        row["object"] = unset_fields::add_to_value(kind, object);
+    }
+    row
 }
 
 /// The `apiVersion` of a stored body.
@@ -204,7 +252,7 @@ pub(crate) fn single_row_table(
     now: Timestamp,
     columns: ColumnDefinitions,
 ) -> Value {
-    let rows = vec![table::row(kind, object, include, now)];
+    let rows = vec![table_row(kind, object, include, now)];
     let metadata = json!({"resourceVersion": json::text(object, "metadata.resourceVersion")});
     table::table(kind, metadata, rows, columns)
 }

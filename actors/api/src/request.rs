@@ -267,9 +267,11 @@ pub struct Preconditions {
 /// The format of the objects in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum ResponseFormat {
-    /// The object itself.
+    /// The object itself, for in-process callers and protobuf.
     #[default]
     Object,
+    /// The object with the keys that Kubernetes writes even if they are unset (`unset_fields.rs`), for JSON and YAML.
+    CompleteObject,
     /// `as=Table;g=meta.k8s.io;v=v1`
     Table(IncludeObject),
     /// `as=PartialObjectMetadata` (`PartialObjectMetadataList` for a list)

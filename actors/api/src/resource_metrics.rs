@@ -236,7 +236,9 @@ impl Api {
     fn computed_list(&self, kind: &Kind, objects: Vec<Value>, format: ResponseFormat) -> Value {
         const META_API_VERSION: &str = "meta.k8s.io/v1";
         let (api_version, list_kind, items) = match format {
-            ResponseFormat::Object => (kind.api_version(), kind.list_kind(), objects),
+            ResponseFormat::Object | ResponseFormat::CompleteObject => {
+                (kind.api_version(), kind.list_kind(), objects)
+            }
             ResponseFormat::Metadata => {
                 let items = objects
                     .iter()

@@ -25,7 +25,8 @@ pub(crate) struct RowPrinter<'a> {
 pub(crate) struct TableRow<'a> {
     cells: Value,
     conditions: Option<Value>,
-    body: &'a [u8],
+    /// The text of the row's object, without its revision.
+    pub body: &'a [u8],
     metadata: &'a [u8],
     revision: Revision,
 }

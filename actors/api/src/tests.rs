@@ -32,6 +32,7 @@ mod store_limit;
 mod stored_text;
 mod token_webhook;
 mod tokens;
+mod unset_fields;
 mod watches;
 mod webhooks;
 mod writes;

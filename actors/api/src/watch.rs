@@ -32,12 +32,15 @@ use crate::authorize::attributes::Attributes;
 use crate::conversion::conversion_webhook;
 use crate::dispatch::request_span;
 use crate::invalid_field::invalid_options;
-use crate::representation::{is_encrypted, is_served_as_stored, single_row_table, to_json_bytes};
+use crate::representation::{
+    effective_format, is_encrypted, is_served_as_stored, single_row_table, to_json_bytes,
+};
 use crate::request::{
     Bookmarks, IncludeObject, InitialEvents, ResponseFormat, VersionMatch, WatchRequest,
 };
 use crate::resource_version::RequestedVersion;
 use crate::selection::Selection;
+use crate::unset_fields;
 
 mod watched_kind;
 
@@ -237,9 +240,9 @@ impl Api {
         };
         ObjectWatch {
             api: self.clone(),
+            format: effective_format(&watched_kind.kind, request.format),
             watched_kind,
             selection,
-            format: request.format,
             bookmarks: request.bookmarks,
             changes,
             initial,
@@ -487,6 +490,7 @@ impl ObjectWatch {
         let (codec, kind) = (self.api.codec(), &self.watched_kind.kind);
         let object = match self.format {
             ResponseFormat::Object => codec.encode(kind, stored, revision)?,
+            ResponseFormat::CompleteObject => codec.encode_complete(kind, stored, revision)?,
             ResponseFormat::Metadata => codec.encode_metadata(kind, stored, revision)?,
             ResponseFormat::Table(include) => {
                 let object = codec.decode_object(kind, stored, revision)?;
@@ -535,6 +539,9 @@ impl ObjectWatch {
                 self.api.env().wall(),
                 columns,
             );
+        }
+        if self.format == ResponseFormat::CompleteObject {
+            object = unset_fields::add_to_value(&self.watched_kind.kind, &object);
         }
         WatchEvent::new(EventType::Bookmark, &to_json_bytes(&object), revision)
     }

@@ -24,8 +24,8 @@ use crate::commit::CommitOutcome;
 use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
 use crate::kind_rules::KindRules;
-use crate::representation::{is_encrypted, storage_of, to_json_bytes};
-use crate::request::{Operation, Request, Response, ResponseFormat};
+use crate::representation::{is_encrypted, storage_of, to_json_bytes, to_served_form};
+use crate::request::{DryRun, Operation, Request, Response, ResponseFormat};
 use crate::splice;
 use crate::webhooks::{self, AdmissionAttributes, RetryState};
 
@@ -133,21 +133,32 @@ impl<'a> WriteContext<'a> {
                 == (storage.api_version, storage.kind)
     }
 
-    /// Returns the body for the response: the bytes of `write` if they can be reused, and otherwise `object`.
+    /// Returns the body for the response, which is what a read returns after `write`.
     fn planned_body(&self, object: Value, write: &Write) -> PlannedBody {
-        let is_verbatim = self.request.options.format == ResponseFormat::Object
-            && self.scale_subresource().is_none()
-            && self
-                .kind
-                .storage_info()
-                .is_some_and(|it| !is_encrypted(it) && self.is_in_storage_version(it, &object));
-        match write {
-            Write::Put { value, .. } if is_verbatim => PlannedBody::Stored {
-                body: value.body.clone(),
-                name: meta::name(&object).to_owned(),
-            },
+        let storage = self.kind.storage_info().filter(|it| !is_encrypted(it));
+        let (Write::Put { value, .. }, Some(storage)) = (write, storage) else {
+            return PlannedBody::Decoded(object);
+        };
+        // A read converts the stored object, and applies a CRD's defaults to what the write has dropped.
+        if self.kind.custom.is_some() || !self.is_in_storage_version(storage, &object) {
+            let stored = kactor_json::parse(&value.body);
+            let served = stored.map(|it| to_served_form(self.kind, storage, it));
+            return PlannedBody::Decoded(served.unwrap_or(object));
+        }
+        match (self.request.options.format, self.scale_subresource()) {
+            (ResponseFormat::Object | ResponseFormat::CompleteObject, None) => {
+                PlannedBody::Stored {
+                    body: value.body.clone(),
+                    name: meta::name(&object).to_owned(),
+                }
+            }
             _ => PlannedBody::Decoded(object),
         }
+    }
+
+    /// A dry run does not reach the storage layer of kube-apiserver, so it skips the checks of that layer.
+    fn is_dry_run(&self) -> bool {
+        self.request.options.dry_run == DryRun::All
     }
 
     /// Returns the write that stores these bytes, encrypted if the kind requires it.
@@ -159,7 +170,7 @@ impl<'a> WriteContext<'a> {
         precondition: Precondition,
     ) -> Result<Write, Status> {
         let storage = storage_of(self.kind)?;
-        if plaintext.len() > kactor_protocol::store::OBJECT_BYTES_MAX {
+        if plaintext.len() > kactor_protocol::store::OBJECT_BYTES_MAX && !self.is_dry_run() {
             return Err(Status::request_too_large(kactor_protocol::store::OBJECT_BYTES_MAX));
         }
         let (body, flags) = if is_encrypted(storage) {

@@ -3,12 +3,15 @@
 //! Follows Kubernetes' pkg/controller/cronjob. A Job's name contains its scheduled minute, so no Job is created twice.
 //! The status is derived from the Jobs (`status_from_jobs`).
 
+mod host_time_zone;
 mod zoned_schedule;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_model::well_known::CRON_JOB_SCHEDULED_ANNOTATION;
+use kactor_model::well_known::{
+    CRON_JOB_SCHEDULED_ANNOTATION, CRON_TIME_ZONE_ANNOTATION, HOST_TIME_ZONE,
+};
 use kactor_objects::cron;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
@@ -21,23 +24,34 @@ use crate::conditions::WholeSeconds;
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner;
 use crate::plan::{EventSeverity, ObjectEvent, Plan, PropagationPolicy, RequestVerb};
+pub use host_time_zone::{HostTimeZone, UnknownTimeZone};
 use zoned_schedule::ZonedSchedule;
 
 /// A warning Event is recorded if more start times than this were missed.
 const MISSED_SCHEDULES_MAX: usize = 100;
+/// The namespace that has `CRON_TIME_ZONE_ANNOTATION`.
+const SYSTEM_NAMESPACE: &str = "kube-system";
 
-pub struct CronJobController;
+#[derive(Default)]
+pub struct CronJobController {
+    pub host_time_zone: HostTimeZone,
+}
 
 impl Controller for CronJobController {
     const NAME: &'static str = "cronjob-controller";
-    const WATCHES: Watches = Watches::Only(&[watches::CRON_JOBS, watches::JOBS]);
+    const WATCHES: Watches =
+        Watches::Only(&[watches::CRON_JOBS, watches::JOBS, watches::NAMESPACES]);
     type KeyState = NoState;
 
-    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
         for state in change.states() {
             match state {
                 Object::CronJob(cron_job) => keys.push(cron_job.meta.key.clone()),
+                Object::Namespace(namespace) if namespace.meta.name() == SYSTEM_NAMESPACE => {
+                    let affected = cache.cron_jobs().iter().filter(|it| it.time_zone.is_none());
+                    keys.extend(affected.map(|it| it.meta.key.clone()));
+                }
                 Object::Job(job) => {
                     let owner = job.meta.controller().filter(|it| it.kind == "CronJob");
                     let namespace = job.meta.namespace();
@@ -83,8 +97,11 @@ impl Controller for CronJobController {
                 cron_job.failed_jobs_history_limit(),
             );
         }
-        if !cron_job.meta.is_terminating() {
-            create_due_job(&mut plan, cron_job, &jobs, &mut status, ctx);
+        if !cron_job.meta.is_terminating()
+            && let Some(schedule) =
+                parse_schedule(&mut plan, cron_job, ctx.cache, &self.host_time_zone)
+        {
+            create_due_job(&mut plan, (cron_job, &schedule), &jobs, &mut status, ctx);
         }
         if status != cron_job.status {
             plan.patch_status(&cron_job.meta, status_to_json(cron_job, &status));
@@ -195,12 +212,11 @@ fn delete_job(plan: &mut Plan, cron_job: &CronJob, job: &Job) {
 /// Creates the Job that is due, subject to the concurrency policy, and requeues for the next scheduled time.
 fn create_due_job(
     plan: &mut Plan,
-    cron_job: &CronJob,
+    (cron_job, zoned_schedule): (&CronJob, &ZonedSchedule),
     jobs: &[&Arc<Job>],
     status: &mut CronJobStatus,
     ctx: &ReconcileContext<'_>,
 ) {
-    let Some(zoned_schedule) = parse_schedule(plan, cron_job) else { return };
     let last_scheduled = status.last_scheduled.unwrap_or(cron_job.meta.created);
     let due = zoned_schedule.latest(last_scheduled, ctx.now);
     match zoned_schedule.next(due.unwrap_or(last_scheduled)) {
@@ -281,11 +297,28 @@ fn create_due_job(
 }
 
 /// Parses the schedule. Returns `None` if the CronJob is suspended or invalid.
-fn parse_schedule(plan: &mut Plan, cron_job: &CronJob) -> Option<ZonedSchedule> {
+fn parse_schedule(
+    plan: &mut Plan,
+    cron_job: &CronJob,
+    cache: &ClusterCache,
+    host_zone: &HostTimeZone,
+) -> Option<ZonedSchedule> {
     let object = &cron_job.meta.key;
-    let Some(zone) = zoned_schedule::find_zone(cron_job.time_zone.as_deref()) else {
-        let name = cron_job.time_zone.as_deref().unwrap_or_default();
-        let message = format!("invalid timeZone: {name:?}: unknown time zone {name}");
+    let system_namespace = Key::new("", "namespaces", "", SYSTEM_NAMESPACE).ok();
+    let system_namespace = system_namespace.and_then(|it| cache.meta(&it));
+    let cluster_zone =
+        system_namespace.as_ref().and_then(|it| it.annotation(CRON_TIME_ZONE_ANNOTATION));
+    let (source, name) = match cron_job.time_zone.as_deref() {
+        Some(name) => ("timeZone", Some(name)),
+        None => (CRON_TIME_ZONE_ANNOTATION, cluster_zone),
+    };
+    let zone = match name {
+        Some(HOST_TIME_ZONE) => Some(host_zone.0.clone()),
+        _ => zoned_schedule::find_zone(name),
+    };
+    let Some(zone) = zone else {
+        let name = name.unwrap_or_default();
+        let message = format!("invalid {source}: {name:?}: unknown time zone {name}");
         plan.record_event(object, EventSeverity::Warning, "UnknownTimeZone", message);
         return None;
     };

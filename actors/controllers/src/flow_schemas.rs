@@ -4,6 +4,7 @@
 //! Follows k8s.io/apiserver pkg/util/flowcontrol, where the API server writes the condition itself. The condition is
 //! informational; request handling does not read it.
 
+use kactor_objects::kinds::flow_schema::{DANGLING, GROUP, dangling_condition};
 use kactor_protocol::store::Key;
 use kactor_view::watches::{self, Watches};
 use kactor_view::{ClusterCache, Condition, Object, ObjectChange};
@@ -13,9 +14,7 @@ use crate::conditions;
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;
 
-const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const PRIORITY_LEVELS_RESOURCE: &str = "prioritylevelconfigurations";
-const DANGLING: &str = "Dangling";
 
 pub struct FlowSchemaController;
 
@@ -41,14 +40,8 @@ impl Controller for FlowSchemaController {
             return plan;
         };
         let level = Key::new(GROUP, PRIORITY_LEVELS_RESOURCE, "", &schema.level).ok();
-        let (status, reason, suffix) = match level.and_then(|it| ctx.cache.meta(&it)) {
-            Some(_) => ("False", "Found", "and it exists"),
-            None => ("True", "NotFound", "but there is no such object"),
-        };
-        let message = format!(
-            "This FlowSchema references the PriorityLevelConfiguration object named {:?} {suffix}",
-            schema.level
-        );
+        let exists = level.is_some_and(|it| ctx.cache.meta(&it).is_some());
+        let (status, reason, message) = dangling_condition(&schema.level, exists);
         let current = Condition::find(&schema.conditions, DANGLING);
         if current.is_some_and(|it| it.status == status && it.message == message) {
             return plan;

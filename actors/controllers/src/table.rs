@@ -15,7 +15,7 @@ use crate::cluster_dns::ClusterDnsController;
 use crate::clusterrole_aggregation::ClusterRoleAggregation;
 use crate::controller_actor::{ControllerEntry, NodeLiveness, ReconcileHook, WhatIfStage};
 use crate::crd::CrdController;
-use crate::cronjob::CronJobController;
+use crate::cronjob::{CronJobController, HostTimeZone};
 use crate::daemonset::DaemonSetController;
 use crate::deployment::DeploymentController;
 use crate::device_taint_eviction::DeviceTaintEviction;
@@ -68,6 +68,8 @@ pub struct ControllersConfig {
     pub before_reconcile: Option<ReconcileHook>,
     /// Signs with the cluster's CA; `None` leaves CSRs unsigned.
     pub sign: Option<SignFn>,
+    /// For CronJobs without `timeZone`.
+    pub host_time_zone: HostTimeZone,
 }
 
 /// Returns the enabled controllers. An entry names the actor and constructs the controller, whose `Controller` impl
@@ -102,7 +104,10 @@ pub(crate) fn controllers(api: &Api, config: &ControllersConfig) -> Vec<Controll
         Entry::new("controller/token-secrets", TokenSecretController),
         Entry::new("controller/replication-controller", ReplicationManager).in_what_if(Workloads),
         Entry::new("controller/job", JobController).in_what_if(Workloads),
-        Entry::new("controller/cronjob", CronJobController),
+        Entry::new(
+            "controller/cronjob",
+            CronJobController { host_time_zone: config.host_time_zone.clone() },
+        ),
         Entry::new("controller/ttl-after-finished", TtlAfterFinishedController),
         Entry::new("controller/horizontal-pod-autoscaler", HpaController),
         Entry::new(
@@ -154,6 +159,7 @@ pub(crate) fn what_if_controllers(api: &Api, stages: &[WhatIfStage]) -> Vec<Cont
         cluster_dns: None,
         before_reconcile: None,
         sign: None,
+        host_time_zone: HostTimeZone::default(),
     };
     let mut entries = controllers(api, &config);
     entries.retain(|it| it.what_if_stage.is_some_and(|stage| stages.contains(&stage)));

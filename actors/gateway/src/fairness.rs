@@ -149,7 +149,10 @@ impl PriorityAndFairness {
     }
 
     /// Adds the flow control metrics to a metrics page.
-    pub fn render(&self, page: &mut MetricsPage) {
+    pub fn render(&self, flow_control: &FlowControlConfig, page: &mut MetricsPage) {
+        // Exempt requests take no seat, so no request may have applied this configuration yet.
+        let wakers = self.0.levels().configure(flow_control.generation, &flow_control.levels);
+        wake(wakers);
         let level_metrics: BTreeMap<String, LevelMetrics> = self.0.levels().metrics();
         metrics::render(&level_metrics, page);
     }

@@ -60,6 +60,16 @@ pub struct NegotiatedFormat {
 }
 
 impl NegotiatedFormat {
+    /// Returns the format to request from the API. Protobuf has no keys for unset fields.
+    pub fn api_format(&self) -> ResponseFormat {
+        match self.response_format {
+            ResponseFormat::Object if self.encoding != Encoding::Protobuf => {
+                ResponseFormat::CompleteObject
+            }
+            format => format,
+        }
+    }
+
     /// Returns 406 if metadata was requested as a list and the response is one object, or vice versa.
     pub fn check_metadata_kind(&self, is_list: bool) -> Result<(), Status> {
         if self.response_format != ResponseFormat::Metadata || self.is_metadata_list == is_list {
@@ -178,7 +188,7 @@ pub fn negotiate(
             ResponseFormat::Table(_) => {
                 shape != ResponseShape::Review && encoding != Encoding::Protobuf
             }
-            ResponseFormat::Object => {
+            ResponseFormat::Object | ResponseFormat::CompleteObject => {
                 encoding != Encoding::Protobuf || protobuf_support() == ProtobufSupport::Object
             }
             ResponseFormat::Metadata => true,

@@ -79,6 +79,12 @@ impl ApiServer {
         let query = Query::parse(http.uri().query().unwrap_or_default());
         let find = |it: &Resource| self.api.local_kind(it).ok();
         let class = classify(find, http.method(), &route, &query);
+        let deprecation_warning = match &route {
+            ApiRoute::Resource { resource, .. } => {
+                find(resource).and_then(|it| it.deprecation_warning())
+            }
+            _ => None,
+        };
         let request_headers = http.headers().clone();
         let version = http.version();
         if class.kind == RequestKind::LongRunning {
@@ -103,7 +109,14 @@ impl ApiServer {
                 }
                 reply
             }
-            Ok(Err(status)) => resources::error_reply(&status, &request_headers),
+            Ok(Err(status)) => {
+                let mut reply = resources::error_reply(&status, &request_headers);
+                // A client that is not authorized must not learn anything about a CRD.
+                if !matches!(status.code, 401 | 403 | 429) {
+                    reply::add_warnings(&mut reply, deprecation_warning.as_slice());
+                }
+                reply
+            }
             Err(_) => {
                 tracing::error!(%audit_id, "request handler panicked; returning 500");
                 reply::status(&Status::internal(

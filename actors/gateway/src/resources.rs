@@ -134,7 +134,7 @@ pub(crate) async fn prepare(
         }
         _ => None,
     };
-    request.options = options::parse(&http_request.query, verb, negotiated.response_format)?;
+    request.options = options::parse(&http_request.query, verb, negotiated.api_format())?;
     let stored = api_server.api.stored_size(&request);
     http_request
         .reservation

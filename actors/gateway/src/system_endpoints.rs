@@ -50,7 +50,7 @@ impl ApiServer {
                     self.listener.get().and_then(Weak::upgrade).map_or(0, |it| it.connections());
                 let mut page = MetricsPage::default();
                 self.metrics.render(self.in_flight.counts(), connections, &mut page);
-                self.fairness.render(&mut page);
+                self.fairness.render(&self.api.flow_control(), &mut page);
                 self.user_limiter.render(&mut page);
                 dependency_metrics::render(&self.api, &self.cluster_handler.ca_pem(), &mut page);
                 self.admin_backend.write_host_metrics(&mut page);

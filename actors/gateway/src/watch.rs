@@ -49,8 +49,7 @@ pub(crate) async fn serve(
         ResponseShape::Stream,
         protobuf_support,
     )?;
-    let options =
-        options::parse(&http_request.query, OptionsVerb::Watch, negotiated.response_format)?;
+    let options = options::parse(&http_request.query, OptionsVerb::Watch, negotiated.api_format())?;
     let watch_options = options::parse_watch(&http_request.query)?;
     let request = WatchRequest {
         caller: http_request.caller.clone(),
@@ -62,10 +61,12 @@ pub(crate) async fn serve(
         initial_events: watch_options.initial,
         bookmarks: watch_options.bookmarks,
         timeout_seconds: watch_options.timeout_seconds,
-        format: negotiated.response_format,
+        format: options.format,
         deadline: http_request.deadline,
     };
     let mut reply = reply::with_body(200, negotiated.encoding.stream_type(), ReplyBody::empty());
+    let kind = api_server.api.local_kind(&request.resource).ok();
+    reply::add_warnings(&mut reply, kind.and_then(|it| it.deprecation_warning()).as_slice());
     let is_websocket =
         accept_websocket(&http_request.headers, &mut reply).map_err(handshake_error_status)?;
     let watch = api_server.api.watch(request).await?;

@@ -91,3 +91,9 @@ pub const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-co
 // Watches.
 /// Marks the bookmark that follows the initial events of a streaming list.
 pub const INITIAL_EVENTS_END_ANNOTATION: &str = "k8s.io/initial-events-end";
+
+// CronJobs.
+/// On the kube-system namespace: the time zone of CronJobs without `timeZone`. Without the annotation it is UTC.
+pub const CRON_TIME_ZONE_ANNOTATION: &str = "kactor.dev/cron-time-zone";
+/// The value of `CRON_TIME_ZONE_ANNOTATION` for the zone of the host that runs the controllers.
+pub const HOST_TIME_ZONE: &str = "Local";

@@ -61,9 +61,11 @@ pub fn partial_object_metadata(object: &Value, api_version: &str) -> Value {
 /// Builds the table. `metadata` is the list metadata (`resourceVersion`, `continue`, `remainingItemCount`). A watch
 /// sends the columns only with its first event, and uses `ColumnDefinitions::Omitted` afterward.
 pub fn table(kind: &Kind, metadata: Value, rows: Vec<Value>, columns: ColumnDefinitions) -> Value {
-    let columns: Vec<Value> = match columns {
-        ColumnDefinitions::Included => kind.columns().iter().map(|it| it.to_json()).collect(),
-        ColumnDefinitions::Omitted => Vec::new(),
+    let columns: Value = match columns {
+        ColumnDefinitions::Included => {
+            Value::Array(kind.columns().iter().map(|it| it.to_json()).collect())
+        }
+        ColumnDefinitions::Omitted => Value::Null,
     };
     json!({
         "kind": "Table",

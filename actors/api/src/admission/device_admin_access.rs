@@ -38,10 +38,11 @@ impl AdmissionPlugin for DeviceAdminAccess {
             None => return Ok(()),
         };
         let Some(new) = new else { return Ok(()) };
-        let has_admin_access =
-            |object: &Value| json::list(object, path).iter().any(|it| json::is_true(it, field));
-        if !has_admin_access(new)
-            || admission.old.is_some_and(has_admin_access)
+        let first_with_access = |object: &Value| {
+            json::list(object, path).iter().position(|it| json::is_true(it, field))
+        };
+        let Some(index) = first_with_access(new) else { return Ok(()) };
+        if admission.old.and_then(first_with_access).is_some()
             || namespace_allows_admin_access(admission)
         {
             return Ok(());
@@ -49,7 +50,8 @@ impl AdmissionPlugin for DeviceAdminAccess {
         let message = format!(
             "admin access to devices requires the `{LABEL}: true` label on the containing namespace"
         );
-        let error = FieldError::forbidden(FieldPath::new(path), message);
+        let error =
+            FieldError::forbidden(FieldPath::new(path).index(index).child("adminAccess"), message);
         Err(Status::invalid(admission.kind, meta::name(new), &[error]))
     }
 }

@@ -21,7 +21,7 @@ use crate::{IncludeObject, Operation, PatchType, Resource, ResponseFormat, User}
 const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
 
 /// Returns Kubernetes' sample of the kind, in which every field is set.
-fn sample(kind: &Kind) -> Option<Value> {
+pub(super) fn sample(kind: &Kind) -> Option<Value> {
     let group = if kind.group.is_empty() { "core" } else { kind.group };
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wire/objects/testdata");
     let text = std::fs::read(format!("{dir}/{group}.{}.{}.json", kind.version, kind.kind)).ok()?;

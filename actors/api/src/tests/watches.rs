@@ -136,9 +136,9 @@ async fn table_watch_sends_columns_once() {
     for _ in 0..2 {
         let table = kactor_json::parse(&watch.next().await.unwrap().object).unwrap();
         assert_eq!(table["kind"], "Table");
-        columns.push(table["columnDefinitions"].as_array().unwrap().len());
+        columns.push(table["columnDefinitions"].clone());
     }
-    assert!(columns[0] > 0 && columns[1] == 0, "{columns:?}");
+    assert!(columns[0].is_array() && columns[1].is_null(), "{columns:?}");
 }
 
 #[tokio::test]

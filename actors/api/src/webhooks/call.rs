@@ -202,7 +202,9 @@ impl<'a> AdmissionAttributes<'a> {
                 }
             }
         }
-        Ok(Some(review::encode(&request, object, old)))
+        let [object, old] =
+            [object, old].map(|it| it.map(|it| crate::unset_fields::add_to_value(self.kind, it)));
+        Ok(Some(review::encode(&request, object.as_ref(), old.as_ref())))
     }
 
     /// Matches the labels of the object's namespace. A Namespace that is being written is matched by its new labels.

@@ -19,6 +19,7 @@ use super::{AdmissionConfig, AdmissionConfigCache};
 use crate::admission_output::AdmissionOutput;
 use crate::conversion::conversion_webhook;
 use crate::fields::{self, BodyKind};
+use crate::unset_fields;
 
 /// The state of the mutating phase of one request.
 pub(crate) struct MutationState {
@@ -292,7 +293,10 @@ impl AdmissionAttributes<'_> {
                 matched.webhook.name
             ))
         })?;
-        let mut patched = json_patch(versioned, &patch).map_err(|it| internal(it.to_string()))?;
+        // The patch can name the unset fields that the webhook was sent.
+        let mut patched = json_patch(versioned, &patch)
+            .or_else(|_| json_patch(&unset_fields::add_to_value(self.kind, versioned), &patch))
+            .map_err(|it| internal(it.to_string()))?;
         let kind = matched.version.as_deref().unwrap_or(self.kind);
         fields::check_and_prune(self.body_kind(kind), &mut patched)
             .map_err(|it| internal(it.message))?;

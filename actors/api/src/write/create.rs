@@ -31,7 +31,7 @@ impl WriteContext<'_> {
         output.extend(self.admit_create(&mut object, uid).await?);
         // Only a POST rejects a resourceVersion, and only after admission, which sees the field and may remove it.
         let has_revision = meta::resource_version(&object).is_some_and(|it| it.0 != 0);
-        if has_revision && self.request.operation == Operation::Create {
+        if has_revision && self.request.operation == Operation::Create && !self.is_dry_run() {
             let message = "resourceVersion should not be set on objects to be created";
             return Err(Status::bad_request(message));
         }
@@ -96,6 +96,8 @@ impl WriteContext<'_> {
                 _ => Status::generated_name_exists(self.kind, name),
             });
         }
+        // The response to a dry run has the resourceVersion that was sent, because no write replaces it.
+        let revision = meta::resource_version(&object).filter(|_| self.is_dry_run());
         let mut object = object;
         let mut plan =
             WritePlan { guards: self.admission(None).guards(&object)?, writes: Vec::new() };
@@ -104,7 +106,7 @@ impl WriteContext<'_> {
         let object = self.planned_body(object, &put);
         plan.writes.push(put);
         plan.writes.extend(extra_writes);
-        Ok((plan, PlannedObject { object, revision: None, code, output }))
+        Ok((plan, PlannedObject { object, revision, code, output }))
     }
 
     /// Returns a `generateName` suffix for which the name is free in the local state.

@@ -4,6 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use kactor_json::Value;
+use kactor_objects::meta;
 use kactor_objects::registry::{CreateOnUpdate, Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_protocol::ids::Uid;
@@ -14,6 +15,7 @@ use crate::commit::{Transaction, WritePlan};
 use crate::fields::{self, BodyKind, ManagedFieldsOperation};
 use crate::identity;
 use crate::request::{Operation, PatchType, Request, Response};
+use crate::unset_fields;
 
 struct CreateTransaction<'a> {
     context: WriteContext<'a>,
@@ -57,6 +59,12 @@ impl Transaction for UpdateTransaction<'_> {
             return self.context.plan_update(&current, change).await;
         }
         if subresource.is_none() && kind.strategy.create_on_update == CreateOnUpdate::Allow {
+            // A UID in the body is a precondition. Otherwise a client that read the object earlier would undo its
+            // deletion.
+            let uid = meta::uid(&self.request_object);
+            if !uid.is_empty() {
+                return Err(Status::uid_precondition(kind, key.name(), uid, ""));
+            }
             return self.context.plan_create(self.request_object.clone(), &self.uid, 201).await;
         }
         Err(Status::not_found(kind, key.name()))
@@ -89,7 +97,13 @@ impl Transaction for PatchTransaction<'_> {
         let converted = api.converter().convert_object(kind, &current).await?;
         let build = |old: &Value| {
             let base = context.as_body_kind(old);
-            let (patched, warnings) = patch.apply_to(&base, request, context.body_kind())?;
+            let apply_to = |base: &Value| patch.apply_to(base, request, context.body_kind());
+            let mut outcome = apply_to(&base);
+            // The paths of a JSON patch can name the unset fields that a read shows.
+            if outcome.is_err() && request.operation == Operation::Patch(PatchType::Json) {
+                outcome = apply_to(&unset_fields::add_to_value(kind, &base)).or(outcome);
+            }
+            let (patched, warnings) = outcome?;
             *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
             Ok(patched)
         };

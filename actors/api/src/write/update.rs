@@ -42,11 +42,13 @@ impl WriteContext<'_> {
                 identity::check_applied(&self.request.resource, &requested)?
             }
         }
-        self.check_revision(&requested, current)?;
         let (requested_uid, uid) = (meta::uid(&requested), meta::uid(&old));
-        if self.scale_subresource().is_some() && !requested_uid.is_empty() && requested_uid != uid {
+        let is_uid_precondition =
+            self.request.operation == Operation::Update || self.scale_subresource().is_some();
+        if is_uid_precondition && !requested_uid.is_empty() && requested_uid != uid {
             return Err(Status::uid_precondition(self.kind, meta::name(&old), requested_uid, uid));
         }
+        self.check_revision(&requested, current)?;
         let new = match (operation, self.scale_subresource()) {
             (ManagedFieldsOperation::Update, None) => requested,
             (ManagedFieldsOperation::Update, Some(_)) => self.apply_scale(&old, &requested)?,

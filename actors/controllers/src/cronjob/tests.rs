@@ -6,14 +6,14 @@ use expect_test::{Expect, expect};
 use kactor_protocol::Timestamp;
 use kactor_view::fixture::{self, key_of};
 
-use super::CronJobController;
+use super::{CronJobController, HostTimeZone};
 use crate::controller::{Controller, ReconcileContext};
 use crate::plan::{Observations, PlanOperation, PlannedRequestOutcome, RequestVerb};
 use crate::testing::{self, FakeCluster};
 
 #[track_caller]
 fn check(cluster: &str, now: u64, expect: Expect) {
-    expect.assert_eq(&testing::plan(&CronJobController, cluster, now).to_string());
+    expect.assert_eq(&testing::plan(&CronJobController::default(), cluster, now).to_string());
 }
 
 /// A fixture line for a Job that the controller created for the minute in its name.
@@ -41,7 +41,7 @@ fn creates_job_at_scheduled_time() {
         requeue at 1800s
     "#]],
     );
-    let plan = testing::plan(&CronJobController, cron, 1230);
+    let plan = testing::plan(&CronJobController::default(), cron, 1230);
     let PlanOperation::Create { body } = &plan.requests[0].operation else { panic!("{plan}") };
     assert_eq!(
         body["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"],
@@ -56,13 +56,13 @@ fn creates_job_at_scheduled_time() {
 fn status_tracks_jobs() {
     let mut fake = FakeCluster::new("cronjob/c");
     fake.now = 90;
-    fake.settle(&CronJobController);
+    fake.settle(&CronJobController::default());
     assert_eq!(fake.field("jobs", "/metadata/name")[0].0, "c-1");
     let status = fake.fixture.body(&key_of("cronjob/c")).unwrap()["status"].clone();
     assert_eq!(status["lastScheduleTime"], "1970-01-01T00:01:00Z");
     assert_eq!(status["active"][0]["name"], "c-1");
     fake.fixture.apply_line(&scheduled_job("c-1", "uid=uid-of-c-1 condition=Complete@100"));
-    fake.settle(&CronJobController);
+    fake.settle(&CronJobController::default());
     let status = fake.fixture.body(&key_of("cronjob/c")).unwrap()["status"].clone();
     assert!(status["active"].is_null(), "{status}");
     assert_eq!(status["lastSuccessfulTime"], "1970-01-01T00:01:40Z");
@@ -74,7 +74,7 @@ fn interval_schedule_has_second_precision() {
     let mut fake = FakeCluster::new(r#"cronjob/c schedule="@every 90s""#);
     for (now, n_jobs, last) in [(95, 1, 90), (179, 1, 90), (181, 2, 180)] {
         fake.now = now;
-        fake.settle(&CronJobController);
+        fake.settle(&CronJobController::default());
         assert_eq!(fake.field("jobs", "/metadata/name").len(), n_jobs, "at {now}");
         let status = &fake.fixture.body(&key_of("cronjob/c")).unwrap()["status"];
         assert_eq!(status["lastScheduleTime"], Timestamp::from_seconds(last).to_string());
@@ -101,7 +101,7 @@ fn does_not_recreate_deleted_job() {
         status cronjob/c {"active":null,"lastScheduleTime":"1970-01-01T00:01:00Z","lastSuccessfulTime":null}
         requeue at 120s
     "#]]
-    .assert_eq(&CronJobController.reconcile(&ctx, &mut ()).to_string());
+    .assert_eq(&CronJobController::default().reconcile(&ctx, &mut ()).to_string());
 }
 
 #[test]
@@ -175,7 +175,8 @@ fn suspended_or_invalid_cron_job_creates_no_jobs() {
         warning cronjob/c UnknownTimeZone: invalid timeZone: "Mars/Olympus": unknown time zone Mars/Olympus
     "#]],
     );
-    let plan = testing::plan(&CronJobController, "cronjob/c schedule=never <- subject", 1000);
+    let plan =
+        testing::plan(&CronJobController::default(), "cronjob/c schedule=never <- subject", 1000);
     assert!(plan.to_string().contains("UnparseableSchedule: unparseable schedule: \"never\" :"));
 }
 
@@ -202,7 +203,7 @@ fn prunes_old_jobs() {
     "#]],
     );
     let stale_status = cluster.replace("last-schedule=420", "last-schedule=360");
-    let planned = testing::plan(&CronJobController, &stale_status, 500).to_string();
+    let planned = testing::plan(&CronJobController::default(), &stale_status, 500).to_string();
     assert!(planned.starts_with("status cronjob/c ") && !planned.contains("delete"), "{planned}");
 }
 
@@ -221,11 +222,31 @@ fn reports_schedule_that_matches_no_date() {
             observations: &observations,
             now,
         };
-        let plan = CronJobController.reconcile(&ctx, &mut ());
+        let plan = CronJobController::default().reconcile(&ctx, &mut ());
         assert_eq!(
             plan.to_string().contains("warning cronjob/c InvalidSchedule"),
             is_invalid,
             "{plan}"
         );
+    }
+}
+
+#[test]
+fn cron_job_without_time_zone_uses_the_zone_of_the_cluster() {
+    let tokyo = HostTimeZone::detect(Some("Asia/Tokyo"), |_| unreachable!()).unwrap();
+    let controller = CronJobController { host_time_zone: tokyo };
+    for (annotations, zone, expected) in [
+        ("{}", "", "requeue at 43200s"),
+        (r#"{"kactor.dev/cron-time-zone":"Local"}"#, "", "requeue at 10800s"),
+        (r#"{"kactor.dev/cron-time-zone":"Local"}"#, "zone=UTC", "requeue at 43200s"),
+        (r#"{"kactor.dev/cron-time-zone":"Etc/GMT-1"}"#, "", "requeue at 39600s"),
+        (r#"{"kactor.dev/cron-time-zone":"Mars"}"#, "", "invalid kactor.dev/cron-time-zone"),
+    ] {
+        let cluster = format!(
+            "ns/kube-system .metadata.annotations={annotations}
+             cronjob/c schedule=\"0 12 * * *\" {zone} <- subject"
+        );
+        let plan = testing::plan(&controller, &cluster, 1000).to_string();
+        assert!(plan.contains(expected), "{annotations} {zone}: {plan}");
     }
 }

@@ -139,20 +139,20 @@ impl DeploymentSync<'_> {
         let body = self.new_replica_set_body(&name, &hash, replicas, &annotations);
         let message = format!("Scaled up replica set {name} from 0 to {replicas}");
         let object = &deployment.meta.key;
-        self.plan
-            .create(key, body)
-            .on_success(ObjectEvent::new(
+        let request = self.plan.create(key, body).on_failure(ObjectEvent::new(
+            object,
+            EventSeverity::Warning,
+            "ReplicaSetCreateError",
+            format!("Failed to create new replica set {name:?}"),
+        ));
+        if replicas > 0 {
+            request.on_success(ObjectEvent::new(
                 object,
                 EventSeverity::Normal,
                 "ScalingReplicaSet",
                 message,
-            ))
-            .on_failure(ObjectEvent::new(
-                object,
-                EventSeverity::Warning,
-                "ReplicaSetCreateError",
-                format!("Failed to create new replica set {name:?}"),
             ));
+        }
         self.sync_deployment_revision(annotations.get(REVISION).cloned());
     }
 

@@ -38,6 +38,16 @@ rs/web-1    owner=deploy/web app=web hash=1 image=v1 replicas=4 status-replicas=
 }
 
 #[test]
+fn empty_new_replica_set_has_no_scaling_event() {
+    for (replicas, has_event) in [(0, false), (1, true)] {
+        let cluster = format!("deploy/web replicas={replicas} image=v1 <- subject");
+        let plan = testing::plan(&DeploymentController, &cluster, 1000);
+        let create = plan.requests.iter().find(|it| it.to_string().starts_with("create")).unwrap();
+        assert_eq!(create.success_event.is_some(), has_event, "{replicas} replicas");
+    }
+}
+
+#[test]
 fn reports_terminating_replicas_once_all_sets_do() {
     for (new_set_status, expected) in
         [(".status.terminatingReplicas=1", json!(3)), ("", Value::Null)]

@@ -75,6 +75,7 @@ impl ControllerFixture {
             cluster_dns: Some(ClusterDnsController { address: [10, 96, 0, 10].into() }),
             before_reconcile: None,
             sign: Some(sign),
+            host_time_zone: kactor_controllers::cronjob::HostTimeZone::default(),
         };
         start::start_all(&self.system, &self.api, &self.cache, &config).unwrap();
     }

@@ -172,12 +172,13 @@ fn invalid_value(field: &str, value: &str, detail: &str) -> SelectorError {
 fn check_values(key: &str, operator: Operator, values: &[String]) -> Result<(), SelectorError> {
     for (index, value) in values.iter().enumerate() {
         let field = format!("values[{index}][{key}]");
-        if matches!(operator, Operator::GreaterThan | Operator::LessThan) {
-            if value.parse::<i64>().is_err() {
-                let detail = "for 'Gt', 'Lt' operators, the value must be an integer";
-                return Err(invalid_value(&format!("values[{index}]"), value, detail));
-            }
-        } else if let Some(detail) = names::label_value(value).first() {
+        if matches!(operator, Operator::GreaterThan | Operator::LessThan)
+            && value.parse::<i64>().is_err()
+        {
+            let detail = "for 'Gt', 'Lt' operators, the value must be an integer";
+            return Err(invalid_value(&format!("values[{index}]"), value, detail));
+        }
+        if let Some(detail) = names::label_value(value).first() {
             return Err(invalid_value(&field, value, detail));
         }
     }

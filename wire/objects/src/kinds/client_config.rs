@@ -10,7 +10,7 @@ use crate::names;
 
 pub const DEFAULT_SERVICE_PORT: i64 = 443;
 
-pub(crate) fn validate(client_config: &Value, path: &FieldPath) -> Vec<FieldError> {
+fn validate_target(client_config: &Value, path: &FieldPath) -> Vec<FieldError> {
     match (json::get(client_config, "url"), json::get(client_config, "service")) {
         (Value::String(it), Value::Null) => validate_url(it, &path.child("url")),
         (Value::Null, it) if !it.is_null() => validate_service(it, &path.child("service")),
@@ -21,11 +21,11 @@ pub(crate) fn validate(client_config: &Value, path: &FieldPath) -> Vec<FieldErro
     }
 }
 
-/// Like `validate`, but swaps the field paths of the errors for a missing service name and namespace, because upstream
-/// has this bug for admission webhooks. The message still names the right field.
-pub(crate) fn validate_for_admission(client_config: &Value, path: &FieldPath) -> Vec<FieldError> {
+/// Swaps the field paths of the errors for a missing service name and namespace, because upstream has this bug.
+/// The message still names the right field.
+pub(crate) fn validate(client_config: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (name, namespace) = (path.child("service.name"), path.child("service.namespace"));
-    let mut errors = validate(client_config, path);
+    let mut errors = validate_target(client_config, path);
     for error in &mut errors {
         if error.path == name {
             error.path = namespace.clone();

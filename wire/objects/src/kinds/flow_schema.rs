@@ -14,7 +14,7 @@ use crate::printer::{self, Column, Printer};
 
 mod rules;
 
-const GROUP: &str = "flowcontrol.apiserver.k8s.io";
+pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 
 pub(crate) const KINDS: &[Kind] = &[Kind {
     group: GROUP,
@@ -67,7 +67,7 @@ const PRINTER: Printer = Printer {
         Column::text("MissingPL", "Whether the priority level is missing."),
     ],
     cells: |schema, now| {
-        let is_dangling = |it: &&Value| json::text(it, "type") == "Dangling";
+        let is_dangling = |it: &&Value| json::text(it, "type") == DANGLING;
         let dangling = json::list(schema, "status.conditions").iter().find(is_dangling);
         vec![
             json!(meta::name(schema)),
@@ -79,6 +79,21 @@ const PRINTER: Printer = Printer {
         ]
     },
 };
+
+/// The condition that reports whether a FlowSchema's priority level is missing.
+pub const DANGLING: &str = "Dangling";
+
+/// Returns the status, reason and message of the `Dangling` condition.
+pub fn dangling_condition(level: &str, exists: bool) -> (&'static str, &'static str, String) {
+    let (status, reason, suffix) = match exists {
+        true => ("False", "Found", "and it exists"),
+        false => ("True", "NotFound", "but there is no such object"),
+    };
+    let message = format!(
+        "This FlowSchema references the PriorityLevelConfiguration object named {level:?} {suffix}"
+    );
+    (status, reason, message)
+}
 
 /// Validates the conditions of a FlowSchema or PriorityLevelConfiguration. Types must be unique.
 pub(super) fn validate_conditions(object: &Value) -> Vec<FieldError> {

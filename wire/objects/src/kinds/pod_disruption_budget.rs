@@ -37,6 +37,8 @@ pub const STRATEGY: Strategy = Strategy {
         preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
+    // Kubernetes has no name rule for this kind, so only the rule for all kinds applies.
+    validate_name: crate::names::path_segment,
     unconditional_update: UnconditionalUpdate::Reject,
     ..Strategy::DEFAULT
 };

@@ -36,9 +36,11 @@ const STRATEGY: Strategy = Strategy {
     prepare_create: |stateful_set| {
         json::set(stateful_set, "status", json!({"replicas": 0, "availableReplicas": 0}));
         meta::set_generation(stateful_set, 1);
+        drop_default_max_unavailable(stateful_set, &Value::Null);
     },
     prepare_update: |new, old| {
         json::copy(new, old, "status");
+        drop_default_max_unavailable(new, old);
         preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate,
@@ -75,6 +77,15 @@ const PRINTER: Printer = Printer {
         ]
     },
 };
+
+/// Kubernetes 1.36 drops `maxUnavailable` unless the stored object has it, because its feature gate is off. kactor
+/// implements the field, so it drops only the value that has no effect. `old` is null for a create.
+fn drop_default_max_unavailable(new: &mut Value, old: &Value) {
+    const PATH: &str = "spec.updateStrategy.rollingUpdate.maxUnavailable";
+    if json::integer(new, PATH) == Some(1) && json::get(old, PATH).is_null() {
+        json::remove(new, PATH);
+    }
+}
 
 fn apply_defaults(stateful_set: &mut Value) {
     json::default_if_empty(stateful_set, "spec.replicas", 1);

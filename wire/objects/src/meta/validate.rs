@@ -100,10 +100,12 @@ pub fn validate_immutable(
 }
 
 /// A `generateName` prefix may end in a dash, because a suffix follows. Replaces the dash with a letter for validation.
+/// For the same reason, `.` and `..` are valid prefixes of a path segment.
 fn mask_trailing_dash(prefix: &str) -> String {
     match prefix.strip_suffix('-') {
         Some("") => "a".to_owned(),
         Some(rest) => format!("{rest}a"),
+        None if matches!(prefix, "." | "..") => format!("{prefix}a"),
         None => prefix.to_owned(),
     }
 }

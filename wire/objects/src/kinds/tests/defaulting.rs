@@ -76,7 +76,10 @@ fn drops_feature_gated_fields_unless_kactor_supports_them() {
     let cross_namespace_source = json!({"spec": {"dataSourceRef": {"apiGroup": "a.example", "kind": "K", "name": "n", "namespace": "other"}}});
     let signal = pod(json!({"lifecycle": {"stopSignal": "SIGINT"}}), json!({}));
     let parallel = json!({"spec": {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 2}}}});
+    let mut one_at_a_time = parallel.clone();
+    one_at_a_time["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = json!(1);
     for (resource, object, pointer, is_kept) in [
+        ("statefulsets", one_at_a_time, "/spec/updateStrategy/rollingUpdate/maxUnavailable", false),
         ("pods", with_scheduling_group.clone(), "/spec/schedulingGroup", false),
         (
             "deployments",

@@ -65,7 +65,7 @@ fn validate_webhook(
         errors.extend(labels::validate(json::get(webhook, field), &path.child(field)));
     }
     let config = json::get(webhook, "clientConfig");
-    errors.extend(client_config::validate_for_admission(config, &path.child("clientConfig")));
+    errors.extend(client_config::validate(config, &path.child("clientConfig")));
     let conditions = json::list(webhook, "matchConditions");
     let conditions_path = path.child("matchConditions");
     errors.extend(match_conditions::validate(
