@@ -7,6 +7,7 @@ use std::sync::Arc;
 use kactor_api::Api;
 use kactor_controllers::certificate_requests::SignFn;
 use kactor_controllers::cluster_dns::ClusterDnsController;
+use kactor_controllers::cronjob::HostTimeZone;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_controllers::start::{ControllersConfig, NodeLiveness, ReconcileHook};
@@ -40,6 +41,8 @@ pub struct ControlPlaneSettings {
     pub before_reconcile: Option<ReconcileHook>,
     /// Signs CertificateSigningRequests with the cluster CA.
     pub sign: Option<SignFn>,
+    /// For CronJobs without `timeZone`. Simulations use the default, so that they do not depend on the machine.
+    pub host_time_zone: HostTimeZone,
     pub scheduler: kactor_scheduler::SchedulerConfiguration,
 }
 
@@ -81,6 +84,7 @@ impl ControlPlane {
             cluster_dns: Some(self.settings.cluster_dns),
             before_reconcile: self.settings.before_reconcile.clone(),
             sign: self.settings.sign.clone(),
+            host_time_zone: self.settings.host_time_zone.clone(),
         };
         let queues = kactor_controllers::start::start_all(system, api, &cache, &config)?;
         let _ = self.observer.queue_metrics.set(queues);

@@ -90,6 +90,7 @@ impl ClusterCopy {
                 cluster_dns: ClusterDnsController { address: source.service_range.dns() },
                 before_reconcile: None,
                 sign: Some(csr_signer_for(&env, Box::new(move || signing_pki.clone()))),
+                host_time_zone: kactor_controllers::cronjob::HostTimeZone::default(),
                 scheduler: Default::default(),
             },
             observer: observer.clone(),

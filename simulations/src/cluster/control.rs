@@ -690,6 +690,7 @@ fn control_plane_settings(
         cluster_dns: ClusterDnsController { address: range.dns() },
         before_reconcile,
         sign: Some(Arc::new(|_| Ok(SIGNED_CERT.to_owned()))),
+        host_time_zone: kactor_controllers::cronjob::HostTimeZone::default(),
         scheduler: Default::default(),
     }
 }

@@ -77,6 +77,7 @@ impl InProcessControlPlane {
                 cluster_dns: ClusterDnsController { address: api.config().service_range.dns() },
                 before_reconcile: None,
                 sign: None,
+                host_time_zone: kactor_controllers::cronjob::HostTimeZone::default(),
                 scheduler: Default::default(),
             },
             observer: ControlPlaneObserver::default(),

@@ -11,6 +11,7 @@ use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
 use kactor_controllers::certificate_requests::SignFn;
 use kactor_controllers::cluster_dns::ClusterDnsController;
+use kactor_controllers::cronjob::HostTimeZone;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_ingress::IngressWorkers;
@@ -178,6 +179,7 @@ impl PostBootstrap {
             root_ca: self.root_ca.clone(),
             cluster_dns: ClusterDnsController { address: self.service_range.dns() },
             sign: Some(self.csr_signer.clone()),
+            host_time_zone: host_time_zone(),
             scheduler: self.scheduler_config()?,
             #[cfg(debug_assertions)]
             before_reconcile: crate::test_hooks::panic_hook()?,
@@ -185,4 +187,16 @@ impl PostBootstrap {
             before_reconcile: None,
         })
     }
+}
+
+/// As in kube-controller-manager, an invalid setting means UTC.
+fn host_time_zone() -> HostTimeZone {
+    let variable = std::env::var("TZ").ok();
+    HostTimeZone::detect(variable.as_deref(), |path| std::fs::read(path)).unwrap_or_else(|error| {
+        tracing::warn!(
+            setting = error.setting,
+            "failed to load the host's time zone, so CronJobs without timeZone use UTC; correct TZ or /etc/localtime"
+        );
+        HostTimeZone::default()
+    })
 }
