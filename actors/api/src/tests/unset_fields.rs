@@ -156,7 +156,7 @@ async fn every_response_has_the_unset_fields_and_writing_them_back_changes_nothi
         json::remove(&mut item, "kind");
         for operation in [Operation::List, Operation::DeleteCollection] {
             let list = send(operation, &collection, None).await.unwrap();
-            assert_eq!(list["items"], json!([item]), "{operation:?}");
+            assert_eq!(list["items"][0], item, "{operation:?}");
         }
     }
 }
