@@ -22,7 +22,7 @@ use crate::conversion::Converter;
 use crate::egress::{Egress, EgressContext};
 use crate::encrypt::EncryptionKey;
 use crate::flow_control::{FlowControlCache, FlowControlConfig};
-use crate::keyring::{Keyring, KeyringError};
+use crate::keyring::{KeyTrust, Keyring, KeyringError};
 use crate::kinds::KindCache;
 use crate::quota_locks::QuotaLocks;
 use crate::representation::ObjectCodec;
@@ -260,6 +260,11 @@ impl Api {
     /// Returns the current keys for service account tokens.
     pub fn tokens(&self) -> Result<Arc<TokenKeys>, TokenError> {
         self.inner.tokens.keys()
+    }
+
+    /// Restricts the use of the configured keys, which are trusted at first.
+    pub fn set_key_trust(&self, trust: KeyTrust) {
+        self.keyring().set_trust(trust);
     }
 
     pub(crate) fn keyring(&self) -> &Keyring {

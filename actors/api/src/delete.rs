@@ -25,6 +25,7 @@ use crate::request::{
     ResponseFormat,
 };
 use crate::selection::Selection;
+use crate::undecryptable::IGNORE_READ_ERROR_OPTION;
 use crate::webhooks::{AdmissionAttributes, AdmissionOperation};
 use crate::write::WriteContext;
 
@@ -112,6 +113,9 @@ impl Api {
     pub(crate) async fn delete(&self, request: &Request, kind: &Kind) -> Result<Response, Status> {
         let options = delete_options(request)?;
         let key = self.object_key(request, kind)?;
+        if options.ignore_read_error {
+            return self.delete_undecryptable(request, kind, &key, &options).await;
+        }
         let deletion = DeleteParams::new(&key, &options);
         let commit = self.commit_delete(request, kind, &deletion).await?;
         Ok(self.delete_response(kind, commit, request.options.format))
@@ -163,6 +167,11 @@ impl Api {
         kind: &Kind,
     ) -> Result<Response, Status> {
         let options = delete_options(request)?;
+        if options.ignore_read_error {
+            let problem = "Invalid value: true: is not allowed with DELETECOLLECTION, try again \
+                 after removing the option";
+            return Err(invalid_options("DeleteOptions", IGNORE_READ_ERROR_OPTION, problem));
+        }
         let query = &request.options;
         let (labels, fields) = (query.label_selector.as_deref(), query.field_selector.as_deref());
         let selection = Selection::new(kind, &request.resource, labels, fields)?;
@@ -404,6 +413,7 @@ pub(crate) fn merge_delete_options(options: &mut Options, body: &Value) -> Resul
     if let Some(grace) = json::integer(body, "gracePeriodSeconds") {
         options.grace_period_seconds = Some(grace);
     }
+    options.ignore_read_error |= json::is_true(body, IGNORE_READ_ERROR_OPTION);
     let text = |path: &str| Some(json::text(body, path).to_owned()).filter(|it| !it.is_empty());
     if let Some(uid) = text("preconditions.uid") {
         options.preconditions.uid = Some(uid);
@@ -433,7 +443,8 @@ type TypeCheck = fn(&Value) -> bool;
 fn check_option_types(body: &Value) -> Result<(), Status> {
     let is_string_list: TypeCheck =
         |it| it.as_array().is_some_and(|items| items.iter().all(Value::is_string));
-    let checks: [(&str, &str, TypeCheck); 7] = [
+    let checks: [(&str, &str, TypeCheck); 8] = [
+        (IGNORE_READ_ERROR_OPTION, "a boolean", Value::is_boolean),
         ("gracePeriodSeconds", "an integer", Value::is_i64),
         ("preconditions", "an object", Value::is_object),
         ("preconditions.uid", "a string", Value::is_string),

@@ -42,11 +42,12 @@ pub enum CipherError {
     )]
     NoKey,
     #[error(
-        "{key} is encrypted with key {id}, which this host does not have; restore it to the key file"
+        "{key} is encrypted with key {id}, which this host does not have; `kactor status` shows what to do"
     )]
     UnknownKey { key: Key, id: u8 },
     #[error(
-        "{key} cannot be decrypted with key {id}: the value is corrupt or was copied from another object"
+        "{key} cannot be decrypted with key {id}: it is corrupt or was written with another key; \
+         `kactor status` shows what to do"
     )]
     Corrupt { key: Key, id: u8 },
     #[error("{key} is too large: {len_bytes} bytes, limit is {OBJECT_BYTES_MAX}")]

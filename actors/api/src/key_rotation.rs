@@ -34,8 +34,8 @@ use crate::encrypt::{EncryptionKey, key_id};
 use crate::keyring::{KeySet, KeyringRecord, RotationPhase};
 use crate::representation::to_json_bytes;
 use crate::token::TokenKeys;
+use crate::undecryptable::SECRETS_PREFIX;
 
-const SECRETS_PREFIX: &str = "//secrets/";
 /// Maximum number of Secrets in one transaction.
 const BATCH_LEN_MAX: usize = 64;
 /// How long one call rewrites Secrets before it reports its progress.
@@ -109,7 +109,7 @@ impl Api {
         deadline: Deadline,
     ) -> Result<RotationProgress, Status> {
         self.catch_up(deadline).await?;
-        let keys = self.current_keys()?;
+        let keys = self.keyring().for_writing()?;
         let mut record = keys.record.clone();
         let mut rewritten = 0;
         let (key, has_changed) = match step {
@@ -263,7 +263,8 @@ impl Api {
         }
     }
 
-    /// Returns the plaintext to store, or `None` if the Secret does not depend on an old key.
+    /// Returns the plaintext to store, or `None` if the Secret does not depend on an old key. A Secret that cannot be
+    /// decrypted is left as it is, because it must not keep a leaked key in use.
     fn rewritten_body(
         &self,
         keys: &KeySet,
@@ -274,6 +275,7 @@ impl Api {
             RotatedKey::Secrets if key_id(stored.value.flags) == Some(keys.secrets_key_id()) => {
                 Ok(None)
             }
+            _ if self.keyring().is_undecryptable(stored) => Ok(None),
             RotatedKey::Secrets => self.codec().plaintext(stored).map(Some),
             RotatedKey::Token => self.with_new_token(keys, stored),
         }

@@ -8,6 +8,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use kactor_objects::status::Status;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{
     Guard, GuardFailure, Key, Precondition, ProposeError, StoreValue, Write,
@@ -36,6 +37,17 @@ pub enum RotationPhase {
     /// The new key is in use, and Secrets that depend on an old one are being rewritten.
     Rewriting,
     Complete,
+}
+
+/// Whether the keys in `ApiConfig` are known to be the cluster's. What is written with another key is lost to all other
+/// hosts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyTrust {
+    /// Secrets are not written, and tokens are neither issued nor accepted.
+    Unverified,
+    /// The Secrets key decrypts no stored Secret, so Secrets are not written.
+    SecretsKeyInDoubt,
+    Trusted,
 }
 
 /// The keyring record as it is persisted. It does not implement `Debug`, so that the keys cannot be logged.
@@ -76,6 +88,19 @@ pub enum KeyringError {
     UnsupportedFormat { format: u16 },
     #[error("key rotation is not configured for this API server")]
     NoWrappingKey,
+    #[error(
+        "this host has not verified that its keys are the cluster's; `kactor status` on it shows why"
+    )]
+    Unverified,
+}
+
+impl From<KeyringError> for Status {
+    fn from(error: KeyringError) -> Self {
+        match error {
+            KeyringError::Unverified => Self::service_unavailable(error.to_string()).retry_after(1),
+            _ => Self::internal(&error.to_string()),
+        }
+    }
 }
 
 impl KeySet {
@@ -111,6 +136,7 @@ pub(crate) struct Keyring {
     initial: Arc<KeySet>,
     /// The version that was loaded last.
     cached: Mutex<Arc<KeySet>>,
+    trust: Mutex<KeyTrust>,
 }
 
 impl Keyring {
@@ -130,7 +156,31 @@ impl Keyring {
         let initial = Arc::new(KeySet::load(None, record)?);
         let wrapping_keys = wrapping_key.map(|it| Mutex::new(vec![it]));
         let cached = Mutex::new(initial.clone());
-        Ok(Self { store, key: record_key(), wrapping_keys, initial, cached })
+        let trust = Mutex::new(KeyTrust::Trusted);
+        Ok(Self { store, key: record_key(), wrapping_keys, initial, cached, trust })
+    }
+
+    pub fn trust(&self) -> KeyTrust {
+        *self.trust.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn set_trust(&self, trust: KeyTrust) {
+        *self.trust.lock().unwrap_or_else(PoisonError::into_inner) = trust;
+    }
+
+    /// Like [`Self::current`], for a caller that stores something with the keys.
+    pub fn for_writing(&self) -> Result<Arc<KeySet>, KeyringError> {
+        match self.trust() {
+            KeyTrust::Trusted => self.current(),
+            KeyTrust::Unverified | KeyTrust::SecretsKeyInDoubt => Err(KeyringError::Unverified),
+        }
+    }
+
+    pub fn token_keys(&self) -> Result<Arc<TokenKeys>, KeyringError> {
+        match self.trust() {
+            KeyTrust::Unverified => Err(KeyringError::Unverified),
+            KeyTrust::Trusted | KeyTrust::SecretsKeyInDoubt => Ok(self.current()?.tokens.clone()),
+        }
     }
 
     pub fn set_wrapping_keys(&self, keys: Vec<[u8; 32]>) {
@@ -174,7 +224,7 @@ impl Keyring {
         key: &Key,
         plaintext: &[u8],
     ) -> Result<(Bytes, u32), KeyringError> {
-        Ok(self.current()?.cipher.encrypt(env, key, plaintext)?)
+        Ok(self.for_writing()?.cipher.encrypt(env, key, plaintext)?)
     }
 
     /// Returns a stored object's body, decrypted if it is encrypted.
@@ -184,6 +234,11 @@ impl Keyring {
             None => Ok(body.clone()),
             Some(_) => Ok(self.current()?.cipher.decrypt(&stored.key, *flags, body)?),
         }
+    }
+
+    /// Whether the keys are available and yet do not decrypt this object.
+    pub fn is_undecryptable(&self, stored: &StoredObject) -> bool {
+        matches!(self.decrypt(stored), Err(KeyringError::Cipher(_)))
     }
 
     /// Returns the precondition that keeps these writes from committing after a rotation has replaced their encryption

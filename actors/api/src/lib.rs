@@ -71,6 +71,7 @@ mod stage;
 mod store_reader;
 mod table_rows;
 mod token;
+mod undecryptable;
 mod user_info;
 pub mod watch;
 mod watch_event;
@@ -109,7 +110,7 @@ pub use json_index::{JsonIndex, JsonNode, JsonType};
 pub use json_text::{JsonCursor, is_unescaped};
 pub use kactor_objects::status::{Status, StatusReason};
 pub use key_rotation::{RotatedKey, RotationProgress, RotationStep};
-pub use keyring::{KeyringError, RotationPhase};
+pub use keyring::{KeyTrust, KeyringError, RotationPhase};
 pub use request::{
     ApiResponseBody, ApplyConflicts, Body, Bookmarks, Caller, DeletionPropagation, DryRun,
     FieldValidation, IncludeObject, InitialEvents, Operation, Options, PatchType, Preconditions,
@@ -119,6 +120,7 @@ pub use resource_metrics::source::{ContainerKey, MetricsSource, NodeUsage, Usage
 pub use service_account::VerifiedToken;
 pub use service_range::{ServiceRange, ServiceRangeError};
 pub use token::{TokenError, TokenKeys};
+pub use undecryptable::{IGNORE_READ_ERROR_OPTION, UndecryptableSecrets};
 pub use watch::{EventType, ObjectWatch, WatchEvent};
 pub use watch_event::WatcherCount;
 pub use webhook_client::WebhookEndpoint;

@@ -294,6 +294,8 @@ pub struct Options {
     pub grace_period_seconds: Option<i64>,
     pub propagation: Option<DeletionPropagation>,
     pub preconditions: Preconditions,
+    /// `ignoreStoreReadErrorWithClusterBreakingPotential`.
+    pub ignore_read_error: bool,
     pub format: ResponseFormat,
     /// For in-process callers only: preconditions on other keys that the caller's decision depends on, such as the key
     /// that tracks changes to a node's set of pods. The write fails with a conflict if one does not hold.

@@ -61,12 +61,12 @@ pub(crate) struct ServiceAccountTokens {
 
 impl ServiceAccountTokens {
     pub fn keys(&self) -> Result<Arc<TokenKeys>, TokenError> {
-        let keys = self.codec.keyring().current();
-        Ok(keys.map_err(|it| TokenError::KeysUnavailable { cause: it.to_string() })?.tokens.clone())
+        let keys = self.codec.keyring().token_keys();
+        keys.map_err(|it| TokenError::KeysUnavailable { cause: it.to_string() })
     }
 
     fn sign(&self, claims: &TokenClaims) -> Result<String, Status> {
-        let token = self.keys().and_then(|it| it.sign(claims));
+        let token = self.codec.keyring().token_keys()?.sign(claims);
         token.map_err(|error| Status::internal(&error.to_string()))
     }
 

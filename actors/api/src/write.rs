@@ -163,8 +163,7 @@ impl<'a> WriteContext<'a> {
             return Err(Status::request_too_large(kactor_protocol::store::OBJECT_BYTES_MAX));
         }
         let (body, flags) = if is_encrypted(storage) {
-            let encrypted = self.api.keyring().encrypt(self.api.env(), key, &plaintext);
-            encrypted.map_err(|error| Status::internal(&error.to_string()))?
+            self.api.keyring().encrypt(self.api.env(), key, &plaintext)?
         } else {
             (plaintext.into(), 0)
         };

@@ -82,6 +82,7 @@ pub fn parse(
     if matches!(verb, OptionsVerb::Delete | OptionsVerb::DeleteCollection) {
         options.grace_period_seconds = number(query, "gracePeriodSeconds")?;
         options.propagation = propagation(query, verb)?;
+        options.ignore_read_error = query.flag(kactor_api::IGNORE_READ_ERROR_OPTION);
     }
     Ok(options)
 }

@@ -4,7 +4,10 @@ use kactor_json::json;
 use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, StoreValue, Write};
 
 use super::fixture::ApiFixture;
-use crate::{ApiOptions, RotatedKey, RotationPhase, RotationStep};
+use crate::{
+    ApiOptions, IGNORE_READ_ERROR_OPTION, KeyTrust, RotatedKey, RotationPhase, RotationStep,
+    UndecryptableSecrets,
+};
 
 fn options(wrapping_key: u8) -> ApiOptions {
     ApiOptions { keyring_key: Some([wrapping_key; 32]), ..ApiOptions::default() }
@@ -97,4 +100,80 @@ async fn reads_keyring_record_in_format_1() {
         fixture.api.unfinished_rotations().unwrap(),
         [RotatedKey::Secrets, RotatedKey::Token]
     );
+}
+
+async fn store_undecryptable(fixture: &ApiFixture, name: &str) {
+    let value =
+        StoreValue { storage_version: 1, flags: 1, uid: "u".into(), body: vec![7; 64].into() };
+    let (key, precondition) = (secret_key(name), Precondition::Absent);
+    let write = Write::Put { key, precondition, value, expires_at: None };
+    fixture.api.store().propose(Propose::single_write(write), fixture.deadline()).await.unwrap();
+}
+
+#[tokio::test]
+async fn undecryptable_secret_is_found_skipped_by_rotations_and_deleted_on_request() {
+    let fixture = ApiFixture::new().await.with_options(options(1));
+    let mut undecryptable = UndecryptableSecrets::default();
+    assert!(undecryptable.refresh(&fixture.api).is_empty() && !fixture.api.decrypts_no_secret());
+    store_undecryptable(&fixture, "bad").await;
+    assert!(fixture.api.decrypts_no_secret());
+    create_secret(&fixture, "good", 1).await;
+    assert!(!fixture.api.decrypts_no_secret());
+    rotate(&fixture, RotatedKey::Secrets).await;
+    rotate(&fixture, RotatedKey::Token).await;
+    assert_eq!(Vec::from_iter(undecryptable.refresh(&fixture.api)), [&secret_key("bad")]);
+
+    let ignoring = json!({ IGNORE_READ_ERROR_OPTION: true });
+    for (path, options, code) in [
+        ("secrets/bad", json!({}), Some(500)),
+        ("secrets/bad", json!({ IGNORE_READ_ERROR_OPTION: "true" }), Some(400)),
+        (
+            "secrets/bad",
+            json!({ IGNORE_READ_ERROR_OPTION: true, "gracePeriodSeconds": 0 }),
+            Some(422),
+        ),
+        ("secrets/bad", json!({ IGNORE_READ_ERROR_OPTION: true, "dryRun": ["All"] }), None),
+        ("secrets/good", ignoring.clone(), Some(422)),
+        ("secrets/bad", ignoring.clone(), None),
+        ("secrets/bad", ignoring, Some(404)),
+    ] {
+        let result = fixture.delete(path, options.clone()).await;
+        assert_eq!(result.err().map(|it| it.code), code, "{path} {options}");
+    }
+    assert!(undecryptable.refresh(&fixture.api).is_empty());
+}
+
+#[tokio::test]
+async fn unsafe_delete_needs_its_own_verb() {
+    let fixture = ApiFixture::new().await;
+    store_undecryptable(&fixture, "bad").await;
+    for (user, verbs, code) in [
+        ("editor", json!(["delete"]), Some(403)),
+        ("repairer", json!(["delete", "unsafe-delete-ignore-read-errors"]), None),
+    ] {
+        let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": verbs}]);
+        fixture.grant(user, rules).await;
+        let body = Some(json!({ IGNORE_READ_ERROR_OPTION: true }));
+        let user = crate::User::authenticated(user, &[]);
+        let result = fixture.send_as(&user, crate::Operation::Delete, "secrets/bad", body).await;
+        assert_eq!(result.err().map(|it| it.code), code, "{verbs}");
+    }
+}
+
+#[tokio::test]
+async fn keys_are_used_only_as_far_as_they_are_trusted() {
+    let fixture = ApiFixture::new().await.with_options(options(1));
+    for (trust, has_token_keys, code) in [
+        (KeyTrust::Unverified, false, Some(503)),
+        (KeyTrust::SecretsKeyInDoubt, true, Some(503)),
+        (KeyTrust::Trusted, true, None),
+    ] {
+        fixture.api.set_key_trust(trust);
+        assert_eq!(fixture.api.tokens().is_ok(), has_token_keys, "{trust:?}");
+        let created = fixture.create("secrets", json!({"metadata": {"name": "a"}})).await;
+        assert_eq!(created.err().map(|it| it.code), code, "{trust:?}");
+        let start = RotationStep::Start(RotatedKey::Secrets);
+        let started = fixture.api.rotate_key(start, fixture.deadline()).await;
+        assert_eq!(started.err().map(|it| it.code), code, "{trust:?}");
+    }
 }
