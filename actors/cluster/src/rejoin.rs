@@ -133,8 +133,9 @@ fn check_assignment(
 ) -> Result<(), String> {
     if assignment.keys_hash != *requester.keys_hash {
         return Err(format!(
-            "cluster {} has different keys than this host; run `kactor down --purge` here and `kactor leave \
-                 --host NAME` with this host's name on a control host of that cluster, then join with a token",
+            "cluster {} has different keys than this host; run `kactor down && kactor recover --join-again` here and \
+                 `kactor leave --host NAME` with this host's name on a control host of that cluster, then join with \
+                 a token",
             assignment.cluster
         ));
     }
