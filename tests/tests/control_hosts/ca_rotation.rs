@@ -176,6 +176,7 @@ fn rotates_ca_without_downtime_and_offline_hosts_catch_up() {
     // host key.
     worker.kill();
     fs::remove_file(worker.data_dir().join("host/ca-rotation.json")).unwrap();
+    fs::remove_dir_all(worker.data_dir().join("copies")).unwrap();
     for (file, content) in worker_files.iter().zip(old_worker_files) {
         fs::write(file, content).unwrap();
     }

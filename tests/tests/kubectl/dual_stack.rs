@@ -114,6 +114,7 @@ fn allocates_both_families_also_after_restart_without_flags() {
     assert!(cluster.kactor(&["snapshot", "restore", &file, "--yes"]).is_ok());
     let (settings, aside) = (cluster.data_dir().join("settings.json"), cluster.dir().join("aside"));
     std::fs::rename(&settings, &aside).expect("the restore saved the CIDRs");
+    std::fs::remove_dir_all(cluster.data_dir().join("copies")).expect("the settings have a copy");
     let result = process::run(&mut cluster.up_command(), "");
     assert!(!result.is_ok() && result.stderr.contains(SERVICE_CIDRS), "{}", result.combined());
     std::fs::rename(&aside, &settings).expect("failed to move the settings back");
