@@ -131,8 +131,8 @@ pub enum CliCommand {
     /// Run deterministic cluster simulations with virtual time and seeded faults. Needs no root, network or containers.
     #[command(subcommand)]
     Sim(SimCommand),
-    /// Repair a stopped control host after quorum loss, a split brain, a corrupt store, or a Raft log entry that cannot
-    /// be applied.
+    /// Repair a stopped host after quorum loss, a split brain, a corrupt store, lost keys, or a Raft log entry that
+    /// cannot be applied.
     #[command(
         after_help = "Prints what it will do and what may be lost, then asks for confirmation. Old data is moved aside, not deleted.\n\nExamples:\n  kactor recover --force-new-cluster\n  kactor recover --keep-this-cluster\n  kactor recover --rebuild-store\n  kactor recover --reject-entry 70412     `kactor status` shows the entry's index"
     )]
@@ -498,7 +498,7 @@ pub enum ImageCommand {
 #[derive(Debug, Clone, Args)]
 pub struct RecoverArgs {
     /// Remove the other control hosts from the membership and start a new single-member cluster from this host's data.
-    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster"])]
+    #[arg(long, required_unless_present_any = ["reject_entry", "rebuild_store", "keep_this_cluster", "keys_from", "join_again"])]
     pub force_new_cluster: bool,
     /// Resolve a split brain: keep this host's data and make the control hosts of both sides rejoin it.
     #[arg(long, conflicts_with_all = ["force_new_cluster", "reject_entry", "rebuild_store"])]
@@ -509,6 +509,15 @@ pub struct RecoverArgs {
     /// Skip this Raft log entry on all control hosts. Use it when none of them can apply the entry.
     #[arg(long, value_name = "INDEX", conflicts_with = "force_new_cluster")]
     pub reject_entry: Option<u64>,
+    /// Replace this host's lost or damaged key files by those in a snapshot file. The store is kept.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["force_new_cluster", "keep_this_cluster", "rebuild_store", "reject_entry"])]
+    pub keys_from: Option<PathBuf>,
+    /// File with the age private key that decrypts the snapshot of --keys-from.
+    #[arg(long, value_name = "FILE", requires = "keys_from")]
+    pub age_identity: Option<PathBuf>,
+    /// Move this host's identity and store aside, so that it can join again with a token. Volumes are kept.
+    #[arg(long, conflicts_with_all = ["force_new_cluster", "keep_this_cluster", "rebuild_store", "reject_entry", "keys_from"])]
+    pub join_again: bool,
     /// Data directory to recover.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,

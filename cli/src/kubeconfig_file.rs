@@ -14,6 +14,7 @@ use kactor_host::data_dir::{DataDir, stored_file};
 use kactor_host::format::error_chain;
 use kactor_host::yaml_source::YamlSource;
 use kactor_json::{Map, Value, json};
+use kactor_runtime::env::durable;
 
 mod renewal;
 
@@ -309,7 +310,7 @@ pub fn write(file: &Path, kubeconfig: &Value) -> anyhow::Result<()> {
 fn replace_file(file: &Path, content: &[u8]) -> anyhow::Result<()> {
     let file = &std::fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
     if let Some(dir) = file.parent().filter(|it| !it.as_os_str().is_empty()) {
-        std::fs::create_dir_all(dir)
+        durable::create_dir_all(dir)
             .with_context(|| format!("failed to create {}", dir.display()))?;
     }
     let mut temp_path = file.clone().into_os_string();
@@ -323,8 +324,7 @@ fn replace_file(file: &Path, content: &[u8]) -> anyhow::Result<()> {
             let _ = std::os::unix::fs::fchown(&temp_file, Some(old.uid()), Some(old.gid()));
         }
         temp_file.write_all(content)?;
-        temp_file.sync_all()?;
-        std::fs::rename(&temp_path, file)
+        durable::publish_file(Path::new(&temp_path), file)
     })();
     if result.is_err() {
         let _ = std::fs::remove_file(&temp_path); // Best effort; the write error is returned below.

@@ -26,6 +26,7 @@ use kactor_host::release::{self, TRIAL_VARIABLE};
 use kactor_host::upgrade::executable::InstallPaths;
 use kactor_host::upgrade::installer::{FAILURE_VARIABLE, UpgradeRestart};
 use kactor_protocol::upgrade::BinaryInfo;
+use kactor_runtime::env::durable;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -158,9 +159,7 @@ async fn run_trial(mut command: Command, timeout: Duration) -> anyhow::Result<Tr
 }
 
 fn install(paths: &InstallPaths) -> anyhow::Result<()> {
-    std::fs::rename(&paths.staged, &paths.installed)
-        .with_context(|| format!("failed to replace {}", paths.installed.display()))?;
-    // Make the rename durable: once the new binary raises the feature level, the old one cannot read the Raft log.
-    let synced = std::fs::File::open(paths.directory()).and_then(|it| it.sync_all());
-    synced.with_context(|| format!("failed to sync {}", paths.directory().display()))
+    // This must be durable: once the new binary raises the feature level, the old one cannot read the Raft log.
+    durable::publish_file(&paths.staged, &paths.installed)
+        .with_context(|| format!("failed to replace {}", paths.installed.display()))
 }

@@ -3,9 +3,11 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod changed_flags;
+mod damaged_files;
 mod damaged_store;
 mod identity;
 mod joining;
+mod keys;
 mod leave;
 mod rejections;
 mod restore;
@@ -196,6 +198,14 @@ fn start_three_hosts(runtime: NodeRuntime) -> [TestCluster; 3] {
     let hosts = [a, b, c];
     wait_healthy(&hosts, 3);
     hosts
+}
+
+/// Makes a stopped host look like one that an earlier version left, which keeps no copies of its files.
+fn remove_copies(host: &TestCluster) {
+    match std::fs::remove_dir_all(host.data_dir().join("copies")) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+        removed => removed.unwrap(),
+    }
 }
 
 /// Names in the data directory that start with `prefix`.

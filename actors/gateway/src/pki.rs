@@ -33,7 +33,8 @@ use derived::{DerivedCa, FRONT_PROXY_CA, KUBELET_CA};
 pub use front_proxy::FrontProxy;
 pub use hosts::{
     GrantedUsage, HostCertificate, HostCsr, HostKey, RequestedUsage, allows_server_auth,
-    ip_addresses, is_admin_certificate, is_api_name, key_hash, request_key_hash, validity,
+    ip_addresses, is_admin_certificate, is_api_name, is_signed_by, key_hash, private_key_hash,
+    request_key_hash, validity,
 };
 
 const CA_CERT: &str = "ca.crt";
@@ -103,8 +104,8 @@ pub enum PkiError {
         source: std::io::Error,
     },
     #[error(
-        "{dir} contains the cluster's ca.crt but {missing} is missing; restore it from a backup of the \
-             data directory, or remove the directory to create a new cluster"
+        "{dir} contains the cluster's ca.crt but {missing} is missing; copy it from another control \
+             host or from a backup"
     )]
     Incomplete { dir: PathBuf, missing: &'static str },
     #[error("{path} is not valid PEM: {reason}; restore it from a backup of the data directory")]
@@ -184,7 +185,6 @@ impl Pki {
         mark_as_ca(&mut params);
         let certificate = params.self_signed(&key).map_err(issue_error)?;
         let ca_pem = certificate.pem();
-        files::create_dir(&*env.disk, dir)?;
         files::write_all(
             env,
             dir,

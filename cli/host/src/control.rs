@@ -35,6 +35,7 @@ use self::ca_rotation::fetch_handler::CaFetchHandler;
 use self::ca_rotation::local::ControlCas;
 use self::ipv6_listener::Ipv6Listener;
 use self::join_handler::JoinHandler;
+use self::key_proof::{KeyProof, LoadedKeys};
 use self::manifest_sync::ManifestProblems;
 use self::membership::LocalControlHost;
 use self::post_bootstrap::PostBootstrap;
@@ -46,6 +47,7 @@ use crate::backup::scheduler::SnapshotScheduler;
 use crate::ca_sync::CaSync;
 use crate::config::{HostConfig, config_summary};
 use crate::dataplane::Dataplane;
+use crate::file_monitor::FileMonitor;
 use crate::network::{bind, cidrs, load_balancer_pool};
 use crate::node::create_node_dependencies;
 use crate::node::kubelet::{self, KubeletListener, KubeletServer};
@@ -72,6 +74,7 @@ mod ingress_polls;
 mod internal_client;
 mod ipv6_listener;
 mod join_handler;
+mod key_proof;
 mod key_rotation;
 mod manifest_sync;
 mod membership;
@@ -126,10 +129,12 @@ impl ControlHost {
         let socket = bind(config.listen)?;
         let local_address =
             socket.local_addr().context("failed to get the API's listen address")?;
+        let is_new_cluster = !config.dir.pki().exists();
         let pki =
             Pki::open(env, &config.dir.pki()).await.context("failed to load the cluster's keys")?;
+        let encryption_key = load_encryption_key(env, &config.dir)?;
+        let loaded_keys = LoadedKeys::new(&config.dir, &pki, &encryption_key.secret)?;
         let pki = SharedPki::open(&config.dir, pki.with_lifetime(release::certificate_lifetime()))?;
-        let encryption_key = load_encryption_key(env, &config.dir.pki()).await?;
         let local_host = LocalControlHost::open(env, config, &pki, local_address).await?;
         let system = local_host.system.clone();
         let joined = config.identity.as_ref().is_some_and(|it| it.joined);
@@ -195,6 +200,8 @@ impl ControlHost {
             sync: CaSync::new(local_cas, &config.dir, &local_host.connections),
         });
         api.set_ca(pki.current().client_cas(), pki.current().keyring_keys());
+        let host = (&config.dir, system.host());
+        let key_proof = KeyProof::new(&api, &records, host, loaded_keys, is_new_cluster);
 
         let history = match config.history.zip(change_feed) {
             Some((limits, feed)) => {
@@ -240,6 +247,9 @@ impl ControlHost {
                 dataplane: dataplane.clone(),
                 api: api.clone(),
                 history: history.clone(),
+                files: FileMonitor::start(env, &config.dir),
+                key_proof: key_proof.clone(),
+                undecryptable: Default::default(),
             }),
             cluster_handler: Arc::new(JoinHandler {
                 api: api.clone(),
@@ -249,7 +259,7 @@ impl ControlHost {
                 replica: replica.replica(),
                 pki: pki.clone(),
                 ca_rotation: ca_rotation.clone(),
-                pki_dir: config.dir.pki(),
+                dir: config.dir.clone(),
                 host: system.host().clone(),
                 pod_cidr: config.pod_cidr.clone(),
                 service_cidr: config.service_cidr.clone(),
@@ -329,12 +339,17 @@ impl ControlHost {
         let (startup_error_sender, startup_error) = watch::channel(None);
         env.spawn(Executor::Control, async move {
             bootstrap(&startup.api, &startup.endpoints).await;
-            ready.store(true, Ordering::Release);
-            if let Some(pool) = startup.config.load_balancer_pool.clone() {
-                let update = load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
-                startup.api.env().spawn(Executor::Control, update);
-            }
-            if let Err(error) = startup.start() {
+            let run = async {
+                key_proof.compare().await?;
+                ready.store(true, Ordering::Release);
+                if let Some(pool) = startup.config.load_balancer_pool.clone() {
+                    let update = load_balancer_pool::store_in_cluster(startup.api.clone(), pool);
+                    startup.api.env().spawn(Executor::Control, update);
+                }
+                startup.start()?;
+                key_proof.maintain().await
+            };
+            if let Err(error) = run.await {
                 startup_error_sender.send_replace(Some(format!("{error:#}")));
             }
             // Keep the channel open, so that `wait_for_failure` keeps waiting.

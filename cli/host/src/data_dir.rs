@@ -10,12 +10,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use kactor_runtime::env::durable;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 use serde::{Deserialize, Serialize};
 
 pub mod ca_file;
+pub mod copies;
 pub mod host_identity;
+pub mod integrity;
 pub mod kubelet_dir;
 pub mod quarantine;
 pub mod recovery;
@@ -80,6 +83,12 @@ fn whole_file_lock(kind: i32) -> libc::flock {
         l_len: 0,
         l_pid: 0,
     }
+}
+
+fn is_locked(file: &File) -> nix::Result<bool> {
+    let mut query = whole_file_lock(libc::F_WRLCK);
+    fcntl(file, FcntlArg::F_OFD_GETLK(&mut query))?;
+    Ok(i32::from(query.l_type) != libc::F_UNLCK)
 }
 
 impl DataDir {
@@ -251,12 +260,17 @@ impl DataDir {
                 "cannot use {dir} as the data directory; pass a writable directory with --data-dir"
             )
         };
-        std::fs::create_dir_all(&self.root).with_context(unusable)?;
+        durable::create_dir_all(&self.root).with_context(unusable)?;
         self.reject_foreign_files()?;
         let path = self.lock_path();
+        let is_new = !path.exists();
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let mut file = file.with_context(unusable)?;
+        if is_new {
+            // If a power cut kept later files but not this one, they would count as another program's.
+            durable::sync_dir(&self.root).with_context(unusable)?;
+        }
         match fcntl(&file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK))) {
             Ok(_) => {}
             Err(Errno::EAGAIN | Errno::EACCES) => match self.lock_holder()? {
@@ -288,7 +302,9 @@ impl DataDir {
 
     /// Rejects a directory that contains unrelated files, because `down --purge` could mistake them for kactor's.
     fn reject_foreign_files(&self) -> anyhow::Result<()> {
-        if self.is_owned_by_kactor() || self.store().is_dir() {
+        let is_worker = (self.hosts_file().is_file() && self.host_certificate().is_file())
+            || self.root.join(copies::DIR_NAME).join("hosts.json").is_file();
+        if self.is_owned_by_kactor() || self.store().is_dir() || is_worker {
             return Ok(());
         }
         let context = || format!("failed to read the data directory {}", self.root.display());
@@ -357,22 +373,30 @@ impl DataDir {
                 return Err(error).with_context(|| format!("failed to open {}", path.display()));
             }
         };
-        let mut text = String::new();
-        file.read_to_string(&mut text)
+        let mut text = Vec::new();
+        file.read_to_end(&mut text)
             .with_context(|| format!("failed to read {}", path.display()))?;
-        let mut query = whole_file_lock(libc::F_WRLCK);
-        fcntl(&file, FcntlArg::F_OFD_GETLK(&mut query))
-            .with_context(|| format!("failed to query the lock on {}", path.display()))?;
-        let is_unlocked = i32::from(query.l_type) == libc::F_UNLCK;
-        if is_unlocked {
+        if !is_locked(&file)
+            .with_context(|| format!("failed to query the lock on {}", path.display()))?
+        {
             return Ok(None);
         }
-        Ok(serde_json::from_str(&text).ok())
+        Ok(serde_json::from_slice(&text).ok())
     }
 
     /// Returns the kactor process that is running with this directory, or an error if there is none.
     pub fn require_running(&self) -> anyhow::Result<LockHolder> {
-        self.lock_holder()?.with_context(|| {
+        let holder = self.lock_holder()?;
+        if holder.is_none()
+            && File::open(self.lock_path()).is_ok_and(|it| is_locked(&it) == Ok(true))
+        {
+            bail!(
+                "{} is locked but names no process; unless kactor is just starting, the file is damaged: stop \
+                 kactor with SIGTERM or through its service manager, and start it again",
+                self.lock_path().display()
+            );
+        }
+        holder.with_context(|| {
             format!("kactor is not running with the data directory {}; start it with `kactor up`, or use another \
                  --data-dir", self.root.display())
         })

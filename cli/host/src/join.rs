@@ -26,10 +26,13 @@ use rustls::pki_types::pem::PemObject;
 
 use crate::client::{ApiClient, ApiResponse};
 use crate::data_dir::ca_file::{CA_FILE, CaFile};
+use crate::data_dir::copies::{ProtectedFile, remove_durably};
 use crate::data_dir::host_identity::HostIdentity;
+use crate::data_dir::integrity::HOSTS_REMEDY;
 use crate::data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
+use crate::data_dir::store_swap::create_private_dir;
 use crate::data_dir::stored_file::write_private;
-use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY, KUBELET_CERTIFICATE};
+use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, HOST_KEY};
 use crate::network::node_ip::{self, NodeIp};
 use crate::runtime_kind::RuntimeKind;
 use crate::{host_facts, release};
@@ -66,7 +69,7 @@ impl JoinTarget {
 
     /// Whether this host last joined with this token.
     pub fn was_used(&self, dir: &DataDir) -> bool {
-        std::fs::read_to_string(dir.host_dir().join(TOKEN_ID_FILE))
+        std::fs::read_to_string(ProtectedFile::JoinTokenId.path(dir))
             .is_ok_and(|it| it == self.token.id)
     }
 }
@@ -106,6 +109,14 @@ pub fn check_can_start(
                 "{} belongs to a different cluster than the token; use another --data-dir. If the cluster's \
                  CA was rotated while this host was offline, start it without --join and --token",
                 dir.root().display()
+            )
+        }
+        (None, Some(target))
+            if !was_interrupted && dir.store().exists() && target.was_used(dir) =>
+        {
+            bail!(
+                "{} is missing, and there is no intact copy; {HOSTS_REMEDY}",
+                dir.hosts_file().display()
             )
         }
         (None, Some(_)) if !was_interrupted && dir.store().exists() => bail!(
@@ -210,14 +221,14 @@ pub async fn join(
         peers: Vec::new(),
     };
     // A restored cluster may be at an earlier version of the CAs than a worker that joins it again.
-    drop(std::fs::remove_file(CaFile::worker_path(dir)));
-    write_private(&dir.host_certificate(), reply.certificate.as_bytes())?;
+    ProtectedFile::WorkerRotatedCas.remove(dir)?;
+    ProtectedFile::HostCertificate.write(dir, reply.certificate.as_bytes())?;
     match &reply.kubelet {
         Some(KubeletCredentials { certificate, ca }) => {
             save_kubelet_certificate(dir, certificate, ca)?
         }
         // A certificate left from an earlier join would be served instead of the host's.
-        None => drop(std::fs::remove_file(dir.host_dir().join(KUBELET_CERTIFICATE))),
+        None => ProtectedFile::KubeletCertificate.remove(dir)?,
     }
     if let Some(credentials) = &reply.control {
         save_control_state(env, dir, &reply.cluster, credentials).await?;
@@ -226,18 +237,14 @@ pub async fn join(
         settings.save(dir)?;
     }
     host_identity.write(dir)?;
-    write_private(&dir.host_dir().join(TOKEN_ID_FILE), target.token.id.as_bytes())?;
+    ProtectedFile::JoinTokenId.write(dir, target.token.id.as_bytes())?;
     remove_marker(dir)?;
     Ok(host_identity)
 }
 
 /// Removes the marker after a completed join.
 pub fn remove_marker(dir: &DataDir) -> anyhow::Result<()> {
-    match std::fs::remove_file(dir.joining_marker()) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error)
-            .with_context(|| format!("failed to remove {}", dir.joining_marker().display())),
-        _ => Ok(()),
-    }
+    remove_durably(&dir.joining_marker())
 }
 
 /// Repeats the request after a 503, which a leader change can cause. That is safe even if the first attempt was
@@ -277,12 +284,9 @@ fn is_format_unsupported(response: &ApiResponse) -> bool {
     response.code == 400 && response.message().starts_with(UNPARSABLE_REQUEST_PREFIX)
 }
 
-/// The file that holds the public id of the token that this host joined with.
-const TOKEN_ID_FILE: &str = "token-id";
-
 pub fn save_kubelet_certificate(dir: &DataDir, certificate: &str, ca: &str) -> anyhow::Result<()> {
     let chain = format!("{}\n{ca}", certificate.trim_end());
-    write_private(&dir.host_dir().join(KUBELET_CERTIFICATE), chain.as_bytes())
+    ProtectedFile::KubeletCertificate.write(dir, chain.as_bytes())
 }
 
 /// The settings that this host joins with, from its flags.
@@ -345,9 +349,9 @@ async fn save_control_state(
     cluster: &str,
     credentials: &ControlCredentials,
 ) -> anyhow::Result<()> {
-    use std::os::unix::fs::DirBuilderExt;
-    let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.pki());
-    created.with_context(|| format!("failed to create {}", dir.pki().display()))?;
+    if !dir.pki().exists() {
+        create_private_dir(&dir.pki())?;
+    }
     let rotated = Some(CA_FILE).filter(|it| credentials.keys.contains_key(*it));
     for name in CLUSTER_KEY_FILES.into_iter().chain(rotated) {
         let key = credentials

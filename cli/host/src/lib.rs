@@ -14,6 +14,7 @@ pub mod control;
 pub mod data_dir;
 pub mod dataplane;
 pub mod executable_pages;
+mod file_monitor;
 pub mod format;
 pub mod host_facts;
 pub mod images;

@@ -229,8 +229,9 @@ pub fn complete_pending(dir: &DataDir) -> anyhow::Result<()> {
 async fn apply_record(env: &Env, dir: &DataDir, record: &RejoinRecord) -> anyhow::Result<()> {
     let Some(host_identity) = HostIdentity::read(dir)? else {
         bail!(
-            "{} is missing; run `kactor down --purge` here, then join with a token",
-            dir.hosts_file().display()
+            "{} is missing; remove {} and start kactor again",
+            dir.hosts_file().display(),
+            dir.rejoining_marker().display()
         );
     };
     let identity = ReplicaIdentity { cluster: record.cluster.clone(), replica: record.replica };

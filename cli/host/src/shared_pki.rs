@@ -1,6 +1,5 @@
 //! A control host's current CAs, which `kactor rotate ca` replaces while the host runs.
 
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -10,6 +9,7 @@ use kactor_gateway::pki::CaSet;
 use kactor_runtime::watch;
 
 use crate::data_dir::ca_file::CaFile;
+use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::{DataDir, stored_file};
 
 /// Maximum number of CA private keys kept. Old ones are needed after a snapshot restore, because the rotated Secret
@@ -23,7 +23,7 @@ type ChangeCallback = Box<dyn Fn(&Pki) -> anyhow::Result<()> + Send>;
 pub struct SharedPki(Arc<SharedPkiInner>);
 
 struct SharedPkiInner {
-    path: PathBuf,
+    dir: DataDir,
     current: watch::Sender<Arc<Pki>>,
     /// Newest first. The lock also orders changes of `current`.
     keys: Mutex<Vec<String>>,
@@ -46,7 +46,7 @@ impl SharedPki {
             }
         };
         Ok(Self(Arc::new(SharedPkiInner {
-            path,
+            dir: dir.clone(),
             current: watch::Sender::new(Arc::new(pki)),
             keys: Mutex::new(keys),
             callbacks: Mutex::default(),
@@ -87,7 +87,7 @@ impl SharedPki {
             file.keys.extend(others);
             file.keys.truncate(KEYS_MAX);
             let pki = self.current().with_ca_set(&file.ca_set, &file.keys)?;
-            stored_file::write(&self.0.path, &file)?;
+            ProtectedFile::RotatedCas.write(&self.0.dir, &stored_file::encode(&file)?)?;
             tracing::info!(version = file.ca_set.version, "the cluster's CAs have changed");
             *keys = file.keys;
             self.0.current.send_replace(Arc::new(pki));

@@ -40,10 +40,11 @@ use self::ingress::IngressPoller;
 use crate::ca_sync::CaSync;
 use crate::ca_sync_actor::CaSyncActor;
 use crate::config::{HostConfig, LOCAL_DELIVERY, config_summary};
+use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::stored_file::write_private;
 use crate::data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE};
 use crate::dataplane::{self, Dataplane};
+use crate::file_monitor::FileMonitor;
 use crate::format::error_chain;
 use crate::join::save_kubelet_certificate;
 use crate::logging::recent_log_actor::RecentLogActor;
@@ -206,6 +207,7 @@ impl WorkerHost {
             api_proxy: relay.clone(),
             dataplane: dataplane.clone(),
             runtime,
+            files: FileMonitor::start(env, &config.dir),
         };
         kubelet_server.serve_with_admin(
             env,
@@ -327,7 +329,9 @@ impl LocalWorkerHost {
         }
         // Certificates issued by kactor 0.1.0 are also valid for serving. Replace them, because clients connect to
         // workers for the API.
-        let is_outdated = pki::allows_server_auth(&cert);
+        // A renewal also brings a lost kubelet certificate back.
+        let is_outdated = pki::allows_server_auth(&cert)
+            || !ProtectedFile::KubeletCertificate.path(&config.dir).exists();
         let pems = PemCredentials { cert, key: key.pem(), ca: identity.ca.clone() };
         let serving = Arc::new(ServingCertificate::new(&kubelet_identity(&config.dir, &pems))?);
         let directory = HostDirectory::new();
@@ -344,8 +348,11 @@ impl LocalWorkerHost {
             connections.clone(),
         );
         connections.attach(&system);
+        let dir = config.dir.clone();
         let save = move |pems: &PemCredentials| {
-            write_private(&file, pems.cert.as_bytes()).map_err(|it| error_chain(&it))
+            ProtectedFile::HostCertificate
+                .write(&dir, pems.cert.as_bytes())
+                .map_err(|it| error_chain(&it))
         };
         let renewal = RenewalConfig {
             transport: connections.clone(),

@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::quarantine::DIR_NAME;
 use kactor_host::data_dir::reserved_space::FILE_NAME;
-use kactor_host::data_dir::{DataDir, LockHolder, is_backup_dir_name};
+use kactor_host::data_dir::{DataDir, LockHolder, copies, is_backup_dir_name};
 use kactor_host::dataplane;
 use kactor_host::node::components;
 use kactor_runtime::env::Env;
@@ -85,6 +85,7 @@ pub fn stop(dir: &DataDir, holder: &LockHolder) -> anyhow::Result<()> {
 /// The entries that kactor creates in its data directory. The lock file is removed last: it marks the directory as
 /// kactor's, so an interrupted purge can be repeated.
 const OWNED_FILES: &[&str] = &[
+    copies::DIR_NAME, // First, so that a start after an interrupted purge restores nothing.
     "pki",
     "store",
     "history",
@@ -98,25 +99,18 @@ const OWNED_FILES: &[&str] = &[
     "scratch",
     "scheduled-snapshots",
     "last-snapshot.json",
-    "last-snapshot.new",
     dataplane::DIR_NAME,
     DIR_NAME, // The records of objects that crashed kactor.
     "kubeconfigs.json",
     "admin.kubeconfig",
     "kubelet.port",
     "kubelet-dir.json",
-    "kubelet-dir.new",
     "settings.json",
-    "settings.new",
     "hosts.json",
-    "hosts.new",
     "host",
     "left",
-    "left.new",
     "joining",
-    "joining.new",
     "rejoining",
-    "rejoining.new",
     "restore.new",
     "recover.new",
     FILE_NAME, // The file that reserves disk space.
@@ -127,7 +121,11 @@ const OWNED_FILES: &[&str] = &[
 /// Whether this is a temporary file left by a kactor process that was killed before it could rename the file.
 fn is_leftover_temp_file(name: &str) -> bool {
     let name_and_pid = name.rsplit_once(".kactor-").filter(|(_, pid)| pid.parse::<u32>().is_ok());
+    // Earlier versions write `hosts.new` where this one writes `hosts.json.new`.
+    let is_replacement =
+        |stem| OWNED_FILES.iter().any(|it| *it == stem || it.strip_suffix(".json") == Some(stem));
     name_and_pid.is_some_and(|(file, _)| OWNED_FILES.contains(&file))
+        || name.strip_suffix(".new").is_some_and(is_replacement)
 }
 
 fn entry_names(dir: &Path) -> anyhow::Result<Vec<String>> {
@@ -194,11 +192,21 @@ mod tests {
 
     #[test]
     fn recognizes_only_own_temp_files() {
-        for name in ["admin.kubeconfig.kactor-12", "kubeconfigs.json.kactor-4194304"] {
+        for name in [
+            "admin.kubeconfig.kactor-12",
+            "kubeconfigs.json.kactor-4194304",
+            "hosts.new",
+            "hosts.json.new",
+        ] {
             assert!(is_leftover_temp_file(name), "{name}");
         }
-        for name in ["notes", "config.kactor-12", "admin.kubeconfig.kactor-old", "admin.kubeconfig"]
-        {
+        for name in [
+            "notes",
+            "notes.new",
+            "config.kactor-12",
+            "admin.kubeconfig.kactor-old",
+            "admin.kubeconfig",
+        ] {
             assert!(!is_leftover_temp_file(name), "{name}");
         }
     }

@@ -21,9 +21,9 @@ use kactor_host::client::ApiClient;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::recovery::{RecoveryPlan, finish};
 use kactor_host::data_dir::store_swap::{
-    backup_dir_name, create_private_dir, ensure_stopped, sync_dir,
+    backup_dir_name, create_private_dir, ensure_stopped, sync_staged,
 };
-use kactor_host::data_dir::{DataDir, stored_file};
+use kactor_host::data_dir::{DataDir, integrity, stored_file};
 use kactor_host::format::format_duration;
 use kactor_host::replica::{self, rebuild};
 use kactor_protocol::Timestamp;
@@ -36,6 +36,8 @@ use kactor_runtime::env::{Env, HostRuntime};
 use crate::flags::RecoverArgs;
 use crate::prompt::confirm;
 
+mod join_again;
+mod keys_from;
 mod rebuild_store;
 mod reject_entry;
 
@@ -48,6 +50,16 @@ pub fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     ensure_stopped(&dir)?;
     if let Some(index) = args.reject_entry {
         return reject_entry::run(&dir, index, args.yes);
+    }
+    if let Some(file) = &args.keys_from {
+        return keys_from::run(&dir, file, args);
+    }
+    if args.join_again {
+        return join_again::run(&dir, args.yes);
+    }
+    // The recovered cluster takes this host's keys as its own.
+    if dir.check_not_interrupted().is_ok() {
+        integrity::repair_stopped(&Env::host(), &dir, false)?;
     }
     let host_identity = check_preconditions(&dir)?;
     if args.rebuild_store {
@@ -324,7 +336,7 @@ async fn build_new_store(
         revision: state.revision().0,
         restore_epoch: state.restore_epoch(),
     };
-    sync_dir(&staging_dir)?;
+    sync_staged(&staging_dir)?;
     stored_file::write(&dir.recovery_plan(), &plan)?;
     Ok(plan)
 }

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use kactor_api::{RotatedKey, RotationPhase, RotationProgress, RotationStep};
 use kactor_gateway::ClusterRequest;
 use kactor_host::admin_api::parse;
+use kactor_host::admin_api::problems::ProblemKind;
 use kactor_host::admin_api::status::MemberRole;
 use kactor_host::blocking::block_on;
 use kactor_host::client::{ApiClient, ApiResponse};
@@ -38,7 +39,11 @@ pub fn run(command: &RotateCommand) -> anyhow::Result<ExitCode> {
             RotateCommand::SecretsKey { data_dir } => {
                 let client = RotationClient::connect(data_dir.as_deref()).await?;
                 let n_rewritten = client.rotate(RotatedKey::Secrets).await?;
-                println!("all Secrets are encrypted with a new key ({n_rewritten} rewritten)");
+                let mut skipped = client.api.status().await?.listed_problems();
+                skipped.retain(|it| it.kind == ProblemKind::UnreadableObject);
+                let which = if skipped.is_empty() { "all" } else { "all readable" };
+                println!("{which} Secrets are encrypted with a new key ({n_rewritten} rewritten)");
+                skipped.iter().for_each(|it| println!("skipped: {}", escape(&it.message)));
             }
             RotateCommand::TokenKey { revoke_old: false, data_dir, .. } => {
                 let client = RotationClient::connect(data_dir.as_deref()).await?;

@@ -8,7 +8,7 @@ use futures::FutureExt;
 use kactor_cluster::host::HostRole;
 use kactor_host::blocking::block_on;
 use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::{DataDir, LockHolder, quarantine, reserved_space};
+use kactor_host::data_dir::{DataDir, LockHolder, integrity, quarantine, reserved_space};
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::logging::otlp;
 use kactor_host::network::free_port;
@@ -45,6 +45,8 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
     wait_for_inherited_lock(&dir);
     dir.check_not_interrupted()?;
+    let check_env = Env::host();
+    integrity::repair_stopped(&check_env, &dir, args.join.is_some() && args.token.is_some())?;
     rejoin::complete_pending(&dir)?;
     let identity = with_peers(HostIdentity::read(&dir)?, args)?;
     let join_target = JoinTarget::parse(args.join.as_deref(), args.token.as_deref())?;
@@ -57,7 +59,6 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
     options.listen = reserved_port.as_ref().map_or(options.listen, |it| it.address);
     preflight(args, &dir, &options)?;
     // Check before taking the lock, so that a rejected directory is left unchanged.
-    let check_env = Env::host();
     replica::check(&check_env, &dir)?;
     let (pid, listen) = (std::process::id(), options.listen);
     let holder = LockHolder { pid, listen, node: options.node.clone() };

@@ -1,5 +1,5 @@
-//! Control hosts that have lost track of their cluster: a damaged `hosts.json`, different keys, and two restores that
-//! start the same restore epoch.
+//! Control hosts that have lost track of their cluster: different keys, and two restores that start the same restore
+//! epoch.
 //!
 //! A restore epoch identifies one continuous history of the store. Every restore starts a new one. `follow_advice` runs
 //! the commands that kactor's error messages suggest.
@@ -10,10 +10,10 @@ use kactor_tests::harness::hosts::FakeClock;
 
 use super::*;
 
-/// Purges `host` and removes it from the cluster with the commands in the error message `advice`, then rejoins it.
+/// Resets `host` and removes it from the cluster with the commands in the error message `advice`, then rejoins it.
 #[track_caller]
 fn replace_host(control: &mut TestCluster, host: &mut TestCluster, advice: &str) {
-    follow_advice(host, suggested_command(advice, "kactor down --purge"));
+    follow_advice(host, suggested_command(advice, "kactor down"));
     follow_advice(control, &suggested_command(advice, "kactor leave").replace("NAME", host.node()));
     join_with(host, &create_token(control, "control"));
     wait_healthy([&*control, &*host], 1);
@@ -30,26 +30,6 @@ fn save_and_stop(a: &mut TestCluster, b: &mut TestCluster) -> String {
 }
 
 #[test]
-fn host_with_damaged_hosts_file_starts_by_following_the_advice() {
-    let damage = |host: &mut TestCluster| {
-        host.kill();
-        fs::write(host.data_dir().join("hosts.json"), "damaged").unwrap();
-        failed_up(host, &[])
-    };
-    let mut a = TestCluster::start(NodeRuntime::None);
-    write(&a, "kept");
-    let error = damage(&mut a);
-    assert!(error.contains("the only control host, delete the file"), "{error}");
-    fs::remove_file(a.data_dir().join("hosts.json")).unwrap();
-    a.restart();
-    wait_healthy([&a], 1);
-
-    let mut b = join(&a, "host-b", "control", NodeRuntime::None);
-    let error = damage(&mut b);
-    replace_host(&mut a, &mut b, &error);
-}
-
-#[test]
 fn hosts_that_disagree_after_a_restore_reunite_by_following_the_advice() {
     let mut a = TestCluster::start(NodeRuntime::None);
     let mut b = join(&a, "host-b", "control", NodeRuntime::None);
@@ -59,6 +39,7 @@ fn hosts_that_disagree_after_a_restore_reunite_by_following_the_advice() {
     let file = save_and_stop(&mut a, &mut b);
     follow_advice(&mut a, &format!("kactor snapshot restore {file} --force"));
     fs::copy(b.data_dir().join("host/host.key"), b.data_dir().join("pki/sa.key")).unwrap();
+    remove_copies(&b);
     a.restart();
     b.spawn();
     let problem = wait_problem(&b, "has different keys");

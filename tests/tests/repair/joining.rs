@@ -12,7 +12,7 @@ fn failed_join(host: &TestCluster, control: &TestCluster, role: &str) -> String 
 /// A host whose join fails at the last step, after the cluster has admitted it: it cannot write `hosts.json`.
 fn host_with_failing_join(name: &str) -> TestCluster {
     let host = TestCluster::new_stopped(NodeRuntime::None).with_node_name(name);
-    fs::create_dir_all(host.data_dir().join("hosts.new")).unwrap();
+    fs::create_dir_all(host.data_dir().join("hosts.json.new")).unwrap();
     fs::write(host.data_dir().join("kactor.lock"), "").unwrap();
     host
 }
@@ -44,7 +44,7 @@ fn joins_blocked_by_hosts_that_never_started_succeed_by_following_the_advice() {
     join_with(&mut reinstalled, &create_token(&a, "control"));
 
     // The second attempt of host-b uses a token for a different role than its first attempt.
-    fs::remove_dir(b.data_dir().join("hosts.new")).unwrap();
+    fs::remove_dir(b.data_dir().join("hosts.json.new")).unwrap();
     let error = failed_join(&b, &a, "worker");
     assert!(error.contains("a worker token cannot join a control host"), "{error}");
     let token = follow_advice(&mut a, suggested_command(&error, "kactor token create"));

@@ -27,6 +27,7 @@ fn worker_reconnects_to_control_host_restored_on_blank_machine() {
     // Give the host a new key, as happens with a snapshot from an older kactor or on a machine with another address.
     restore_on_blank(&mut a);
     fs::remove_dir_all(a.data_dir().join("host")).unwrap();
+    remove_copies(&a);
     a.restart();
     let problem = wait_problem(&a, "host host-w has been unreachable");
     let command = suggested_command(&problem, "kactor token create");

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use kactor_runtime::env::{Disk, Env, OpenMode};
+use kactor_runtime::env::{Disk, Env, OpenMode, durable};
 
 use super::PkiError;
 
@@ -36,39 +36,31 @@ pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<String, PkiError> {
     String::from_utf8(bytes).map_err(|_| unreadable("the file is not valid UTF-8"))
 }
 
-pub(super) fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), PkiError> {
-    let disk_error = |source| PkiError::Disk { action: "create", path: dir.to_path_buf(), source };
-    disk.create_dir_all(dir).map_err(disk_error)?;
-    restrict(dir, 0o700)
-}
-
-/// Writes and syncs a temporary file for each entry, then renames them in the given order.
+/// Durably writes the files, in the given order, and creates their directory if needed.
 pub(super) async fn write_all(
     env: &Env,
     dir: &Path,
     contents: &[(&str, &str)],
 ) -> Result<(), PkiError> {
     let disk = &*env.disk;
+    let created = durable::create_dir_all_on(disk, dir).await;
+    created.map_err(|source| PkiError::Disk {
+        action: "create",
+        path: dir.to_path_buf(),
+        source,
+    })?;
+    restrict(dir, 0o700)?;
     for (name, text) in contents {
-        let path = dir.join(format!("{name}.new"));
+        let (path, temporary) = (dir.join(name), dir.join(format!("{name}.new")));
         let disk_error = |source| PkiError::Disk { action: "write", path: path.clone(), source };
-        let file = disk.open(&path, OpenMode::ReadWriteCreate).map_err(disk_error)?;
-        restrict(&path, 0o600)?;
+        let file = disk.open(&temporary, OpenMode::ReadWriteCreate).map_err(disk_error)?;
+        restrict(&temporary, 0o600)?;
         file.truncate(0).map_err(disk_error)?;
         file.write_all_at(0, text.as_bytes()).map_err(disk_error)?;
         file.sync_data().await.map_err(disk_error)?;
+        durable::rename_synced_on(disk, &temporary, &path).await.map_err(disk_error)?;
     }
-    for (name, _) in contents {
-        let target = dir.join(name);
-        disk.rename(&dir.join(format!("{name}.new")), &target).map_err(|source| {
-            PkiError::Disk { action: "rename a temporary file to", path: target, source }
-        })?;
-    }
-    disk.sync_dir(dir).await.map_err(|source| PkiError::Disk {
-        action: "sync",
-        path: dir.to_path_buf(),
-        source,
-    })
+    Ok(())
 }
 
 fn restrict(path: &Path, mode: u32) -> Result<(), PkiError> {

@@ -18,6 +18,7 @@ use rcgen::{
 };
 use ring::digest::{SHA256, digest};
 use x509_parser::extensions::GeneralName;
+use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
 
 use super::{CertificateSubject, Pki, PkiError, base_params, files};
@@ -39,7 +40,6 @@ impl HostKey {
         let issue_error =
             |source| PkiError::Issue { subject: "this host's key".to_owned(), source };
         let key = KeyPair::generate().map_err(issue_error)?;
-        files::create_dir(&*env.disk, dir)?;
         files::write_all(env, dir, &[(name, &key.serialize_pem())]).await?;
         Ok(Self(key))
     }
@@ -229,6 +229,47 @@ pub fn key_hash(certificate: &str) -> Option<[u8; 32]> {
     let (pem, _) = Pem::read(std::io::Cursor::new(certificate.as_bytes())).ok()?;
     let certificate = pem.parse_x509().ok()?;
     Some(sha256(certificate.public_key().raw))
+}
+
+/// The SHA-256 of the public key that belongs to a PEM private key. `None` if the key is damaged.
+pub fn private_key_hash(key: &str) -> Option<[u8; 32]> {
+    Some(sha256(&KeyPair::from_pem(key).ok()?.subject_public_key_info()))
+}
+
+/// Whether `certificates` holds PEM certificates only, at least one, and each is undamaged and signed by a certificate
+/// in `issuers`. Validity periods are not checked.
+pub fn is_signed_by(certificates: &str, issuers: &str) -> bool {
+    let (Ok(pems), Ok(issuers)) = (pem::parse_many(certificates), pem::parse_many(issuers)) else {
+        return false;
+    };
+    // The parsers tolerate damage outside the signed part that TLS libraries reject.
+    let compact = |text: &str| text.replace(['\r', '\n'], "");
+    let is_canonical = compact(&pem::encode_many(&pems)) == compact(certificates);
+    let is_signed = |pem: &pem::Pem| {
+        let Ok(([], certificate)) = parse_x509_certificate(pem.contents()) else { return false };
+        let signed: &[u8] = certificate.tbs_certificate.as_ref();
+        let mut issuers =
+            issuers.iter().filter_map(|it| parse_x509_certificate(it.contents()).ok());
+        has_intact_envelope(pem.contents(), signed)
+            && certificate.signature_value.unused_bits == 0
+            && issuers.any(|(_, it)| certificate.verify_signature(Some(it.public_key())).is_ok())
+    };
+    is_canonical && !pems.is_empty() && pems.iter().all(is_signed)
+}
+
+/// Checks the DER around a certificate's signed part: a sequence, in which the algorithm of the signed part is repeated
+/// and followed by a bit string (RFC 5280, section 4.1).
+fn has_intact_envelope(der: &[u8], signed: &[u8]) -> bool {
+    const SEQUENCE: u8 = 0x30;
+    const BIT_STRING: u8 = 3;
+    let check = || {
+        let start = der.windows(signed.len()).position(|it| it == signed)?;
+        let rest = &der[start + signed.len()..];
+        let (algorithm, signature) = rest.split_at_checked(2 + usize::from(*rest.get(1)?))?;
+        let is_repeated = signed.windows(algorithm.len()).any(|it| it == algorithm);
+        Some(der[0] == SEQUENCE && is_repeated && *signature.first()? == BIT_STRING)
+    };
+    check().unwrap_or(false)
 }
 
 /// The SHA-256 of the public key in a CSR (PKCS #10, PEM), after verifying its signature.

@@ -58,6 +58,28 @@ fn reports_missing_key_and_resumes_interrupted_creation() {
 }
 
 #[test]
+fn flipped_bit_never_changes_an_accepted_key_or_certificate() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = open_pki(&Env::host(), dir.path()).unwrap();
+    let (certificate, key) = (pki.ca_pem(), pki.ca_key_pem());
+    assert!(is_signed_by(certificate, certificate) && !is_signed_by("", certificate));
+    assert_eq!(private_key_hash(&key), key_hash(certificate));
+    let flipped = |text: &str, offset: usize| {
+        let mut bytes = text.as_bytes().to_vec();
+        bytes[offset] ^= 1;
+        String::from_utf8(bytes).unwrap()
+    };
+    for offset in 0..certificate.len() {
+        let damaged = flipped(certificate, offset);
+        assert!(!is_signed_by(&damaged, &damaged), "byte {offset} of {certificate}");
+    }
+    for offset in 0..key.len() {
+        let hash = private_key_hash(&flipped(&key, offset));
+        assert!(hash.is_none() || hash == key_hash(certificate), "byte {offset}");
+    }
+}
+
+#[test]
 fn host_key_persists_and_certificate_ignores_csr_subject() {
     let dir = tempfile::tempdir().unwrap();
     let env = Env::host();

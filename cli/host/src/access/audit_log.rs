@@ -18,7 +18,7 @@ use kactor_api::audit::{AuditBatchConfig, AuditPolicy, AuditWebhook};
 use kactor_api::{AuditRecord, AuditSink, WebhookEndpoint};
 use kactor_gateway::EgressClient;
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, durable};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -249,12 +249,12 @@ impl Rotation {
             PathBuf::from(name)
         };
         for index in (1..OLD_FILES_MAX).rev() {
-            match std::fs::rename(rotated_path(index), rotated_path(index + 1)) {
+            match durable::rename_disposable(&rotated_path(index), &rotated_path(index + 1)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {}
             }
         }
-        std::fs::rename(&self.path, rotated_path(1))
+        durable::rename_disposable(&self.path, &rotated_path(1))
     }
 }
 

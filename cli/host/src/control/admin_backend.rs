@@ -1,10 +1,10 @@
 //! Serves the admin endpoints (`/kactor/v1`) on a control host: inspection, status, images and snapshots.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kactor_api::Api;
+use kactor_api::{Api, UndecryptableSecrets};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
 use kactor_drivers::driver::Driver;
@@ -24,6 +24,7 @@ use kactor_transport::{HostTransport, InspectTarget};
 
 use super::host_metrics;
 use super::hosts_status::HostsSnapshot;
+use super::key_proof::KeyProof;
 use super::manifest_sync::ManifestProblems;
 use super::quorum::QuorumProbe;
 use super::serving::store_unready_reason;
@@ -32,8 +33,9 @@ use crate::admin_api::problems::ProblemKind;
 use crate::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
 use crate::backup::listing::SnapshotListing;
 use crate::backup::scheduler::SnapshotScheduler;
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, integrity};
 use crate::dataplane::Dataplane;
+use crate::file_monitor::FileMonitor;
 use crate::format::error_chain;
 use crate::peers::certificate_expiry;
 use crate::rejoin::RejoinFailure;
@@ -71,6 +73,9 @@ pub(super) struct ControlAdminBackend {
     pub api: Api,
     /// `None` if history is disabled.
     pub history: Option<Arc<History>>,
+    pub files: FileMonitor,
+    pub key_proof: Arc<KeyProof>,
+    pub undecryptable: Mutex<UndecryptableSecrets>,
 }
 
 impl AdminBackend for ControlAdminBackend {
@@ -92,6 +97,8 @@ impl AdminBackend for ControlAdminBackend {
                         .into(),
                 );
             }
+            integrity::ensure_intact(self.system.env(), &self.dir)
+                .map_err(|it| error_chain(&it))?;
             let deadline = self.system.deadline(READ_INDEX_TIMEOUT);
             let is_current = self.store.read_index(deadline).await.is_ok();
             let chunks =
@@ -209,6 +216,7 @@ impl AdminBackend for ControlAdminBackend {
             };
             let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
             let mut problems = self.problems(&snapshot, is_bootstrapped);
+            problems.push(ProblemKind::DamagedFile, self.files.problems());
             problems.push(ProblemKind::Dataplane, self.dataplane.problem());
             let control = ControlStatus {
                 cluster: self.records.cluster().to_owned(),

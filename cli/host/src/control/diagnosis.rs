@@ -70,6 +70,10 @@ impl ControlAdminBackend {
         self.push_node_problems(&mut problems, cluster.hosts);
         let quarantined = quarantine::describe_stored(&self.system.env().quarantine, &self.store);
         problems.push(ProblemKind::Quarantined, quarantined);
+        problems.push(ProblemKind::Keys, self.key_proof.problem());
+        let undecryptable =
+            super::key_rotation::undecryptable_secrets(&self.api, &self.undecryptable);
+        problems.push(ProblemKind::UnreadableObject, undecryptable);
         problems.push(ProblemKind::Keys, super::key_rotation::problems(&self.api));
         problems.push(ProblemKind::Keys, super::ca_rotation::problem(&self.store, &self.pki));
         problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));

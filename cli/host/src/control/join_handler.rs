@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,9 +36,9 @@ use super::certificates::{CertificateIssuer, host_membership};
 use super::key_rotation::rotate_key;
 use crate::admin_api::checksum::ChecksumReport;
 use crate::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
-use crate::data_dir::CLUSTER_KEY_FILES;
 use crate::data_dir::ca_file::CA_FILE;
 use crate::data_dir::saved_settings::{JOIN_RESPONSE_FIELD, SavedSettings};
+use crate::data_dir::{CLUSTER_KEY_FILES, DataDir, integrity};
 use crate::shared_pki::SharedPki;
 
 /// Maximum length of a host's explanation of why it cannot be a worker.
@@ -53,8 +52,7 @@ pub(super) struct JoinHandler {
     pub replica: Arc<Replica>,
     pub pki: SharedPki,
     pub ca_rotation: Arc<CaRotation>,
-    /// The directory that holds the cluster's keys.
-    pub pki_dir: PathBuf,
+    pub dir: DataDir,
     pub host: HostId,
     pub pod_cidr: String,
     pub service_cidr: String,
@@ -227,13 +225,14 @@ impl JoinHandler {
     }
 
     fn read_cluster_keys(&self) -> Result<BTreeMap<String, String>, Status> {
+        integrity::ensure_intact(&self.env, &self.dir).map_err(unavailable)?;
         let read = |name: &str| {
-            let bytes = std::fs::read(self.pki_dir.join(name)).map_err(|it| {
+            let bytes = std::fs::read(self.dir.pki().join(name)).map_err(|it| {
                 Status::internal(&format!("failed to read the cluster's {name}: {it}"))
             })?;
             Ok((name.to_owned(), STANDARD.encode(bytes)))
         };
-        let rotated = Some(CA_FILE).filter(|it| self.pki_dir.join(it).exists());
+        let rotated = Some(CA_FILE).filter(|it| self.dir.pki().join(it).exists());
         CLUSTER_KEY_FILES.into_iter().chain(rotated).map(read).collect()
     }
 

@@ -1,7 +1,14 @@
-//! Serves the steps of `kactor rotate`, once every host supports rotated keys, and reports unfinished rotations.
+//! Serves the steps of `kactor rotate`, once every host supports rotated keys, and reports unfinished rotations
+//! and the Secrets that no key decrypts.
 
-use kactor_api::{Api, RotatedKey, RotationProgress, RotationStep, Status, StatusReason};
+use std::sync::{Mutex, PoisonError};
+
+use kactor_api::{
+    Api, IGNORE_READ_ERROR_OPTION, RotatedKey, RotationProgress, RotationStep, Status,
+    StatusReason, UndecryptableSecrets,
+};
 use kactor_cluster::records::ClusterRecords;
+use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
 use kactor_state::LEVEL_ROTATED_KEYS;
@@ -57,4 +64,26 @@ pub(super) fn problems(api: &Api) -> Vec<String> {
         Ok(keys) => keys.into_iter().map(describe).collect(),
         Err(status) => vec![status.message.clone()],
     }
+}
+
+/// Returns a message for each Secret that this host cannot decrypt.
+pub(super) fn undecryptable_secrets(
+    api: &Api,
+    secrets: &Mutex<UndecryptableSecrets>,
+) -> Vec<String> {
+    let describe = |key: &Key| {
+        let (namespace, name) = (key.namespace(), key.name());
+        format!(
+            "secret/{name} in namespace {namespace} cannot be decrypted, so lists of Secrets fail; if no control \
+             host can read it, delete it with `kubectl delete --raw \
+             '/api/v1/namespaces/{namespace}/secrets/{name}?{IGNORE_READ_ERROR_OPTION}=true'` and create it again"
+        )
+    };
+    secrets
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .refresh(api)
+        .iter()
+        .map(describe)
+        .collect()
 }

@@ -30,8 +30,8 @@ use kactor_transport::{
 use super::certificates::CertificateIssuer;
 use super::serving::ApiServingCert;
 use crate::config::{HostConfig, LOCAL_DELIVERY};
+use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::host_identity::HostIdentity;
-use crate::data_dir::stored_file::write_private;
 use crate::data_dir::{DataDir, HOST_KEY};
 use crate::format::error_chain;
 use crate::logging::recent_log_actor::RecentLogActor;
@@ -97,7 +97,7 @@ impl LocalControlHost {
         let certificate = HostCsr::parse(&request)
             .and_then(|it| pki.issue_host(env, name, &it, GrantedUsage::Both))
             .context("failed to issue this host's certificate")?;
-        write_private(&config.dir.host_certificate(), certificate.pem.as_bytes())?;
+        ProtectedFile::HostCertificate.write(&config.dir, certificate.pem.as_bytes())?;
         let directory = HostDirectory::new();
         let saved_hosts = config.identity.iter().flat_map(|it| &it.hosts);
         directory.set(directory_entries(saved_hosts, &host));
@@ -122,9 +122,11 @@ impl LocalControlHost {
             connections.clone(),
         );
         connections.attach(&system);
-        let certificate_file = config.dir.host_certificate();
+        let dir = config.dir.clone();
         let save = move |pems: &PemCredentials| {
-            write_private(&certificate_file, pems.cert.as_bytes()).map_err(|it| error_chain(&it))
+            ProtectedFile::HostCertificate
+                .write(&dir, pems.cert.as_bytes())
+                .map_err(|it| error_chain(&it))
         };
         let renewal = RenewalConfig {
             transport: connections.clone(),

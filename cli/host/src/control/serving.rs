@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -19,44 +18,33 @@ use kactor_gateway::{
 };
 use kactor_json::Value;
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Env, OpenMode};
+use kactor_runtime::env::Env;
 
 use super::ca_rotation::fetch_handler::CaFetchHandler;
 use super::ipv6_listener::ApiTls;
 use super::quorum::QuorumProbe;
 use crate::config::HostConfig;
-use crate::data_dir::HOST_KEY;
+use crate::data_dir::copies::ProtectedFile;
+use crate::data_dir::integrity::{CLUSTER_KEY_REMEDY, SECRETS_KEY_BYTES};
+use crate::data_dir::stored_file::write_private;
+use crate::data_dir::{DataDir, HOST_KEY};
 use crate::shared_pki::SharedPki;
 use crate::tls_san::TlsSan;
 use crate::{host_facts, open_files};
 
-/// Loads or creates the key that encrypts Secrets at rest: 32 random bytes, readable only by the owner.
-pub(super) async fn load_encryption_key(env: &Env, dir: &Path) -> anyhow::Result<EncryptionKey> {
-    let path = dir.join("secrets.key");
-    let context =
-        || format!("failed to load or create the Secret encryption key {}", path.display());
-    if env.disk.exists(&path) {
-        let file = env.disk.open(&path, OpenMode::Read).with_context(context)?;
-        let mut secret = [0; 32];
-        let n = file.read_at(0, &mut secret).with_context(context)?;
-        anyhow::ensure!(
-            n == secret.len(),
-            "{} is truncated; restore it from a backup, because Secrets cannot be decrypted without it",
-            path.display()
-        );
-        return Ok(EncryptionKey { id: 1, secret });
+/// Loads the key that encrypts Secrets at rest, or creates it for a new cluster. `integrity::repair_stopped` has
+/// refused an existing cluster without it.
+pub(super) fn load_encryption_key(env: &Env, dir: &DataDir) -> anyhow::Result<EncryptionKey> {
+    let path = ProtectedFile::SecretsKey.path(dir);
+    if !path.exists() {
+        write_private(&path, &EncryptionKey::generate(env, 1).secret)?;
     }
-    let key = EncryptionKey::generate(env, 1);
-    let temp_path = path.with_extension("new");
-    let file = env.disk.open(&temp_path, OpenMode::ReadWriteCreate).with_context(context)?;
-    use std::os::unix::fs::PermissionsExt;
-    std::fs::set_permissions(&temp_path, std::fs::Permissions::from_mode(0o600))
-        .with_context(context)?;
-    file.write_all_at(0, &key.secret).with_context(context)?;
-    file.sync_data().await.with_context(context)?;
-    env.disk.rename(&temp_path, &path).with_context(context)?;
-    env.disk.sync_dir(dir).await.with_context(context)?;
-    Ok(key)
+    let content =
+        std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    let secret = content.first_chunk::<SECRETS_KEY_BYTES>();
+    let secret =
+        secret.with_context(|| format!("{} is truncated; {CLUSTER_KEY_REMEDY}", path.display()))?;
+    Ok(EncryptionKey { id: 1, secret: *secret })
 }
 
 /// Why this host cannot accept writes or serve consistent reads. Anonymous clients may see the text.

@@ -29,7 +29,7 @@ impl CaFile {
     }
 
     pub fn read(path: &Path) -> anyhow::Result<Option<Self>> {
-        let advice = "on a control host, copy it from another one or restore a snapshot; on a worker, delete it";
+        let advice = "`kactor up` repairs the file or says what to do";
         stored_file::read(path, advice)
     }
 }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use kactor_cluster::host::{HostRole, KnownHost};
 use serde::{Deserialize, Serialize};
 
+use super::copies::ProtectedFile;
 use super::{DataDir, stored_file};
 use crate::network::cidrs;
 use crate::runtime_kind::RuntimeKind;
@@ -67,17 +68,12 @@ impl HostIdentity {
 
     /// Returns `None` if the directory has no cluster yet, or a single-host cluster from before this file existed.
     pub fn read(dir: &DataDir) -> anyhow::Result<Option<Self>> {
-        stored_file::read(
-            &dir.hosts_file(),
-            "restore it from a backup. Without one: if this is the only control host, delete the file and start \
-                 kactor with its original flags; otherwise run `kactor down --purge` here (which deletes local \
-                 volumes) and `kactor leave --host NAME` on another control host, then join again",
-        )
+        stored_file::read(&dir.hosts_file(), "`kactor up` repairs the file or says what to do")
     }
 
     /// Writes the file atomically.
     pub fn write(&self, dir: &DataDir) -> anyhow::Result<()> {
-        stored_file::write(&dir.hosts_file(), self)
+        ProtectedFile::Hosts.write(dir, &stored_file::encode(self)?)
     }
 }
 
@@ -121,7 +117,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600);
         std::fs::write(dir.hosts_file(), "not json").unwrap();
         let error = error_chain(&HostIdentity::read(&dir).unwrap_err());
-        assert!(error.contains("hosts.json") && error.contains("join again"), "{error}");
+        assert!(error.contains("hosts.json") && error.contains("kactor up"), "{error}");
     }
 
     #[test]

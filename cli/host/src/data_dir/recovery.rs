@@ -5,6 +5,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
 use super::DataDir;
+use super::copies::remove_durably;
 use super::store_swap::{self, sync_dir};
 use super::stored_file::{self, write_private};
 
@@ -24,7 +25,8 @@ pub struct RecoveryPlan {
 
 impl RecoveryPlan {
     pub fn read(dir: &DataDir) -> anyhow::Result<Option<Self>> {
-        let advice = "the interrupted recovery cannot be finished without it";
+        let advice = "remove recover.new; if the directory `store` is gone, move it back from the newest \
+             before-recover-TIME; then run the command again";
         stored_file::read(&dir.recovery_plan(), advice)
     }
 }
@@ -36,13 +38,11 @@ pub fn finish(dir: &DataDir, plan: &RecoveryPlan) -> anyhow::Result<()> {
     let store = staging_dir.join("store");
     if store.exists() {
         store_swap::rename(&store, &dir.store())?;
-        sync_dir(dir.root())?;
     }
     write_private(&dir.cluster_name_file(), format!("{}\n", plan.cluster).as_bytes())?;
     store_swap::reset_to_single_host(dir)?;
     // Remove the plan first: without it, the staging directory is ignored.
-    let plan = dir.recovery_plan();
-    std::fs::remove_file(&plan).with_context(|| format!("failed to remove {}", plan.display()))?;
+    remove_durably(&dir.recovery_plan())?;
     std::fs::remove_dir_all(&staging_dir)
         .with_context(|| format!("failed to remove {}", staging_dir.display()))?;
     sync_dir(dir.root())

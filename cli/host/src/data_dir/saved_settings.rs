@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::copies::ProtectedFile;
 use super::{DataDir, stored_file};
 use crate::tls_san::TlsSan;
 
@@ -38,12 +39,11 @@ impl Default for SavedSettings {
 
 impl SavedSettings {
     fn path(dir: &DataDir) -> PathBuf {
-        dir.root().join("settings.json")
+        ProtectedFile::Settings.path(dir)
     }
 
     pub fn read(dir: &DataDir) -> anyhow::Result<Self> {
-        let advice =
-            "remove it, and start kactor with this cluster's --cluster-domain and --tls-san";
+        let advice = "`kactor up` repairs the file or says what to do";
         Ok(stored_file::read(&Self::path(dir), advice)?.unwrap_or_default())
     }
 
@@ -52,7 +52,7 @@ impl SavedSettings {
         if Self::read(dir)? == *self {
             return Ok(());
         }
-        stored_file::write(&Self::path(dir), self)
+        ProtectedFile::Settings.write(dir, &stored_file::encode(self)?)
     }
 }
 

@@ -2,17 +2,17 @@
 //! `recover`, and rejoining a cluster that was restored or recovered. Nothing is deleted, and interrupted steps can be
 //! repeated.
 
-use std::fs::File;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::Env;
+use kactor_runtime::env::{Env, durable};
 
 use super::DataDir;
 use super::host_identity::HostIdentity;
+use super::stored_file::write_private;
 
 pub fn ensure_stopped(dir: &DataDir) -> anyhow::Result<()> {
     if let Some(holder) = dir.lock_holder()? {
@@ -56,8 +56,10 @@ pub fn unused_backup_dir(env: &Env, dir: &DataDir, operation: &str) -> PathBuf {
     }
 }
 
+/// Durably creates a directory that only its owner can enter.
 pub fn create_private_dir(dir: &Path) -> anyhow::Result<()> {
     let created = std::fs::DirBuilder::new().mode(0o700).create(dir);
+    let created = created.and_then(|()| dir.parent().map_or(Ok(()), durable::sync_dir));
     created.with_context(|| format!("failed to create {}", dir.display()))
 }
 
@@ -75,27 +77,29 @@ pub fn move_store_aside(dir: &DataDir, backup: &Path) -> anyhow::Result<()> {
     for file in [dir.cluster_name_file(), dir.hosts_file()] {
         copy_if_exists(&file, backup)?;
     }
-    rename(&store, &moved_store)?;
-    sync_dir(backup)?;
-    sync_dir(dir.root())
+    rename(&store, &moved_store)
 }
 
 fn copy_if_exists(file: &Path, target_dir: &Path) -> anyhow::Result<()> {
     let to: PathBuf = target_dir.join(file.file_name().unwrap_or_default());
-    match std::fs::copy(file, &to) {
-        Ok(_) => Ok(()),
+    match std::fs::read(file) {
+        Ok(content) => write_private(&to, &content),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error).with_context(|| format!("failed to copy {}", file.display())),
     }
 }
 
+/// Durably moves a file or directory whose contents are durable already.
 pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
-    std::fs::rename(from, to)
+    durable::rename_synced(from, to)
         .with_context(|| format!("failed to move {} to {}", from.display(), to.display()))
 }
 
 pub fn sync_dir(dir: &Path) -> anyhow::Result<()> {
-    File::open(dir)
-        .and_then(|it| it.sync_all())
-        .with_context(|| format!("failed to sync {}", dir.display()))
+    durable::sync_dir(dir).with_context(|| format!("failed to sync {}", dir.display()))
+}
+
+/// Makes a staged store durable, whatever its database has left unsynced.
+pub fn sync_staged(dir: &Path) -> anyhow::Result<()> {
+    durable::sync_file_system(dir).with_context(|| format!("failed to sync {}", dir.display()))
 }

@@ -6,6 +6,8 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use kactor_runtime::env::durable;
+
 /// A larger log is renamed to `NAME.1`, which replaces the previous one.
 const LOG_BYTES_MAX: u64 = 10 << 20;
 
@@ -15,7 +17,7 @@ pub fn redirect_stderr(path: &Path) {
     let stderr_inode = nix::sys::stat::fstat(std::io::stderr()).map(|it| it.st_ino);
     match std::fs::metadata(path) {
         Ok(file) if file.len() > LOG_BYTES_MAX => {
-            let _ = std::fs::rename(path, path.with_extension("log.1"));
+            let _ = durable::rename_disposable(path, &path.with_extension("log.1"));
         }
         Ok(file) if stderr_inode == Ok(file.ino()) => return,
         _ => {}

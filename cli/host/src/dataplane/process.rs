@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use kactor_ingress::{IngressServer, IngressSpec};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_protocol::ErrorChain;
-use kactor_runtime::env::{Env, Executor, HostRuntime};
+use kactor_runtime::env::{Env, Executor, HostRuntime, durable};
 use serde_json::value::RawValue;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -198,7 +198,7 @@ impl DataplaneProcess {
         let temp_path = path.with_extension("new");
         let _ = std::fs::remove_file(&temp_path);
         let listener = UnixListener::bind(&temp_path)
-            .and_then(|it| std::fs::rename(&temp_path, &path).map(|()| it))
+            .and_then(|it| durable::rename_disposable(&temp_path, &path).map(|()| it))
             .with_context(|| format!("failed to listen on {}", path.display()))?;
         let is_takeover = previous.is_some();
         if let Some(mut previous) = previous {

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use kactor_ingress::IngressSpec;
 use kactor_network::dns::source_objects::ZoneSnapshot;
 use kactor_protocol::ErrorChain;
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::protocol::MESSAGE_BYTES_MAX;
-use crate::data_dir::stored_file::write_private;
+use crate::data_dir::stored_file::{add_checksum, has_wrong_checksum, write_private};
 
 pub trait SavedState: Serialize + DeserializeOwned {
     /// The name of this state in log and error messages.
@@ -47,6 +47,7 @@ pub fn encode<T: SavedState>(state: &T) -> Box<RawValue> {
 }
 
 fn try_decode<T: SavedState>(text: &str) -> anyhow::Result<T> {
+    ensure!(!has_wrong_checksum(text.as_bytes()), "checksum mismatch");
     let envelope: StateEnvelope<&RawValue> = serde_json::from_str(text)?;
     if envelope.format > T::FORMAT {
         bail!("the file has format {}, which needs a newer kactor", envelope.format);
@@ -87,10 +88,12 @@ pub fn write(path: &Path, encoded: Option<&RawValue>) -> anyhow::Result<()> {
     let dir = File::open(path.parent().unwrap_or(path)).with_context(context)?;
     let dir = Flock::lock(dir, FlockArg::LockExclusive).map_err(|it| it.1).with_context(context)?;
     if let Some(encoded) = encoded {
-        return write_private(path, encoded.get().as_bytes());
+        return write_private(path, &add_checksum(encoded.get()));
     }
-    // A write that was interrupted may have left keys in the temporary file.
-    let _ = std::fs::remove_file(path.with_extension("new"));
+    // A write that was interrupted may have left keys in the temporary file. Earlier versions use the second name.
+    for temporary in [path.with_added_extension("new"), path.with_extension("new")] {
+        let _ = std::fs::remove_file(temporary);
+    }
     match std::fs::remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| dir.sync_all()).with_context(context),
@@ -111,7 +114,12 @@ mod tests {
         let path = temp.path().join("zone.json");
         let zone: ZoneSnapshot = try_decode(ZONE).unwrap();
         write(&path, Some(&encode(&zone))).unwrap();
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), ZONE.trim_end());
+        let written = std::fs::read_to_string(&path).unwrap();
+        assert_eq!(written.split_once(',').unwrap().1, &ZONE.trim_end()[1..], "after the checksum");
+        assert!(
+            decode::<ZoneSnapshot>(&written.replacen(r#""format":1"#, r#""format":0"#, 1))
+                .is_none()
+        );
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(read::<ZoneSnapshot>(&path).unwrap().settings, zone.settings);
         write(&path, None).unwrap();

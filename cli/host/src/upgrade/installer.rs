@@ -13,13 +13,14 @@ use kactor_protocol::upgrade::{
     BINARY_BYTES_MAX, BinaryInfo, TRIAL_SECONDS_MAX, UpgradeError, UpgradeReply, UpgradeRequest,
     UpgradeStatus,
 };
-use kactor_runtime::env::{Executor, ProcessSpec};
+use kactor_runtime::env::{Executor, ProcessSpec, durable};
 use kactor_runtime::{ActorSystem, watch};
 
 use super::executable::{self, InstallPaths, RUNNING, open};
 use crate::admin_api::problems::ProblemKind;
 use crate::client::ApiClient;
 use crate::data_dir::DataDir;
+use crate::data_dir::store_swap::sync_dir;
 use crate::format::{error_chain, format_bytes};
 use crate::node::startup;
 use crate::release;
@@ -303,11 +304,13 @@ impl Installer {
         remove_if_exists(&previous)?;
         if paths.running() == paths.installed && fs::hard_link(&paths.installed, &previous).is_ok()
         {
-            return Ok(());
+            return sync_dir(self.dir.root());
         }
         self.check_free_space(self.dir.root(), fs::metadata(RUNNING)?.len())?;
-        fs::copy(RUNNING, &previous)
-            .and_then(|_| fs::File::open(&previous)?.sync_all())
+        let temporary = previous.with_added_extension("new");
+        fs::copy(RUNNING, &temporary)
+            .and_then(|_| durable::publish_file(&temporary, &previous))
+            .inspect_err(|_| drop(fs::remove_file(&temporary)))
             .with_context(|| format!("failed to save the running binary as {}", previous.display()))
     }
 }

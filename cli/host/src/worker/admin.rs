@@ -34,6 +34,7 @@ use crate::admin_api::status::{
 };
 use crate::data_dir::quarantine;
 use crate::dataplane::Dataplane;
+use crate::file_monitor::FileMonitor;
 use crate::node::kubelet::AdminHandler;
 use crate::node::startup;
 use crate::peers::{certificate_expiry, describe_disconnected};
@@ -52,6 +53,7 @@ pub struct WorkerAdminHandler {
     pub api_proxy: Arc<Relay>,
     pub dataplane: Dataplane,
     pub runtime: Arc<dyn Driver>,
+    pub files: FileMonitor,
 }
 
 /// An error's HTTP status code and message.
@@ -143,6 +145,7 @@ impl WorkerAdminHandler {
             }
             Err((kind, reason)) => problems.push(kind.clone(), Some(reason.clone())),
         }
+        problems.push(ProblemKind::DamagedFile, self.files.problems());
         problems.push(ProblemKind::Dataplane, self.dataplane.problem());
         let counts = self.api_proxy.stats();
         let worker = WorkerStatus {

@@ -9,6 +9,7 @@ use kactor_transport::{PemCredentials, RenewalConfig};
 use super::WorkerMembership;
 use crate::ca_sync::{CaUpdate, LocalCas};
 use crate::data_dir::ca_file::CaFile;
+use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::host_identity::HostIdentity;
 use crate::data_dir::stored_file;
 
@@ -77,7 +78,8 @@ impl LocalCas for WorkerCas {
         (self.renewal.save)(&pems)
             .and_then(|()| (kubelet.save)(serving))
             .map_err(|it| anyhow!(it))?;
-        stored_file::write(&CaFile::worker_path(&self.membership.dir), &update.file)?;
+        ProtectedFile::WorkerRotatedCas
+            .write(&self.membership.dir, &stored_file::encode(&update.file)?)?;
         *version = ca_set.version;
         tracing::info!(version = ca_set.version, "the cluster's CAs have changed");
         Ok(())

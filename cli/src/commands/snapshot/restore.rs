@@ -6,10 +6,7 @@
 //! the directory, any existing cluster is moved to `before-restore-TIME`, and then the new one is renamed into place.
 //! An interrupted restore leaves `restore.new` behind, and `kactor up` refuses to start from such a directory.
 
-use std::fs::File;
-use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -17,10 +14,12 @@ use anyhow::{Context, bail};
 use kactor_cluster::host::{HostRecord, HostRole};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
+use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::saved_settings::SavedSettings;
 use kactor_host::data_dir::store_swap::{
-    create_private_dir, ensure_stopped, reset_to_single_host, sync_dir, unused_backup_dir,
+    create_private_dir, ensure_stopped, rename, reset_to_single_host, sync_dir, sync_staged,
+    unused_backup_dir,
 };
 use kactor_host::data_dir::stored_file::{self, write_private};
 use kactor_host::data_dir::{DataDir, HOST_KEY};
@@ -118,7 +117,10 @@ async fn restore(
         })?;
     }
     let staged = build_staging_dir(env, &staging_dir, snapshot, state).await;
-    let state = match staged.and_then(|it| keep_newer_cas(dir, &staging_dir).map(|()| it)) {
+    let state = match staged.and_then(|it| {
+        keep_newer_cas(dir, &staging_dir)?;
+        sync_staged(&staging_dir).map(|()| it)
+    }) {
         Ok(state) => state,
         Err(error) => {
             // Nothing has been moved yet, so remove the staging directory to let `up` start as before. After a power
@@ -131,11 +133,8 @@ async fn restore(
     };
     let backup = move_aside(env, dir)?;
     for name in ["store", "pki"] {
-        let from = staging_dir.join(name);
-        std::fs::rename(&from, dir.root().join(name))
-            .with_context(|| format!("failed to rename {}", from.display()))?;
+        rename(&staging_dir.join(name), &dir.root().join(name))?;
     }
-    sync_dir(dir.root())?;
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;
     restore_settings(dir, snapshot)?;
@@ -176,14 +175,9 @@ async fn build_staging_dir(
 fn write_keys(dir: &Path, keys: &[KeyFile]) -> anyhow::Result<()> {
     create_private_dir(dir)?;
     for key in keys.iter().filter(|it| it.name != HOST_KEY) {
-        let path = dir.join(&key.name);
-        let context = || format!("failed to write {}", path.display());
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
-        let mut file = file.with_context(context)?;
-        file.write_all(&key.content).with_context(context)?;
-        file.sync_all().with_context(context)?;
+        write_private(&dir.join(&key.name), &key.content)?;
     }
-    sync_dir(dir)
+    Ok(())
 }
 
 /// Keeps this host's CAs if they were rotated after the snapshot was saved. Otherwise the restore would trust a revoked
@@ -233,11 +227,8 @@ fn move_aside(env: &Env, dir: &DataDir) -> anyhow::Result<Option<PathBuf>> {
     let backup = unused_backup_dir(env, dir, "restore");
     create_private_dir(&backup)?;
     for name in existing {
-        let from = dir.root().join(name);
-        std::fs::rename(&from, backup.join(name))
-            .with_context(|| format!("failed to move {} aside", from.display()))?;
+        rename(&dir.root().join(name), &backup.join(name))?;
     }
-    sync_dir(&backup)?;
     Ok(Some(backup))
 }
 
@@ -275,7 +266,7 @@ fn inherit_host_key(
     if !dir.host_dir().exists() {
         create_private_dir(&dir.host_dir())?;
     }
-    write_private(&path, &key.content)
+    ProtectedFile::HostKey.write(dir, &key.content)
 }
 
 /// The advertised address of the host that saved the snapshot.

@@ -21,7 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Renews the admin certificate in the data directory and in the user's kubeconfigs. It is renewed when it nears
-/// expiry, when it is not yet valid because the clock was set back, and when the cluster has a new CA.
+/// expiry, when it is not yet valid because the clock was set back, and when the cluster has a new CA. The file
+/// in the data directory is also written again if its credentials are damaged.
 pub(super) async fn keep_renewed(
     env: &Env,
     dir: &DataDir,
@@ -30,6 +31,7 @@ pub(super) async fn keep_renewed(
 ) -> Infallible {
     let mut schedule = certificate_validity(initial_kubeconfig);
     let mut ca = trusted_ca(initial_kubeconfig);
+    let mut current = initial_kubeconfig.clone();
     loop {
         let has_new_ca = tokio::select! {
             biased;
@@ -37,6 +39,7 @@ pub(super) async fn keep_renewed(
             () = env.sleep(CHECK_INTERVAL) => false,
         };
         if !has_new_ca && !schedule.is_due(env.wall()) {
+            restore_if_damaged(dir, &current);
             continue;
         }
         let earlier_cas = issuer.earlier_cas();
@@ -53,6 +56,7 @@ pub(super) async fn keep_renewed(
                 tracing::info!("renewed the admin certificate");
                 schedule = certificate_validity(&admin_kubeconfig);
                 ca = trusted_ca(&admin_kubeconfig);
+                current = admin_kubeconfig.clone();
                 tokio::select! {
                     biased;
                     () = update_kubeconfigs(env, dir, &admin_kubeconfig, &earlier_cas) => {}
@@ -63,6 +67,24 @@ pub(super) async fn keep_renewed(
                 tracing::warn!(error = %ErrorChain(&*error), "failed to renew the admin certificate; will retry");
                 env.sleep(if has_new_ca { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
             }
+        }
+    }
+}
+
+/// Local commands such as `kactor status` need this file. Other changes, such as a default namespace, are the user's.
+fn restore_if_damaged(dir: &DataDir, expected: &Value) {
+    let path = dir.kubeconfig();
+    let text = std::fs::read_to_string(&path).unwrap_or_default();
+    let found: Value = serde_saphyr::from_str(&text).unwrap_or_default();
+    let is_intact = trusted_ca(&found) == trusted_ca(expected)
+        && found["users"][0]["user"] == expected["users"][0]["user"];
+    if is_intact || !dir.is_owned_by_kactor() {
+        return;
+    }
+    match kubeconfig_file::write(&path, expected) {
+        Ok(()) => tracing::warn!("{} is missing or damaged; wrote it again", path.display()),
+        Err(error) => {
+            tracing::warn!(error = %ErrorChain(&*error), "failed to repair the admin kubeconfig; will retry")
         }
     }
 }

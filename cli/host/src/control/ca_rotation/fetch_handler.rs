@@ -90,7 +90,7 @@ impl CaFetchHandler {
         if !is_trusted && !file.ca_set.offline_hosts.contains(&host.to_string()) {
             let message = format!(
                 "the certificate of {host} is from a revoked CA. On a control host, stop kactor and copy \
-                 pki/ca-rotation.json from another one; on a worker, run `kactor down --purge` and join again"
+                 pki/ca-rotation.json from another one; on a worker, run `kactor recover --join-again`"
             );
             return Err((401, message));
         }

@@ -1,0 +1,75 @@
+//! Checks a running host's keys, certificates and identity periodically, so that damage is repaired before a restart
+//! depends on them, and reports it for `kactor status`.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use kactor_runtime::env::{Env, Executor};
+
+use crate::data_dir::DataDir;
+use crate::data_dir::copies::ProtectedFile;
+use crate::data_dir::integrity::{self, CheckReport};
+use crate::format::error_chain;
+
+/// A check reads about twenty small files, usually from the page cache.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a repair is reported. The file is intact again, but whatever damaged it needs attention.
+const REPORT_DURATION: Duration = Duration::from_secs(3600);
+
+/// Clones share one state.
+#[derive(Clone)]
+pub(crate) struct FileMonitor {
+    env: Env,
+    dir: DataDir,
+    findings: Arc<Mutex<Findings>>,
+}
+
+#[derive(Default)]
+struct Findings {
+    problems: Vec<String>,
+    /// When each file was last restored, by the monotonic clock.
+    restored_at: BTreeMap<ProtectedFile, Duration>,
+}
+
+impl FileMonitor {
+    /// The first check runs on the calling thread, so that a host that is ready has its copies.
+    pub fn start(env: &Env, dir: &DataDir) -> Self {
+        let monitor = Self { env: env.clone(), dir: dir.clone(), findings: Arc::default() };
+        monitor.check();
+        let periodic = monitor.clone();
+        env.spawn(Executor::Blocking, async move {
+            loop {
+                periodic.env.sleep(CHECK_INTERVAL).await;
+                periodic.check();
+            }
+        });
+        monitor
+    }
+
+    fn check(&self) {
+        let report = integrity::repair_running(&self.env, &self.dir).unwrap_or_else(|error| {
+            CheckReport { problems: vec![error_chain(&error)], ..CheckReport::default() }
+        });
+        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        for problem in report.problems.iter().filter(|it| !findings.problems.contains(it)) {
+            tracing::error!("{problem}");
+        }
+        findings.problems = report.problems;
+        let now = self.env.monotonic();
+        findings.restored_at.extend(report.restored.into_iter().map(|it| (it, now)));
+        findings.restored_at.retain(|_, at| now.saturating_sub(*at) < REPORT_DURATION);
+    }
+
+    pub fn problems(&self) -> Vec<String> {
+        let findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let restored = findings.restored_at.keys().map(|file| {
+            format!(
+                "{} was damaged or removed within the last hour and has been restored from its copy; check the \
+                 disk, and the programs that write there",
+                file.path(&self.dir).display()
+            )
+        });
+        findings.problems.iter().cloned().chain(restored).collect()
+    }
+}

@@ -1,0 +1,85 @@
+//! `kactor recover --keys-from`: replaces a control host's key files by those in a snapshot, and keeps its store.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use kactor_gateway::pki::private_key_hash;
+use kactor_host::data_dir::DataDir;
+use kactor_host::data_dir::ca_file::CaFile;
+use kactor_host::data_dir::copies::ProtectedFile;
+use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::data_dir::store_swap::{create_private_dir, unused_backup_dir};
+use kactor_host::data_dir::stored_file::write_private;
+use kactor_host::replica::snapshot::check_keys;
+use kactor_replica::data_dir::read_identity;
+use kactor_runtime::env::Env;
+
+use crate::commands::snapshot::source::read_local;
+use crate::flags::RecoverArgs;
+use crate::prompt::confirm;
+
+pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result<ExitCode> {
+    dir.check_not_interrupted()?;
+    let env = Env::host();
+    let header = read_local(snapshot, args.age_identity.as_deref())?.0.header;
+    check_keys(&header.keys)?;
+    let cluster = read_identity(env.disk.as_ref(), &dir.store())?.map(|it| it.cluster);
+    ensure!(
+        cluster.as_ref() == Some(&header.cluster),
+        "the store in {} does not belong to the snapshot's cluster {}; use a snapshot that was saved after the \
+         last restore or recovery, or run `kactor snapshot restore FILE --force`",
+        dir.root().display(),
+        header.cluster
+    );
+    let identity = HostIdentity::read(dir).ok().flatten();
+    let registered_key = identity.as_ref().and_then(|identity| {
+        let own = identity.hosts.iter().find(|it| it.host.as_str() == identity.node)?;
+        Some(own.key_hash.0)
+    });
+    let is_wanted = |file: ProtectedFile, content: &[u8]| match file {
+        ProtectedFile::HostKey => private_key_hash(&String::from_utf8_lossy(content))
+            .is_some_and(|it| registered_key == Some(it)),
+        // An intact file may have newer CAs than the snapshot.
+        ProtectedFile::RotatedCas => !matches!(CaFile::read(&file.path(dir)), Ok(Some(_))),
+        _ => true,
+    };
+    let files = ProtectedFile::CLUSTER_KEYS
+        .into_iter()
+        .chain([ProtectedFile::RotatedCas, ProtectedFile::HostKey]);
+    let replacements: Vec<(ProtectedFile, &[u8])> = files
+        .filter_map(|file| {
+            let key = header.keys.iter().find(|it| Path::new(file.name()).ends_with(&it.name))?;
+            let differs = std::fs::read(file.path(dir)).ok().as_deref() != Some(&key.content[..]);
+            (differs && is_wanted(file, &key.content)).then_some((file, &key.content[..]))
+        })
+        .collect();
+    if replacements.is_empty() {
+        println!("the snapshot has no key that this host lacks; nothing was changed");
+        return Ok(ExitCode::SUCCESS);
+    }
+    let names: Vec<&str> = replacements.iter().map(|it| it.0.name()).collect();
+    println!("{} will be taken from the snapshot; the store is kept", names.join(", "));
+    if !args.yes && !confirm("a change of keys")? {
+        println!("nothing was changed");
+        return Ok(ExitCode::FAILURE);
+    }
+    let _lock = dir.lock_for_command("recover")?;
+    let backup = unused_backup_dir(&env, dir, "recover");
+    create_private_dir(&backup)?;
+    for (file, content) in replacements {
+        let path = file.path(dir);
+        if let Ok(old) = std::fs::read(&path) {
+            write_private(&backup.join(path.file_name().unwrap_or_default()), &old)?;
+        }
+        if let Some(parent) = path.parent().filter(|it| !it.exists()) {
+            create_private_dir(parent)?;
+        }
+        // Without its copy, the next start compares the key with the cluster's.
+        file.remove(dir)?;
+        write_private(&path, content)?;
+    }
+    println!("the replaced files were saved in {}", backup.display());
+    println!("start it with: kactor up --data-dir {}", dir.root().display());
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,92 @@
+//! A control host never writes with keys that are not the cluster's, and a Secret that no key decrypts can be deleted.
+
+use std::fs;
+
+use super::*;
+use crate::backup::{SECRETS, assert_secret, create_secret};
+
+/// A single host at which kactor 6c6b7c95 wrote the Secret `old` with the cluster's key and `new` with another.
+const MIXED_KEYS: &[u8] = include_bytes!("../../data/formats/undecryptable-secret.tar.gz");
+
+/// Replaces a key file of a stopped host by a valid one with another key.
+fn replace_key(host: &TestCluster, name: &str) {
+    let other = match name {
+        "pki/secrets.key" => vec![7; 32],
+        _ => rcgen::KeyPair::generate().unwrap().serialize_pem().into_bytes(),
+    };
+    fs::write(host.data_dir().join(name), other).unwrap();
+}
+
+#[track_caller]
+fn refused_start(host: &mut TestCluster) -> String {
+    let log_start = host.stderr().len();
+    host.spawn();
+    assert!(!host.wait_exit().success());
+    host.stderr().split_off(log_start)
+}
+
+#[test]
+fn host_with_another_key_refuses_to_start_until_it_has_the_clusters() {
+    let a = TestCluster::start(NodeRuntime::None);
+    let mut b = join(&a, "host-b", "control", NodeRuntime::None);
+    for name in ["pki/secrets.key", "pki/sa.key", "pki/ca.key"] {
+        b.kill();
+        remove_copies(&b);
+        replace_key(&b, name);
+        let error = refused_start(&mut b);
+        assert!(error.contains(name) && error.contains("from another control host"), "{error}");
+        fs::copy(a.data_dir().join(name), b.data_dir().join(name)).unwrap();
+        b.restart();
+    }
+    create_secret(&b, "new");
+    assert_secret(&a, "new");
+    wait_healthy([&a, &b], 1);
+}
+
+#[test]
+fn single_host_takes_lost_keys_from_a_snapshot_and_keeps_later_writes() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    let file = host.dir().join("saved").display().to_string();
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    create_secret(&host, "later");
+    host.kill();
+    remove_copies(&host);
+    replace_key(&host, "pki/secrets.key");
+    assert!(refused_start(&mut host).contains("pki/secrets.key is not the cluster's"));
+    fs::remove_dir_all(host.data_dir().join("pki")).unwrap();
+    let error = failed_up(&host, &[]);
+    follow_advice(&mut host, &suggested_command(&error, "kactor recover").replace("FILE", &file));
+    host.restart();
+    assert_secret(&host, "later");
+    wait_healthy([&host], 1);
+}
+
+#[test]
+fn undecryptable_secret_is_named_skipped_by_a_rotation_and_deleted_as_advised() {
+    let mut host = TestCluster::new_stopped(NodeRuntime::None);
+    tar::Archive::new(flate2::read::GzDecoder::new(MIXED_KEYS)).unpack(host.data_dir()).unwrap();
+
+    // The cluster has no record of its keys yet, so only the Secrets show that a key is wrong.
+    let key = fs::read(host.data_dir().join("pki/secrets.key")).unwrap();
+    replace_key(&host, "pki/secrets.key");
+    host.restart();
+    wait_problem(&host, "pki/secrets.key decrypts none of the stored Secrets");
+    let secret = json!({ "metadata": { "name": "third" } });
+    assert!(send(&host, &RestRequest::post(SECRETS, &secret)).unwrap_err().starts_with("503"));
+    host.kill();
+    fs::write(host.data_dir().join("pki/secrets.key"), key).unwrap();
+
+    host.restart();
+    let problem = wait_problem(&host, "secret/new in namespace default cannot be decrypted");
+    assert!(problems(&status(&host).unwrap()).all(|it| it["kind"] == "UnreadableObject"));
+    let output = run_cluster_command(&host, &["rotate", "secrets-key"]).stdout;
+    assert!(output.contains("(1 rewritten)") && output.contains("skipped: secret/new"), "{output}");
+    let path = suggested_command(&problem, "kubectl delete --raw").split('\'').nth(1).unwrap();
+    send(&host, &RestRequest::delete(path)).unwrap();
+    assert_eq!(
+        send(&host, &RestRequest::get(SECRETS)).unwrap()["items"].as_array().unwrap().len(),
+        1
+    );
+    assert_secret(&host, "old");
+    wait_healthy([&host], 1);
+}
