@@ -6,6 +6,7 @@
 
 pub mod age;
 pub mod config;
+mod digest;
 pub mod last_success;
 pub mod listing;
 mod names;

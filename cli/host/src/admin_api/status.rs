@@ -113,6 +113,9 @@ pub struct SnapshotStatus {
     pub failures: u64,
     /// Why the latest attempt failed; `None` if it succeeded.
     pub last_error: Option<String>,
+    /// Why the last snapshot could not be read back from S3, if that is the case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

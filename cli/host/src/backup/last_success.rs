@@ -4,6 +4,7 @@
 
 use std::path::PathBuf;
 
+use kactor_cluster::host::KeyHash;
 use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +16,12 @@ pub struct LastSnapshot {
     pub cluster: String,
     pub file: PathBuf,
     pub saved_at: Timestamp,
+    /// The SHA-256 of the file, as it was read back. Earlier versions did not read it back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sha256: Option<KeyHash>,
+    /// Why the upload to S3 was not read back, if it was not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<String>,
 }
 
 impl LastSnapshot {
@@ -37,8 +44,16 @@ mod tests {
             cluster: "0a1b2c3d".to_owned(),
             file: "/backup/kactor-n1-0a1b2c3d-19700101T000002Z.snapshot".into(),
             saved_at: Timestamp::from_seconds(2),
+            sha256: None,
+            unverified: None,
         };
         let golden = include_str!("../formats/last-snapshot.1.json");
         stored_file::tests::check_first_format(golden, &expected);
+        let (sha256, unverified) = (Some(KeyHash([0x11; 32])), Some("denied".to_owned()));
+        let golden = include_str!("../formats/last-snapshot.1-verified.json");
+        stored_file::tests::check_first_format(
+            golden,
+            &LastSnapshot { sha256, unverified, ..expected },
+        );
     }
 }

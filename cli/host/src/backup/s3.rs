@@ -1,37 +1,42 @@
 //! Uploads, downloads, lists and deletes the objects in one folder of an S3 bucket. `rusty-s3` signs the requests.
 //!
-//! It contacts only the configured endpoint, through the proxy in `HTTPS_PROXY` if there is one. It follows no
-//! redirects and never asks an instance metadata service for credentials.
+//! It contacts only the configured endpoint, through the proxy in `HTTPS_PROXY` if there is one. It follows a
+//! redirect only within that endpoint (`retry.rs`), and never asks an instance metadata service for credentials.
 
 use std::fs::File;
-use std::io::{Read, Seek};
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use kactor_cluster::host::KeyHash;
 use kactor_gateway::{system_roots_pem, tls_client_config};
 use kactor_runtime::env::Env;
-use reqwest::{RequestBuilder, Response, Url};
+use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rusty_s3::Method;
 
 use self::credentials::{CredentialSource, S3Credentials};
+use self::retry::{Attempts, ErrorResponse};
+use super::digest::{Hasher, read_chunk};
 use super::listing::FileEntry;
 use crate::text_file;
 
 pub mod credentials;
 mod responses;
+mod retry;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A request must start within this time, by the server's clock.
 const SIGNATURE_VALIDITY: Duration = Duration::from_secs(15 * 60);
-const READ_BYTES: usize = 256 << 10;
 /// Maximum size of an XML response. A page of 1000 objects needs less than 2 MiB.
 const XML_BYTES_MAX: usize = 8 << 20;
 /// Maximum number of pages in a listing, each with up to 1000 objects.
 const PAGES_MAX: usize = 100;
+const NOT_STORED: &str = "the server accepted the upload but returns other data for it; check that --s3-endpoint is \
+     the address of an S3 API";
 
 /// Where the bucket's name goes in a URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -122,45 +127,106 @@ impl S3Client {
         })
     }
 
-    /// Uploads a file. The signature covers its checksum, so the server rejects a damaged copy.
-    pub async fn upload(&self, name: &str, path: &Path) -> anyhow::Result<()> {
-        let upload = async {
-            let mut file = File::open(path)?;
-            let mut hasher = md5::Context::new();
-            while let Some(chunk) = read_chunk(&mut file)? {
-                hasher.consume(&chunk);
-                tokio::task::yield_now().await;
+    /// Uploads a file with this SHA-256, and reads it back. If the credentials allow only the upload, returns why the
+    /// object could not be read.
+    pub async fn upload(
+        &self,
+        name: &str,
+        path: &Path,
+        sha256: KeyHash,
+    ) -> anyhow::Result<Option<String>> {
+        let context = || format!("failed to upload {}", self.config.location(name));
+        let has_etag = self.put(name, path).await.with_context(context)?;
+        let (mut hasher, mut bytes_left) = (Hasher::default(), path.metadata()?.len());
+        let read_back = self.download(name, |chunk| {
+            bytes_left = bytes_left.checked_sub(chunk.len() as u64).context(NOT_STORED)?;
+            hasher.update(chunk);
+            Ok(())
+        });
+        match read_back.await {
+            Ok(()) if hasher.finish() == sha256 => Ok(None),
+            Ok(()) => Err(anyhow!(NOT_STORED).context(context())),
+            // Every S3 server answers an upload with an ETag, and a web server usually does not.
+            Err(error) if has_etag && retry::status_of(&error) == Some(StatusCode::FORBIDDEN) => {
+                let location = self.config.location(name);
+                Ok(Some(format!("reading {location} back was denied; grant s3:GetObject")))
             }
-            let len = file.stream_position()?;
-            file.rewind()?;
-            let chunks = std::iter::from_fn(move || read_chunk(&mut file).transpose());
-            let checksum = BASE64_STANDARD.encode(hasher.finalize().0);
-            let request = self
-                .request(Method::Put, Some(name), &[], &[("content-md5", &checksum)])?
-                .header(http::header::CONTENT_LENGTH, len)
-                .body(reqwest::Body::wrap_stream(futures::stream::iter(chunks)));
-            send(request).await.map(drop)
-        };
-        upload.await.with_context(|| format!("failed to upload {}", self.config.location(name)))
+            Err(error) => Err(error.context(context())),
+        }
     }
 
-    /// Streams an object to `on_chunk`.
+    /// The signature covers the file's checksum, so the server rejects a damaged copy. Returns whether the response has
+    /// an ETag.
+    async fn put(&self, name: &str, path: &Path) -> anyhow::Result<bool> {
+        let (mut file, mut hasher) = (File::open(path)?, md5::Context::new());
+        while let Some(chunk) = read_chunk(&mut file)? {
+            hasher.consume(&chunk);
+            tokio::task::yield_now().await;
+        }
+        let (len, checksum) =
+            (file.stream_position()?, BASE64_STANDARD.encode(hasher.finalize().0));
+        let mut attempts = self.attempts(Some(name))?;
+        loop {
+            let mut file = File::open(path)?;
+            let chunks = std::iter::from_fn(move || read_chunk(&mut file).transpose());
+            let request = self
+                .request(Method::Put, &attempts, &[], &[("content-md5", &checksum)])?
+                .header(http::header::CONTENT_LENGTH, len)
+                .body(reqwest::Body::wrap_stream(futures::stream::iter(chunks)));
+            match send(request).await {
+                Ok(response) => return Ok(response.headers().contains_key(http::header::ETAG)),
+                Err(error) => attempts.prepare_next(error).await?,
+            }
+        }
+    }
+
+    /// Streams an object to `on_chunk`. After a broken connection, it continues with the next byte.
     pub async fn download(
         &self,
         name: &str,
         mut on_chunk: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let context = || format!("failed to download {}", self.config.location(name));
-        let mut response = self.call(Method::Get, Some(name), &[]).await.with_context(context)?;
-        while let Some(chunk) = response.chunk().await.map_err(redact).with_context(context)? {
-            on_chunk(&chunk)?;
+        let mut attempts = self.attempts(Some(name)).with_context(context)?;
+        let mut n_delivered = 0;
+        loop {
+            let mut request =
+                self.request(Method::Get, &attempts, &[], &[]).with_context(context)?;
+            if n_delivered > 0 {
+                request = request.header(http::header::RANGE, format!("bytes={n_delivered}-"));
+            }
+            let error = match send(request).await {
+                Err(error) => error,
+                Ok(mut response) => {
+                    // A server may ignore the range and send the whole object.
+                    let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
+                    let mut n_to_skip = if is_partial { 0 } else { n_delivered };
+                    loop {
+                        let chunk = match response.chunk().await {
+                            Ok(Some(chunk)) => chunk,
+                            Ok(None) => return Ok(()),
+                            Err(error) => break redact(error).into(),
+                        };
+                        let (skipped, new) = chunk.split_at(n_to_skip.min(chunk.len()));
+                        (n_to_skip, n_delivered) =
+                            (n_to_skip - skipped.len(), n_delivered + new.len());
+                        on_chunk(new)?;
+                    }
+                }
+            };
+            attempts.prepare_next(error).await.with_context(context)?;
         }
-        Ok(())
     }
 
     pub async fn delete(&self, name: &str) -> anyhow::Result<()> {
-        let deleted = self.call(Method::Delete, Some(name), &[]).await.map(drop);
-        deleted.with_context(|| format!("failed to delete {}", self.config.location(name)))
+        let delete = async {
+            let mut attempts = self.attempts(Some(name))?;
+            while let Err(error) = self.call(Method::Delete, &attempts, &[]).await {
+                attempts.prepare_next(error).await?;
+            }
+            anyhow::Ok(())
+        };
+        delete.await.with_context(|| format!("failed to delete {}", self.config.location(name)))
     }
 
     /// Lists the objects directly in the folder whose names start with `prefix`.
@@ -172,7 +238,15 @@ impl S3Client {
                 let mut query =
                     vec![("list-type", "2"), ("delimiter", "/"), ("prefix", prefix.as_str())];
                 query.extend(token.as_deref().map(|it| ("continuation-token", it)));
-                let xml = read_xml(self.call(Method::Get, None, &query).await?).await?;
+                let mut attempts = self.attempts(None)?;
+                let xml = loop {
+                    let page =
+                        async { read_xml(self.call(Method::Get, &attempts, &query).await?).await };
+                    match page.await {
+                        Ok(xml) => break xml,
+                        Err(error) => attempts.prepare_next(error).await?,
+                    }
+                };
                 let page = responses::parse_listing(&xml, &self.config.folder)?;
                 entries.extend(page.entries);
                 token = page.continuation_token;
@@ -185,24 +259,8 @@ impl S3Client {
         list.await.with_context(|| format!("failed to list {}", self.config.location("")))
     }
 
-    /// Sends a request without a body.
-    async fn call(
-        &self,
-        method: Method,
-        name: Option<&str>,
-        query: &[(&str, &str)],
-    ) -> anyhow::Result<Response> {
-        send(self.request(method, name, query, &[])?).await
-    }
-
-    /// Builds a signed request for an object, or for the bucket if `name` is `None`. `headers` must be sorted.
-    fn request(
-        &self,
-        method: Method,
-        name: Option<&str>,
-        query: &[(&str, &str)],
-        headers: &[(&str, &str)],
-    ) -> anyhow::Result<RequestBuilder> {
+    /// Starts the attempts of a request for an object, or for the bucket if `name` is `None`.
+    fn attempts(&self, name: Option<&str>) -> anyhow::Result<Attempts> {
         let key = name.map(|it| format!("{}{it}", self.config.folder)).unwrap_or_default();
         ensure!(
             !key.split('/').any(|it| it == "." || it == ".."),
@@ -210,12 +268,33 @@ impl S3Client {
         );
         let mut url = self.config.bucket_url.clone();
         url.set_path(&format!("{}{}", self.config.bucket_url.path(), encode_path(&key)));
+        Ok(Attempts::new(&self.env, url, self.config.timeout))
+    }
+
+    /// Sends a request without a body.
+    async fn call(
+        &self,
+        method: Method,
+        attempts: &Attempts,
+        query: &[(&str, &str)],
+    ) -> anyhow::Result<Response> {
+        send(self.request(method, attempts, query, &[])?).await
+    }
+
+    /// Builds the signed request of the next attempt. `headers` must be sorted.
+    fn request(
+        &self,
+        method: Method,
+        attempts: &Attempts,
+        query: &[(&str, &str)],
+        headers: &[(&str, &str)],
+    ) -> anyhow::Result<RequestBuilder> {
         let mut query = query.to_vec();
         query.sort_unstable();
         let mut url = rusty_s3::signing::sign(
             &self.env.wall().rfc3339().parse().context("this host's clock is out of range")?,
             method,
-            url,
+            attempts.url.clone(),
             &self.credentials.access_key,
             &self.credentials.secret_key,
             self.credentials.session_token.as_deref(),
@@ -276,26 +355,16 @@ fn read_certificates(file: &Path) -> anyhow::Result<String> {
     Ok(pem)
 }
 
-fn read_chunk(file: &mut File) -> std::io::Result<Option<Vec<u8>>> {
-    let mut chunk = Vec::with_capacity(READ_BYTES);
-    let n_read = file.take(READ_BYTES as u64).read_to_end(&mut chunk)?;
-    Ok((n_read > 0).then_some(chunk))
-}
-
 async fn send(request: RequestBuilder) -> anyhow::Result<Response> {
     let response = request.send().await.map_err(redact)?;
     let status = response.status();
     if status.is_success() {
         return Ok(response);
     }
-    let xml = read_xml(response).await.unwrap_or_default();
-    let detail = responses::parse_error(&xml).map(|it| format!(" ({it})")).unwrap_or_default();
-    let advice = match status.as_u16() {
-        300..=399 => "; check --s3-endpoint and --s3-region",
-        403 => "; check the credentials, their permissions and this host's clock",
-        _ => "",
-    };
-    bail!("the server responded with {status}{detail}{advice}")
+    let location = response.headers().get(http::header::LOCATION).and_then(|it| it.to_str().ok());
+    let location = location.and_then(|it| response.url().join(it).ok());
+    let detail = responses::parse_error(&read_xml(response).await.unwrap_or_default());
+    Err(ErrorResponse { status, detail, location }.into())
 }
 
 async fn read_xml(mut response: Response) -> anyhow::Result<String> {

@@ -1,28 +1,31 @@
 //! Saves a control host's scheduled snapshots, and reports on them in `kactor status` and `/metrics`.
 //!
 //! Each control host saves its own snapshots, so that losing a host loses only its copies. Old snapshots are deleted
-//! only after a new one is durable in the same directory or S3 bucket.
+//! only after a new one has been read back from the same directory or S3 bucket.
 
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use kactor_cluster::host::KeyHash;
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::Timestamp;
 use kactor_protocol::time::Deadline;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, durable};
 use kactor_store::Store;
 
 use super::config::SnapshotConfig;
+use super::digest::hash_from_disk;
 use super::last_success::LastSnapshot;
 use super::listing::{FileEntry, list_dir};
 use super::names::SnapshotSeries;
 use super::s3::{S3Client, S3Config};
 use super::writer::{SnapshotFileWriter, TEMP_SUFFIX};
 use crate::admin_api::status::{HostSummary, SnapshotStatus};
-use crate::data_dir::DataDir;
+use crate::data_dir::copies::remove_durably;
+use crate::data_dir::store_swap::create_private_dir;
+use crate::data_dir::{DataDir, integrity};
 use crate::format::{error_chain, format_bytes, format_duration};
 use crate::replica::snapshot::{encode_snapshot, host_flags};
 
@@ -30,6 +33,8 @@ use crate::replica::snapshot::{encode_snapshot, host_flags};
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest sleep. Timers are monotonic, but the schedule follows the wall clock, which may jump.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the last snapshot is read again, to find damage before a restore needs the file.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
@@ -53,6 +58,8 @@ struct SnapshotHistory {
     /// Why the latest attempt failed; `None` if it succeeded.
     last_error: Option<String>,
     n_failures: u64,
+    /// The time and hash of the last file that was saved, whether or not its upload succeeded.
+    last_file: Option<(Timestamp, KeyHash)>,
 }
 
 impl SnapshotScheduler {
@@ -77,7 +84,8 @@ impl SnapshotScheduler {
                  cluster; set --snapshot-age-recipient"
             );
         }
-        let last_success = last_success.filter(|it| it.cluster == cluster);
+        // An earlier version's snapshot was not read back, so a new one is due.
+        let last_success = last_success.filter(|it| it.cluster == cluster && it.sha256.is_some());
         let created_at = modified_at(&data_dir.cluster_name_file()).unwrap_or(env.wall());
         let scheduler = Arc::new(Self {
             env: env.clone(),
@@ -107,7 +115,12 @@ impl SnapshotScheduler {
     async fn run(self: Arc<Self>) {
         let (env, schedule) = (&self.env, self.config.schedule);
         env.sleep(schedule.delay(env.wall())).await;
+        let mut recheck_at = env.monotonic();
         loop {
+            if env.monotonic() >= recheck_at {
+                recheck_at = env.monotonic() + RECHECK_INTERVAL;
+                self.recheck_last_snapshot().await;
+            }
             let now = env.wall();
             let due_at = schedule.due_at(self.schedule_start(), now);
             if due_at.is_none_or(|it| it > now) {
@@ -129,6 +142,19 @@ impl SnapshotScheduler {
         }
     }
 
+    /// Makes a new snapshot due if the last one is damaged. A missing file is not an error: users move snapshots away.
+    async fn recheck_last_snapshot(&self) {
+        let Some(last) = self.history().last_success.clone() else { return };
+        let is_intact = match hash_from_disk(&last.file).await {
+            Ok(hash) => Some(hash) == last.sha256,
+            Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+        };
+        if !is_intact {
+            self.record_failure(format!("{} is damaged; check the disk", last.file.display()));
+            self.history().last_success = None;
+        }
+    }
+
     fn record_failure(&self, error: String) {
         tracing::warn!(%error, "scheduled snapshot failed; will retry");
         let mut history = self.history();
@@ -137,8 +163,11 @@ impl SnapshotScheduler {
     }
 
     async fn take_snapshot(&self) -> anyhow::Result<LastSnapshot> {
-        let created = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
-        created.with_context(|| format!("failed to create {}", self.dir.display()))?;
+        if !self.dir.is_dir() {
+            let created = self.dir.parent().map_or(Ok(()), durable::create_dir_all);
+            created.with_context(|| format!("failed to create {}", self.dir.display()))?;
+            create_private_dir(&std::path::absolute(&self.dir)?)?;
+        }
         let mut files = list_dir(&self.dir)?;
         for file in &files {
             let target = file.name.strip_suffix(TEMP_SUFFIX);
@@ -146,8 +175,9 @@ impl SnapshotScheduler {
                 self.remove(&file.name)?; // Left by a crash.
             }
         }
-        let saved_at = match self.find_reusable(&files) {
-            Some(saved_at) => saved_at,
+        let superseded = self.find_current(&files);
+        let (saved_at, sha256) = match self.reusable_file(superseded).await {
+            Some(file) => file,
             None => {
                 // Prune before saving, so that lowering the retention frees space even if the disk is full.
                 let names = files.iter().map(|it| it.name.as_str());
@@ -156,8 +186,13 @@ impl SnapshotScheduler {
                 for name in &excess {
                     self.remove(name)?;
                 }
+                let saved = self.save().await?;
+                self.history().last_file = Some(saved);
+                if let Some(time) = superseded.filter(|it| *it != saved.0) {
+                    self.remove(&self.name(time))?;
+                }
                 files = list_dir(&self.dir)?;
-                self.save().await?
+                saved
             }
         };
         let name = self.name(saved_at);
@@ -165,11 +200,12 @@ impl SnapshotScheduler {
         for expired in self.series.expired(names, &name, self.config.retention) {
             self.remove(expired)?;
         }
-        if let Some(s3) = &self.config.s3 {
-            self.upload(s3, &name).await?;
-        }
-        let snapshot =
-            LastSnapshot { cluster: self.cluster.clone(), file: self.dir.join(name), saved_at };
+        let unverified = match &self.config.s3 {
+            Some(s3) => self.upload(s3, &name, sha256).await?,
+            None => None,
+        };
+        let (cluster, file) = (self.cluster.clone(), self.dir.join(name));
+        let snapshot = LastSnapshot { cluster, file, saved_at, sha256: Some(sha256), unverified };
         snapshot.write(&self.data_dir)?;
         Ok(snapshot)
     }
@@ -178,9 +214,17 @@ impl SnapshotScheduler {
         self.series.name(saved_at, !self.config.recipients.is_empty())
     }
 
-    /// Finds the snapshot that an earlier attempt saved for the current scheduled time. Saving a new one for each retry
-    /// of an upload would replace all local snapshots within minutes.
-    fn find_reusable(&self, files: &[FileEntry]) -> Option<Timestamp> {
+    /// Returns the time and hash of the file saved at `time` if it is known to be intact.
+    async fn reusable_file(&self, time: Option<Timestamp>) -> Option<(Timestamp, KeyHash)> {
+        let last_file = self.history().last_file;
+        let (time, sha256) = last_file.filter(|it| Some(it.0) == time)?;
+        let stored = hash_from_disk(&self.dir.join(self.name(time))).await.ok()?;
+        (stored == sha256).then_some((time, sha256))
+    }
+
+    /// Finds the snapshot that an earlier attempt saved for the current scheduled time. It is reused or replaced:
+    /// keeping one for each retry of an upload would displace all local snapshots within minutes.
+    fn find_current(&self, files: &[FileEntry]) -> Option<Timestamp> {
         let now = self.env.wall();
         files.iter().find_map(|file| {
             let time = self.series.time_of(&file.name)?;
@@ -189,8 +233,9 @@ impl SnapshotScheduler {
         })
     }
 
-    /// Saves a snapshot in the directory and returns its time.
-    async fn save(&self) -> anyhow::Result<Timestamp> {
+    /// Saves a snapshot in the directory and returns its time and hash.
+    async fn save(&self) -> anyhow::Result<(Timestamp, KeyHash)> {
+        integrity::ensure_intact(&self.env, &self.data_dir)?;
         let deadline = Deadline::after(self.env.monotonic(), READ_INDEX_TIMEOUT);
         let confirmed = self.store.read_index(deadline).await;
         confirmed.context("no leader confirmed that this host's store is current")?;
@@ -210,18 +255,23 @@ impl SnapshotScheduler {
             writer.write(&chunk)?;
             tokio::task::yield_now().await; // The node agent mounts volumes on this thread too.
         }
-        writer.finish()?;
-        Ok(saved_at)
+        Ok((saved_at, writer.finish().await?.file_sha256))
     }
 
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         let path = self.dir.join(name);
-        std::fs::remove_file(&path).with_context(|| format!("failed to remove {}", path.display()))
+        remove_durably(&path)
     }
 
-    async fn upload(&self, config: &S3Config, name: &str) -> anyhow::Result<()> {
+    /// Returns why the upload could not be read back, if the credentials do not allow that.
+    async fn upload(
+        &self,
+        config: &S3Config,
+        name: &str,
+        sha256: KeyHash,
+    ) -> anyhow::Result<Option<String>> {
         let client = S3Client::new(&self.env, config)?;
-        client.upload(name, &self.dir.join(name)).await?;
+        let unverified = client.upload(name, &self.dir.join(name), sha256).await?;
         let prune = async {
             let objects = client.list(self.series.prefix()).await?;
             let names = objects.iter().map(|it| it.name.as_str());
@@ -234,15 +284,16 @@ impl SnapshotScheduler {
         if let Err(error) = prune.await {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
-        Ok(())
+        Ok(unverified)
     }
 
     pub fn status(&self) -> SnapshotStatus {
         let (now, schedule, start) = (self.env.wall(), self.config.schedule, self.schedule_start());
-        let SnapshotHistory { last_success, last_error, n_failures } = self.history().clone();
+        let SnapshotHistory { last_success, last_error, n_failures, .. } = self.history().clone();
         SnapshotStatus {
             last_success_at: last_success.as_ref().map(|it| it.saved_at.rfc3339()),
             age_seconds: last_success.as_ref().map(|it| now.since(it.saved_at).as_secs()),
+            unverified: last_success.as_ref().and_then(|it| it.unverified.clone()),
             file: last_success.map(|it| it.file.display().to_string()),
             due_at: schedule.due_at(start, now).map(Timestamp::rfc3339),
             overdue: schedule.is_overdue(start, now, self.env.monotonic()),
@@ -283,7 +334,12 @@ fn modified_at(path: &Path) -> Option<Timestamp> {
 
 fn describe_problem(node: &str, status: &SnapshotStatus) -> Option<String> {
     let (state, cause) = match (status.overdue, status.last_error.as_deref()) {
-        (false, None) => return None,
+        (false, None) => {
+            let cause = status.unverified.as_ref()?;
+            return Some(format!(
+                "the scheduled snapshot of {node} was uploaded but not verified: {cause}"
+            ));
+        }
         (false, Some(error)) => ("failed", error),
         (true, error) => (
             "is overdue",

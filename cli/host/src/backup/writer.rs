@@ -1,7 +1,7 @@
 //! Writes a snapshot file atomically.
 //!
-//! The data is written to `FILE.tmp`, verified as it arrives, synced and renamed, so an existing FILE is always
-//! complete. Only one chunk is in memory at a time.
+//! The data is written to `FILE.tmp`, verified as it arrives, synced, read back from the disk and renamed, so an
+//! existing FILE is always complete. An encrypted file cannot be decrypted here, so its ciphertext is compared.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -9,12 +9,17 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use age::stream::StreamWriter;
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use kactor_cluster::host::KeyHash;
 use kactor_replica::snapshot_file::{SnapshotFileInfo, SnapshotFileParser};
+use kactor_runtime::env::durable;
+use kactor_state::SnapshotReader;
 
 use super::age::{AgeRecipient, encrypt};
+use super::digest::{Hasher, HashingFile, hash_from_disk};
 
 pub(super) const TEMP_SUFFIX: &str = ".tmp";
+const INVALID_SNAPSHOT: &str = "kactor sent an invalid snapshot; nothing was saved";
 
 /// Writes to `FILE.tmp` and renames it once it is complete.
 pub struct SnapshotFileWriter {
@@ -22,8 +27,19 @@ pub struct SnapshotFileWriter {
     tmp: PathBuf,
     out: File,
     verifier: SnapshotFileParser,
-    encryptor: Option<StreamWriter<File>>,
+    /// Set if the objects are decoded too.
+    state: Option<SnapshotReader>,
+    /// The hash of an unencrypted file.
+    hasher: Hasher,
+    encryptor: Option<StreamWriter<HashingFile>>,
     is_done: bool,
+}
+
+/// A snapshot file that has been read back.
+pub struct SavedSnapshot {
+    pub info: SnapshotFileInfo,
+    /// The SHA-256 of the file, whether or not it is encrypted.
+    pub file_sha256: KeyHash,
 }
 
 impl SnapshotFileWriter {
@@ -54,23 +70,39 @@ impl SnapshotFileWriter {
             tmp,
             out,
             verifier: SnapshotFileParser::default(),
+            state: None,
+            hasher: Hasher::default(),
             encryptor: None,
             is_done: false,
         })
     }
 
+    /// Also decodes the objects, as a restore does. That needs as much memory as the objects take.
+    #[must_use]
+    pub fn with_decoding(mut self) -> Self {
+        self.state = Some(SnapshotReader::default());
+        self
+    }
+
     /// Encrypts the file. Call it before the first write.
     pub fn encrypt_to(&mut self, recipients: &[AgeRecipient]) -> anyhow::Result<()> {
-        let out = self.out.try_clone().with_context(|| self.write_error())?;
+        let file = self.out.try_clone().with_context(|| self.write_error())?;
+        let out = HashingFile { file, hasher: Hasher::default() };
         self.encryptor = Some(encrypt(recipients, out).with_context(|| self.write_error())?);
         Ok(())
     }
 
     pub fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
-        self.verifier.push(chunk).context("kactor sent an invalid snapshot")?;
+        let state_bytes = self.verifier.push(chunk).context(INVALID_SNAPSHOT)?;
+        if let Some(state) = &mut self.state {
+            state.push(&state_bytes).context(INVALID_SNAPSHOT)?;
+        }
         let written = match &mut self.encryptor {
             Some(encryptor) => encryptor.write_all(chunk),
-            None => self.out.write_all(chunk),
+            None => {
+                self.hasher.update(chunk);
+                self.out.write_all(chunk)
+            }
         };
         written.with_context(|| self.write_error())
     }
@@ -79,24 +111,25 @@ impl SnapshotFileWriter {
         format!("failed to write {}", self.tmp.display())
     }
 
-    pub fn finish(mut self) -> anyhow::Result<SnapshotFileInfo> {
-        let snapshot = std::mem::take(&mut self.verifier).finish();
-        let snapshot = snapshot.context("the snapshot is incomplete; nothing was saved")?;
-        if let Some(encryptor) = self.encryptor.take() {
-            encryptor.finish().with_context(|| self.write_error())?;
-        }
-        self.out.sync_all().with_context(|| format!("failed to sync {}", self.tmp.display()))?;
-        std::fs::rename(&self.tmp, &self.file)
-            .with_context(|| format!("failed to rename {}", self.tmp.display()))?;
-        self.is_done = true;
-        let parent = match self.file.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
+    pub async fn finish(mut self) -> anyhow::Result<SavedSnapshot> {
+        let info = std::mem::take(&mut self.verifier).finish();
+        let info = info.context("the snapshot is incomplete; nothing was saved")?;
+        self.state.take().map(SnapshotReader::finish).transpose().context(INVALID_SNAPSHOT)?;
+        let hasher = match self.encryptor.take() {
+            Some(encryptor) => encryptor.finish().with_context(|| self.write_error())?.hasher,
+            None => std::mem::take(&mut self.hasher),
         };
-        File::open(parent)
-            .and_then(|it| it.sync_all())
-            .with_context(|| format!("failed to sync {}", parent.display()))?;
-        Ok(snapshot)
+        let (file_sha256, tmp) = (hasher.finish(), self.tmp.display().to_string());
+        self.out.sync_all().with_context(|| format!("failed to sync {tmp}"))?;
+        let stored = hash_from_disk(&self.tmp).await;
+        ensure!(
+            stored.with_context(|| format!("failed to read {tmp} back"))? == file_sha256,
+            "{tmp} differs from what was written to it; nothing was saved. Check the disk"
+        );
+        durable::rename_synced(&self.tmp, &self.file)
+            .with_context(|| format!("failed to rename {tmp}"))?;
+        self.is_done = true;
+        Ok(SavedSnapshot { info, file_sha256 })
     }
 }
 
@@ -104,6 +137,51 @@ impl Drop for SnapshotFileWriter {
     fn drop(&mut self) {
         if !self.is_done {
             let _ = std::fs::remove_file(&self.tmp);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use kactor_replica::snapshot_file::{SnapshotFileHeader, encode};
+    use kactor_state::ClusterState;
+
+    use super::*;
+    use crate::blocking::block_on;
+
+    #[test]
+    fn file_that_differs_on_disk_is_not_saved() {
+        let temp = tempfile::tempdir().unwrap();
+        let recipient = age::x25519::Identity::generate().to_public().to_string();
+        for (is_encrypted, is_damaged) in
+            [(false, false), (false, true), (true, false), (true, true)]
+        {
+            let file = temp.path().join(format!("{is_encrypted}-{is_damaged}"));
+            let mut writer = SnapshotFileWriter::create(&file).unwrap().with_decoding();
+            if is_encrypted {
+                writer.encrypt_to(&[recipient.parse().unwrap()]).unwrap();
+            }
+            let header = SnapshotFileHeader {
+                kactor_version: String::new(),
+                cluster: "c".to_owned(),
+                saved_at: kactor_protocol::Timestamp(0),
+                is_current: true,
+                revision: kactor_protocol::ids::Revision(0),
+                n_objects: 0,
+                host_flags: Vec::new(),
+                keys: Vec::new(),
+            };
+            encode(header, &ClusterState::default()).for_each(|it| writer.write(&it).unwrap());
+            if is_damaged {
+                writer.out.write_all_at(b"?", 3).unwrap();
+            }
+            match block_on(writer.finish()) {
+                Ok(it) => assert_eq!(it.file_sha256, KeyHash::of(&std::fs::read(&file).unwrap())),
+                Err(error) => assert!(error.to_string().contains("differs"), "{error}"),
+            }
+            assert_eq!(file.exists(), !is_damaged, "{}", file.display());
         }
     }
 }

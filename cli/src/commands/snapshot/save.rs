@@ -9,12 +9,12 @@ use anyhow::{Context, bail, ensure};
 use kactor_host::backup::writer::SnapshotFileWriter;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;
-use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::host_identity::HostIdentity;
+use kactor_host::data_dir::{DataDir, integrity};
 use kactor_host::replica::RunningStore;
 use kactor_host::replica::snapshot::encode_snapshot;
 use kactor_replica::snapshot_file::SnapshotFileInfo;
-use kactor_runtime::env::HostRuntime;
+use kactor_runtime::env::{Env, HostRuntime};
 
 use crate::flags::{OutputFormat, SnapshotSaveArgs};
 
@@ -55,9 +55,9 @@ pub fn run(args: &SnapshotSaveArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn save_running(client: &ApiClient, file: &Path) -> anyhow::Result<SnapshotFileInfo> {
-    let mut writer = SnapshotFileWriter::create(file)?;
+    let mut writer = SnapshotFileWriter::create(file)?.with_decoding();
     block_on(client.download("/kactor/v1/snapshot", |chunk| writer.write(chunk)))?;
-    writer.finish()
+    Ok(block_on(writer.finish())?.info)
 }
 
 /// Starts only the store. It replays its journal (WAL) as usual, so the snapshot includes the latest writes.
@@ -67,6 +67,7 @@ fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> 
         "{} contains no cluster and no kactor is running with it; use another --data-dir",
         dir.root().display()
     );
+    integrity::repair_stopped(&Env::host(), dir, false)?;
     let identity = HostIdentity::read(dir)?;
     // Only the other hosts can confirm the journal entries after the last checkpoint, and a snapshot without them would
     // be stale.
@@ -102,11 +103,11 @@ fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> 
         if let Some(problem) = store.status().problem {
             eprintln!("kactor: {problem}");
         }
-        let mut writer = SnapshotFileWriter::create(file)?;
+        let mut writer = SnapshotFileWriter::create(file)?.with_decoding();
         for chunk in encode_snapshot(&store, dir, cidrs, is_current)? {
             writer.write(&chunk)?;
         }
-        let snapshot = writer.finish();
+        let snapshot = writer.finish().await.map(|it| it.info);
         running.stop().await;
         snapshot
     });

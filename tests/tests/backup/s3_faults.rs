@@ -1,0 +1,130 @@
+//! Snapshots and an S3 endpoint that misbehaves: it stores nothing, changes data, denies reads, or fails for a moment.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use kactor_tests::harness::{NodeRuntime, TestCluster, process};
+
+use super::{stdout_of, wait_status};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    WebPage,
+    ChangedData,
+    ReadDenied,
+    SlowDown,
+    BrokenConnection,
+    Redirect,
+}
+
+#[derive(Default)]
+struct Bucket {
+    objects: BTreeMap<String, Vec<u8>>,
+    /// Applies to every request.
+    fault: Option<Fault>,
+    /// Each applies to one request, the last one first.
+    next_faults: Vec<Fault>,
+}
+
+fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
+    let mut reader = BufReader::new(stream.try_clone()?);
+    let lines = reader.by_ref().lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|it| !it.is_empty()).collect();
+    let header = |name: &str| head.iter().find_map(|it| it.strip_prefix(name));
+    let mut body = vec![0; header("content-length: ").map_or(0, |it| it.parse().unwrap())];
+    reader.read_exact(&mut body)?;
+    let mut words = head.first().ok_or(io::ErrorKind::UnexpectedEof)?.split([' ', '?']);
+    let (method, path) = (words.next().unwrap(), words.next().unwrap());
+    let name = path.rsplit('/').next().unwrap().to_owned();
+
+    let mut bucket = bucket.lock().unwrap();
+    let fault = bucket.next_faults.pop().or(bucket.fault);
+    let (status, mut data) = match (method, fault) {
+        (_, Some(Fault::WebPage)) => ("200 OK".to_owned(), b"<html>Sign in</html>".to_vec()),
+        (_, Some(Fault::SlowDown)) => ("503 Slow Down".to_owned(), Vec::new()),
+        (_, Some(Fault::Redirect)) => (format!("307 Moved\r\nlocation: /other/{name}"), Vec::new()),
+        ("PUT", _) => {
+            bucket.objects.insert(name, body);
+            ("200 OK\r\netag: \"1\"".to_owned(), Vec::new())
+        }
+        (_, Some(Fault::ReadDenied)) => ("403 Forbidden".to_owned(), Vec::new()),
+        _ => match (bucket.objects.get(&name), header("range: bytes=")) {
+            // Like a server that ignores ranges, a broken response always starts at the beginning.
+            (Some(data), Some(range)) if fault.is_none() => {
+                let start: usize = range.trim_end_matches('-').parse().unwrap();
+                ("206 Partial Content".to_owned(), data[start..].to_vec())
+            }
+            (Some(data), _) => ("200 OK".to_owned(), data.clone()),
+            (None, _) => ("200 OK".to_owned(), b"<ListBucketResult/>".to_vec()),
+        },
+    };
+    write!(
+        stream,
+        "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+        data.len()
+    )?;
+    match fault {
+        Some(Fault::ChangedData) => data.iter_mut().take(1).for_each(|it| *it ^= 1),
+        Some(Fault::BrokenConnection) => data.truncate(9000 / (1 + bucket.next_faults.len())),
+        _ => {}
+    }
+    stream.write_all(&data)
+}
+
+#[test]
+fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("--s3-endpoint={}", listener.local_addr().unwrap());
+    let bucket = Arc::new(Mutex::new(Bucket { fault: Some(Fault::WebPage), ..Bucket::default() }));
+    let served = bucket.clone();
+    std::thread::Builder::new()
+        .spawn(move || listener.incoming().flatten().for_each(|it| drop(serve(it, &served))))
+        .unwrap();
+    let s3 = [
+        "--s3",
+        &endpoint,
+        "--s3-insecure",
+        "--s3-bucket=b",
+        "--s3-access-key=k",
+        "--s3-secret-key=s",
+    ];
+    let mut host = TestCluster::new_stopped(NodeRuntime::None);
+    host.set_env("NO_PROXY", "127.0.0.1");
+    host.spawn_with(&[&s3[..], &["--snapshot-schedule=@every 1s"]].concat());
+    host.wait_ready();
+
+    let mut n_failures = 0;
+    for fault in [Fault::WebPage, Fault::ChangedData] {
+        bucket.lock().unwrap().fault = Some(fault);
+        let status = wait_status(&host, "the upload fails", |it| {
+            let snapshots = &it["snapshots"];
+            snapshots["failures"].as_u64() > Some(n_failures + 1) || snapshots["file"].is_string()
+        });
+        assert!(status["snapshots"]["file"].is_null(), "{fault:?} counts as a backup");
+        assert!(status["wrong"].to_string().contains("returns other data"), "{status}");
+        n_failures = status["snapshots"]["failures"].as_u64().unwrap();
+    }
+    bucket.lock().unwrap().fault = Some(Fault::ReadDenied);
+    wait_status(&host, "the backup is reported as unverified", |it| {
+        it["wrong"].to_string().contains("uploaded but not verified")
+    });
+    bucket.lock().unwrap().fault = None;
+    wait_status(&host, "a verified backup clears the problem", |it| {
+        it["snapshots"]["file"].is_string() && !it["wrong"].to_string().contains("snapshot")
+    });
+    host.kill();
+
+    let name = bucket.lock().unwrap().objects.keys().next().unwrap().clone();
+    for faults in [
+        &[Fault::SlowDown, Fault::SlowDown][..],
+        &[Fault::BrokenConnection, Fault::BrokenConnection],
+        &[Fault::Redirect],
+    ] {
+        bucket.lock().unwrap().next_faults = faults.to_vec();
+        let mut inspect = host.command(&[&["snapshot", "inspect", &name], &s3[..]].concat());
+        let output = stdout_of(process::run(inspect.env("NO_PROXY", "127.0.0.1"), ""));
+        assert!(output.contains("complete and intact"), "{faults:?}: {output}");
+    }
+}
