@@ -223,6 +223,11 @@ impl<'a> Inspection<'a> {
         self.check(ProtectedFile::WorkerRotatedCas, false, decodes_as::<CaFile>)?;
         self.check(ProtectedFile::HostCertificate, true, |it| is_signed_by(&text(it), &ca))?;
         let certificate = self.contents.get(&ProtectedFile::HostCertificate);
+        // An earlier version's `hosts.json` has no checksum, so the damage may be in its CA.
+        if certificate.is_none() && !is_signed_by(&ca, &ca) {
+            let file = ProtectedFile::Hosts;
+            self.damages.push(Damage { file, is_missing: false, replacement: None });
+        }
         self.check_host_key(certificate.and_then(|it| key_hash(&text(it))))?;
         self.check(ProtectedFile::KubeletCertificate, false, |it| {
             is_signed_by(&text(it), &(text(it) + &ca))
