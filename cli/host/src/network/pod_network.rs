@@ -11,6 +11,7 @@ use kactor_cluster::unreadable::UnreadableError;
 use kactor_json::Value;
 use kactor_network::cni::{self, CniRunner, CniSettings};
 use kactor_network::links;
+use kactor_runtime::env::durable::{self, FileAccess};
 use kactor_runtime::env::{Env, ProcessSpec};
 
 use crate::blocking::block_on;
@@ -73,6 +74,18 @@ fn reject_newer_format(dir: &DataDir) -> anyhow::Result<()> {
     }
 }
 
+/// A damaged file would silently select the built-in network.
+fn reject_damaged_choice(dir: &DataDir) -> anyhow::Result<()> {
+    let Ok(text) = std::fs::read(choice_file(dir)) else { return Ok(()) };
+    if !matches!(String::from_utf8_lossy(&text).split_whitespace().next(), Some("cni" | "own")) {
+        bail!(
+            "{} is damaged; remove it, and start kactor with this host's --network",
+            choice_file(dir).display()
+        );
+    }
+    Ok(())
+}
+
 /// Returns the network for this start, or an error if the requested one cannot be used.
 pub fn validate(
     dir: &DataDir,
@@ -89,6 +102,7 @@ pub fn validate(
         return Ok(PodNetwork::BuiltIn);
     }
     reject_newer_format(dir)?;
+    reject_damaged_choice(dir)?;
     let saved = saved_choice(dir);
     let chosen = requested.unwrap_or(saved);
     if chosen != saved && has_pods(dir, saved) {
@@ -123,8 +137,9 @@ pub async fn apply(env: &Env, dir: &DataDir, requested: Option<PodNetwork>) -> a
     let network = requested.unwrap_or_else(|| saved_choice(dir));
     if network != saved_choice(dir) {
         let name = if network == PodNetwork::Cni { "cni" } else { "own" };
-        let written = std::fs::create_dir_all(network_dir(dir)).and_then(|()| {
-            std::fs::write(choice_file(dir), format!("{name} {CHOICE_FILE_VERSION}\n"))
+        let written = durable::create_dir_all(&network_dir(dir)).and_then(|()| {
+            let text = format!("{name} {CHOICE_FILE_VERSION}\n");
+            durable::replace(&choice_file(dir), text.as_bytes(), FileAccess::Everyone)
         });
         written.with_context(|| format!("failed to write {}", choice_file(dir).display()))?;
     }
@@ -222,6 +237,10 @@ mod tests {
         write("connected-by", "other 2\n");
         let error = validate_with(None).unwrap_err();
         assert!(error.contains("connected-by has format 2"), "{error}");
+        for damaged in ["", "bni 1\n"] {
+            write("connected-by", damaged);
+            assert!(validate_with(None).unwrap_err().contains("connected-by is damaged"));
+        }
         write("connected-by", "cni 1\n");
         write("cni/a.json", "{}");
         let error = validate_with(Some(PodNetwork::BuiltIn)).unwrap_err();
