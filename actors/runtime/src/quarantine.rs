@@ -155,13 +155,13 @@ fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Saves the history without fsync: if a power failure loses it, the next crashes rebuild it.
+/// Saves the history in place and without fsync: if a crash or a power failure damages it, it reads as empty, and the
+/// next crashes rebuild it.
 fn save(disk: &dyn Disk, dir: &Path, history: &CrashHistory) -> io::Result<()> {
-    let temporary = dir.join("history.tmp");
-    let file = disk.open(&temporary, OpenMode::ReadWriteCreate)?;
-    file.truncate(0)?;
-    file.write_all_at(0, &history.to_json())?;
-    disk.rename(&temporary, &dir.join(HISTORY_FILE))
+    let (file, text) =
+        (disk.open(&dir.join(HISTORY_FILE), OpenMode::ReadWriteCreate)?, history.to_json());
+    file.write_all_at(0, &text)?;
+    file.truncate(text.len() as u64)
 }
 
 /// Writes every slot, so that recording still works when the disk fills up later.
