@@ -32,7 +32,7 @@ use tokio::io::AsyncReadExt;
 use crate::apparmor;
 use crate::cgroups::{Hierarchy, pod_path};
 use crate::config_json::RUNTIME_NAME;
-use crate::layout::{NodeLayout, container_dir_name};
+use crate::layout::{NodeLayout, container_dir_name, parse_container_dir_name};
 use crate::protocol::{KillScope, ShimErrorKind, ShimReply, ShimRequest};
 use crate::sealed_executable::SealedExecutable;
 
@@ -183,6 +183,7 @@ impl EmbeddedDriver {
                 unsaved_exits: Default::default(),
             }),
         };
+        driver.inner.remove_unrecorded_pods()?;
         for status in driver.inner.list()? {
             // Earlier versions did not restrict this directory. It does not exist after a reboot.
             let pod = driver.inner.layout.pod(&status.spec.id);
@@ -368,11 +369,8 @@ impl EmbeddedDriverInner {
         {
             while let Ok(reply) = connection.receive().await {
                 if let ShimReply::Exited { container, exit } = reply
-                    && let Some((name, attempt)) = container.rsplit_once('.')
-                    && let Ok(attempt) = attempt.parse()
+                    && let Some(id) = parse_container_dir_name(id, &container)
                 {
-                    let (sandbox, name) = (id.clone(), name.to_owned());
-                    let id = ContainerId { sandbox, name, attempt };
                     let layout = self.layout.pod(&id.sandbox).container(&id);
                     self.unsaved_exits.record_if_unsaved(&id, &layout, exit);
                     self.events.publish(DriverEvent::ContainerExited(id));

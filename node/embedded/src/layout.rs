@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::{ContainerId, SandboxId};
+use kactor_runtime::env::durable::{self, FileAccess};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLayout {
@@ -105,6 +106,13 @@ pub fn container_dir_name(id: &ContainerId) -> String {
     format!("{}.{}", id.name, id.attempt)
 }
 
+/// The inverse of [`container_dir_name`].
+pub fn parse_container_dir_name(sandbox: &SandboxId, dir_name: &str) -> Option<ContainerId> {
+    let (name, attempt) = dir_name.rsplit_once('.')?;
+    let attempt = attempt.parse().ok()?;
+    Some(ContainerId { sandbox: sandbox.clone(), name: name.to_owned(), attempt })
+}
+
 /// One container's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerLayout {
@@ -174,10 +182,12 @@ pub fn read_json<T: for<'a> serde::Deserialize<'a>>(path: &Path) -> Option<T> {
     serde_json::from_slice(&std::fs::read(path).ok()?).ok()
 }
 
-/// Writes a JSON file atomically, by renaming a temporary file.
+/// Atomically writes a JSON file that only a running shim uses. It is not synced, because no shim survives a reboot.
 pub fn write_json<T: serde::Serialize>(path: &Path, value: &T) -> std::io::Result<()> {
-    let bytes = serde_json::to_vec(value).map_err(std::io::Error::other)?;
-    let temp_path = path.with_extension("partial");
-    std::fs::write(&temp_path, bytes)?;
-    std::fs::rename(temp_path, path)
+    durable::replace_disposable(path, &serde_json::to_vec(value)?, FileAccess::Everyone)
+}
+
+/// Durably writes a record that is read after a reboot: `sandbox.json`, `container.json` or `state.json`.
+pub fn write_record<T: serde::Serialize>(path: &Path, value: &T) -> std::io::Result<()> {
+    durable::replace(path, &serde_json::to_vec(value)?, FileAccess::Everyone)
 }

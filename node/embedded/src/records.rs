@@ -1,7 +1,7 @@
 //! The agent's on-disk records of pods and containers, from which a restarted or upgraded agent finds them.
 //!
 //! Each record has a format version, which defaults to 1. `records/NAME.FORMAT.json` has a sample of every format ever
-//! written. An unreadable record is an error and never treated as missing, because its processes may be running.
+//! written. A damaged record is never treated as missing, because its processes may be running or may have run.
 //!
 //! The JSON keys `public_id` and `public_image_id` are fixed by the stored format.
 
@@ -62,27 +62,42 @@ struct RecordHeader {
     format: u32,
 }
 
-/// Reads a record. Returns `None` if it is missing or was torn by a power loss.
-pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DriverError> {
+/// What a record's file holds.
+#[derive(Debug, PartialEq)]
+pub enum StoredRecord<T> {
+    Missing,
+    /// Empty or invalid. Earlier versions did not sync records, so a power cut left them empty.
+    Damaged,
+    Intact(T),
+}
+
+/// Reads a record. A record of a newer kactor is an error.
+pub fn inspect<T: DeserializeOwned>(path: &Path) -> Result<StoredRecord<T>, DriverError> {
     let context = || format!("reading {}", path.display());
     let bytes = match std::fs::read(path) {
         Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(StoredRecord::Missing),
         Err(error) => return Err(DriverError::io(context(), error)),
     };
-    let Ok(header) = serde_json::from_slice::<RecordHeader>(&bytes) else {
-        return Ok(None);
-    };
-    let reason = match serde_json::from_slice(&bytes) {
-        Ok(record) if header.format <= FORMAT_VERSION => return Ok(Some(record)),
-        Err(error) if header.format <= FORMAT_VERSION => error.to_string(),
-        _ => format!(
-            "the record has format {}, but this kactor supports only up to {FORMAT_VERSION}; run the newer kactor \
-                 that wrote it",
-            header.format
-        ),
-    };
-    Err(DriverError::Runtime { operation: context(), reason })
+    match serde_json::from_slice::<RecordHeader>(&bytes) {
+        Ok(RecordHeader { format }) if format > FORMAT_VERSION => {
+            let reason = format!(
+                "the record has format {format}, but this kactor supports only up to {FORMAT_VERSION}; run the newer \
+                 kactor that wrote it"
+            );
+            Err(DriverError::Runtime { operation: context(), reason })
+        }
+        _ => Ok(serde_json::from_slice(&bytes).map_or(StoredRecord::Damaged, StoredRecord::Intact)),
+    }
+}
+
+/// Returns a record if it is intact. The status of the pod reports a damaged one, so that the agent replaces the pod's
+/// sandbox.
+pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DriverError> {
+    Ok(match inspect(path)? {
+        StoredRecord::Intact(record) => Some(record),
+        StoredRecord::Missing | StoredRecord::Damaged => None,
+    })
 }
 
 #[cfg(test)]
@@ -96,11 +111,11 @@ mod tests {
     const SANDBOX: &str = include_str!("records/sandbox.1.json");
     const CONTAINER: &str = include_str!("records/container.1.json");
 
-    fn read_text<T: DeserializeOwned>(text: &str) -> Result<Option<T>, DriverError> {
+    fn read_text<T: DeserializeOwned>(text: &str) -> Result<StoredRecord<T>, DriverError> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("record.json");
         std::fs::write(&path, text).unwrap();
-        read(&path)
+        inspect(&path)
     }
 
     #[test]
@@ -108,7 +123,7 @@ mod tests {
         let created = Timestamp(1_797_639_480_208);
         let sandbox =
             SandboxRecord { format: 1, spec: SandboxSpec::new("5f0c", "default", "web"), created };
-        assert_eq!(read_text::<SandboxRecord>(SANDBOX).unwrap(), Some(sandbox));
+        assert_eq!(read_text::<SandboxRecord>(SANDBOX).unwrap(), StoredRecord::Intact(sandbox));
         let id = ContainerId { sandbox: SandboxId("5f0c".into()), name: "app".into(), attempt: 2 };
         let mut spec = ContainerSpec::new(id, "demo:1", "/var/log/pods/app/2.log");
         spec.env = vec![("HOME".into(), "/".into())];
@@ -131,20 +146,26 @@ mod tests {
             warnings: Vec::new(),
             user: None,
         };
-        assert_eq!(read_text::<ContainerRecord>(CONTAINER).unwrap(), Some(container));
+        assert_eq!(
+            read_text::<ContainerRecord>(CONTAINER).unwrap(),
+            StoredRecord::Intact(container)
+        );
     }
 
     #[test]
-    fn only_torn_records_count_as_missing() {
-        assert!(matches!(read::<SandboxRecord>(Path::new("/nonexistent/x")), Ok(None)));
-        for torn in ["", &SANDBOX[..40], "\0\0\0\0"] {
-            assert_eq!(read_text::<SandboxRecord>(torn).unwrap(), None, "{torn:?}");
+    fn distinguishes_missing_damaged_and_newer_records() {
+        let missing = inspect::<SandboxRecord>(Path::new("/nonexistent/x"));
+        assert_eq!(missing.unwrap(), StoredRecord::Missing);
+        let changed = SANDBOX.replace("\"hostname\"", "\"host\"");
+        for text in ["", &SANDBOX[..40], "\0\0\0\0", &changed] {
+            assert_eq!(
+                read_text::<SandboxRecord>(text).unwrap(),
+                StoredRecord::Damaged,
+                "{text:?}"
+            );
         }
         let newer = SANDBOX.replacen('{', r#"{"format":2,"#, 1);
         let error = read_text::<SandboxRecord>(&newer).unwrap_err().to_string();
         assert!(error.contains("record.json") && error.contains("format 2"), "{error}");
-        let changed = SANDBOX.replace("\"hostname\"", "\"host\"");
-        let error = read_text::<SandboxRecord>(&changed).unwrap_err().to_string();
-        assert!(error.contains("hostname"), "{error}");
     }
 }

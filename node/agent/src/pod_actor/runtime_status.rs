@@ -75,7 +75,9 @@ async fn link_new_log(
         Some(AttemptState::Terminated(terminated)) => terminated.id == id,
         Some(AttemptState::NotStarted) | None => false,
     };
-    if !is_known && status.state != ContainerState::Created {
+    // A container whose record is damaged has no log path.
+    let has_log = !status.spec.log_path.as_os_str().is_empty();
+    if !is_known && has_log && status.state != ContainerState::Created {
         let name = link_name(&pod.metadata, &status.id().name, &id);
         deps.volumes.link_log(status.spec.log_path.clone(), name).await;
     }

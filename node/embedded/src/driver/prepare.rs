@@ -15,6 +15,7 @@ use kactor_drivers::{devices, validation};
 use kactor_images::error::driver_error;
 use kactor_images::rooted_dir::{RootedDir, normalize_path};
 use kactor_images::{command, store};
+use kactor_runtime::env::durable;
 
 use super::resize::with_shim_overhead;
 use super::status::is_shim_alive;
@@ -27,7 +28,7 @@ use crate::config_json::{
     CGROUP_ROOT, ContainerCgroupMounts, NamespacePaths, OciDevice, RUNTIME_NAME, RuntimeSpecInput,
     build_config_json, has_seccomp_filter,
 };
-use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json};
+use crate::layout::{ContainerLayout, PodLayout, container_dir_name, write_json, write_record};
 use crate::protocol::{
     ContainerLaunchConfig, NamespaceOwner, PidScope, SeccompMode, ShimConfig, StdinMode, VERSION,
 };
@@ -38,6 +39,13 @@ use crate::user::resolve_user;
 fn io_error(context: impl Into<String>) -> impl FnOnce(io::Error) -> DriverError {
     let context = context.into();
     move |error| DriverError::io(context, error)
+}
+
+/// Writes the record of a new directory, and makes the directory's own name durable. In this order, a journaling file
+/// system needs no further commit for the name.
+fn write_first_record(path: &Path, record: &impl serde::Serialize) -> io::Result<()> {
+    write_record(path, record)?;
+    path.ancestors().nth(2).map_or(Ok(()), durable::sync_dir)
 }
 
 impl EmbeddedDriverInner {
@@ -60,12 +68,16 @@ impl EmbeddedDriverInner {
         for dir in [pod.containers(), pod.run_dir.clone()] {
             fs::create_dir_all(&dir).map_err(io_error(format!("creating {}", dir.display())))?;
         }
-        let _guard = self.id_range_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        // Other pods need no lock, and must not wait for each other's syncs.
+        let _guard = spec
+            .user_namespace
+            .then(|| self.id_range_lock.lock().unwrap_or_else(PoisonError::into_inner));
         let userns_host_id_base =
             spec.user_namespace.then(|| self.find_free_id_range()).transpose()?;
         let record =
             SandboxRecord { format: FORMAT_VERSION, spec: spec.clone(), created: self.env.wall() };
-        write_json(&pod.sandbox_json(), &record).map_err(io_error("writing sandbox.json"))?;
+        write_first_record(&pod.sandbox_json(), &record)
+            .map_err(io_error("writing sandbox.json"))?;
         let pod_cgroup = self.cgroup(spec);
         let limits = with_shim_overhead(&spec.resources);
         self.hierarchy
@@ -205,7 +217,8 @@ impl EmbeddedDriverInner {
             ..self.container_launch(spec, sandbox, &cgroup, record.stop_signal)
         };
         write_json(&layout.launch_json(), &launch).map_err(io_error("writing launch.json"))?;
-        write_json(&layout.container_json(), &record).map_err(io_error("writing container.json"))
+        write_first_record(&layout.container_json(), &record)
+            .map_err(io_error("writing container.json"))
     }
 
     /// Determines how the container's cgroup is mounted. libcontainer creates the cgroup itself before it mounts.

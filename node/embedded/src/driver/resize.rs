@@ -4,7 +4,7 @@
 use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
 
 use super::EmbeddedDriverInner;
-use crate::layout::{container_dir_name, write_json};
+use crate::layout::{container_dir_name, write_record};
 use crate::records::{self, ContainerRecord, SandboxRecord};
 
 /// Memory allowance for the shim, which runs in the pod's cgroup next to the containers.
@@ -30,7 +30,7 @@ impl EmbeddedDriverInner {
         let cgroup = self.cgroup(&record.spec);
         self.hierarchy.update(&cgroup, &with_shim_overhead(limits)).map_err(io_error)?;
         record.spec.resources = limits.clone();
-        write_json(&file, &record).map_err(io_error)
+        write_record(&file, &record).map_err(io_error)
     }
 
     /// Pins a container to `cpus`. The record is not updated: the agent tracks CPU assignments and reapplies them after
@@ -59,6 +59,6 @@ impl EmbeddedDriverInner {
         let io_error = |it| DriverError::io(format!("changing the limits of {id}"), it);
         self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
         record.spec.resources = limits.clone();
-        write_json(&file, &record).map_err(io_error)
+        write_record(&file, &record).map_err(io_error)
     }
 }

@@ -1,14 +1,18 @@
 //! Reads the status of pods and containers from the agent's and the shim's records on disk.
+//!
+//! A pod with a damaged record is reported as lost, so that the agent replaces its sandbox, or removes it if the pod is
+//! gone. The exits of its containers are still reported, so that a finished container does not run again.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use kactor_drivers::{
-    ContainerId, ContainerState, ContainerStatus, DriverError, ExitReason, NetworkMode, SandboxId,
-    SandboxState, SandboxStatus,
+    ContainerId, ContainerSpec, ContainerState, ContainerStatus, DriverError, ExitReason,
+    NetworkMode, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
 };
 use kactor_protocol::ErrorChain;
 use kactor_protocol::Timestamp;
@@ -16,9 +20,9 @@ use kactor_protocol::Timestamp;
 use super::unsaved_exits::UnsavedExits;
 use super::{EmbeddedDriverInner, image_volume};
 use crate::config_json::RUNTIME_NAME;
-use crate::layout::{ContainerLayout, PodLayout};
+use crate::layout::{ContainerLayout, PodLayout, parse_container_dir_name};
 use crate::protocol::ShimRecord;
-use crate::records::{self, ContainerRecord, SandboxRecord};
+use crate::records::{self, ContainerRecord, FORMAT_VERSION, SandboxRecord, StoredRecord};
 
 impl EmbeddedDriverInner {
     pub(super) fn list(&self) -> Result<Vec<SandboxStatus>, DriverError> {
@@ -37,22 +41,26 @@ impl EmbeddedDriverInner {
 
     pub(super) fn sandbox(&self, id: &SandboxId) -> Result<Option<SandboxStatus>, DriverError> {
         let pod = self.layout.pod(id);
-        let Some(record) = records::read::<SandboxRecord>(&pod.sandbox_json())? else {
-            return Ok(None);
+        let (record, mut is_damaged) = match records::inspect(&pod.sandbox_json())? {
+            StoredRecord::Missing => return Ok(None),
+            StoredRecord::Damaged => (placeholder_sandbox(id), true),
+            StoredRecord::Intact(record) => (record, false),
         };
         let is_alive = is_shim_alive(&pod);
         let mut containers = BTreeMap::new();
         for name in list_dir(&pod.containers())? {
-            let layout = ContainerLayout::new(pod.containers().join(name));
-            if let Some(status) = container_status(&layout, is_alive, &self.unsaved_exits)? {
-                containers.insert(status.spec.id.clone(), status);
-            }
+            let Some(id) = parse_container_dir_name(id, &name) else { continue };
+            let layout = pod.container(&id);
+            let stored = records::inspect(&layout.container_json())?;
+            is_damaged |= matches!(stored, StoredRecord::Damaged);
+            let status = container_status(&id, stored, &layout, is_alive, &self.unsaved_exits);
+            containers.extend(status.map(|it| (id, it)));
         }
         let has_pod_network = record.spec.network == NetworkMode::Pod;
         Ok(Some(SandboxStatus {
             netns: has_pod_network.then(|| crate::named_netns::locate(&pod)),
             spec: record.spec,
-            state: if is_alive { SandboxState::Ready } else { SandboxState::Lost },
+            state: if is_alive && !is_damaged { SandboxState::Ready } else { SandboxState::Lost },
             created: record.created,
             addresses: Vec::new(),
             containers: containers.into_values().collect(),
@@ -80,13 +88,58 @@ impl EmbeddedDriverInner {
         id: &ContainerId,
     ) -> Result<Option<ContainerStatus>, DriverError> {
         let pod = self.layout.pod(&id.sandbox);
-        container_status(&pod.container(id), is_shim_alive(&pod), &self.unsaved_exits)
+        let layout = pod.container(id);
+        let stored = records::inspect(&layout.container_json())?;
+        Ok(container_status(id, stored, &layout, is_shim_alive(&pod), &self.unsaved_exits))
     }
 
     pub(super) fn stop_signal(&self, id: &ContainerId) -> Result<i32, DriverError> {
         let layout = self.layout.pod(&id.sandbox).container(id);
-        let record: Option<ContainerRecord> = records::read(&layout.container_json())?;
+        let record = or_placeholder(id, records::inspect(&layout.container_json())?);
         record.map(|it| it.stop_signal).ok_or_else(|| DriverError::ContainerNotFound(id.clone()))
+    }
+
+    /// Removes the directories of pods without a record, which a crash left half created or half removed. No pod may be
+    /// created meanwhile.
+    pub(super) fn remove_unrecorded_pods(&self) -> Result<(), DriverError> {
+        for id in list_dir(&self.layout.pods())?.into_iter().map(SandboxId) {
+            let pod = self.layout.pod(&id);
+            if matches!(pod.sandbox_json().try_exists(), Ok(false))
+                && !is_shim_alive(&pod)
+                && let Err(error) = self.remove_sandbox(&id)
+            {
+                tracing::warn!(pod = %id, error = %ErrorChain(&error), "failed to remove a leftover pod directory; will retry on the next start");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Stands in for a damaged `sandbox.json`.
+fn placeholder_sandbox(id: &SandboxId) -> SandboxRecord {
+    let spec = SandboxSpec::new(id.0.clone(), "", "");
+    SandboxRecord { format: FORMAT_VERSION, spec, created: Timestamp::EPOCH }
+}
+
+/// Returns the record, or a stand-in if it is damaged.
+fn or_placeholder(
+    id: &ContainerId,
+    stored: StoredRecord<ContainerRecord>,
+) -> Option<ContainerRecord> {
+    match stored {
+        StoredRecord::Missing => None,
+        StoredRecord::Intact(record) => Some(record),
+        StoredRecord::Damaged => Some(ContainerRecord {
+            format: FORMAT_VERSION,
+            spec: ContainerSpec::new(id.clone(), "", ""),
+            image_id: String::new(),
+            reported_image_id: String::new(),
+            reported_container_id: None,
+            created: Timestamp::EPOCH,
+            stop_signal: libc::SIGTERM,
+            warnings: Vec::new(),
+            user: None,
+        }),
     }
 }
 
@@ -113,18 +166,30 @@ pub fn is_shim_alive(pod: &PodLayout) -> bool {
 }
 
 fn container_status(
+    id: &ContainerId,
+    stored: StoredRecord<ContainerRecord>,
     layout: &ContainerLayout,
     is_shim_running: bool,
     exits: &UnsavedExits,
-) -> Result<Option<ContainerStatus>, DriverError> {
-    let Some(record) = records::read::<ContainerRecord>(&layout.container_json())? else {
-        return Ok(None);
+) -> Option<ContainerStatus> {
+    let record = or_placeholder(id, stored)?;
+    // Only a container that was started has a `state.json`, so a damaged one means that its exit is unknown.
+    let is_damaged = || {
+        matches!(records::inspect::<ShimRecord>(&layout.state_json()), Ok(StoredRecord::Damaged))
     };
-    let shim_record = exits.read_record(&record.spec.id, layout);
+    let shim_record =
+        exits.read_record(id, layout).or_else(|| is_damaged().then(ShimRecord::default));
+    let mut state = container_state(shim_record.as_ref(), is_shim_running);
+    if let ContainerState::Exited { finished, .. } = &mut state
+        && *finished == Timestamp::EPOCH
+    {
+        // A damaged record has no times, but its file was last written while the container existed.
+        let modified = fs::metadata(layout.state_json()).map_or(0, |it| it.mtime());
+        *finished = Timestamp(u64::try_from(modified).unwrap_or(0).saturating_mul(1000));
+    }
     let mut warnings = record.warnings;
     warnings.extend(shim_record.iter().flat_map(|it| it.warnings.clone()));
-    let id = &record.spec.id;
-    Ok(Some(ContainerStatus {
+    Some(ContainerStatus {
         runtime_id: match &record.reported_container_id {
             Some(it) => format!("{RUNTIME_NAME}://{it}"),
             None => format!("{RUNTIME_NAME}://{}-{}-{}", id.sandbox, id.name, id.attempt),
@@ -134,11 +199,11 @@ fn container_status(
             false => record.reported_image_id,
         },
         created: record.created,
-        state: container_state(shim_record.as_ref(), is_shim_running),
+        state,
         warnings,
         user: record.user,
         spec: record.spec,
-    }))
+    })
 }
 
 /// Derives a container's state from the shim's record and from whether the shim is still running.
@@ -210,6 +275,30 @@ mod tests {
             ..ShimRecord::default()
         };
         assert_eq!(reason(&failed, true), ExitReason::StartFailed);
+    }
+
+    #[test]
+    fn damaged_records_never_make_a_started_container_look_new() {
+        let temp = tempfile::tempdir().unwrap();
+        let layout = ContainerLayout::new(temp.path().to_owned());
+        let id = ContainerId { sandbox: SandboxId("u".into()), name: "app".into(), attempt: 1 };
+        let completed = serde_json::to_string(&started_record(exit(0, false))).unwrap();
+        for (state_json, expected) in [
+            (None, None),
+            (Some(""), Some(ExitReason::Unknown)),
+            (Some(completed.as_str()), Some(ExitReason::Completed)),
+        ] {
+            if let Some(text) = state_json {
+                fs::write(layout.state_json(), text).unwrap();
+            }
+            let exits = UnsavedExits::default();
+            let status = container_status(&id, StoredRecord::Damaged, &layout, false, &exits);
+            let reason = match status.unwrap().state {
+                ContainerState::Exited { reason, .. } => Some(reason),
+                _ => None,
+            };
+            assert_eq!(reason, expected, "{state_json:?}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::ContainerId;
+use kactor_runtime::env::durable;
 
 use crate::layout::{ContainerLayout, read_json};
 use crate::protocol::{ProcessExit, ShimRecord, VERSION};
@@ -48,11 +49,11 @@ impl UnsavedExits {
     }
 }
 
-/// Writes the record. Does not use `write_json`, because the shim may be writing to that function's temporary file.
+/// Writes the record. Does not use `write_record`, because the shim may be writing to that function's temporary file.
 fn save(layout: &ContainerLayout, record: &ShimRecord) -> io::Result<()> {
     let temporary = layout.state_json().with_extension("recovered");
     fs::write(&temporary, serde_json::to_vec(record)?)?;
-    fs::rename(temporary, layout.state_json())
+    durable::publish_file(&temporary, &layout.state_json())
 }
 
 #[cfg(test)]

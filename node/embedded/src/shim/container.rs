@@ -26,7 +26,7 @@ use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
 use super::{now_ms, pipe, process, set_nonblocking};
 use crate::cgroups::parse_keyed_value;
 use crate::device_filter;
-use crate::layout::{ContainerLayout, read_json, write_json};
+use crate::layout::{ContainerLayout, read_json, write_json, write_record};
 use crate::protocol::{ContainerLaunchConfig, ProcessExit, ShimRecord, StdinMode, VERSION};
 
 const CHUNK_BYTES: usize = 4096;
@@ -142,6 +142,7 @@ impl ShimContainer {
                     .unwrap_or_else(|| error_capture::root_cause(ErrorChain(&error).to_string()));
                 let exit =
                     ProcessExit { finished_ms: now_ms(), code: 128, ..ProcessExit::default() };
+                (container.record.pid, container.record.started_ms) = (None, None);
                 container.record.start_error = Some(reason.clone());
                 container.record.exit = Some(exit.clone());
                 container.save();
@@ -200,10 +201,12 @@ impl ShimContainer {
             self.kill_all(libc::SIGKILL); // The container's init process is still waiting to be started.
             return Err(error);
         }
-        container.start().map_err(Box::new)?;
+        // Save first: after a power cut, a container without a record counts as never started, and would run again
+        // regardless of its restart policy.
         self.record.pid = u32::try_from(pid).ok();
         self.record.started_ms = Some(now_ms());
         self.save();
+        container.start().map_err(Box::new)?;
         Ok(())
     }
 
@@ -346,7 +349,7 @@ impl ShimContainer {
 
     /// Writes the record. A full disk must not terminate the pod, so a failure is left to `retry_save`.
     fn save(&mut self) {
-        self.is_unsaved = write_json(&self.layout.state_json(), &self.record).is_err();
+        self.is_unsaved = write_record(&self.layout.state_json(), &self.record).is_err();
     }
 
     /// Retries a failed save, and returns whether the record is still unsaved.

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use kactor_images::rooted_dir::RootedDir;
+use kactor_runtime::env::durable;
 use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
 use libcontainer::rootfs::utils::{is_bind, parse_mount};
 use libcontainer::syscall::linux::MountAttr;
@@ -136,7 +137,7 @@ impl ContainerRoot {
         }
         // libcontainer names this link `kcore` instead of `core`.
         if dev.join("kcore").is_symlink() {
-            fs::rename(dev.join("kcore"), dev.join("core"))?;
+            durable::rename_disposable(&dev.join("kcore"), &dev.join("core"))?;
         }
         for name in ["core", "fd", "ptmx", "stderr", "stdin", "stdout"] {
             let is_replaced =
