@@ -24,6 +24,10 @@ pub enum ImageError {
     InUse { reference: String, n_containers: usize },
     #[error("digest mismatch for {name}: got {actual}, expected {expected}")]
     DigestMismatch { name: String, expected: Digest, actual: Digest },
+    #[error(
+        "the stored layer {digest} was damaged and has been removed; pull or import the image again"
+    )]
+    DamagedBlob { digest: Digest },
     #[error("{name} is larger than {bytes_max} bytes")]
     TooLarge { name: String, bytes_max: u64 },
     #[error("{name} has more than {n_max} entries")]

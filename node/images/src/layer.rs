@@ -20,11 +20,13 @@ use crate::digest::{Digest, HashingStream};
 use crate::error::{ImageError, IoContext};
 use crate::rooted_dir::{RootedDir, normalize_path};
 
+mod comparison;
 mod compression;
 mod extension;
 mod extract;
 mod lower;
 
+pub use comparison::is_unpacked;
 pub use compression::decompress;
 use extension::{TarExtension, numeric_field};
 use extract::{EntryMetadata, extract_entry};
@@ -64,17 +66,11 @@ pub fn unpack(
     let mut tar_stream = HashingStream::new(decompress(stream)?);
     let root = RootedDir::open(dir).io_context(|| format!("opening {}", dir.display()))?;
     let (created, dir_mtimes) = (BTreeSet::new(), BTreeMap::new());
-    let mut unpacker = LayerUnpacker {
-        root,
-        dir,
-        whiteouts,
-        limits,
-        created,
-        dir_mtimes,
-        n_bytes: 0,
-        n_entries: 0,
-    };
-    unpacker.unpack_entries(&mut tar_stream, &name)?;
+    let mut unpacker =
+        LayerUnpacker { root, dir, whiteouts, limits, created, dir_mtimes, n_bytes: 0 };
+    for_each_entry(&mut tar_stream, &name, limits, |header, size, extension, content| {
+        unpacker.unpack_entry(header, size, extension, content, &name)
+    })?;
     for (path, modified) in &unpacker.dir_mtimes {
         let result = extract::set_dir_mtime(&unpacker.root, path, *modified);
         result.io_context(|| format!("setting the mtime of {}", path.display()))?;
@@ -99,7 +95,6 @@ struct LayerUnpacker<'a> {
     /// Directory mtimes. They are set at the end, because adding a file changes them.
     dir_mtimes: BTreeMap<PathBuf, u64>,
     n_bytes: u64,
-    n_entries: usize,
 }
 
 const BLOCK_BYTES: u64 = 512;
@@ -132,40 +127,46 @@ fn has_content(kind: EntryType) -> bool {
     !matches!(kind, Link | Symlink | Char | Block | Directory | Fifo)
 }
 
-impl LayerUnpacker<'_> {
-    fn unpack_entries(&mut self, tar_stream: &mut impl Read, name: &str) -> Result<(), ImageError> {
-        let mut extension = TarExtension::default();
-        while let Some(header) = next_header(tar_stream, name)? {
-            self.n_entries += 1;
-            if self.n_entries > self.limits.entries_max {
-                let n_max = self.limits.entries_max;
-                return Err(ImageError::TooManyEntries { name: name.to_owned(), n_max });
-            }
-            let kind = header.entry_type();
-            // An extension applies to the next real entry, not to another extension header.
-            let overrides = extension.size.filter(|_| !extension::is_extension(kind));
-            let size = match has_content(kind) {
-                true => numeric_field(overrides, &header.as_old().size, || header.size(), name)?,
-                false => 0,
-            };
-            let mut content = tar_stream.by_ref().take(size);
-            if !extension.read(&header, &mut content, name)? {
-                let overrides = std::mem::take(&mut extension);
-                self.unpack_entry(&header, size, overrides, &mut content, name)?;
-            }
-            let unread = content.limit();
-            let skipped =
-                io::copy(&mut content, &mut io::sink()).map_err(|it| tar_error(name, it))?;
-            if skipped < unread {
-                return Err(ImageError::malformed(name, "truncated file content"));
-            }
-            let padding = size.next_multiple_of(BLOCK_BYTES) - size;
-            let padding = io::copy(&mut tar_stream.by_ref().take(padding), &mut io::sink());
-            padding.map_err(|it| tar_error(name, it))?;
+/// Calls `visit` with the header, size, extension values and content of each entry.
+fn for_each_entry<R: Read>(
+    tar_stream: &mut R,
+    name: &str,
+    limits: LayerLimits,
+    mut visit: impl FnMut(&Header, u64, TarExtension, &mut io::Take<&mut R>) -> Result<(), ImageError>,
+) -> Result<(), ImageError> {
+    let mut n_entries = 0;
+    let mut extension = TarExtension::default();
+    while let Some(header) = next_header(tar_stream, name)? {
+        n_entries += 1;
+        if n_entries > limits.entries_max {
+            let n_max = limits.entries_max;
+            return Err(ImageError::TooManyEntries { name: name.to_owned(), n_max });
         }
-        Ok(())
+        let kind = header.entry_type();
+        // An extension applies to the next real entry, not to another extension header.
+        let overrides = extension.size.filter(|_| !extension::is_extension(kind));
+        let size = match has_content(kind) {
+            true => numeric_field(overrides, &header.as_old().size, || header.size(), name)?,
+            false => 0,
+        };
+        let mut content = tar_stream.by_ref().take(size);
+        if !extension.read(&header, &mut content, name)? {
+            let overrides = std::mem::take(&mut extension);
+            visit(&header, size, overrides, &mut content)?;
+        }
+        let unread = content.limit();
+        let skipped = io::copy(&mut content, &mut io::sink()).map_err(|it| tar_error(name, it))?;
+        if skipped < unread {
+            return Err(ImageError::malformed(name, "truncated file content"));
+        }
+        let padding = size.next_multiple_of(BLOCK_BYTES) - size;
+        let padding = io::copy(&mut tar_stream.by_ref().take(padding), &mut io::sink());
+        padding.map_err(|it| tar_error(name, it))?;
     }
+    Ok(())
+}
 
+impl LayerUnpacker<'_> {
     fn unpack_entry(
         &mut self,
         header: &Header,

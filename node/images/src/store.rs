@@ -1,9 +1,9 @@
 //! The image store of a data directory: content by SHA-256, an index of names, and unpacked layers.
 //!
-//! Layout: `blobs/sha256/<hex>` (immutable), `layers/<hex of chain ID>` (unpacked, for overlayfs), `index.json` (the
-//! names; replaced atomically), `partial/` (emptied on open) and `downloads/` (resumable). Anything that the index does
-//! not reference is garbage, so a crash at any point only wastes space. One process uses a store at a time. The index
-//! is behind a mutex that is never held while content is copied.
+//! Layout: `blobs/sha256/<hex>` (immutable), `layers/` (unpacked, for overlayfs), `index.json` (the names), `partial/`
+//! (emptied on open) and `downloads/` (resumable). Content is synced before it gets its final name, and anything that
+//! the index does not reference is garbage, so a crash or power cut only wastes space. One process uses a store at a
+//! time. The index is behind a mutex that is never held while content is copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,16 +15,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::Image;
+use kactor_runtime::env::durable::{self, FileAccess};
 use kactor_runtime::env::tree;
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{Digest, HashingStream};
 use crate::error::{ImageError, IoContext};
-use crate::layer::{LayerLimits, WhiteoutMode, unpack};
+use crate::layer::LayerLimits;
 use crate::manifest::{self, ConfigBlob, ImageManifest, JSON_BLOB_BYTES_MAX, validate};
 use crate::reference::ImageReference;
 
 mod downloads;
+mod layers;
 
 pub(crate) use downloads::Download;
 use downloads::{DigestLocks, Downloads};
@@ -109,9 +111,9 @@ impl ImageStore {
         if partial.exists() {
             tree::remove(&partial).io_context(|| format!("emptying {}", partial.display()))?;
         }
-        for dir in ["partial", "blobs/sha256", "layers", downloads::DIR] {
+        for dir in ["partial", "blobs/sha256", layers::DIR, downloads::DIR] {
             let dir = root.join(dir);
-            fs::create_dir_all(&dir).io_context(|| format!("creating {}", dir.display()))?;
+            durable::create_dir_all(&dir).io_context(|| format!("creating {}", dir.display()))?;
         }
         let index = match fs::read(root.join("index.json")) {
             Ok(bytes) => manifest::parse("the image store's index.json", &bytes)?,
@@ -287,8 +289,11 @@ impl ImageStore {
         Ok(None)
     }
 
+    /// Describes an image. One that has lost a layer's blob counts as absent, so that it is pulled again.
     pub fn image(&self, reference: &str) -> Result<Option<Image>, ImageError> {
-        match self.find(reference)? {
+        let is_complete =
+            |it: &ResolvedImage| it.manifest.layers.iter().all(|it| self.has_blob(&it.digest));
+        match self.find(reference)?.filter(is_complete) {
             Some(it) => self.describe(&self.lock(), &it.manifest_digest).map(Some),
             None => Ok(None),
         }
@@ -447,12 +452,12 @@ impl ImageStore {
             blobs.insert(resolved.id().hex().to_owned());
             blobs.extend(resolved.manifest.layers.iter().map(|it| it.digest.hex().to_owned()));
             let rootfs = &resolved.config.rootfs;
-            layers.extend(rootfs.chain_ids().iter().map(|it| it.hex().to_owned()));
+            layers.extend(rootfs.chain_ids().iter().flat_map(layers::entry_names));
             // Earlier versions named unpacked layers by diff ID, and their containers may still be running.
             layers.extend(rootfs.diff_ids.iter().map(|it| it.hex().to_owned()));
         }
         self.remove_unreferenced("blobs/sha256", &blobs)?;
-        self.remove_unreferenced("layers", &layers)
+        self.remove_unreferenced(layers::DIR, &layers)
     }
 
     fn remove_unreferenced(
@@ -469,71 +474,18 @@ impl ImageStore {
                 continue;
             }
             match entry.file_type().io_context(context)?.is_dir() {
-                true => tree::remove(&entry.path()).io_context(context)?,
+                true => self.discard_tree(&entry.path()).io_context(context)?,
                 false => fs::remove_file(entry.path()).io_context(context)?,
             }
         }
         Ok(())
     }
 
-    /// Returns an image's unpacked layers, lowest first, and unpacks the missing ones. They are named by chain ID,
-    /// because the result depends on the lower layers.
-    pub fn layer_dirs(&self, image: &ResolvedImage) -> Result<Vec<PathBuf>, ImageError> {
-        let rootfs = &image.config.rootfs;
-        let mut dirs: Vec<PathBuf> = Vec::new();
-        let blobs = image.manifest.layers.iter().map(|it| &it.digest);
-        for ((blob, diff_id), chain_id) in blobs.zip(&rootfs.diff_ids).zip(rootfs.chain_ids()) {
-            let dir = self.root.join("layers").join(chain_id.hex());
-            // Containers that start together wait for one of them to unpack the layer.
-            let lock = self.unpack_locks.get(&chain_id);
-            let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
-            if !dir.is_dir() {
-                self.unpack_layer(blob, diff_id, &dir, &dirs)?;
-            }
-            dirs.push(dir);
-        }
-        Ok(dirs)
-    }
-
-    fn unpack_layer(
-        &self,
-        blob: &Digest,
-        diff_id: &Digest,
-        dir: &Path,
-        lower_dirs: &[PathBuf],
-    ) -> Result<(), ImageError> {
+    /// Removes a tree so that a crash cannot leave a part of it under its name.
+    fn discard_tree(&self, dir: &Path) -> io::Result<()> {
         let partial = self.new_partial_path();
-        create_root_dir(&partial)?;
-        let result = self
-            .unpack_blob(blob, diff_id, &partial, WhiteoutMode::Overlay(lower_dirs))
-            .and_then(|()| {
-                match fs::rename(&partial, dir) {
-                    // Another thread unpacked the same layer concurrently.
-                    Err(_) if dir.is_dir() => tree::remove(&partial),
-                    other => other,
-                }
-                .io_context(|| format!("storing {}", dir.display()))
-            });
-        if result.is_err() {
-            let _ = tree::remove(&partial); // On failure, the next `open` removes it.
-        }
-        result
-    }
-
-    /// Unpacks one layer's blob over `dir`.
-    pub fn unpack_blob(
-        &self,
-        blob: &Digest,
-        diff_id: &Digest,
-        dir: &Path,
-        whiteouts: WhiteoutMode<'_>,
-    ) -> Result<(), ImageError> {
-        let available = self.available_bytes()?;
-        let mut limits = self.limits.layer;
-        limits.bytes_max = limits.bytes_max.min(available);
-        let path = self.blob_path(blob);
-        let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
-        unpack(file, dir, diff_id, whiteouts, limits).map(|_| ())
+        durable::rename_synced(dir, &partial)?;
+        tree::remove(&partial)
     }
 
     fn lock(&self) -> MutexGuard<'_, StoreIndex> {
@@ -546,13 +498,8 @@ impl ImageStore {
             return Ok(());
         }
         let path = self.root.join("index.json");
-        let partial = self.new_partial_path();
-        let context = || format!("writing {}", path.display());
-        let mut file = File::create_new(&partial).io_context(context)?;
-        file.write_all(&manifest::serialize(&next)).io_context(context)?;
-        file.sync_all().io_context(context)?;
-        fs::rename(&partial, &path).io_context(context)?;
-        File::open(&self.root).and_then(|it| it.sync_all()).io_context(context)?;
+        durable::replace(&path, &manifest::serialize(&next), FileAccess::Everyone)
+            .io_context(|| format!("writing {}", path.display()))?;
         *index = next;
         Ok(())
     }
@@ -623,7 +570,7 @@ impl BlobWriter<'_> {
         }
         file.sync_all().io_context(|| format!("syncing {}", self.name))?;
         let destination = self.store.blob_path(&digest);
-        fs::rename(&self.path, &destination)
+        durable::rename_synced(&self.path, &destination)
             .io_context(|| format!("storing {}", destination.display()))?;
         Ok((digest, n_bytes))
     }

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use futures::lock::{Mutex as AsyncMutex, OwnedMutexGuard};
+use kactor_runtime::env::durable;
 use kactor_runtime::yield_now;
 
 use super::{ImageStore, SPACE_CHECK_INTERVAL_BYTES};
@@ -187,7 +188,7 @@ impl Download<'_> {
             });
         }
         file.sync_all().io_context(|| format!("syncing {name}"))?;
-        fs::rename(&self.path, self.store.blob_path(&actual))
+        durable::rename_synced(&self.path, &self.store.blob_path(&actual))
             .io_context(|| format!("storing {name}"))
     }
 }

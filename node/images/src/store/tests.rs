@@ -195,3 +195,44 @@ fn only_blobs_of_imported_images_are_shared() {
     assert!(!is_shared("pulled:1", None));
     assert!(!is_shared("absent:1", None));
 }
+
+#[test]
+fn unsynced_layer_is_compared_with_its_blob_and_replaced_if_damaged() {
+    type Damage = fn(&Path) -> io::Result<()>;
+    let cases: [(&str, Damage, bool); 4] = [
+        ("intact", |_| Ok(()), false),
+        ("empty", |it| fs::write(it, ""), true),
+        ("zeroed", |it| fs::write(it, [0; 7]), true),
+        ("missing", |it| fs::remove_file(it), true),
+    ];
+    for (name, damage, is_replaced) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        build_image(&store, "a", "content", "x");
+        let image = store.find("a").unwrap().unwrap();
+        let layer = store.layer_dirs(&image).unwrap().remove(0);
+        // Earlier versions wrote no marker.
+        fs::remove_file(layer.with_extension("synced")).unwrap();
+        damage(&layer.join("file")).unwrap();
+        store.layer_dirs(&image).unwrap();
+        store.prune(&|_| 0).unwrap();
+        assert_eq!(fs::read_to_string(layer.join("file")).unwrap(), "content", "{name}");
+        assert_eq!(layer.with_extension("damaged").exists(), is_replaced, "{name}");
+        assert!(layer.with_extension("synced").exists(), "{name}");
+        store.remove("a", &|_| 0).unwrap();
+        assert_eq!(count_entries(&dir.path().join("layers")), 0, "{name}");
+    }
+}
+
+#[test]
+fn image_with_damaged_blob_is_absent_until_it_is_stored_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    build_image(&store, "a", "content", "x");
+    let image = store.find("a").unwrap().unwrap();
+    fs::write(store.blob_path(&image.manifest.layers[0].digest), "").unwrap();
+    assert!(matches!(store.layer_dirs(&image), Err(ImageError::DamagedBlob { .. })));
+    assert_eq!(store.image("a").unwrap(), None);
+    build_image(&store, "a", "content", "x");
+    assert!(store.image("a").unwrap().is_some() && store.layer_dirs(&image).is_ok());
+}

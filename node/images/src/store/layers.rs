@@ -1,0 +1,126 @@
+//! Unpacked layers, and the repair of those that were never synced.
+//!
+//! `layers/<hex of chain ID>` is a layer, and the empty file `<hex>.synced` says that it was durable before it was used.
+//! Earlier versions did not sync layers, so a layer without that file is compared with its blob once. If it differs, it
+//! is replaced, and kept as `<hex>.damaged` for the containers that may still run on it. An earlier version removes
+//! these two entries as garbage, so they never describe a layer that it has unpacked.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::PoisonError;
+
+use kactor_runtime::env::{durable, tree};
+
+use super::{ImageStore, ResolvedImage, create_root_dir};
+use crate::digest::{Digest, HashingStream};
+use crate::error::{ImageError, IoContext};
+use crate::layer::{WhiteoutMode, is_unpacked, unpack};
+
+pub(super) const DIR: &str = "layers";
+const SYNCED_EXTENSION: &str = "synced";
+const DAMAGED_EXTENSION: &str = "damaged";
+
+/// Returns the names in [`DIR`] that belong to a layer.
+pub(super) fn entry_names(chain_id: &Digest) -> [String; 3] {
+    let hex = chain_id.hex();
+    [hex.to_owned(), format!("{hex}.{SYNCED_EXTENSION}"), format!("{hex}.{DAMAGED_EXTENSION}")]
+}
+
+impl ImageStore {
+    /// Returns an image's unpacked layers, lowest first, and unpacks those that are missing or damaged. They are named
+    /// by chain ID, because the result depends on the lower layers.
+    pub fn layer_dirs(&self, image: &ResolvedImage) -> Result<Vec<PathBuf>, ImageError> {
+        let rootfs = &image.config.rootfs;
+        let mut dirs: Vec<PathBuf> = Vec::new();
+        let blobs = image.manifest.layers.iter().map(|it| &it.digest);
+        for ((blob, diff_id), chain_id) in blobs.zip(&rootfs.diff_ids).zip(rootfs.chain_ids()) {
+            let dir = self.root.join(DIR).join(chain_id.hex());
+            let marker = dir.with_extension(SYNCED_EXTENSION);
+            // Containers that start together wait for one of them to unpack the layer.
+            let lock = self.unpack_locks.get(&chain_id);
+            let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+            if !(dir.is_dir() && marker.exists()) {
+                if dir.is_dir() && self.matches_blob(blob, &dir) {
+                    durable::sync_file_system(&dir)
+                        .io_context(|| format!("syncing {}", dir.display()))?;
+                } else {
+                    self.unpack_layer(blob, diff_id, &dir, &dirs)?;
+                }
+                let _ = File::create(marker); // Without it, the layer is only compared again.
+            }
+            dirs.push(dir);
+        }
+        Ok(dirs)
+    }
+
+    /// A blob that cannot be read counts as a difference. Unpacking it then reports the cause.
+    fn matches_blob(&self, blob: &Digest, dir: &Path) -> bool {
+        File::open(self.blob_path(blob))
+            .is_ok_and(|file| is_unpacked(file, dir, self.limits.layer).unwrap_or(false))
+    }
+
+    fn unpack_layer(
+        &self,
+        blob: &Digest,
+        diff_id: &Digest,
+        dir: &Path,
+        lower_dirs: &[PathBuf],
+    ) -> Result<(), ImageError> {
+        let partial = self.new_partial_path();
+        create_root_dir(&partial)?;
+        let result = self
+            .unpack_blob(blob, diff_id, &partial, WhiteoutMode::Overlay(lower_dirs))
+            .and_then(|()| {
+                self.set_aside_if_present(dir)
+                    .and_then(|()| durable::publish_tree(&partial, dir))
+                    .io_context(|| format!("storing {}", dir.display()))
+            });
+        if result.is_err() {
+            let _ = tree::remove(&partial); // On failure, the next `open` removes it.
+        }
+        result
+    }
+
+    fn set_aside_if_present(&self, dir: &Path) -> io::Result<()> {
+        if !dir.exists() {
+            return Ok(());
+        }
+        tracing::warn!(layer = %dir.display(), "an unpacked image layer is damaged; replacing it from its blob");
+        let damaged = dir.with_extension(DAMAGED_EXTENSION);
+        if damaged.exists() {
+            self.discard_tree(&damaged)?;
+        }
+        durable::rename_synced(dir, &damaged)
+    }
+
+    /// Unpacks one layer's blob over `dir`. A blob that turns out to be damaged is removed, so that the next pull or
+    /// import replaces it.
+    pub fn unpack_blob(
+        &self,
+        blob: &Digest,
+        diff_id: &Digest,
+        dir: &Path,
+        whiteouts: WhiteoutMode<'_>,
+    ) -> Result<(), ImageError> {
+        let available = self.available_bytes()?;
+        let mut limits = self.limits.layer;
+        limits.bytes_max = limits.bytes_max.min(available);
+        let path = self.blob_path(blob);
+        let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
+        match unpack(file, dir, diff_id, whiteouts, limits) {
+            Ok(_) => Ok(()),
+            Err(_) if file_digest(&path).is_ok_and(|it| it != *blob) => {
+                fs::remove_file(&path).io_context(|| format!("removing {}", path.display()))?;
+                Err(ImageError::DamagedBlob { digest: blob.clone() })
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn file_digest(path: &Path) -> io::Result<Digest> {
+    let mut stream = HashingStream::new(File::open(path)?);
+    io::copy(&mut stream, &mut io::sink())?;
+    Ok(stream.finish().0)
+}
