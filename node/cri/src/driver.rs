@@ -16,7 +16,7 @@ use kactor_drivers::{
     validation,
 };
 use kactor_plugins::GrpcCallError;
-use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::env::{Env, Executor, durable};
 
 use crate::api::{self, container};
 use crate::config::{self, CgroupFeatures, CriContainerContext, RUNTIME_NAME};
@@ -64,6 +64,8 @@ pub fn recorded_socket(state_dir: &Path) -> Result<Option<PathBuf>, DriverError>
     state_version::check(state_dir)?;
     let path = state_dir.join(SOCKET_FILE);
     match std::fs::read_to_string(&path) {
+        // Earlier versions did not sync the file, so a power cut may have left it empty.
+        Ok(socket) if socket.trim().is_empty() => Ok(None),
         Ok(socket) => Ok(Some(PathBuf::from(socket.trim()))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(DriverError::io(format!("reading {}", path.display()), error)),
@@ -76,7 +78,8 @@ fn init_state_dir(config: &CriConfig) -> Result<(), DriverError> {
         |it| DriverError::io(format!("writing to {}", config.state_dir.display()), it);
     std::fs::create_dir_all(limits::limits_dir(&config.state_dir)).map_err(write_error)?;
     let socket = config.socket.display().to_string();
-    std::fs::write(config.state_dir.join(SOCKET_FILE), socket).map_err(write_error)
+    state_version::write_if_changed(&config.state_dir.join(SOCKET_FILE), &socket)
+        .map_err(write_error)
 }
 
 impl CriDriver {
@@ -360,7 +363,7 @@ impl CriDriverInner {
         if error.is_outcome_known() && spec.log_files_max > 0 {
             // The runtime keeps writing to the renamed file. Move it back so that it stays readable, and rotate it at
             // the next check.
-            let _ = std::fs::rename(rotated_path(&spec.log_path, 1), &spec.log_path);
+            let _ = durable::rename_disposable(&rotated_path(&spec.log_path, 1), &spec.log_path);
         }
         match self.require_container(id).await?.is_running() {
             true => Err(self.runtime.convert_error(format!("rotating the log of {id}"), error)),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kactor_drivers::DriverError;
 use kactor_plugins::versioned;
+use kactor_runtime::env::durable::{self, FileAccess};
 
 const VERSION: u32 = 1;
 
@@ -29,9 +30,17 @@ pub fn check(state_dir: &Path) -> Result<(), DriverError> {
 pub fn init(state_dir: &Path) -> Result<(), DriverError> {
     check(state_dir)?;
     let file = version_file(state_dir);
-    std::fs::create_dir_all(state_dir)
-        .and_then(|()| std::fs::write(&file, format!("{VERSION}\n")))
+    durable::create_dir_all(state_dir)
+        .and_then(|()| write_if_changed(&file, &format!("{VERSION}\n")))
         .map_err(|it| DriverError::io(format!("writing {}", file.display()), it))
+}
+
+/// Durably writes a file of the directory. An unchanged file is left alone, so that kactor starts on a full disk.
+pub fn write_if_changed(file: &Path, text: &str) -> std::io::Result<()> {
+    match std::fs::read_to_string(file) {
+        Ok(existing) if existing == text => Ok(()),
+        _ => durable::replace(file, text.as_bytes(), FileAccess::Everyone),
+    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use kactor_runtime::env::durable::rename_disposable;
+
 /// Longer lines are split into partial entries tagged `P`.
 pub const LINE_BYTES_MAX: usize = 16 * 1024;
 
@@ -50,9 +52,12 @@ impl CriLog {
         } else {
             for n in (1..self.files_max).rev() {
                 // The file may not exist yet.
-                let _ = fs::rename(rotated_path(&self.path, n), rotated_path(&self.path, n + 1));
+                let _ = rename_disposable(
+                    &rotated_path(&self.path, n),
+                    &rotated_path(&self.path, n + 1),
+                );
             }
-            fs::rename(&self.path, rotated_path(&self.path, 1))?;
+            rename_disposable(&self.path, &rotated_path(&self.path, 1))?;
         }
         self.file = OpenOptions::new().create(true).append(true).open(&self.path)?;
         self.n_bytes = 0;

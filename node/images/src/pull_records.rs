@@ -9,13 +9,13 @@
 //! hashes. The methods do blocking I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::{Image, RegistryAuth};
+use kactor_runtime::env::durable::{self, FileAccess};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -229,22 +229,10 @@ impl PullRecords {
             return Ok(());
         }
         if let Some(path) = &self.path {
-            let context = || format!("writing {}", path.display());
-            let temp_path = path.with_extension("new");
-            let dir = path.parent().unwrap_or(Path::new("."));
-            fs::create_dir_all(dir).io_context(context)?;
-            let mut options = OpenOptions::new();
-            let mut file = options
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&temp_path)
-                .io_context(context)?;
-            file.write_all(&manifest::serialize(&next)).io_context(context)?;
-            file.sync_all().io_context(context)?;
-            fs::rename(&temp_path, path).io_context(context)?;
-            File::open(dir).and_then(|it| it.sync_all()).io_context(context)?;
+            let bytes = manifest::serialize(&next);
+            durable::create_dir_all(path.parent().unwrap_or(Path::new(".")))
+                .and_then(|()| durable::replace(path, &bytes, FileAccess::Owner))
+                .io_context(|| format!("writing {}", path.display()))?;
         }
         state.saved = next;
         Ok(())
@@ -263,7 +251,8 @@ fn parse_file(path: &Path, bytes: &[u8]) -> Result<PullRecordsFile, ImageError> 
         Ok(saved) => Ok(saved),
         Err(error) => {
             let moved_to = path.with_extension("json.damaged");
-            fs::rename(path, &moved_to).io_context(|| format!("moving {name} aside"))?;
+            durable::rename_synced(path, &moved_to)
+                .io_context(|| format!("moving {name} aside"))?;
             tracing::warn!(
                 %error,
                 moved_to = %moved_to.display(),

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use kactor_runtime::env::{Disk, OpenMode};
+use kactor_runtime::env::{Disk, OpenMode, durable};
 
 /// Reads a whole file. Fails if it is larger than `bytes_max`.
 pub fn read(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
@@ -22,13 +22,5 @@ pub fn read(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>>
 
 /// Replaces the file durably, creating its directory if needed. May block.
 pub async fn write(disk: &dyn Disk, path: &Path, contents: &[u8]) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    let temp_path = path.with_extension("new");
-    disk.create_dir_all(dir)?;
-    let file = disk.open(&temp_path, OpenMode::ReadWriteCreate)?;
-    file.truncate(0)?;
-    file.write_all_at(0, contents)?;
-    file.sync_data().await?;
-    disk.rename(&temp_path, path)?;
-    disk.sync_dir(dir).await
+    durable::replace_on(disk, path, contents).await
 }

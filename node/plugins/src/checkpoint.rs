@@ -1,11 +1,12 @@
 //! A node's persistent state about its plugins: read at startup, and rewritten in full on each change.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_runtime::env::Env;
+use kactor_runtime::env::durable::{self, FileAccess};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -76,19 +77,9 @@ pub fn read<L: Default + DeserializeOwned>(file: &Path) -> io::Result<L> {
     }
 }
 
-/// Writes a temporary file and renames it, so that a reader sees either the old or the new state.
 fn write(file: &Path, text: &[u8]) -> io::Result<()> {
-    if let Some(dir) = file.parent() {
-        fs::create_dir_all(dir)?;
-    }
-    let temporary = file.with_extension("new");
-    let mut temporary_file = File::create(&temporary)?;
-    temporary_file.write_all(text)?;
-    temporary_file.sync_data()?;
-    fs::rename(&temporary, file)?;
-    // The rename survives a power failure only once the directory is synced.
-    let dir = file.parent().filter(|it| !it.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    file.parent().map_or(Ok(()), durable::create_dir_all)?;
+    durable::replace(file, text, FileAccess::Everyone)
 }
 
 #[cfg(test)]
@@ -106,7 +97,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state.json");
         // Writing to this FIFO blocks until it is read.
-        let fifo = file.with_extension("new");
+        let fifo = file.with_extension("json.new");
         assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
         let runtime = HostRuntime::start();
         let checkpoint: Checkpoint<BTreeMap<String, u32>> =

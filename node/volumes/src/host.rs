@@ -11,7 +11,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use kactor_runtime::env::tree;
+use kactor_runtime::env::{durable, tree};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use crate::content::VolumePayload;
@@ -185,7 +185,7 @@ impl PodVolumes {
         }
         chown(&temporary, None, self.fs_group)?;
         fs::set_permissions(&temporary, fs::Permissions::from_mode(self.mode()))?;
-        fs::rename(&temporary, path)
+        durable::rename_disposable(&temporary, path)
     }
 
     /// Applies the fsGroup once in a pod's lifetime, across container and kactor restarts, so that permissions that its
@@ -198,6 +198,11 @@ impl PodVolumes {
             return Ok(());
         }
         ownership::apply_fs_group(path, fs_group, self.policy)?;
+        // Within one file system, the journal keeps the marker behind the changes that it stands for.
+        fs::create_dir_all(&self.dir)?;
+        if fs::metadata(path)?.dev() != fs::metadata(&self.dir)?.dev() {
+            durable::sync_file_system(path)?;
+        }
         fs::create_dir_all(marker)
     }
 

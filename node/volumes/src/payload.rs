@@ -13,7 +13,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use kactor_runtime::env::tree;
+use kactor_runtime::env::{durable, tree};
 
 use crate::confined_dir::ConfinedDir;
 use crate::content::{PayloadFile, VolumePayload};
@@ -92,7 +92,8 @@ pub fn write(
         with_context("remove", &temp_link, fs::remove_file(&temp_link))?;
     }
     with_context("create the symlink", &temp_link, symlink(&set_name, &temp_link))?;
-    with_context("rename", &temp_link, fs::rename(&temp_link, &link))?;
+    // After a reboot every volume is written again before its pod starts, and `is_up_to_date` compares the contents.
+    with_context("rename", &temp_link, durable::rename_disposable(&temp_link, &link))?;
     link_names(dir, files)?;
     remove_stale(dir, &set_name)?;
     Ok(WriteOutcome::Changed)
