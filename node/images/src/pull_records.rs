@@ -131,12 +131,14 @@ struct PullRecordsState {
 #[derive(Debug, Default)]
 pub struct PullRecords {
     path: Option<PathBuf>,
+    /// Records were lost with a corrupt file, so a pulled image without a record may be private.
+    has_lost_records: bool,
     state: Mutex<PullRecordsState>,
 }
 
 impl PullRecords {
-    /// Loads the records. Without a file, all present images count as preloaded. A corrupt file is moved aside, so that
-    /// pods do not wait for a manual repair.
+    /// Loads the records. Without a file, all present images count as preloaded. A corrupt file is moved aside, and
+    /// while it exists there, an image without a record must be pulled again.
     pub fn open(path: &Path) -> Result<Self, ImageError> {
         let saved = match fs::read(path) {
             Ok(bytes) => parse_file(path, &bytes)?,
@@ -147,7 +149,16 @@ impl PullRecords {
         };
         let interrupted = saved.in_progress.clone();
         let state = PullRecordsState { saved, interrupted, ..PullRecordsState::default() };
-        Ok(Self { path: Some(path.to_owned()), state: Mutex::new(state) })
+        let damaged = damaged_path(path);
+        let has_lost_records = damaged.exists();
+        if has_lost_records {
+            tracing::warn!(
+                file = %damaged.display(),
+                "image pull records were lost, so pods must pull cached images again; to let every pod use \
+                     those images, remove the file and restart kactor"
+            );
+        }
+        Ok(Self { path: Some(path.to_owned()), has_lost_records, state: Mutex::new(state) })
     }
 
     /// Returns whether the records are persisted, in which case calls may block.
@@ -164,7 +175,9 @@ impl PullRecords {
         let state = self.lock();
         match state.saved.images.get(&image.id) {
             Some(by_name) => by_name.get(&repository).cloned().unwrap_or_default(),
-            None if state.saved.in_progress.contains(&full_name) => ImageAccess::default(),
+            None if self.has_lost_records || state.saved.in_progress.contains(&full_name) => {
+                ImageAccess::default()
+            }
             None => ImageAccess::PUBLIC,
         }
     }
@@ -239,6 +252,10 @@ impl PullRecords {
     }
 }
 
+fn damaged_path(path: &Path) -> PathBuf {
+    path.with_extension("json.damaged")
+}
+
 fn parse_file(path: &Path, bytes: &[u8]) -> Result<PullRecordsFile, ImageError> {
     let name = path.display().to_string();
     if let Ok(FileVersion { version }) = manifest::parse::<FileVersion>(&name, bytes)
@@ -250,15 +267,9 @@ fn parse_file(path: &Path, bytes: &[u8]) -> Result<PullRecordsFile, ImageError> 
     match manifest::parse::<PullRecordsFile>(&name, bytes) {
         Ok(saved) => Ok(saved),
         Err(error) => {
-            let moved_to = path.with_extension("json.damaged");
-            durable::rename_synced(path, &moved_to)
+            durable::rename_synced(path, &damaged_path(path))
                 .io_context(|| format!("moving {name} aside"))?;
-            tracing::warn!(
-                %error,
-                moved_to = %moved_to.display(),
-                "the image pull records are corrupt; every pod on this node may use the cached images \
-                     until they are pulled again"
-            );
+            tracing::warn!(%error, "the image pull records are corrupt");
             Ok(PullRecordsFile::default())
         }
     }

@@ -133,7 +133,9 @@ fn corrupt_file_is_moved_aside() {
     let path = dir.path().join("pulled.json");
     fs::write(&path, r#"{"version":1,"under_w"#).unwrap();
     let records = PullRecords::open(&path).unwrap();
-    assert!(records.access(&image("sha256:1"), "r.io/app:1").is_public);
+    assert!(!records.access(&image("sha256:1"), "r.io/app:1").is_public);
+    let reopened = PullRecords::open(&path).unwrap();
+    assert!(!reopened.access(&image("sha256:1"), "r.io/app:1").is_public);
     let moved = fs::read_to_string(dir.path().join("pulled.json.damaged")).unwrap();
     assert_eq!(moved, r#"{"version":1,"under_w"#);
     records.allow("sha256:1", "r.io/app:1", Some(&secret_credentials("a/key", "p"))).unwrap();
