@@ -208,6 +208,7 @@ fn mark_missing_as_terminated(state: &mut ObservedContainer) {
 fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
     let numeric_annotation =
         |name| status.spec.annotations.get(name).and_then(|it| it.parse().ok()).unwrap_or(0);
+    let is_first_report = state.restart_generation.is_none();
     let failures_before = numeric_annotation(FAILURES_ANNOTATION);
     state.restart_generation = Some(numeric_annotation(RESTART_GENERATION_ANNOTATION));
     state.restarts = status.id().attempt;
@@ -225,19 +226,24 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
             }
             state.consecutive_exits = failures_before;
         }
-        ContainerState::Exited { started, finished, .. } => {
+        ContainerState::Exited { started, finished, reason, .. } => {
             // A container that never started has a zero duration.
             let duration = finished.since(started.unwrap_or(*finished));
             let Some(mut terminated) = container_termination(status) else { return };
+            // An unknown exit from before this agent started means that the host went down, which is no reason to back
+            // off. The kubelet also forgets its backoffs when it restarts.
+            let mut was_host_down = *reason == ExitReason::Unknown && is_first_report;
             match &state.attempt {
                 AttemptState::Terminated(previous) if previous.id == terminated.id => {
+                    was_host_down |= *reason == ExitReason::Unknown && state.consecutive_exits == 1;
                     if terminated.message.is_empty() {
                         terminated.message = previous.message.clone(); // Keep the message that was read once from the termination log.
                     }
                 }
                 _ => state.create_failure = None, // The create failure belongs to an earlier attempt.
             }
-            let consecutive = if duration >= BACKOFF_RESET_AFTER { 0 } else { failures_before };
+            let consecutive =
+                if duration >= BACKOFF_RESET_AFTER || was_host_down { 0 } else { failures_before };
             state.consecutive_exits = consecutive + 1;
             state.kill_request = None;
             state.ready = false;
@@ -466,6 +472,23 @@ mod tests {
             let mut observed = ObservedPod::default();
             merge(&pod, &mut observed, Some(&sandbox(vec![attempt_status(0, 0, running(9000))])));
             assert_eq!(observed.containers["a"].needed_resize, expected, "{policy}");
+        }
+    }
+
+    #[test]
+    fn reboot_resets_the_backoff_but_a_dying_shim_does_not() {
+        let mut unknown = exited(255, Duration::ZERO);
+        if let ContainerState::Exited { reason, .. } = &mut unknown {
+            *reason = ExitReason::Unknown;
+        }
+        let lost = sandbox(vec![attempt_status(4, 4, unknown)]);
+        let was_running = sandbox(vec![attempt_status(4, 4, running(1000))]);
+        for (first_report, expected) in [(&lost, 1), (&was_running, 5)] {
+            let mut observed = ObservedPod::default();
+            for status in [first_report, &lost, &lost] {
+                merge(&pod(), &mut observed, Some(status));
+            }
+            assert_eq!(observed.containers["a"].consecutive_exits, expected);
         }
     }
 
