@@ -38,6 +38,7 @@ use crate::sealed_executable::SealedExecutable;
 
 mod connection;
 mod declared_volumes;
+mod exec_files;
 mod image_volume;
 mod launcher_client;
 mod pid_target;
@@ -193,6 +194,7 @@ impl EmbeddedDriver {
                 tracing::warn!(error = %ErrorChain(&error), "failed to restrict a pod's run directory; other users of this host can access it");
             }
             if status.state == SandboxState::Ready {
+                driver.remove_exec_files(status.spec.id.clone());
                 driver.watch(status.spec.id);
             }
         }
@@ -292,21 +294,6 @@ impl EmbeddedDriver {
             }
             ShimReply::Rejected { kind, reason } => Err(shim_error(id, kind, reason)),
             other => Err(connection.unexpected_reply_error(&other)),
-        }
-    }
-
-    /// Removes untagged images that no container uses, and the leftovers of failed pulls.
-    async fn prune_images(&self) {
-        let pruned = self.blocking(|inner| {
-            // If the containers that use the image cannot be listed, assume that the image is in use.
-            let count_containers = |id: &str| match inner.used_image_ids() {
-                Ok(used_image_ids) => used_image_ids.iter().filter(|it| *it == id).count(),
-                Err(_) => 1,
-            };
-            inner.images.prune(&count_containers).map_err(|it| driver_error("unused images", it))
-        });
-        if let Err(error) = pruned.await {
-            tracing::warn!(error = %ErrorChain(&error), "failed to remove unused images; will retry after the next pull");
         }
     }
 
@@ -673,7 +660,9 @@ impl Driver for EmbeddedDriver {
             rows: size.rows,
             kill_on_disconnect: spec.on_drop == OnDrop::Kill,
         };
-        self.open_session(id, request, spec.stdin).await
+        let session = self.open_session(id, request, spec.stdin).await;
+        self.remove_exec_files(id.sandbox.clone());
+        session
     }
 
     async fn attach(

@@ -175,6 +175,16 @@ impl ContainerLayout {
     pub fn libcontainer_state_dir(&self) -> PathBuf {
         self.dir.join("runtime")
     }
+
+    /// Lists the sockets and terminal links that libcontainer creates for each exec and never removes. They are in use
+    /// only while the shim starts the process.
+    pub fn exec_files(&self) -> impl Iterator<Item = PathBuf> + use<> {
+        let dir = self.libcontainer_state_dir().join(self.dir.file_name().unwrap_or_default());
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        entries
+            .filter(|it| it.file_name().as_encoded_bytes().starts_with(b"tenant-"))
+            .map(|it| it.path())
+    }
 }
 
 /// Reads a JSON file. Returns `None` if it is missing or invalid, as after a power loss.

@@ -3,6 +3,7 @@
 use kactor_drivers::{DriverError, Image, RegistryAuth};
 use kactor_images::error::driver_error;
 use kactor_images::{Digest, ImageReference, registry};
+use kactor_protocol::ErrorChain;
 
 use super::EmbeddedDriver;
 
@@ -39,6 +40,21 @@ impl EmbeddedDriver {
         let _gc_guard = self.blocking(|inner| Ok(inner.images.block_gc())).await?;
         let pulled = registry::pull_imported(&self.inner.images, &self.inner.registries, &parsed);
         pulled.await.map_err(pull_error)
+    }
+
+    /// Removes untagged images that no container uses, and the leftovers of failed pulls.
+    pub(super) async fn prune_images(&self) {
+        let pruned = self.blocking(|inner| {
+            // If the containers that use the image cannot be listed, assume that the image is in use.
+            let count_containers = |id: &str| match inner.used_image_ids() {
+                Ok(used_image_ids) => used_image_ids.iter().filter(|it| *it == id).count(),
+                Err(_) => 1,
+            };
+            inner.images.prune(&count_containers).map_err(|it| driver_error("unused images", it))
+        });
+        if let Err(error) = pruned.await {
+            tracing::warn!(error = %ErrorChain(&error), "failed to remove unused images; will retry after the next pull");
+        }
     }
 
     pub(super) async fn open_imported(

@@ -261,7 +261,9 @@ fn try_exec(
     }
     error_capture::clear();
     let built = builder.as_tenant().with_detach(true).with_process(Some(&file)).build();
-    let _ = std::fs::remove_file(&file); // On failure, the file is removed with the pod.
+    for path in layout.exec_files().chain([file]) {
+        let _ = std::fs::remove_file(path); // On failure, the file is removed with the pod.
+    }
     let pid = built.map_err(|it| {
         (ShimErrorKind::StartFailed, error_capture::root_cause(ErrorChain(&it).to_string()))
     })?;
