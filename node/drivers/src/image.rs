@@ -17,6 +17,14 @@ pub struct Image {
     pub config: ImageConfig,
 }
 
+impl Image {
+    /// Imported images are never garbage-collected, because they cannot be pulled again. Only a pull records a
+    /// repository digest. An imported image whose last tag moved to a newer image can be collected.
+    pub fn is_pinned(&self) -> bool {
+        self.digests.is_empty() && !self.tags.is_empty()
+    }
+}
+
 /// The image's default run configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageConfig {

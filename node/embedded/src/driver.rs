@@ -21,9 +21,9 @@ use kactor_drivers::{
     ExecSpec, Image, OnDrop, RegistryAuth, SandboxId, SandboxSpec, SandboxState, SandboxStatus,
     Stdin, Terminal,
 };
+use kactor_images::ImageStore;
 use kactor_images::error::driver_error;
 use kactor_images::registry::hosts::RegistryHosts;
-use kactor_images::{ImageStore, archive};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_volumes::usage;
@@ -39,6 +39,7 @@ use crate::sealed_executable::SealedExecutable;
 mod connection;
 mod declared_volumes;
 mod exec_files;
+mod image_eviction;
 mod image_volume;
 mod launcher_client;
 mod pid_target;
@@ -53,6 +54,7 @@ mod unsaved_exits;
 mod user_namespace;
 
 use connection::ShimConnection;
+use image_eviction::{ImageUse, ImageUses};
 pub use remove::purge_node;
 
 /// How to start a shim: an executable, and arguments that precede the shim's own.
@@ -122,6 +124,7 @@ struct EmbeddedDriverInner {
     /// Held while a user namespace ID range is allocated to a pod.
     id_range_lock: Mutex<()>,
     unsaved_exits: unsaved_exits::UnsavedExits,
+    image_uses: ImageUses,
 }
 
 impl EmbeddedDriver {
@@ -182,6 +185,7 @@ impl EmbeddedDriver {
                 image_mount_lock: Mutex::default(),
                 id_range_lock: Mutex::default(),
                 unsaved_exits: Default::default(),
+                image_uses: ImageUses::default(),
             }),
         };
         driver.inner.remove_unrecorded_pods()?;
@@ -420,17 +424,19 @@ impl Driver for EmbeddedDriver {
     async fn image(&self, reference: &str) -> Result<Option<Image>, DriverError> {
         let reference = reference.to_owned();
         self.blocking(move |inner| {
-            inner.images.image(&reference).map_err(|it| driver_error(&reference, it))
+            let image =
+                inner.images.image(&reference).map_err(|it| driver_error(&reference, it))?;
+            Ok(image.inspect(|it| inner.record_image_use(&it.id, ImageUse::Reserved)))
         })
         .await
     }
 
     async fn pull_image(&self, reference: &str, auth: &RegistryAuth) -> Result<Image, DriverError> {
-        self.pull(reference, auth).await
+        self.with_image_space(|| self.pull(reference, auth)).await
     }
 
     async fn pull_imported_image(&self, reference: &str) -> Result<Option<Image>, DriverError> {
-        self.pull_imported(reference).await
+        self.with_image_space(|| self.pull_imported(reference)).await
     }
 
     async fn open_imported_content(
@@ -442,15 +448,7 @@ impl Driver for EmbeddedDriver {
     }
 
     async fn import_images(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {
-        let tarball = tarball.to_owned();
-        let imported = self.blocking(move |inner| {
-            let _gc_guard = inner.images.block_gc();
-            let imported = archive::import(&inner.images, &tarball);
-            imported.map_err(|it| driver_error(&tarball.display().to_string(), it))
-        });
-        let imported = imported.await;
-        self.prune_images().await;
-        imported
+        self.with_image_space(|| self.import(tarball)).await
     }
 
     async fn images(&self) -> Result<Vec<Image>, DriverError> {
@@ -519,15 +517,21 @@ impl Driver for EmbeddedDriver {
         reference: &str,
     ) -> Result<PathBuf, DriverError> {
         validation::validate_ids(id, None)?;
-        let (id, volume, reference) = (id.clone(), volume.to_owned(), reference.to_owned());
-        self.blocking(move |inner| inner.mount_image(&id, &volume, &reference)).await
+        let mount = || {
+            let (id, volume, reference) = (id.clone(), volume.to_owned(), reference.to_owned());
+            self.blocking(move |inner| inner.mount_image(&id, &volume, &reference))
+        };
+        self.with_image_space(mount).await
     }
 
     async fn create_container(&self, spec: &ContainerSpec) -> Result<(), DriverError> {
         validation::validate_ids(&spec.id.sandbox, Some(&spec.id))?;
-        let spec = spec.clone();
-        let apparmor = apparmor::prepare(&spec, &self.inner.env).await?;
-        self.blocking(move |inner| inner.prepare_container(&spec, apparmor)).await
+        let create = || async {
+            let spec = spec.clone();
+            let apparmor = apparmor::prepare(&spec, &self.inner.env).await?;
+            self.blocking(move |inner| inner.prepare_container(&spec, apparmor)).await
+        };
+        self.with_image_space(create).await
     }
 
     async fn start_container(&self, id: &ContainerId) -> Result<(), DriverError> {

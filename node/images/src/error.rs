@@ -54,10 +54,10 @@ pub enum ImageError {
     #[error("library {name}, needed by {needed_by}, was not found in {searched}")]
     LibraryNotFound { name: String, needed_by: String, searched: String },
     #[error(
-        "not enough disk space for the image store: {free_bytes} bytes are free, but {required_bytes} must \
-         remain free"
+        "not enough disk space for the image: {free_bytes} bytes are free, and {reserved_bytes} must remain \
+         free after it is stored"
     )]
-    DiskFull { free_bytes: u64, required_bytes: u64 },
+    DiskFull { free_bytes: u64, reserved_bytes: u64 },
     #[error("{reference}: {}", .cause.describe(.detail))]
     Pull { reference: String, cause: PullFailure, detail: String },
     /// The registry's rate limit was exceeded. `retry_after_s` is the delay that it requested, if any.

@@ -152,10 +152,20 @@ impl ImageStore {
         let free_bytes = free_bytes(&self.root)?;
         match free_bytes.checked_sub(self.limits.free_bytes_min) {
             Some(available) if available > 0 => Ok(available),
-            _ => {
-                Err(ImageError::DiskFull { free_bytes, required_bytes: self.limits.free_bytes_min })
-            }
+            _ => Err(self.disk_full(free_bytes)),
         }
+    }
+
+    /// Fails unless `n_bytes` more can be stored.
+    pub(crate) fn check_space(&self, n_bytes: u64) -> Result<(), ImageError> {
+        match self.available_bytes()? {
+            available if available >= n_bytes => Ok(()),
+            available => Err(self.disk_full(available + self.limits.free_bytes_min)),
+        }
+    }
+
+    fn disk_full(&self, free_bytes: u64) -> ImageError {
+        ImageError::DiskFull { free_bytes, reserved_bytes: self.limits.free_bytes_min }
     }
 
     fn new_partial_path(&self) -> PathBuf {
@@ -417,6 +427,39 @@ impl ImageStore {
         self.save(&mut index, next)?;
         drop(index);
         self.collect_garbage_locked()
+    }
+
+    /// Frees space at once: removes the images whose IDs `select` returns, and the content of failed pulls. `select` is
+    /// called while no container can be created. Returns `None` if garbage collection is blocked, and otherwise whether
+    /// any space was freed.
+    pub fn evict(
+        &self,
+        select: impl FnOnce(&[Image]) -> BTreeSet<String>,
+    ) -> Result<Option<bool>, ImageError> {
+        let n_guards = self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner);
+        if *n_guards > 0 {
+            return Ok(None);
+        }
+        let has_failed_pulls = !self.downloads.retained().is_empty();
+        self.downloads.release_retained();
+        let ids = select(&self.images()?);
+        let mut index = self.lock();
+        let mut next = index.clone();
+        for manifest in &index.manifests {
+            if ids.contains(self.resolve(manifest)?.id().as_str()) {
+                next.manifests.remove(manifest);
+                next.tags.retain(|_, target| target != manifest);
+                next.digests.retain(|_, target| target != manifest);
+            }
+        }
+        let has_removed = next != *index;
+        self.save(&mut index, next)?;
+        drop(index);
+        self.collect_garbage_locked()?;
+        // ext4 reports the space as free only after its next commit.
+        durable::sync_file_system(&self.root)
+            .io_context(|| "syncing the image store".to_owned())?;
+        Ok(Some(has_removed || has_failed_pulls))
     }
 
     /// Removes all images and their content. Used by `purge` once no container is left.

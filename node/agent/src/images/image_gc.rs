@@ -47,12 +47,6 @@ impl ImageGcPolicy {
     }
 }
 
-/// Imported images are never collected, because they cannot be pulled again. Only a pull records a repository digest.
-/// An imported image whose last tag moved to a newer image can be collected.
-fn is_pinned(image: &Image) -> bool {
-    image.digests.is_empty() && !image.tags.is_empty()
-}
-
 /// When an image was first detected and last used. `None` means before the first scan.
 #[derive(Debug, Clone, Copy)]
 struct ImageRecord {
@@ -72,7 +66,8 @@ impl ImageRecords {
         self.last_scan.is_none_or(|it| now.saturating_sub(it) >= GC_PERIOD)
     }
 
-    /// Records a scan: the present images, and the IDs of those that containers use.
+    /// Records a scan: the present images, and the `imageID` of each container, which is a repository digest for
+    /// a pulled image.
     pub fn record_scan(&mut self, images: &[Image], used: &BTreeSet<String>, now: Duration) {
         let detected_at = self.last_scan.map(|_| now);
         self.last_scan = Some(now);
@@ -82,7 +77,7 @@ impl ImageRecords {
                 .records
                 .entry(image.id.clone())
                 .or_insert(ImageRecord { first_detected: detected_at, last_used: None });
-            if used.contains(&image.id) {
+            if image.digests.iter().chain([&image.id]).any(|it| used.contains(it)) {
                 record.last_used = Some(now);
             }
         }
@@ -95,7 +90,7 @@ impl ImageRecords {
             |it: &ImageRecord| it.first_detected.is_none_or(|it| now.saturating_sub(it) >= AGE_MIN);
         let mut unused: Vec<(ImageRecord, &Image)> = images
             .iter()
-            .filter(|it| !is_pinned(it))
+            .filter(|it| !it.is_pinned())
             .filter_map(|it| Some((*self.records.get(&it.id)?, it)))
             .filter(|(record, _)| record.last_used != Some(now) && is_old(record))
             .collect();
@@ -185,5 +180,7 @@ mod tests {
         let mut records = ImageRecords::default();
         records.record_scan(&images, &BTreeSet::new(), Duration::ZERO);
         assert_eq!(records.select_for_removal(&images, u64::MAX), ["pulled", "replaced"]);
+        records.record_scan(&images, &["b@sha256:0".to_owned()].into(), Duration::ZERO);
+        assert_eq!(records.select_for_removal(&images, u64::MAX), ["replaced"]);
     }
 }

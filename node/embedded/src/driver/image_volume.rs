@@ -43,8 +43,9 @@ impl EmbeddedDriverInner {
         remove_container_dir(&layout)?;
         let create_error = |it| DriverError::io(format!("creating {}", layout.dir.display()), it);
         fs::create_dir_all(&layout.dir).map_err(create_error)?;
-        self.prepare_rootfs(&image, &layout.dir, user_namespace.as_ref())
-            .map_err(|it| driver_error(reference, it))?;
+        let prepared = self.prepare_rootfs(&image, &layout.dir, user_namespace.as_ref());
+        self.record_mount_attempt(&image, prepared.is_ok());
+        prepared.map_err(|it| driver_error(reference, it))?;
         fs::write(layout.dir.join(READY_MARKER), image_id).map_err(create_error)?;
         Ok(layout.rootfs())
     }

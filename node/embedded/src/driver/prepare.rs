@@ -138,6 +138,7 @@ impl EmbeddedDriverInner {
         let image =
             resolved.ok_or_else(|| DriverError::ImageNotFound { reference: spec.image.clone() })?;
         let result = self.create_container_files(spec, &sandbox, &pod, &layout, &image, apparmor);
+        self.record_mount_attempt(&image, result.is_ok());
         if result.is_err() {
             // Report the first error. Leftovers are removed by the next attempt or with the pod.
             let _ = self.remove_container(&spec.id);

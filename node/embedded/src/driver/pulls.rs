@@ -1,11 +1,14 @@
 //! Pulls images from registries, and shares imported images (`kactor image import`) between the cluster's hosts.
 
+use std::path::Path;
+
 use kactor_drivers::{DriverError, Image, RegistryAuth};
 use kactor_images::error::driver_error;
-use kactor_images::{Digest, ImageReference, registry};
+use kactor_images::{Digest, ImageReference, archive, registry};
 use kactor_protocol::ErrorChain;
 
 use super::EmbeddedDriver;
+use super::image_eviction::ImageUse;
 
 impl EmbeddedDriver {
     pub(super) async fn pull(
@@ -26,6 +29,7 @@ impl EmbeddedDriver {
             n_retries += 1;
             self.inner.env.sleep(delay).await; // The GC guard protects what was downloaded so far.
         };
+        let pulled = pulled.inspect(|it| self.inner.record_image_use(&it.id, ImageUse::Reserved));
         drop(gc_guard);
         self.prune_images().await;
         pulled.map_err(pull_error)
@@ -39,7 +43,20 @@ impl EmbeddedDriver {
         let parsed: ImageReference = reference.parse().map_err(pull_error)?;
         let _gc_guard = self.blocking(|inner| Ok(inner.images.block_gc())).await?;
         let pulled = registry::pull_imported(&self.inner.images, &self.inner.registries, &parsed);
-        pulled.await.map_err(pull_error)
+        let pulled = pulled.await.map_err(pull_error)?;
+        Ok(pulled.inspect(|it| self.inner.record_image_use(&it.id, ImageUse::Reserved)))
+    }
+
+    pub(super) async fn import(&self, tarball: &Path) -> Result<Vec<Image>, DriverError> {
+        let tarball = tarball.to_owned();
+        let imported = self.blocking(move |inner| {
+            let _gc_guard = inner.images.block_gc();
+            let imported = archive::import(&inner.images, &tarball);
+            imported.map_err(|it| driver_error(&tarball.display().to_string(), it))
+        });
+        let imported = imported.await;
+        self.prune_images().await;
+        imported
     }
 
     /// Removes untagged images that no container uses, and the leftovers of failed pulls.

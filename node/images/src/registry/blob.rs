@@ -34,6 +34,7 @@ impl ImagePuller<'_> {
         }
         loop {
             let mut download = store.open_download(&descriptor.digest).await?;
+            store.check_space(descriptor.size.saturating_sub(download.n_bytes()))?;
             let is_resumed = download.n_bytes() > 0;
             self.download_remainder(&mut download, descriptor, &name).await?;
             match download.finish(&name) {

@@ -110,6 +110,11 @@ impl ImageStore {
         let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
         match unpack(file, dir, diff_id, whiteouts, limits) {
             Ok(_) => Ok(()),
+            Err(ImageError::TooLarge { bytes_max, .. })
+                if bytes_max < self.limits.layer.bytes_max =>
+            {
+                Err(self.disk_full(available + self.limits.free_bytes_min))
+            }
             Err(_) if file_digest(&path).is_ok_and(|it| it != *blob) => {
                 fs::remove_file(&path).io_context(|| format!("removing {}", path.display()))?;
                 Err(ImageError::DamagedBlob { digest: blob.clone() })
