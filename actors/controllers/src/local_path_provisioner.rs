@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use kactor_model::well_known::{EXPANDED_ANNOTATION, HOSTNAME_LABEL};
+use kactor_model::well_known::{
+    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, EXPANDED_ANNOTATION, HOSTNAME_LABEL,
+};
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_protocol::store::Key;
@@ -197,7 +199,7 @@ fn new_volume(
         "metadata": {
             "name": name,
             "labels": {LOCAL_PV_NODE_LABEL: node.name()},
-            "annotations": {PROVISIONED_BY: LOCAL_PV_PROVISIONER},
+            "annotations": {PROVISIONED_BY: LOCAL_PV_PROVISIONER, DIRECTORY_ANNOTATION: DIRECTORY_PENDING},
             "finalizers": [pv_protection::FINALIZER, LOCAL_PV_PROVISIONER],
         },
         "spec": {

@@ -69,6 +69,11 @@ pub const PROVISIONED_BY_ANNOTATION: &str = "pv.kubernetes.io/provisioned-by";
 pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// Marks a local PV that was expanded, so that its node updates the PVC's capacity.
 pub const EXPANDED_ANNOTATION: &str = "kactor.dev/grown";
+/// On a local PV: whether its node has created its directory. Only a pending directory may be created, because a missing
+/// one has otherwise been lost with its data. PVs of earlier versions have no such annotation.
+pub const DIRECTORY_ANNOTATION: &str = "kactor.dev/directory";
+pub const DIRECTORY_PENDING: &str = "pending";
+pub const DIRECTORY_CREATED: &str = "created";
 pub const PV_PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
 pub const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 pub const VAC_PROTECTION_FINALIZER: &str = "kubernetes.io/vac-protection";

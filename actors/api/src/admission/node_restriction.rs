@@ -5,8 +5,8 @@
 
 use kactor_json::Value;
 use kactor_model::well_known::{
-    ARCH_LABEL, HOSTNAME_LABEL, KUBELET_CLIENT_SIGNER, KUBELET_SERVING_SIGNER,
-    MIRROR_POD_ANNOTATION, OS_LABEL, REGION_LABEL, ZONE_LABEL,
+    ARCH_LABEL, DIRECTORY_ANNOTATION, DIRECTORY_CREATED, HOSTNAME_LABEL, KUBELET_CLIENT_SIGNER,
+    KUBELET_SERVING_SIGNER, MIRROR_POD_ANNOTATION, OS_LABEL, REGION_LABEL, ZONE_LABEL,
 };
 use kactor_objects::references::owners;
 use kactor_objects::status::{GroupResource, Status};
@@ -327,7 +327,7 @@ fn check_volume(
 ) -> Result<(), Status> {
     let name = new.or(admission.old).map(meta::name).unwrap_or_default();
     let is_allowed = match (admission.old, new) {
-        (Some(old), Some(new)) => only_removes_finalizer(node, old, new),
+        (Some(old), Some(new)) => is_allowed_volume_change(node, old, new),
         _ => false,
     };
     if is_allowed {
@@ -335,7 +335,7 @@ fn check_volume(
     }
     let message = format!(
         "node {node:?} can only remove the finalizer {LOCAL_PV_PROVISIONER:?} from its own local \
-             PersistentVolumes"
+             PersistentVolumes, and set their {DIRECTORY_ANNOTATION:?} annotation to {DIRECTORY_CREATED:?}"
     );
     Err(admission.forbid(name, &message))
 }
@@ -371,12 +371,17 @@ fn check_pvc(
     Err(admission.forbid(name, &message))
 }
 
-fn only_removes_finalizer(node: &str, old: &Value, new: &Value) -> bool {
-    let mut without_finalizer = old.clone();
-    meta::remove_finalizer(&mut without_finalizer, LOCAL_PV_PROVISIONER);
-    let is_unchanged = |path: &&str| json::get(&without_finalizer, path) == json::get(new, path);
+fn is_allowed_volume_change(node: &str, old: &Value, new: &Value) -> bool {
+    let mut expected = old.clone();
+    if meta::annotation(new, DIRECTORY_ANNOTATION) == Some(DIRECTORY_CREATED) {
+        meta::set_annotation(&mut expected, DIRECTORY_ANNOTATION, DIRECTORY_CREATED);
+    }
+    if !meta::finalizers(new).contains(&LOCAL_PV_PROVISIONER) {
+        meta::remove_finalizer(&mut expected, LOCAL_PV_PROVISIONER);
+    }
+    let is_unchanged = |path: &&str| json::get(&expected, path) == json::get(new, path);
     meta::label(old, LOCAL_PV_NODE_LABEL) == Some(node)
-        && meta::finalizers(&without_finalizer) == meta::finalizers(new)
+        && meta::finalizers(&expected) == meta::finalizers(new)
         && ["spec", "status", "metadata.labels", "metadata.annotations", "metadata.ownerReferences"]
             .iter()
             .all(is_unchanged)

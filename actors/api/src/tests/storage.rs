@@ -32,7 +32,7 @@ async fn default_storage_class_is_created_once() {
 }
 
 #[tokio::test]
-async fn node_only_removes_finalizer_from_its_local_volumes() {
+async fn node_only_marks_and_releases_its_local_volumes() {
     let fixture = ApiFixture::new().await;
     let volume = json!({
         "metadata": {
@@ -52,7 +52,12 @@ async fn node_only_removes_finalizer_from_its_local_volumes() {
         fixture.send_as(&User::node(node), merge, "persistentvolumes/v", Some(body)).await
     };
     let remove_finalizer = json!({"metadata": {"finalizers": ["kubernetes.io/pv-protection"]}});
+    let mark = |state: Value| json!({"metadata": {"annotations": {"kactor.dev/directory": state}}});
+    patch("n1", mark("created".into())).await.unwrap();
     for (node, body) in [
+        ("n2", mark("created".into())),
+        ("n1", mark("pending".into())),
+        ("n1", mark(Value::Null)),
         ("n2", remove_finalizer.clone()),
         ("n1", json!({"metadata": {"finalizers": []}})),
         ("n1", json!({"metadata": {"labels": {"a": "b"}}})),
