@@ -9,6 +9,7 @@ pub(crate) mod csi_node_info;
 pub(crate) mod env_files;
 pub(crate) mod error;
 pub mod host_volumes;
+mod local_volume_directory;
 pub(crate) mod local_volume_quota;
 pub(crate) mod local_volumes;
 pub(crate) mod nested_mounts;

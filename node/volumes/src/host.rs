@@ -37,6 +37,8 @@ pub enum VolumeError {
     },
     #[error("volume {volume}: hostPath {path} is not of type {expected:?}")]
     WrongKind { volume: String, path: PathBuf, expected: HostPathKind },
+    #[error("volume {volume}: {}", local_dir::describe_missing(path))]
+    MissingDirectory { volume: String, path: PathBuf },
     #[error("volume {volume}")]
     Payload {
         volume: String,
@@ -105,9 +107,12 @@ impl PodVolumes {
                 // The kubelet leaves the sticky bit that a tmpfs has by default.
                 self.mount_tmpfs(volume, &path, self.mode() | nix::libc::S_ISVTX, memory_bytes)
             }
-            VolumeSource::EmptyDir { in_memory: false, .. } => {
-                with_context(volume, "create", &path, self.create_empty_dir(&path))
-            }
+            VolumeSource::EmptyDir { in_memory: false, .. } => with_context(
+                volume,
+                "create",
+                &path,
+                create_dir_once(&path, self.mode(), self.fs_group),
+            ),
             VolumeSource::HugePages { page_size: page } => {
                 let mut options = self.memory_fs_options(self.mode());
                 if !page.is_empty() {
@@ -124,7 +129,12 @@ impl PodVolumes {
             ),
             VolumeSource::FileSystem(_) => Ok(()),
             VolumeSource::LocalDir { .. } => {
-                with_context(volume, "create", &path, self.create_empty_dir(&path))?;
+                if !with_context(volume, "stat", &path, path.try_exists())? {
+                    return Err(VolumeError::MissingDirectory {
+                        volume: volume.name.clone(),
+                        path,
+                    });
+                }
                 with_context(
                     volume,
                     "set the group of",
@@ -168,24 +178,6 @@ impl PodVolumes {
     /// group.
     fn mode(&self) -> u32 {
         if self.fs_group.is_some() { 0o2777 } else { 0o777 }
-    }
-
-    /// Creates the directory under a temporary name and renames it, so that an existing one is always fully set up.
-    fn create_empty_dir(&self, path: &Path) -> io::Result<()> {
-        let _guard = CREATE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        if path.exists() {
-            return Ok(());
-        }
-        // The temporary name cannot collide with a volume, because no volume name can start with a dot.
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let temporary = path.with_file_name(format!(".{name}.new"));
-        match fs::remove_dir(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => fs::create_dir_all(&temporary)?,
-        }
-        chown(&temporary, None, self.fs_group)?;
-        fs::set_permissions(&temporary, fs::Permissions::from_mode(self.mode()))?;
-        durable::rename_disposable(&temporary, path)
     }
 
     /// Applies the fsGroup once in a pod's lifetime, across container and kactor restarts, so that permissions that its
@@ -281,6 +273,25 @@ impl PodVolumes {
             remove_unmounted()
         })
     }
+}
+
+/// Creates the directory under a temporary name and renames it, so that an existing one is always fully set up.
+/// It is not synced: an emptyDir that a power cut removes is created again.
+pub(crate) fn create_dir_once(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
+    let _guard = CREATE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if path.exists() {
+        return Ok(());
+    }
+    // The temporary name cannot collide with a volume, because no volume name can start with a dot.
+    let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let temporary = path.with_file_name(format!(".{name}.new"));
+    match fs::remove_dir(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => fs::create_dir_all(&temporary)?,
+    }
+    chown(&temporary, None, group)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(mode))?;
+    durable::rename_disposable(&temporary, path)
 }
 
 /// Removes the mount points with `rmdir` only. A timed-out mount may still complete, and the NFS server's data must not

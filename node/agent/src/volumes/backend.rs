@@ -117,6 +117,14 @@ pub trait VolumeBackend: Send + Sync {
     }
     /// The directory that contains this node's local PersistentVolumes.
     fn local_volumes_dir(&self) -> PathBuf;
+    /// Whether a local volume's directory exists. `None` if volumes are simulated.
+    async fn has_local_volume(&self, _volume: &str) -> Result<Option<bool>, VolumeBackendError> {
+        Ok(None)
+    }
+    /// Durably creates a local volume's directory. Idempotent.
+    async fn create_local_volume(&self, _volume: &str) -> Result<(), VolumeBackendError> {
+        Ok(())
+    }
     /// Sets the quota of a local volume and returns its usage, or why quotas are unavailable. Returns `None` if the
     /// directory does not exist yet.
     async fn apply_quota(

@@ -382,6 +382,27 @@ impl VolumeBackend for HostVolumes {
         self.csi_manager.clone()
     }
 
+    async fn has_local_volume(&self, volume: &str) -> Result<Option<bool>, VolumeBackendError> {
+        let (root, volume) = (self.root.clone(), volume.to_owned());
+        self.blocking(move || {
+            let exists = local_dir::volume_dir(&root, &volume).and_then(|it| it.try_exists());
+            exists.map(Some).map_err(|it| VolumeBackendError {
+                message: format!("failed to find volume {volume}: {it}"),
+            })
+        })
+        .await
+    }
+
+    async fn create_local_volume(&self, volume: &str) -> Result<(), VolumeBackendError> {
+        let (root, volume) = (self.root.clone(), volume.to_owned());
+        self.blocking(move || {
+            local_dir::create(&root, &volume).map_err(|it| VolumeBackendError {
+                message: format!("failed to create volume {volume}: {it}"),
+            })
+        })
+        .await
+    }
+
     async fn apply_quota(
         &self,
         volume: &str,

@@ -16,7 +16,7 @@ use kactor_protocol::node::{
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::error::PodVolumeError;
-use crate::volumes::{VolumeContext, local_volume_quota};
+use crate::volumes::{VolumeContext, local_volume_directory, local_volume_quota};
 
 /// Initial and maximum retry backoff.
 const RETRY_INITIAL: Duration = Duration::from_secs(1);
@@ -84,6 +84,7 @@ pub(crate) async fn handle_volume_change(ctx: VolumeContext, change: NodeWatchCh
     let volume: Option<Value> =
         change.object.as_ref().and_then(|it| serde_json::from_slice(it).ok());
     let Some(volume) = volume else { return ctx.quotas.forget_volume(&change.name) };
+    local_volume_directory::mark_if_present(&ctx, &volume).await;
     if local_volume_quota::is_expanded(&volume) {
         return expand_with_retry(&ctx, &volume).await;
     }

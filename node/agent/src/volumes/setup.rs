@@ -14,7 +14,7 @@ use crate::node::node_config::node_values;
 use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::error::PodVolumeError;
 use crate::volumes::plugin_name::plugin_name;
-use crate::volumes::{VolumeContext, csi, local_volume_quota, pvc};
+use crate::volumes::{VolumeContext, csi, local_volume_directory, local_volume_quota, pvc};
 
 /// Sets up all volumes and returns the resolved PVC sources.
 pub(crate) async fn mount_all(
@@ -29,6 +29,10 @@ pub(crate) async fn mount_all(
     let plugins: Vec<_> = volumes.iter().map(|it| plugin_name(&it.source)).collect();
     ctx.metrics.volumes.set_desired(uid, plugins.clone());
     let mount = async {
+        for it in &local_volumes {
+            let result = local_volume_directory::ensure(ctx, &it.volume).await;
+            result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
+        }
         pvc_sources.extend(csi::mount(ctx, pod, &mut volumes).await?);
         pvc_sources.extend(mount_file_systems(ctx, pod, &mut volumes).await?);
         let first_error = set_up_volumes(ctx, pod, observed, &volumes).await?.1;
