@@ -36,7 +36,10 @@ impl AgentActor {
         let deps = self.deps.clone();
         let live: BTreeSet<String> =
             self.pods.keys().chain(self.pending_admission.pods.keys()).cloned().collect();
-        let orphaned_volumes = csi_node_info::orphaned_pods(&deps.volume_context(), &live);
+        let mut orphaned_volumes = csi_node_info::orphaned_pods(&deps.volume_context(), &live);
+        // A crash can leave a deleted pod's volumes without a sandbox.
+        let is_deleted = |uid: &String| !live.contains(uid) && !listed.contains(uid);
+        orphaned_volumes.extend(deps.volumes.pods_with_dirs().into_iter().filter(is_deleted));
         let release_devices = release_orphaned_devices(&deps.device_context(), &live);
         let logs = deps.logs();
         let leaked = network_status::leaked_attachments(&deps, &live);

@@ -69,6 +69,10 @@ pub trait VolumeBackend: Send + Sync {
     fn iscsi_pods(&self) -> BTreeSet<String> {
         BTreeSet::new()
     }
+    /// The UIDs of all pods that have a directory of volumes and files.
+    fn pods_with_dirs(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError>;
     /// Writes an agent-managed file (`etc-hosts`, `resolv.conf`, `CONTAINER/termination-log`).
     async fn write_file(

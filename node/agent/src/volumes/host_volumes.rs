@@ -283,6 +283,11 @@ impl VolumeBackend for HostVolumes {
         self.initiator.as_ref().map(IscsiInitiator::pods).unwrap_or_default()
     }
 
+    fn pods_with_dirs(&self) -> BTreeSet<String> {
+        let entries = std::fs::read_dir(self.root.join("pods")).into_iter().flatten().flatten();
+        entries.filter_map(|it| it.file_name().into_string().ok()).collect()
+    }
+
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError> {
         if let Some(csi_manager) = &self.csi_manager {
             csi_manager.unpublish(pod_uid).await.map_err(|it| to_failure(&it))?;
