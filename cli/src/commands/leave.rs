@@ -30,6 +30,7 @@ use crate::progress::Progress;
 use crate::prompt;
 
 mod drain;
+mod volumes;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A host that no control host can reach for this long is considered permanently down, not merely restarting.
@@ -58,6 +59,7 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
     let was_removed = block_on(async {
         let client = ApiClient::for_data_dir(&dir)?;
         let other_control_hosts = other_control_host_addresses(&client, &name).await?;
+        print!("{}", volumes::describe(&name, &volumes::list(&client, &name).await?));
         if !args.yes && !confirm_leave(&name, is_local)? {
             println!("nothing was changed");
             return Ok(false);
