@@ -206,6 +206,10 @@ async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         }
         "FailedCreatePodSandBox" => "Fix the reported problem; `kactor doctor` checks the host.",
         "FailedPrepareDynamicResources" => "Check the device driver on the pod's node.",
+        _ if message(&event).contains("the volume's directory") => {
+            "Restore the volume's data to that directory on the pod's node. To start with an empty volume instead, \
+             create the directory with mode 777, or delete and recreate the PVC."
+        }
         _ => "Correct the volume named in the error, or check its CSI driver on the pod's node.",
     };
     Finding::problem(format!("{subject} cannot start: {}.", message(&event)), fix)
