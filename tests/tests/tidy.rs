@@ -257,6 +257,52 @@ fn restricted_names_are_only_used_where_allowed() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
+/// The module that decides what is synced before a rename, and the two implementations of `Disk` that it calls.
+const RENAMES_ALLOWED_IN: &[&str] = &[
+    "actors/runtime/src/env/durable.rs",
+    "actors/runtime/src/env/disk.rs",
+    "simulations/world/src/disk.rs",
+];
+
+/// Whether a line calls or imports a function that renames files.
+fn renames_a_file(line: &str) -> bool {
+    let code = line.split("//").next().unwrap_or_default();
+    let is_import = code.contains("fs::{") && code.contains("rename");
+    let calls = ["fs::rename", ".rename(", "::rename(", "renameat", "SYS_rename"];
+    is_import || calls.iter().any(|it| code.contains(it))
+}
+
+#[test]
+fn only_the_durable_module_renames_files() {
+    for (line, expected) in [
+        ("std::fs::rename(a, b)?;", true),
+        ("self.disk.rename(&a, &b)", true),
+        ("use std::fs::{self, rename};", true),
+        ("nix::fcntl::renameat2(", true),
+        ("durable::rename_synced(a, b) // not fs::rename", false),
+        ("#[serde(rename = \"a\")]", false),
+    ] {
+        assert_eq!(renames_a_file(line), expected, "{line}");
+    }
+    let mut violations = Vec::new();
+    for source in tidy::sources() {
+        let is_test =
+            is_within(&source.path, "tests") || source.production_lines().next().is_none();
+        if is_test || is_allowed_in(&source.path, RENAMES_ALLOWED_IN) {
+            continue;
+        }
+        // `production_lines` ends at the first item that is only for tests, which need not be the last.
+        let code = source.text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let lines = code.lines().enumerate().filter(|(_, line)| renames_a_file(line));
+        violations.extend(lines.map(|(index, _)| format!("{}:{}", source.path, index + 1)));
+    }
+    assert!(
+        violations.is_empty(),
+        "a rename can reach the disk before the file's data; use `kactor_runtime::env::durable`:\n{}",
+        violations.join("\n")
+    );
+}
+
 #[test]
 fn every_file_starts_with_a_module_comment() {
     let undocumented: Vec<String> = tidy::sources()
