@@ -6,11 +6,14 @@
 
 mod cpu_manager;
 mod devices;
+mod disk_host;
 mod disks;
 mod fields;
 mod isolation;
 mod lifecycle;
+mod node_files;
 mod policies;
+mod power_cuts;
 mod regressions;
 mod restarts;
 mod services;

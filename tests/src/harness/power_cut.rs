@@ -49,9 +49,16 @@ impl LoopDisk {
     /// If a process, or a mount outside the mount point, keeps the old file system in use.
     #[track_caller]
     pub fn remount(&self) {
+        self.remount_after(|| ());
+    }
+
+    /// Like [`Self::remount`], and calls `while_unmounted` in between, which must leave the mount point empty.
+    #[track_caller]
+    pub fn remount_after(&self, while_unmounted: impl FnOnce()) {
         let backing_file = backing_file_attribute(self.device());
         let result = process::run(Command::new("umount").arg("--lazy").arg(self.mount_point()), "");
         assert!(result.is_ok(), "failed to unmount the disk: {}", result.combined());
+        while_unmounted();
         // Removing a mount point also detaches its copies in the mount namespaces that other tests have created.
         fs::remove_dir(self.mount_point()).expect("the mount point is empty");
         fs::create_dir(self.mount_point()).expect("failed to create the mount point");
