@@ -69,6 +69,10 @@ pub trait VolumeBackend: Send + Sync {
     fn iscsi_pods(&self) -> BTreeSet<String> {
         BTreeSet::new()
     }
+    /// The UIDs of all pods that have a directory of volumes and files.
+    fn pods_with_dirs(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError>;
     /// Writes an agent-managed file (`etc-hosts`, `resolv.conf`, `CONTAINER/termination-log`).
     async fn write_file(
@@ -117,6 +121,14 @@ pub trait VolumeBackend: Send + Sync {
     }
     /// The directory that contains this node's local PersistentVolumes.
     fn local_volumes_dir(&self) -> PathBuf;
+    /// Whether a local volume's directory exists. `None` if volumes are simulated.
+    async fn has_local_volume(&self, _volume: &str) -> Result<Option<bool>, VolumeBackendError> {
+        Ok(None)
+    }
+    /// Durably creates a local volume's directory. Idempotent.
+    async fn create_local_volume(&self, _volume: &str) -> Result<(), VolumeBackendError> {
+        Ok(())
+    }
     /// Sets the quota of a local volume and returns its usage, or why quotas are unavailable. Returns `None` if the
     /// directory does not exist yet.
     async fn apply_quota(

@@ -283,6 +283,11 @@ impl VolumeBackend for HostVolumes {
         self.initiator.as_ref().map(IscsiInitiator::pods).unwrap_or_default()
     }
 
+    fn pods_with_dirs(&self) -> BTreeSet<String> {
+        let entries = std::fs::read_dir(self.root.join("pods")).into_iter().flatten().flatten();
+        entries.filter_map(|it| it.file_name().into_string().ok()).collect()
+    }
+
     async fn unmount(&self, pod_uid: &str) -> Result<(), VolumeBackendError> {
         if let Some(csi_manager) = &self.csi_manager {
             csi_manager.unpublish(pod_uid).await.map_err(|it| to_failure(&it))?;
@@ -380,6 +385,27 @@ impl VolumeBackend for HostVolumes {
 
     fn csi(&self) -> Option<Arc<CsiManager>> {
         self.csi_manager.clone()
+    }
+
+    async fn has_local_volume(&self, volume: &str) -> Result<Option<bool>, VolumeBackendError> {
+        let (root, volume) = (self.root.clone(), volume.to_owned());
+        self.blocking(move || {
+            let exists = local_dir::volume_dir(&root, &volume).and_then(|it| it.try_exists());
+            exists.map(Some).map_err(|it| VolumeBackendError {
+                message: format!("failed to find volume {volume}: {it}"),
+            })
+        })
+        .await
+    }
+
+    async fn create_local_volume(&self, volume: &str) -> Result<(), VolumeBackendError> {
+        let (root, volume) = (self.root.clone(), volume.to_owned());
+        self.blocking(move || {
+            local_dir::create(&root, &volume).map_err(|it| VolumeBackendError {
+                message: format!("failed to create volume {volume}: {it}"),
+            })
+        })
+        .await
     }
 
     async fn apply_quota(
