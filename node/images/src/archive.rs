@@ -259,7 +259,7 @@ fn resolve_manifest(
     let image: ImageManifest = manifest::parse("the manifest", &bytes)?;
     let config = store.read_json_blob(&files.require(&blob_name(&image.config))?.0)?;
     let config: ConfigBlob = manifest::parse("the config", &config)?;
-    if config.check_platform().is_err() {
+    if entry.platform.is_none() && config.check_platform().is_err() {
         return Ok(None);
     }
     for layer in &image.layers {

@@ -150,6 +150,9 @@ impl ConfigBlob {
     }
 
     /// Rejects an image for another platform. Empty fields, as in very old images, are accepted.
+    ///
+    /// Cross-builds often record the build host here. As in containerd, the config therefore only decides about an
+    /// index entry that has no platform, and never about an image that is a single manifest.
     pub fn check_platform(&self) -> Result<(), ImageError> {
         let or_default = |value: &str, default: &str| {
             if value.is_empty() { default.to_owned() } else { value.to_owned() }
@@ -182,7 +185,7 @@ pub fn host_architecture() -> &'static str {
     }
 }
 
-/// Checks that the manifest and config are consistent, and that the layer types and platform are supported.
+/// Checks that the manifest and config are consistent, and that the layer types are supported.
 pub fn validate(manifest: &ImageManifest, config: &ConfigBlob) -> Result<(), ImageError> {
     let (n_layers, n_ids) = (manifest.layers.len(), config.rootfs.diff_ids.len());
     if n_layers > LAYERS_MAX {
@@ -196,10 +199,7 @@ pub fn validate(manifest: &ImageManifest, config: &ConfigBlob) -> Result<(), Ima
             reason: format!("the manifest has {n_layers} layers, but the config has {n_ids}"),
         });
     }
-    for layer in &manifest.layers {
-        check_layer_type(&layer.media_type)?;
-    }
-    config.check_platform()
+    manifest.layers.iter().try_for_each(|it| check_layer_type(&it.media_type))
 }
 
 fn check_layer_type(media_type: &str) -> Result<(), ImageError> {

@@ -223,7 +223,7 @@ impl<'a> ImagePuller<'a> {
     ) -> Result<(Digest, ImageManifest), ImageError> {
         let mut pending: Vec<Descriptor> = Vec::new();
         let mut other_platforms: Vec<String> = Vec::new();
-        let mut next = (root_digest.clone(), bytes);
+        let mut next = (root_digest, bytes);
         // An entry without a platform may be for another platform, or not be an image at all.
         let mut lacks_platform = false;
         for _ in 0..MANIFESTS_MAX {
@@ -234,11 +234,9 @@ impl<'a> ImagePuller<'a> {
                 let compatible = candidates(manifest::host_architecture(), &index.manifests);
                 pending.extend(compatible.into_iter().rev().cloned()); // Reversed, because `pending` is a stack.
             } else {
-                match self.validate_manifest(&bytes).await {
+                match self.validate_manifest(&bytes, lacks_platform).await {
                     Ok(manifest) => return Ok((digest, manifest)),
-                    Err(ImageError::PlatformMismatch { actual: available, .. })
-                        if digest != root_digest =>
-                    {
+                    Err(ImageError::PlatformMismatch { actual: available, .. }) => {
                         other_platforms.push(available)
                     }
                     Err(
@@ -264,12 +262,19 @@ impl<'a> ImagePuller<'a> {
         Err(platform_mismatch(&available))
     }
 
-    /// Parses a manifest and checks that its config can run here, before any layer is downloaded.
-    async fn validate_manifest(&mut self, bytes: &[u8]) -> Result<ImageManifest, ImageError> {
+    /// Parses and checks a manifest and its config, before any layer is downloaded.
+    async fn validate_manifest(
+        &mut self,
+        bytes: &[u8],
+        checks_platform: bool,
+    ) -> Result<ImageManifest, ImageError> {
         let manifest: ImageManifest = manifest::parse("the manifest", bytes)?;
         let config = self.fetch_config_blob(&manifest.config).await?;
         let config: ConfigBlob = manifest::parse("the image's config", &config)?;
         validate(&manifest, &config)?;
+        if checks_platform {
+            config.check_platform()?;
+        }
         Ok(manifest)
     }
 

@@ -428,6 +428,36 @@ async fn finds_host_platform_in_nested_indexes() {
 }
 
 #[tokio::test]
+async fn config_decides_the_platform_only_for_an_index_entry_without_one() {
+    use kactor_json::{Value, json};
+    let here = json!({ "os": "linux", "architecture": manifest::host_architecture() });
+    for (index_platform, is_pulled) in
+        [(None, true), (Some(here), true), (Some(Value::Null), false)]
+    {
+        let (mut registry, image) = fake_registry(None);
+        let document = |path: &str| kactor_json::parse(&registry.responses[path].1).unwrap();
+        let mut image_manifest = document("/v2/app/manifests/1");
+        let mut config = document(&format!("/v2/app/blobs/{}", image.id));
+        config["architecture"] = json!("s390x");
+        let config = config.to_string().into_bytes();
+        let digest = Digest::of(&config).to_string();
+        image_manifest["config"]["size"] = json!(config.len());
+        image_manifest["config"]["digest"] = json!(digest);
+        registry.responses.insert(format!("/v2/app/blobs/{digest}"), ("x".to_owned(), config));
+        let digest = publish(&mut registry, &image_manifest).to_string();
+        if let Some(platform) = index_platform.clone() {
+            publish(
+                &mut registry,
+                &json!({ "schemaVersion": 2, "manifests": [entry(&digest, platform)] }),
+            );
+        }
+        let (_dir, store) = empty_store();
+        let result = pull_from(Arc::new(registry), &store, "app:1", &RegistryAuth::Anonymous).await;
+        assert_eq!(result.is_ok(), is_pulled, "{index_platform:?}: {result:?}");
+    }
+}
+
+#[tokio::test]
 async fn platform_mismatch_lists_available_platforms() {
     use kactor_json::json;
     let (mut registry, _) = fake_registry(None);
