@@ -14,6 +14,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
@@ -109,14 +110,32 @@ pub fn client_config(
                 CertificateDer::pem_slice_iter(it.cert_pem.as_bytes()).collect();
             let key = PrivateKeyDer::from_pem_slice(it.key_pem.as_bytes());
             let (chain, key) = (chain.map_err(io::Error::other)?, key.map_err(io::Error::other)?);
-            builder.with_client_auth_cert(chain, key).map_err(io::Error::other)?
+            let certified = Arc::new(certified_key(chain, key)?);
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
         }
     };
     let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
     Ok((name, config))
 }
 
-/// Accepts any server certificate, but still checks the handshake's signature with its key.
+/// Pairs a client certificate with its key. rustls' own check that they match rejects certificates that servers accept,
+/// such as the X.509 v1 certificates that `openssl x509 -req` creates.
+fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> io::Result<CertifiedKey> {
+    let key = ring::default_provider().key_provider.load_private_key(key);
+    let key = key.map_err(io::Error::other)?;
+    let leaf = chain.first().and_then(|it| x509_parser::parse_x509_certificate(it).ok());
+    let (_, leaf) = leaf.ok_or_else(|| io::Error::other("invalid client certificate"))?;
+    if key.public_key().is_some_and(|it| it.as_ref() != leaf.public_key().raw) {
+        return Err(io::Error::other("the key does not match the client certificate"));
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Accepts any server certificate without parsing it, because rustls cannot parse X.509 v1. The handshake's signature
+/// is not checked either: holding the key of an unverified certificate proves nothing.
 #[derive(Debug)]
 pub struct SkipVerification(pub Arc<CryptoProvider>);
 
@@ -134,22 +153,20 @@ impl ServerCertVerifier for SkipVerification {
 
     fn verify_tls12_signature(
         &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, certificate, signed, algorithms)
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn verify_tls13_signature(
         &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, certificate, signed, algorithms)
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

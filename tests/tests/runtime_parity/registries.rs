@@ -31,6 +31,19 @@ fn self_signed(dir: &Path, name: &str) {
     assert!(result.is_ok(), "{}", result.combined());
 }
 
+/// Creates `NAME.crt` and `NAME.key` without extensions. The certificate is X.509 v1, for which OpenSSL 3.2 and later
+/// need a flag.
+fn version_1(dir: &Path, name: &str) {
+    let script = format!(
+        "openssl req -new -newkey rsa:2048 -nodes -keyout {name}.key -out r -subj /CN={name}
+         openssl req -x509 -x509v1 -in r -key {name}.key -out {name}.crt -config /dev/null ||
+             openssl x509 -req -in r -signkey {name}.key -out {name}.crt
+         openssl x509 -in {name}.crt -noout -text | grep 'Version: 1'"
+    );
+    let result = process::run(Command::new("sh").args(["-ec", &script]).current_dir(dir), "");
+    assert!(result.is_ok(), "{}", result.combined());
+}
+
 /// Writes the node's registry and credential files, and returns the flags that name them. The ports are those of the
 /// registries with plain HTTP, basic auth, mutual TLS and a system-trusted certificate, followed by a closed port.
 fn configure_node(dir: &Path, [plain, basic, mutual, trusted, closed]: [u16; 5]) -> Vec<String> {
@@ -168,6 +181,45 @@ fn pulls_through_mirrors_with_tls_settings_and_node_credentials() {
             (Some(periods), Some(_)) if periods > 0.0 => Ok(()),
             other => Err(format!("{other:?}")),
         }
+    });
+}
+
+#[test]
+fn pulls_with_x509_v1_certificates_on_both_sides() {
+    let has_prerequisites =
+        nix::unistd::geteuid().is_root() && busybox::is_available() && Path::new(REGISTRY).exists();
+    let Some(binary) = kubectl_binaries().pop().filter(|_| has_prerequisites) else {
+        return skip("needs root, kubectl and the packages busybox-static and docker-registry");
+    };
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::Embedded);
+    let dir = cluster.dir().to_owned();
+    ["server", "client"].into_iter().for_each(|it| version_1(&dir, it));
+    let tls = json!({
+        "certificate": dir.join("server.crt"), "key": dir.join("server.key"), "clientcas": [dir.join("client.crt")],
+    });
+    let reserved = [(); 2].map(|()| ReservedPort::reserve());
+    let [plain, port] = reserved.each_ref().map(|it| it.number);
+    let _registries =
+        [start_registry(&dir, plain, None, None), start_registry(&dir, port, None, Some(&tls))];
+    push_image(plain);
+    let tls = json!({ "insecure_skip_verify": true, "cert_file": "client.crt", "key_file": "client.key" });
+    let file = dir.join("registries.yaml");
+    std::fs::write(
+        &file,
+        json!({ "configs": { format!("127.0.0.1:{port}"): { "tls": tls } } }).to_string(),
+    )
+    .unwrap();
+    cluster.spawn_with(&["--registries", file.to_str().unwrap()]);
+    cluster.wait_ready();
+    let kubectl = Kubectl::new(binary, &cluster, &cluster.kubeconfig(), "default");
+    kubectl.wait_for(&["get", "serviceaccount", "default"], |_| true);
+    let fields = json!({ "image": format!("127.0.0.1:{port}/app"), "imagePullPolicy": "Always" });
+    kubectl.ok_with_stdin(
+        &["create", "--validate=false", "-f", "-"],
+        &pod_from("app", "true", fields).to_string(),
+    );
+    kubectl.wait_for(&["get", "pod", "app", "-o", "jsonpath={.status}"], |it| {
+        it.contains("Succeeded")
     });
 }
 
