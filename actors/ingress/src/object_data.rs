@@ -63,6 +63,17 @@ impl ReferencedData {
         self.key_pair.as_ref()
     }
 
+    /// Returns why `key_pair` is `None`. The reason is not stored, because few objects need it.
+    pub fn key_pair_error(&self) -> String {
+        match self.entries.get("tls.crt").zip(self.entries.get("tls.key")) {
+            Some((chain, key)) => ServerCertificate::from_pem(chain.as_bytes(), key.as_bytes())
+                .err()
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
+            None => "it needs tls.crt and tls.key in PEM".to_owned(),
+        }
+    }
+
     /// Returns `ca.crt` if it holds usable CA certificates.
     pub fn ca_bundle(&self) -> Option<&str> {
         self.entries.get("ca.crt").filter(|_| self.has_ca_bundle).map(String::as_str)

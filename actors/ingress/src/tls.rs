@@ -31,6 +31,14 @@ pub enum IngressTlsError {
     Pem { key: &'static str, source: pem::Error },
     #[error("tls.crt contains no certificate")]
     NoCertificate,
+    #[error("the first certificate in tls.crt is not valid X.509")]
+    InvalidCertificate,
+    #[error(
+        "tls.key is not an RSA key of 2048 to 4096 bits, a P-256 or P-384 key, or an Ed25519 key"
+    )]
+    UnsupportedKey,
+    #[error("tls.key does not match the first certificate in tls.crt")]
+    KeyMismatch,
     #[error("the CA bundle has no usable certificates")]
     InvalidBundle,
     #[error("the server name is not a DNS name")]
@@ -50,20 +58,26 @@ impl ServerCertificate {
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, IngressTlsError> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
         let chain = chain.map_err(|source| IngressTlsError::Pem { key: "tls.crt", source })?;
-        if chain.is_empty() {
-            return Err(IngressTlsError::NoCertificate);
-        }
         let key = PrivateKeyDer::from_pem_slice(key)
             .map_err(|source| IngressTlsError::Pem { key: "tls.key", source })?;
         Self::new(chain, key)
     }
 
+    /// rustls' own check that the key matches is not used, because it rejects certificates that clients accept, such as
+    /// the X.509 v1 certificates that `openssl x509 -req` creates.
     fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Self, IngressTlsError> {
-        let certified = CertifiedKey::from_der(chain, key, &ring::default_provider());
-        Ok(Self(Arc::new(certified?)))
+        let leaf = chain.first().ok_or(IngressTlsError::NoCertificate)?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(leaf)
+            .map_err(|_| IngressTlsError::InvalidCertificate)?;
+        let key = ring::default_provider().key_provider.load_private_key(key);
+        let key = key.map_err(|_| IngressTlsError::UnsupportedKey)?;
+        if key.public_key().is_some_and(|it| it.as_ref() != leaf.public_key().raw) {
+            return Err(IngressTlsError::KeyMismatch);
+        }
+        Ok(Self(Arc::new(CertifiedKey::new(chain, key))))
     }
 
     fn self_signed() -> Result<Self, IngressTlsError> {

@@ -433,8 +433,9 @@ impl IngressBuilder<'_> {
             let Ok(secret) = Key::new("", "secrets", self.key.namespace(), name) else { continue };
             let data = self.routing.read_data(self.inputs, secret.clone());
             let Some(key_pair) = data.and_then(ReferencedData::key_pair) else {
+                let reason = data.map_or("it does not exist".to_owned(), |it| it.key_pair_error());
                 let message = format!(
-                    "secret {name:?} has no usable certificate and key (tls.crt, tls.key); clients get a different certificate"
+                    "secret {name:?} has no usable certificate and key: {reason}; clients get a different certificate"
                 );
                 self.warn("InvalidCertificate", message);
                 continue;

@@ -12,6 +12,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::backend::MockBackend;
 use super::harness::{Cluster, TestProxy, has_program, run};
+use crate::object_data::ReferencedData;
 use crate::route_table::{BackendTrust, KeyPair, SubjectAltName};
 
 const SPIFFE_ID: &str = "spiffe://example.test/web";
@@ -128,6 +129,49 @@ fn client_certificates_protect_the_whole_host() {
             assert!(is_expected, "{url} {arguments:?}: {body:?}");
         }
         assert_eq!(site.get("on.test/", &[]).await.status(), 403);
+    });
+}
+
+/// Creates a self-signed certificate without extensions, for which OpenSSL 3.2 and later need a flag to write version 1.
+fn version_1_certificate(directory: &Path) -> KeyPair {
+    let script = "openssl req -new -newkey rsa:2048 -nodes -keyout k -out r -subj /CN=old.test
+        openssl req -x509 -x509v1 -in r -key k -out c -config /dev/null || openssl x509 -req -in r -signkey k -out c
+        openssl x509 -in c -noout -text | grep 'Version: 1'";
+    let mut command = std::process::Command::new("sh");
+    let output = command.args(["-ec", script]).current_dir(directory).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let read = |name| std::fs::read_to_string(directory.join(name)).unwrap();
+    KeyPair { chain: read("c"), key: read("k") }
+}
+
+#[test]
+fn x509_v1_certificate_works_where_it_is_not_verified() {
+    if !has_program("curl") || !has_program("openssl") {
+        return;
+    }
+    run(|env| async move {
+        let directory = tempfile::tempdir().unwrap();
+        let pair = version_1_certificate(directory.path());
+        let file = write_pem(directory.path(), "old", &pair);
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
+        cluster.secret("old", &[("tls.crt", &pair.chain), ("tls.key", &pair.key)]);
+        cluster.secret("ca", &[("ca.crt", &Authority::new().0.pem())]);
+        let any_client =
+            [("auth-tls-secret", "default/ca"), ("auth-tls-verify-client", "optional_no_ca")];
+        cluster.ingress("old", "old.test/", "web", &any_client)["spec"]["tls"] =
+            serde_json::json!([{ "secretName": "old" }]);
+        let site = cluster.serve(&env);
+        for version in ["1.2", "1.3"] {
+            let arguments = ["--no-insecure", "--cacert", &file, "-E", &file, "--tls-max", version];
+            let body = site.curl("old.test/", &arguments).await.unwrap().body;
+            assert!(body.contains("ssl-client-subject-dn: CN=old.test"), "{version}: {body}");
+            assert!(body.contains("ssl-client-verify: FAILED"), "{version}: {body}");
+        }
+        let other_key = Authority::new().issue("old.test").key;
+        let entries = [("tls.crt".to_owned(), pair.chain), ("tls.key".to_owned(), other_key)];
+        let error = ReferencedData::new(entries).key_pair_error();
+        assert_eq!(error, "tls.key does not match the first certificate in tls.crt");
     });
 }
 

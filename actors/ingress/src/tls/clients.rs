@@ -8,9 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring;
 use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use x509_parser::objects::{oid_registry, oid2abbrev};
 use x509_parser::x509::X509Name;
 
@@ -76,6 +76,29 @@ impl ClientVerifier {
         let usable = &intermediates[..intermediates.len().min(self.intermediates_max)];
         self.chains.verify_client_cert(leaf, usable, now)
     }
+
+    /// Whether the certificate is passed on as invalid although rustls cannot parse it, as with X.509 v1.
+    fn is_accepted_unparsed(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.mode == ClientValidationMode::AllowInvalid
+            && ParsedCertificate::try_from(certificate).is_err()
+    }
+}
+
+/// Checks that the client holds the certificate's key, because the backend may trust the certificate.
+fn verify_with_key_of(
+    certificate: &CertificateDer<'_>,
+    message: &[u8],
+    signature: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, rustls::Error> {
+    let parsed = x509_parser::parse_x509_certificate(certificate);
+    let (_, parsed) = parsed.map_err(|_| CertificateError::BadEncoding)?;
+    let key = &parsed.public_key().subject_public_key.data;
+    let schemes = ring::default_provider().signature_verification_algorithms.mapping;
+    let mut algorithms = schemes.iter().filter(|it| it.0 == signature.scheme).flat_map(|it| it.1);
+    match algorithms.any(|it| it.verify_signature(key, message, signature.signature()).is_ok()) {
+        true => Ok(HandshakeSignatureValid::assertion()),
+        false => Err(CertificateError::BadSignature.into()),
+    }
 }
 
 impl ClientCertVerifier for ClientVerifier {
@@ -109,6 +132,9 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.is_accepted_unparsed(certificate) {
+            return verify_with_key_of(certificate, message, signature);
+        }
         self.chains.verify_tls12_signature(message, certificate, signature)
     }
 
@@ -118,6 +144,9 @@ impl ClientCertVerifier for ClientVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        if self.is_accepted_unparsed(certificate) {
+            return verify_with_key_of(certificate, message, signature);
+        }
         self.chains.verify_tls13_signature(message, certificate, signature)
     }
 
