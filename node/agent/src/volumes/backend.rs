@@ -138,6 +138,10 @@ pub trait VolumeBackend: Send + Sync {
     async fn disk_usage(&self, _pod_uid: &str, _volumes: &[Volume]) -> BTreeMap<String, u64> {
         BTreeMap::new()
     }
+    /// Where the volume is on the host; `None` with simulated pods.
+    fn host_path(&self, _pod_uid: &str, _volume: &Volume) -> Option<PathBuf> {
+        None
+    }
     /// Returns the host's name and hosts file.
     async fn host_names(&self) -> HostNameConfig {
         HostNameConfig::default()

@@ -490,6 +490,10 @@ impl VolumeBackend for HostVolumes {
         self.blocking(move || Ok(measure_usage(&pod_volumes, &desired))).await.unwrap_or_default()
     }
 
+    fn host_path(&self, pod_uid: &str, volume: &Volume) -> Option<PathBuf> {
+        Some(PodVolumes::new(&self.root, pod_uid, None).path(volume))
+    }
+
     async fn host_names(&self) -> HostNameConfig {
         self.blocking(|| Ok(host_names())).await.unwrap_or_default()
     }
