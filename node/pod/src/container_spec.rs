@@ -220,7 +220,7 @@ fn mounts(
                 Some("Bidirectional") => Propagation::Bidirectional,
                 _ => Propagation::Private,
             },
-            no_exec: is_image(pod, &it.name),
+            no_exec: false,
             recursive_read_only: false, // Set later by `recursive_read_only::resolve`.
         });
     }
@@ -293,13 +293,8 @@ fn mount_source(
 fn is_read_only(pod: &Pod, volume: &str) -> bool {
     let volumes = &pod.spec.volumes;
     volumes.names_of(VolumeList::PROJECTED_KINDS).any(|it| it == volume)
-        || is_image(pod, volume)
+        || volumes.names_of(&["image"]).any(|it| it == volume)
         || volumes.find(volume).is_some_and(|it| it["persistentVolumeClaim"]["readOnly"] == true)
-}
-
-/// Image volumes are mounted noexec (KEP-4639).
-fn is_image(pod: &Pod, volume: &str) -> bool {
-    pod.spec.volumes.names_of(&["image"]).any(|it| it == volume)
 }
 
 /// Normalizes a `mountPath` as runtimes do: absolute, without `.`, `..` or repeated slashes.

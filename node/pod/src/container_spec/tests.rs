@@ -98,7 +98,6 @@ fn api_volumes_and_read_only_pvcs_are_read_only() {
     ] {
         let it = pod(&format!(r#""containers":[],"volumes":[{{"name":"v",{kind}}}]"#));
         assert_eq!(is_read_only(&it, "v"), expected, "{kind}");
-        assert_eq!(is_image(&it, "v"), kind.contains("image"), "{kind}");
     }
 }
 
