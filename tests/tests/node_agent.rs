@@ -4,6 +4,7 @@
 
 mod files;
 mod host_failures;
+mod images;
 mod limits;
 mod plugin_sockets;
 

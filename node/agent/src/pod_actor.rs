@@ -17,7 +17,7 @@ use kactor_drivers::spec::ContainerId;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
 use kactor_pod::container_map::ContainerMap;
 use kactor_pod::event::{PodEvent, PodEventCorrelator, normal};
-use kactor_pod::image_update::delay_image_restarts;
+use kactor_pod::image_update::{delay_image_restarts, discard_outdated_pulls, record_pull};
 use kactor_pod::observe;
 use kactor_pod::probes::ContainerProbes;
 use kactor_pod::references::has_projected_metadata_changed;
@@ -329,6 +329,7 @@ impl PodActor {
             let (reason, message) = ("DeadlineExceeded".to_owned(), message.to_owned());
             self.observed.termination = Some(TerminationReason { reason, message });
         }
+        discard_outdated_pulls(&mut self.observed, pod);
         let plan = compute_pod_actions(pod, &self.observed, now);
         for update in plan.updates {
             self.update_action(pod, update, ctx);
@@ -373,6 +374,9 @@ impl PodActor {
         let target = action.target();
         self.observed.actions_in_flight.insert(target.clone());
         self.trace_pod(pod, &format!("started: {action}"));
+        if let PodSyncAction::EnsureImage { container } = &action {
+            record_pull(&mut self.observed, pod, container);
+        }
         let kill_at = match &action {
             PodSyncAction::Stop { container, grace, .. } => {
                 Some(self.begin_stop(container, *grace, ctx))

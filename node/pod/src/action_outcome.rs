@@ -198,6 +198,12 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
         let until = now.plus(backoff(attempts, RETRY_INITIAL, TEARDOWN_RETRY_MAX));
         observed.backoffs.insert(target, ActionBackoff { attempts, until });
     }
+    // As in the kubelet, a replacement is tried once. If it cannot be started, the restart policy decides.
+    if let ActionOutcome::ImageFailed { container, .. }
+    | ActionOutcome::ContainerCreateFailed { container, .. } = outcome
+    {
+        observed.containers.get_or_insert_default(container).needs_replacement = false;
+    }
     match outcome {
         ActionOutcome::VolumesReady { pvc_sources: claims } => {
             (observed.volumes, observed.pvc_sources) = (SetupState::Ready, claims.clone());
@@ -255,7 +261,7 @@ pub fn apply(observed: &mut ObservedPod, outcome: &ActionOutcome, now: Timestamp
         ActionOutcome::ContainerStarted { container }
         | ActionOutcome::PostStartHookFailed { container } => {
             let state = observed.containers.get_or_insert_default(container);
-            state.create_failure = None;
+            (state.create_failure, state.requested_image) = (None, None);
             // The next attempt checks the image again: it may be gone by then, or have pull policy Always.
             (state.image, state.image_failure_reason) = (SetupState::Absent, None);
             if matches!(outcome, ActionOutcome::PostStartHookFailed { .. }) {

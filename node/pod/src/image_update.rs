@@ -1,4 +1,4 @@
-//! Briefly delays the restart of a running container whose image was changed.
+//! Handles a change of a container's image: discards what was pulled for the old one, and briefly delays the restart.
 //!
 //! A client that changes the images of several containers, or a pod and then its status, needs several requests and
 //! expects the pod to be unchanged in between. The kubelet reports such a restart only at its next runtime relist,
@@ -9,9 +9,31 @@ use std::time::Duration;
 use kactor_protocol::time::Timestamp;
 
 use crate::spec::Pod;
-use crate::state_machine::{ActionBackoff, ActionTarget, AttemptState, ObservedPod};
+use crate::state_machine::{ActionBackoff, ActionTarget, AttemptState, ObservedPod, SetupState};
 
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// Notes which image a pull that starts now is for.
+pub fn record_pull(observed: &mut ObservedPod, pod: &Pod, container: &str) {
+    let image = pod.spec.find_container(container).map(|it| it.image.clone());
+    observed.containers.get_or_insert_default(container).requested_image = image;
+}
+
+/// Forgets the result of each pull for an image that the spec no longer names. The new image must not wait for the old
+/// one's backoff, nor start without its own check that the pod may use it.
+pub fn discard_outdated_pulls(observed: &mut ObservedPod, pod: &Pod) {
+    for container in pod.spec.all_containers() {
+        if let Some(state) = observed.containers.get_mut(&container.name)
+            && state.requested_image.as_ref().is_some_and(|it| *it != container.image)
+            && !observed
+                .actions_in_flight
+                .contains(&ActionTarget::Container(container.name.clone()))
+        {
+            (state.image, state.image_failure_reason) = (SetupState::Absent, None);
+            (state.requested_image, state.create_failure) = (None, None);
+        }
+    }
+}
 
 /// Delays the next action on each container whose image changes in `new`. A deleted pod is not delayed.
 pub fn delay_image_restarts(observed: &mut ObservedPod, old: &Pod, new: &Pod, now: Timestamp) {
@@ -39,6 +61,21 @@ mod tests {
     fn pod(image: &str) -> Pod {
         let text = r#"{"metadata":{"name":"web","uid":"u"},"spec":{"containers":[{"name":"a","image":"IMAGE"}]}}"#;
         crate::spec::parse(text.replace("IMAGE", image).as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn pull_counts_only_for_the_image_that_it_was_for() {
+        let failed =
+            SetupState::Failed { message: String::new(), retry_at: Timestamp(9), attempts: 5 };
+        for result in [SetupState::Ready, failed] {
+            for (image, expected) in [("i", result.clone()), ("j", SetupState::Absent)] {
+                let mut observed = ObservedPod::default();
+                record_pull(&mut observed, &pod("i"), "a");
+                observed.containers.get_mut("a").unwrap().image = result.clone();
+                discard_outdated_pulls(&mut observed, &pod(image));
+                assert_eq!(observed.containers["a"].image, expected, "{image}");
+            }
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use kactor_drivers::status::{
 use kactor_protocol::time::Timestamp;
 
 use crate::container_spec::{FAILURES_ANNOTATION, ResizeMethod, resize_method};
-use crate::spec::{Container, Pod, RestartPolicy, TerminationMessagePolicy};
+use crate::spec::{Container, Pod, TerminationMessagePolicy};
 use crate::state_machine::restart_all::{self, RESTART_GENERATION_ANNOTATION};
 use crate::state_machine::{
     ActionTarget, AttemptState, BACKOFF_RESET_AFTER, ContainerTermination, KillRequest,
@@ -88,25 +88,7 @@ fn merge_attempts(
         merge_container(state, newest);
         state.recursive_read_only_mounts =
             crate::recursive_read_only::enabled_paths(container, &newest.spec.mounts);
-        state.needed_resize = match &state.attempt {
-            AttemptState::Running { .. } => {
-                match resize_method(pod, container, &newest.spec.resources) {
-                    Some(ResizeMethod::ByRestart) if !always_restarts(pod, container) => {
-                        Some(ResizeMethod::InPlace)
-                    }
-                    other => other,
-                }
-            }
-            _ => None,
-        };
-        if state.needed_resize.is_none() {
-            state.resize_error = None;
-        }
-        if has_image_changed(pod, container, state, newest) {
-            let reason =
-                format!("Container {} definition changed, will be restarted", container.name);
-            state.kill_request = Some(KillRequest { reason, grace: None });
-        }
+        detect_spec_changes(pod, container, state, newest);
         state.last_termination = previous_attempt_termination(
             state,
             older.last().and_then(|it| container_termination(it)),
@@ -121,25 +103,40 @@ fn merge_attempts(
     }
 }
 
-/// Whether the container restarts after every exit. Other containers are not stopped while their pod is active, because
-/// that would be mistaken for the pod finishing.
-fn always_restarts(pod: &Pod, container: &Container) -> bool {
-    container.restart_policy.unwrap_or(pod.spec.restart_policy) == RestartPolicy::Always
-        && !is_regular_init(pod, container)
-        && !pod.spec.ephemeral_containers.iter().any(|it| it.name == container.name)
-}
-
-/// Whether the container runs a different image than its current spec.
-fn has_image_changed(
+/// Compares the container's spec with its latest attempt. As in the kubelet's `computePodActions`, a running container
+/// is replaced whatever its restart policy, but an init container that runs to completion is left to finish.
+fn detect_spec_changes(
     pod: &Pod,
     container: &Container,
-    state: &ObservedContainer,
+    state: &mut ObservedContainer,
     newest: &ContainerStatus,
-) -> bool {
-    matches!(state.attempt, AttemptState::Running { .. })
-        && state.kill_request.is_none()
-        && always_restarts(pod, container)
-        && newest.spec.image != container.image
+) {
+    let is_running = matches!(state.attempt, AttemptState::Running { .. });
+    let is_replaceable = is_running
+        && (container.is_sidecar()
+            || pod.spec.containers.iter().any(|it| it.name == container.name));
+    let has_new_image = newest.spec.image != container.image;
+    state.needed_resize = match resize_method(pod, container, &newest.spec.resources) {
+        _ if !is_running => None,
+        Some(ResizeMethod::ByRestart) if !is_replaceable => Some(ResizeMethod::InPlace),
+        other => other,
+    };
+    if state.needed_resize.is_none() {
+        state.resize_error = None;
+    }
+    state.needs_replacement |= state.needed_resize == Some(ResizeMethod::ByRestart);
+    if has_new_image && is_replaceable {
+        state.needs_replacement = true;
+        state.kill_request.get_or_insert_with(|| {
+            let reason =
+                format!("Container {} definition changed, will be restarted", container.name);
+            KillRequest { reason, grace: None }
+        });
+    }
+    // The crashes of one image say nothing about the next.
+    if has_new_image || state.needs_replacement {
+        state.consecutive_exits = 0;
+    }
 }
 
 /// Returns how the previous attempt terminated: `from_runtime`, or `previous` if the attempt was removed together with
@@ -211,7 +208,11 @@ fn merge_container(state: &mut ObservedContainer, status: &ContainerStatus) {
     let failures_before = numeric_annotation(FAILURES_ANNOTATION);
     state.restart_generation = Some(numeric_annotation(RESTART_GENERATION_ANNOTATION));
     state.restarts = status.id().attempt;
+    state.attempt_image.clone_from(&status.spec.image);
     state.image_id = status.image_id.clone();
+    if state.attempt.id() != Some(short_id(status).as_str()) {
+        state.needs_replacement = false;
+    }
     state.user = status.user.clone();
     match &status.state {
         ContainerState::Created => {}
@@ -433,39 +434,55 @@ mod tests {
         );
     }
 
+    fn pod_with(spec: &str) -> Pod {
+        let text = format!(r#"{{"metadata":{{"name":"web","uid":"u"}},"spec":{{{spec}}}}}"#);
+        crate::spec::parse(text.as_bytes()).unwrap()
+    }
+
     #[test]
-    fn restarts_on_image_change_only_with_restart_always() {
-        for (policy, image, expected) in [
-            ("Always", "i", None),
-            ("Always", "j", Some("Container a definition changed, will be restarted")),
-            ("OnFailure", "j", None),
+    fn new_image_or_resize_replaces_container_whatever_the_restart_policy() {
+        let resized = r#""image":"i","resources":{"limits":{"memory":"1Mi"}},
+            "resizePolicy":[{"resourceName":"memory","restartPolicy":"RestartContainer"}]"#;
+        for (policy, list, fields, expected) in [
+            ("Always", "containers", r#""image":"i""#, false),
+            ("Always", "containers", r#""image":"j""#, true),
+            ("OnFailure", "containers", r#""image":"j""#, true),
+            ("Never", "containers", r#""image":"j""#, true),
+            ("Always", "containers", r#""image":"j","restartPolicy":"Never""#, true),
+            ("Never", "initContainers", r#""image":"j","restartPolicy":"Always""#, true),
+            ("Always", "initContainers", r#""image":"j""#, false),
+            ("Always", "containers", resized, true),
+            ("OnFailure", "containers", resized, true),
         ] {
-            let mut pod = pod();
-            pod.spec.containers[0].image = image.to_owned();
-            pod.spec.restart_policy = match policy {
-                "Always" => RestartPolicy::Always,
-                _ => RestartPolicy::OnFailure,
-            };
-            let mut observed = ObservedPod::default();
+            let others = if list == "containers" { "" } else { r#""containers":[{"name":"b"}],"# };
+            let spec =
+                format!(r#"{others}"restartPolicy":"{policy}","{list}":[{{"name":"a",{fields}}}]"#);
+            let (pod, mut observed) = (pod_with(&spec), ObservedPod::default());
             merge(&pod, &mut observed, Some(&sandbox(vec![attempt_status(0, 0, running(9000))])));
-            let kill_reason =
-                observed.containers["a"].kill_request.as_ref().map(|it| it.reason.as_str());
-            assert_eq!(kill_reason, expected, "{policy} {image}");
+            let it = &observed.containers["a"];
+            let is_stopped =
+                it.kill_request.is_some() || it.needed_resize == Some(ResizeMethod::ByRestart);
+            assert_eq!((is_stopped, it.needs_replacement), (expected, expected), "{spec}");
+            let stopped = sandbox(vec![attempt_status(0, 0, exited(0, SHORT_RUN))]);
+            merge(&pod, &mut observed, Some(&stopped));
+            assert_eq!(lifecycle_stage(&pod, &observed), LifecycleStage::Active, "{spec}");
         }
     }
 
     #[test]
-    fn resize_restarts_only_with_restart_always() {
-        for (policy, expected) in
-            [("Always", Some(ResizeMethod::ByRestart)), ("OnFailure", Some(ResizeMethod::InPlace))]
-        {
-            let text = r#"{"metadata":{"name":"web","uid":"u"},"spec":{"restartPolicy":"POLICY","containers":[
-                {"name":"a","image":"i","resources":{"limits":{"memory":"1Mi"}},
-                "resizePolicy":[{"resourceName":"memory","restartPolicy":"RestartContainer"}]}]}}"#;
-            let pod = crate::spec::parse(text.replace("POLICY", policy).as_bytes()).unwrap();
+    fn new_image_ends_the_crash_backoff_but_does_not_revive_a_finished_container() {
+        let crashed = sandbox(vec![attempt_status(5, 5, exited(1, SHORT_RUN))]);
+        for (policy, expected) in [
+            ("Always", LifecycleStage::Active),
+            ("Never", LifecycleStage::Finished { succeeded: false }),
+        ] {
+            let pod = pod_with(&format!(
+                r#""restartPolicy":"{policy}","containers":[{{"name":"a","image":"j"}}]"#
+            ));
             let mut observed = ObservedPod::default();
-            merge(&pod, &mut observed, Some(&sandbox(vec![attempt_status(0, 0, running(9000))])));
-            assert_eq!(observed.containers["a"].needed_resize, expected, "{policy}");
+            merge(&pod, &mut observed, Some(&crashed));
+            assert_eq!(observed.containers["a"].consecutive_exits, 0);
+            assert_eq!(lifecycle_stage(&pod, &observed), expected);
         }
     }
 

@@ -59,6 +59,7 @@ pub fn lifecycle_stage(pod: &Pod, observed: &ObservedPod) -> LifecycleStage {
         .map(|it| &it.attempt)
     {
         _ if is_outdated(observed, &container.name) => None,
+        _ if needs_replacement(observed, &container.name) => None,
         Some(AttemptState::Terminated(terminated))
             if !should_restart(pod, container, terminated) =>
         {
@@ -87,6 +88,11 @@ pub fn lifecycle_stage(pod: &Pod, observed: &ObservedPod) -> LifecycleStage {
 /// Whether a `RestartAllContainers` rule was triggered after the container's latest attempt started.
 fn is_outdated(observed: &ObservedPod, name: &str) -> bool {
     observed.containers.get(name).is_some_and(|it| it.is_outdated)
+}
+
+/// Whether the container's latest attempt is stopped only to apply a change of its spec.
+pub(crate) fn needs_replacement(observed: &ObservedPod, name: &str) -> bool {
+    observed.containers.get(name).is_some_and(|it| it.needs_replacement)
 }
 
 fn policy_restarts(policy: RestartPolicy, exit_code: i32) -> bool {
@@ -361,6 +367,7 @@ fn sync_container(
         AttemptState::Terminated(terminated) if state.is_outdated => {
             Some(terminated.finished.plus(restart_all::RESTART_DELAY))
         }
+        AttemptState::Terminated(_) if state.needs_replacement => None,
         AttemptState::Terminated(terminated) if should_restart(pod, container, terminated) => {
             Some(terminated.finished.plus(restart_backoff(state.consecutive_exits)))
         }

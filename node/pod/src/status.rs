@@ -110,6 +110,8 @@ fn hide_pending_post_start<'a>(pod: &Pod, observed: &'a ObservedPod) -> Cow<'a, 
                 .last_termination
                 .take()
                 .map_or(AttemptState::NotStarted, AttemptState::Terminated);
+            // The exit that is shown instead must not end the pod.
+            state.needs_replacement = state.attempt != AttemptState::NotStarted;
         }
     }
     visible
@@ -236,9 +238,11 @@ impl ContainerStatusBuilder<'_> {
         let (state, last_state) = self.states(container, it);
         let is_ephemeral =
             self.pod.spec.ephemeral_containers.iter().any(|it| it.name == container.name);
+        // `image` and `imageID` describe the same attempt.
+        let image = Some(&it.attempt_image).filter(|it| !it.is_empty()).unwrap_or(&container.image);
         let mut status = json!({
             "name": container.name,
-            "image": container.image,
+            "image": image,
             "imageID": it.image_id,
             "restartCount": it.restarts,
             "ready": !is_ephemeral && is_ready(self.pod, container, it),
@@ -306,8 +310,12 @@ impl ContainerStatusBuilder<'_> {
         terminated: &ContainerTermination,
     ) -> Option<Value> {
         let will_restart = it.is_outdated || should_restart(self.pod, container, terminated);
-        if lifecycle_stage(self.pod, self.observed) != LifecycleStage::Active || !will_restart {
+        if lifecycle_stage(self.pod, self.observed) != LifecycleStage::Active {
             return None;
+        }
+        if !will_restart {
+            // Clients, and this node after a restart, would take a terminated state for the final one.
+            return it.needs_replacement.then(|| json!({ "reason": "ContainerCreating" }));
         }
         if let Some(waiting) = failure_waiting_state(container, it) {
             return Some(waiting);

@@ -88,6 +88,10 @@ pub struct ObservedContainer {
     pub image: SetupState,
     /// The waiting reason if `image` failed permanently.
     pub image_failure_reason: Option<&'static str>,
+    /// The image that `image` refers to, until the container starts.
+    pub requested_image: Option<String>,
+    /// The image of the latest attempt, as the spec named it then. Empty if unknown.
+    pub attempt_image: String,
     /// The digest of its image, once known.
     pub image_id: String,
     /// The user of the latest attempt, if the container runtime reports it.
@@ -115,6 +119,9 @@ pub struct ObservedContainer {
     pub restart_generation: Option<u32>,
     /// Whether a restart of all containers was triggered after the latest attempt started.
     pub is_outdated: bool,
+    /// Whether the latest attempt is stopped for a new image or a resize, so that another one follows regardless of the
+    /// restart policy.
+    pub needs_replacement: bool,
 }
 
 /// Why a container could not be created or started.
@@ -143,6 +150,18 @@ pub enum AttemptState {
         started: Timestamp,
     },
     Terminated(ContainerTermination),
+}
+
+impl AttemptState {
+    /// The container ID without its scheme.
+    pub fn id(&self) -> Option<&str> {
+        match self {
+            Self::NotStarted => None,
+            Self::Running { id, .. } | Self::Terminated(ContainerTermination { id, .. }) => {
+                Some(id)
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -94,7 +94,7 @@ fn mark_outdated(pod: &Pod, observed: &mut ObservedPod, fallback: fn(&ObservedCo
 fn is_restart_triggered(pod: &Pod, observed: &ObservedPod) -> bool {
     let exits = || {
         started_containers(pod, observed).filter_map(|(container, it)| match &it.attempt {
-            AttemptState::Terminated(terminated) if !it.is_outdated => {
+            AttemptState::Terminated(terminated) if !it.is_outdated && !it.needs_replacement => {
                 Some((container, terminated))
             }
             _ => None,

@@ -13,7 +13,8 @@ use crate::container_map::ContainerMap;
 use crate::spec::{Container, Pod};
 use crate::state_machine::restart_all::{RESTARTING_CONDITION, has_restart_all_rule};
 use crate::state_machine::{
-    AttemptState, ContainerTermination, ObservedContainer, ObservedPod, should_restart,
+    AttemptState, ContainerTermination, ObservedContainer, ObservedPod, needs_replacement,
+    should_restart,
 };
 
 const CONTAINER_STATUS_FIELDS: [&str; 3] =
@@ -28,9 +29,32 @@ pub fn recover_containers(pod: &Pod, status: &Value) -> ContainerMap<ObservedCon
         let container_status = find_status(&container.name)?;
         let it = parse_container_status(container_status);
         let is_outdated = is_outdated(pod, container, &it.attempt, (status, container_status));
-        Some((container.name.clone(), ObservedContainer { is_outdated, ..it }))
+        let needs_replacement =
+            !is_outdated && was_being_replaced(pod, container, &it, container_status);
+        Some((container.name.clone(), ObservedContainer { is_outdated, needs_replacement, ..it }))
     };
     pod.spec.all_containers().filter_map(recover).collect()
+}
+
+/// Whether the container was running another image than its spec's, or was waiting for a restart that its restart policy
+/// does not call for.
+fn was_being_replaced(
+    pod: &Pod,
+    container: &Container,
+    recovered: &ObservedContainer,
+    container_status: &Value,
+) -> bool {
+    pod.spec.containers.iter().any(|it| it.name == container.name)
+        && match &recovered.attempt {
+            AttemptState::NotStarted => false,
+            AttemptState::Running { .. } => {
+                !recovered.attempt_image.is_empty() && recovered.attempt_image != container.image
+            }
+            AttemptState::Terminated(terminated) => {
+                container_status["state"]["waiting"].is_object()
+                    && !should_restart(pod, container, terminated)
+            }
+        }
 }
 
 /// Whether the container's latest attempt predates a restart of all containers. That is the case if all containers were
@@ -70,7 +94,13 @@ fn parse_container_status(container_status: &Value) -> ObservedContainer {
         // The container is waiting to restart, so `lastState` is its latest attempt.
         (None, None) => (last.map_or(AttemptState::NotStarted, AttemptState::Terminated), None),
     };
+    let has_attempt = attempt != AttemptState::NotStarted;
     ObservedContainer {
+        attempt_image: if has_attempt {
+            string_field(container_status, "image")
+        } else {
+            String::new()
+        },
         image_id: string_field(container_status, "imageID"),
         restarts: container_status["restartCount"]
             .as_u64()
@@ -128,6 +158,7 @@ pub fn reports_all_final_exits(pod: &Pod, observed: &ObservedPod, status: &Value
     let containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
     containers.filter(|it| !it.is_sidecar()).all(|container| {
         match observed.containers.get(&container.name).map(|it| &it.attempt) {
+            _ if needs_replacement(observed, &container.name) => true,
             Some(AttemptState::Terminated(exit)) if !should_restart(pod, container, exit) => {
                 let statuses =
                     CONTAINER_STATUS_FIELDS.iter().filter_map(|it| status[it].as_array()).flatten();
@@ -158,6 +189,28 @@ mod tests {
     use kactor_json::json;
 
     use super::*;
+
+    #[test]
+    fn recovers_a_replacement_in_progress() {
+        let pod = crate::spec::parse(
+            br#"{"metadata":{"uid":"u"},"spec":{"restartPolicy":"Never","containers":[{"name":"a","image":"new"}]}}"#,
+        )
+        .unwrap();
+        let running = json!({ "running": { "startedAt": "1970-01-01T00:00:05Z" } });
+        let killed = json!({ "terminated": { "exitCode": 137 } });
+        for (image, state, last_state, expected) in [
+            ("new", running.clone(), json!({}), false),
+            ("old", running, json!({}), true),
+            ("old", json!({ "waiting": {} }), killed.clone(), true),
+            ("old", json!({ "waiting": {} }), json!({}), false),
+            ("old", killed, json!({}), false),
+        ] {
+            let it =
+                json!({ "name": "a", "image": image, "state": state, "lastState": last_state });
+            let recovered = recover_containers(&pod, &json!({ "containerStatuses": [it] }));
+            assert_eq!(recovered["a"].needs_replacement, expected, "{it}");
+        }
+    }
 
     #[test]
     fn recovers_restart_count_and_last_state() {
