@@ -18,6 +18,7 @@ use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
+use crate::disk_usage::DiskUsageMeter;
 use crate::eviction::EvictionContext;
 use crate::images::ImageContext;
 use crate::kubelet_config::KubeletConfig;
@@ -194,6 +195,10 @@ impl AgentDependencies {
             pod_network: self.pod_network.clone(),
             streams: self.pod_streams(dialer),
             volume_stats: Arc::new(self.volume_context()),
+            disk_usage: Arc::new(DiskUsageMeter {
+                storage: self.eviction_context(),
+                volumes: self.volume_context(),
+            }),
             probe_counts: self.probe_counts.clone(),
             termination_counts: self.termination_counts.clone(),
             pod_metrics: self.pod_metrics.clone(),

@@ -7,6 +7,7 @@ pub mod action;
 pub mod agent_actor;
 mod api;
 mod dependencies;
+mod disk_usage;
 mod eviction;
 pub mod fuzz;
 pub mod hollow;

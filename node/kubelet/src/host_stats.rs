@@ -69,6 +69,8 @@ pub trait HostStatsSource: Send + Sync {
     fn interfaces(&self, pid: Option<u32>) -> Vec<InterfaceStats>;
     /// The file system that holds this node's pods.
     fn file_system(&self) -> Option<FileSystemStats>;
+    /// Processes and threads.
+    fn pids(&self) -> Option<ResourceStats>;
     fn process(&self) -> ProcessStats;
 }
 
@@ -113,6 +115,14 @@ impl HostStatsSource for ProcfsStats {
         })
     }
 
+    fn pids(&self) -> Option<ResourceStats> {
+        pid_stats(
+            &self.read("sys/kernel/pid_max"),
+            &self.read("sys/kernel/threads-max"),
+            &self.read("loadavg"),
+        )
+    }
+
     fn process(&self) -> ProcessStats {
         let open_files =
             std::fs::read_dir(self.proc_dir.join("self/fd")).map_or(0, Iterator::count);
@@ -136,11 +146,7 @@ impl HostStatsProvider for ProcfsStats {
             }),
             inodes: file_system
                 .map(|it| ResourceStats { capacity: it.inodes, available: it.inodes_free }),
-            pids: pid_stats(
-                &self.read("sys/kernel/pid_max"),
-                &self.read("sys/kernel/threads-max"),
-                &self.read("loadavg"),
-            ),
+            pids: self.pids(),
         }
     }
 }

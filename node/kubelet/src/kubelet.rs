@@ -11,13 +11,14 @@ use futures::future::BoxFuture;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kactor_ports::{Duplex, KubeletBackends, KubeletConnector};
+use kactor_ports::{DiskUsageScope, Duplex, KubeletBackends, KubeletConnector};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
 use kactor_streams::query::Query;
 use kactor_streams::{ContainerTarget, NodeStreams, PodTarget};
 
 use crate::auth::{KubeletAuth, KubeletAuthError, KubeletPeer};
+use crate::disk_usage::{DiskUsageByPod, DiskUsageCache};
 use crate::error::KubeletApiError;
 use crate::host_stats::HostStatsSource;
 use crate::local_streams::LocalStreams;
@@ -63,6 +64,10 @@ struct KubeletState {
     stats: Arc<dyn HostStatsSource>,
     auth: KubeletAuth,
     sampler: StatsSampler,
+    /// For `/stats/summary`.
+    disk_usage: Arc<DiskUsageCache>,
+    /// For `/metrics`, which has only PVCs.
+    claim_usage: Arc<DiskUsageCache>,
     streams: Arc<dyn NodeStreams>,
     requests: KubeletRequestMetrics,
     host_metrics: OnceLock<HostMetricsFn>,
@@ -87,7 +92,11 @@ impl Kubelet {
     pub fn new(deps: KubeletDeps) -> Self {
         let KubeletDeps { backends, stats, pods, listen, version } = deps;
         let node = backends.node_name.clone();
+        let usage_cache =
+            |scope| DiskUsageCache::new(backends.env.clone(), backends.disk_usage.clone(), scope);
         let shared = KubeletState {
+            disk_usage: usage_cache(DiskUsageScope::All),
+            claim_usage: usage_cache(DiskUsageScope::Claims),
             auth: KubeletAuth::new(backends.env.clone(), node, backends.control_plane.clone()),
             sampler: StatsSampler::new(backends.clone(), stats.clone()),
             streams: Arc::new(LocalStreams {
@@ -196,13 +205,13 @@ impl Kubelet {
                 };
                 let (node, process) = (&state.backends.node_name, state.stats.process());
                 let sandboxes = self.sandboxes().await?;
+                let uids = sandboxes.iter().map(|it| it.spec.id.0.clone()).collect();
+                let measured = self.measure(&state.claim_usage, uids).await;
                 let volume_usage = sandboxes.iter().flat_map(|pod| {
-                    state
-                        .backends
-                        .volume_stats
-                        .usage_of(&pod.spec.id.0)
-                        .into_iter()
-                        .map(|usage| (pod.spec.namespace.as_str(), usage))
+                    let uid = &pod.spec.id.0;
+                    let reported = state.backends.volume_stats.usage_of(uid);
+                    let all = volumes::merge(reported, measured.get(uid).map(Arc::as_ref));
+                    all.into_iter().map(|usage| (pod.spec.namespace.as_str(), usage))
                 });
                 let page = state.requests.page(node, &state.version, &process, &sandboxes);
                 let terminations = metrics::render_termination_metrics(
@@ -232,7 +241,13 @@ impl Kubelet {
             }
             KubeletEndpoint::StatsSummary => {
                 let sample = state.sampler.sample().await;
-                reply::json(&summary::summary(&state.backends.node_name, &sample))
+                let query = Query::parse(request.uri().query().unwrap_or_default());
+                let uids = sample.pods.iter().map(|it| it.uid.clone()).collect();
+                let disk_usage = match query.flag("only_cpu_and_memory") {
+                    true => DiskUsageByPod::new(),
+                    false => self.measure(&state.disk_usage, uids).await,
+                };
+                reply::json(&summary::summary(&state.backends.node_name, &sample, &disk_usage))
             }
             KubeletEndpoint::Configz => {
                 let dns = state.backends.pod_network.cluster_dns().map(|it| it.to_string());
@@ -260,6 +275,14 @@ impl Kubelet {
             | KubeletEndpoint::PortForward(_)
             | KubeletEndpoint::Unknown => return Err(not_found()),
         })
+    }
+
+    async fn measure(&self, cache: &Arc<DiskUsageCache>, uids: Vec<String>) -> DiskUsageByPod {
+        // Simulated pods use no disk.
+        if self.shared.backends.driver.is_ephemeral() {
+            return DiskUsageByPod::new();
+        }
+        cache.get(uids, async { (self.shared.pods)().await.unwrap_or_default() }).await
     }
 
     async fn sandboxes(&self) -> Result<Vec<kactor_drivers::SandboxStatus>, KubeletApiError> {

@@ -8,6 +8,7 @@
 
 pub mod auth;
 mod configz;
+mod disk_usage;
 mod error;
 
 pub mod host_stats;

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{CgroupLimits, ContainerId, NetworkMode, QosCgroup};
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus, SandboxStatus};
-use kactor_ports::{KubeletBackends, PodVolumeStats};
+use kactor_ports::{KubeletBackends, PodVolumeStats, ResourceStats};
 use kactor_protocol::{ErrorChain, Timestamp};
 use tokio::sync::Mutex;
 
@@ -36,6 +36,7 @@ pub struct StatsSample {
     pub node_cpu_nano_cores: Option<u64>,
     pub interfaces: Vec<InterfaceStats>,
     pub file_system: Option<FileSystemStats>,
+    pub pids: Option<ResourceStats>,
     pub pods: Vec<PodSample>,
     /// One message for each value that could not be read.
     pub failures: Vec<String>,
@@ -117,6 +118,7 @@ impl StatsSampler {
             node: self.host_stats.usage(),
             interfaces: self.host_stats.interfaces(None),
             file_system: self.host_stats.file_system(),
+            pids: self.host_stats.pids(),
             ..StatsSample::default()
         };
         if sample.node.is_none() {

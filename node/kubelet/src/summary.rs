@@ -1,18 +1,21 @@
 //! `/stats/summary`: the stats v1alpha1 JSON that monitoring agents and eviction tools read.
 //!
 //! Reference: kubernetes staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1/types.go. Optional fields that are not
-//! measured here (volumes without a CSI driver, logs, root file systems, accelerators) are omitted, which the format
-//! allows.
+//! measured here (the inodes that a pod uses, pressure stalls, accelerators) are omitted, which the format allows.
+
+use std::sync::Arc;
 
 use kactor_drivers::status::ContainerStats;
 use kactor_json::{Map, Value, json};
+use kactor_ports::{ContainerDiskUsage, PodDiskUsage};
 use kactor_protocol::Timestamp;
 
+use crate::disk_usage::DiskUsageByPod;
 use crate::host_stats::{FileSystemStats, HostUsage, InterfaceStats};
 use crate::sample::{ContainerSample, PodSample, StatsSample};
 use crate::volumes;
 
-pub fn summary(node_name: &str, sample: &StatsSample) -> Value {
+pub fn summary(node_name: &str, sample: &StatsSample, disk_usage: &DiskUsageByPod) -> Value {
     let mut node = json!({ "nodeName": node_name });
     if let Some(totals) = &sample.node {
         node["startTime"] = json!(totals.boot_time.to_string());
@@ -30,9 +33,14 @@ pub fn summary(node_name: &str, sample: &StatsSample) -> Value {
     if let Some(it) = &sample.file_system {
         let disk = file_system(sample.timestamp, it);
         node["fs"] = disk.clone();
-        node["runtime"] = json!({ "imageFs": disk });
+        node["runtime"] = json!({ "imageFs": disk, "containerFs": disk });
     }
-    let pods: Vec<Value> = sample.pods.iter().map(|it| pod(sample.timestamp, it)).collect();
+    if let Some(it) = &sample.pids {
+        let in_use = it.capacity.saturating_sub(it.available);
+        node["rlimit"] = json!({ "time": sample.timestamp.to_string(), "maxpid": it.capacity, "curproc": in_use });
+    }
+    let pod_with_disk = |it: &PodSample| pod(sample, it, disk_usage.get(&it.uid).map(Arc::as_ref));
+    let pods: Vec<Value> = sample.pods.iter().map(pod_with_disk).collect();
     json!({ "node": node, "pods": pods })
 }
 
@@ -102,12 +110,24 @@ fn file_system(timestamp: Timestamp, it: &FileSystemStats) -> Value {
     })
 }
 
-fn pod(timestamp: Timestamp, it: &PodSample) -> Value {
-    let total = it.total();
+/// Describes files on the node's file system: `usedBytes` is theirs, and the rest is the file system's.
+fn files(sample: &StatsSample, disk: &PodDiskUsage, used_bytes: u64) -> Value {
+    let mut stats = json!({ "time": disk.measured_at.to_string(), "usedBytes": used_bytes });
+    if let Some(it) = &sample.file_system {
+        stats["availableBytes"] = json!(it.available_bytes);
+        stats["capacityBytes"] = json!(it.capacity_bytes);
+        stats["inodes"] = json!(it.inodes);
+        stats["inodesFree"] = json!(it.inodes_free);
+    }
+    stats
+}
+
+fn pod(sample: &StatsSample, it: &PodSample, disk: Option<&PodDiskUsage>) -> Value {
+    let (timestamp, total) = (sample.timestamp, it.total());
     let mut pod = json!({
         "podRef": { "name": it.name, "namespace": it.namespace, "uid": it.uid },
         "startTime": it.started.to_string(),
-        "containers": it.containers.iter().map(container).collect::<Vec<_>>(),
+        "containers": it.containers.iter().map(|it| container(sample, it, disk)).collect::<Vec<_>>(),
     });
     if !it.containers.is_empty() {
         pod["cpu"] = cpu(timestamp, total.cpu_usage_ns, it.cpu_nano_cores());
@@ -117,21 +137,35 @@ fn pod(timestamp: Timestamp, it: &PodSample) -> Value {
     if let Some(network) = network(timestamp, &it.interfaces) {
         pod["network"] = network;
     }
-    if !it.volumes.is_empty() {
+    let volumes = volumes::merge(it.volumes.clone(), disk);
+    if !volumes.is_empty() {
         pod["volume"] =
-            it.volumes.iter().map(|volume| volumes::summary_json(&it.namespace, volume)).collect();
+            volumes.iter().map(|volume| volumes::summary_json(&it.namespace, volume)).collect();
+    }
+    if let Some(disk) = disk {
+        pod["ephemeral-storage"] = files(sample, disk, disk.ephemeral_bytes);
     }
     pod
 }
 
-fn container(it: &ContainerSample) -> Value {
+fn container(sample: &StatsSample, it: &ContainerSample, disk: Option<&PodDiskUsage>) -> Value {
     let limit = it.limits.memory_limit_bytes.and_then(|it| u64::try_from(it).ok());
-    json!({
+    let mut container = json!({
         "name": it.name,
         "startTime": it.started.to_string(),
         "cpu": cpu(it.timestamp, it.stats.cpu_usage_ns, it.cpu_nano_cores),
         "memory": memory(it.timestamp, &it.stats, limit),
-    })
+    });
+    if let Some(disk) = disk
+        && let Some(&ContainerDiskUsage { writable_layer_bytes, log_bytes }) =
+            disk.containers.get(&it.name)
+    {
+        container["logs"] = files(sample, disk, log_bytes);
+        if let Some(bytes) = writable_layer_bytes {
+            container["rootfs"] = files(sample, disk, bytes);
+        }
+    }
+    container
 }
 
 #[cfg(test)]
@@ -141,7 +175,7 @@ mod tests {
 
     #[test]
     fn summarizes_node_pods_and_containers_with_rates() {
-        let stats_summary = summary("n1", &fixture::with_rates());
+        let stats_summary = summary("n1", &fixture::with_rates(), &DiskUsageByPod::new());
         assert_eq!(stats_summary["node"]["nodeName"], "n1");
         assert_eq!(stats_summary["node"]["cpu"]["usageNanoCores"], 500_000_000);
         assert_eq!(stats_summary["node"]["memory"]["availableBytes"], (1_u64 << 30) - (1 << 28));
@@ -155,7 +189,7 @@ mod tests {
         assert_eq!(app["memory"]["availableBytes"], 8192 - 3072);
         assert_eq!(app["startTime"], "1970-01-01T00:00:01Z");
 
-        let first = summary("n1", &fixture::sample(1, 1));
+        let first = summary("n1", &fixture::sample(1, 1), &DiskUsageByPod::new());
         assert_eq!(first["pods"][0]["containers"][0]["cpu"].get("usageNanoCores"), None);
         assert_eq!(first["node"].get("fs"), None, "unknown values must be omitted");
     }

@@ -1,5 +1,4 @@
-//! Usage of CSI volumes and of local PVs with quotas: `kubelet_volume_stats_*` in `/metrics`, and a pod's `volume`
-//! field in `/stats/summary`.
+//! Usage of volumes: `kubelet_volume_stats_*` in `/metrics`, and a pod's `volume` field in `/stats/summary`.
 //!
 //! Names and labels follow kubernetes pkg/kubelet/metrics/collectors/volume_stats.go.
 
@@ -7,7 +6,7 @@ use std::collections::BTreeMap;
 
 use kactor_json::{Value, json};
 use kactor_metrics::{MetricType, MetricsPage};
-use kactor_ports::{PodVolumeStats, VolumeStats};
+use kactor_ports::{PodDiskUsage, PodVolumeStats, VolumeStats};
 use kactor_protocol::Timestamp;
 
 /// A volume statistic: its metric name, its help text, its field in the summary, and its getter.
@@ -45,6 +44,19 @@ const VOLUME_METRICS: [VolumeMetric; 6] = [
         Some(it.bytes?.used)
     }),
 ];
+
+/// Adds the measured volumes to those that CSI drivers and quotas report, whose values are more exact.
+pub fn merge(
+    mut reported: Vec<PodVolumeStats>,
+    measured: Option<&PodDiskUsage>,
+) -> Vec<PodVolumeStats> {
+    for volume in measured.into_iter().flat_map(|it| &it.volumes) {
+        if reported.iter().all(|it| it.name != volume.name) {
+            reported.push(volume.clone());
+        }
+    }
+    reported
+}
 
 /// Renders the metrics of (namespace, volume) pairs. Each PVC appears once, however many pods use it, because a
 /// duplicate series fails the scrape.
@@ -106,7 +118,7 @@ mod tests {
     fn summary_lists_volumes_with_pvc_refs() {
         let mut sample = fixture::sample(1, 1);
         sample.pods[0].volumes = vec![volume(Some("db")), volume(None)];
-        let stats_summary = crate::summary::summary("n", &sample);
+        let stats_summary = crate::summary::summary("n", &sample, &BTreeMap::new());
         let expected = json!({
             "name": "data", "time": "1970-01-01T00:00:02Z", "availableBytes": 65, "capacityBytes": 100, "usedBytes": 30,
             "pvcRef": { "name": "db", "namespace": "default" },

@@ -9,6 +9,7 @@ use kactor_drivers::driver::Driver;
 use kactor_runtime::env::Env;
 
 use crate::control_plane::ControlPlaneClient;
+use crate::disk_usage::DiskUsageProvider;
 use crate::network::PodNetworkBackend;
 use crate::pod_metrics::PodMetrics;
 use crate::probe_counts::ProbeCounts;
@@ -28,6 +29,7 @@ pub struct KubeletBackends {
     pub pod_network: Arc<dyn PodNetworkBackend>,
     pub streams: Arc<dyn PodStreams>,
     pub volume_stats: Arc<dyn VolumeStatsProvider>,
+    pub disk_usage: Arc<dyn DiskUsageProvider>,
     pub probe_counts: Arc<ProbeCounts>,
     pub termination_counts: Arc<TerminationCounts>,
     pub pod_metrics: Arc<PodMetrics>,

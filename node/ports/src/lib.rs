@@ -5,6 +5,7 @@
 //! so that `kactor-network` and `kactor-kubelet` do not depend on the agent.
 
 mod control_plane;
+mod disk_usage;
 mod host_network;
 mod host_stats;
 mod kubelet_backends;
@@ -22,7 +23,10 @@ mod volume_metrics;
 pub use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
 
 pub use self::control_plane::{ControlPlaneClient, NoResponseError, SessionClient};
-pub use self::host_network::{HOST_NETWORK_PROBLEM_CONDITION, HostNetwork};
+pub use self::disk_usage::{ContainerDiskUsage, DiskUsageProvider, DiskUsageScope, PodDiskUsage};
+pub use self::host_network::{
+    HOST_NETWORK_PROBLEM_CONDITION, HostNetwork,
+};
 pub use self::host_stats::{HostStats, HostStatsProvider, ResourceStats};
 pub use self::kubelet_backends::{KubeletBackends, KubeletSettings, VolumeStatsProvider};
 pub use self::manifests::{ManifestFiles, StaticPodSource};

@@ -4,6 +4,7 @@ use kactor_tests::harness::cluster::NODE;
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::{NodeRuntime, TestCluster, busybox, skip, wait_until};
 
+use crate::containers::{container_cluster, pod_manifest};
 use crate::kubelet::client::{KubeletClient, parse_metrics};
 
 const BUSY: &str = r#"
@@ -90,6 +91,46 @@ fn reports_usage_and_serves_logs_and_exec() {
     exec(&cluster, &kubelet.address, &format!("/exec/{namespace}/busy/main"));
     let proxied_path = format!("/api/v1/nodes/{NODE}/proxy/exec/{namespace}/busy/main");
     exec(&cluster, &format!("127.0.0.1:{}", cluster.port()), &proxied_path);
+}
+
+#[test]
+fn summary_reports_disk_usage_of_pod_containers_and_volumes() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let script = "for f in /a /scratch/b /data/c; do dd if=/dev/urandom of=$f bs=1M count=4; done; sync /a /scratch/b
+        echo written; exec sleep 100000";
+    let claim = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}";
+    kubectl.set_up(&pod_manifest(
+        "writer",
+        script,
+        "volumeMounts: [{name: scratch, mountPath: /scratch}, {name: data, mountPath: /data}]",
+        &format!(
+            "volumes: [{{name: scratch, emptyDir: {{}}}}, {{name: data, ephemeral: {{volumeClaimTemplate: {{spec: {claim}}}}}}}]"
+        ),
+    ));
+    kubectl.wait_for(&["logs", "writer"], |it| it.contains("written"));
+    let kubelet = KubeletClient::new(&cluster);
+    let pod = wait_until("the pod is measured", || {
+        let pod = kubelet.json(&cluster, "/stats/summary")["pods"][0].clone();
+        if pod["ephemeral-storage"].is_object() { Ok(pod) } else { Err(pod.to_string()) }
+    });
+    let mebibytes = |it: &serde_json::Value| it["usedBytes"].as_u64().map(|it| it >> 20);
+    let volume = |name: &str| {
+        pod["volume"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()
+    };
+    let used = [&pod["ephemeral-storage"], &pod["containers"][0]["rootfs"], volume("scratch")];
+    assert_eq!(used.map(mebibytes), [Some(8), Some(4), Some(4)], "{pod}");
+    assert!(pod["containers"][0]["logs"]["usedBytes"].as_u64() > Some(0), "{pod}");
+    assert_eq!(volume("data")["pvcRef"]["name"], "writer-data");
+    assert!(mebibytes(volume("data")) >= Some(4), "{pod}");
+    wait_until("the PVC has metrics", || {
+        let page = kubelet.metrics(&cluster, "/metrics");
+        let labels = [("persistentvolumeclaim", "writer-data")];
+        page.samples("kubelet_volume_stats_capacity_bytes", &labels)
+            .first()
+            .map(|_| ())
+            .ok_or_else(String::new)
+    });
 }
 
 /// Runs a command over SPDY, and over WebSocket as `wscat` would: stdout arrives on channel 1 and the status on channel

@@ -12,6 +12,7 @@ use kactor_pod::event::PodEvent;
 use kactor_pod::spec::Pod;
 use kactor_pod::termination::TerminationReason;
 use kactor_pod::{limits, observe};
+use kactor_ports::ContainerDiskUsage;
 use kactor_runtime::env::OpenMode;
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
@@ -123,18 +124,27 @@ pub(crate) async fn storage_usage(ctx: &EvictionContext, pod: &Pod) -> PodResour
 }
 
 async fn measure(ctx: &EvictionContext, pod: &Pod, volumes: &[Volume]) -> PodResourceUsage {
-    let uid = &pod.metadata.uid;
-    let mut used = PodResourceUsage {
-        volumes: ctx.volumes.disk_usage(uid, volumes).await,
-        ..PodResourceUsage::default()
-    };
-    let Ok(sandbox) = ctx.driver.sandbox(&SandboxId(uid.clone())).await else { return used };
+    // A failed measurement is retried at the next check.
+    let containers = container_usage(ctx, pod).await.into_iter();
+    PodResourceUsage {
+        volumes: ctx.volumes.disk_usage(&pod.metadata.uid, volumes).await,
+        containers: containers.map(|(name, it)| (name, it.total_bytes())).collect(),
+    }
+}
+
+/// Measures each container that has been created.
+pub(crate) async fn container_usage(
+    ctx: &EvictionContext,
+    pod: &Pod,
+) -> BTreeMap<String, ContainerDiskUsage> {
+    let mut used = BTreeMap::new();
+    let id = SandboxId(pod.metadata.uid.clone());
+    let Ok(sandbox) = ctx.driver.sandbox(&id).await else { return used };
     for container in pod.spec.init_containers.iter().chain(&pod.spec.containers) {
         let Some(id) = observe::latest_attempt(&sandbox, &container.name) else { continue };
-        // A failed measurement is retried at the next check.
-        let writable_layer = ctx.driver.writable_layer_bytes(&id).await.unwrap_or(0);
-        let log = log_bytes(ctx, pod, &container.name);
-        used.containers.insert(container.name.clone(), writable_layer.saturating_add(log));
+        let writable_layer_bytes = ctx.driver.writable_layer_bytes(&id).await.ok();
+        let log_bytes = log_bytes(ctx, pod, &container.name);
+        used.insert(container.name.clone(), ContainerDiskUsage { writable_layer_bytes, log_bytes });
     }
     used
 }
