@@ -17,7 +17,6 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
-use kactor_pod::pod_files::ResolvConf;
 use kactor_runtime::env::{Disk, Env};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -26,7 +25,7 @@ use crate::atomic_file;
 use crate::cache::NetworkCache;
 use crate::dns::upstream::DnsUpstreams;
 use crate::dns::zone::{DnsZone, ZoneLookup};
-use crate::host_resolver::{self, HOST_FILE, UPSTREAM_FILE};
+use crate::host_resolver::{self, HOST_FILE, HostNameservers, UPSTREAM_FILE};
 
 mod cache;
 pub mod forwarders;
@@ -85,13 +84,13 @@ pub async fn listen(ip: Ipv4Addr, port: u16) -> Result<DnsSockets, DnsListenErro
     Ok(DnsSockets { udp, tcp })
 }
 
-/// Reads the host's effective resolver configuration.
-pub(crate) fn read_host_resolv_conf(disk: &dyn Disk) -> ResolvConf {
+/// Reads the resolv.conf that is in effect on the host.
+pub(crate) fn read_host_resolv_conf(disk: &dyn Disk) -> String {
     let read = |path: &str| {
         let bytes = atomic_file::read(disk, path.as_ref(), RESOLV_CONF_BYTES_MAX);
         String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
     };
-    host_resolver::select(&read(HOST_FILE), &read(UPSTREAM_FILE))
+    host_resolver::select_file(&read(HOST_FILE), &read(UPSTREAM_FILE)).to_owned()
 }
 
 /// The transport of a query, which limits the response size.
@@ -136,16 +135,19 @@ impl DnsServer {
         );
     }
 
-    /// Sets the upstream servers that are used when no forwarders are configured.
-    pub(crate) fn set_host_resolvers(&self, resolv_conf: &ResolvConf) {
-        let addresses = resolv_conf.nameservers.iter().filter_map(|it| it.parse().ok());
-        let servers: Vec<SocketAddr> = addresses.map(|it| SocketAddr::new(it, DNS_PORT)).collect();
+    /// Reads the host's nameservers, which are used when no forwarders are configured, and returns them.
+    pub(crate) fn reload_host_resolvers(&self) -> HostNameservers {
+        let text = read_host_resolv_conf(&*self.env.disk);
+        let interface_index = |name: &str| nix::net::if_::if_nametoindex(name).ok();
+        let nameservers = host_resolver::nameservers(&text, self.own_address, interface_index);
+        let servers = &nameservers.usable;
         let mut current = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
         // The file is empty for a moment while a program rewrites it in place.
-        if !servers.is_empty() && *current != servers {
+        if !servers.is_empty() && *current != *servers {
             tracing::info!(?servers, "the host's DNS servers changed");
-            *current = servers;
+            current.clone_from(servers);
         }
+        nameservers
     }
 
     async fn serve_udp(&self, socket: &UdpSocket, stop: impl Future<Output = ()>) {

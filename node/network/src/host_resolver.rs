@@ -7,9 +7,13 @@
 //! C library could parse is dropped: a byte-order mark, trailing comments and invalid addresses.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 use kactor_pod::pod_files::ResolvConf;
+
+/// The port of every nameserver in a resolv.conf.
+const DNS_PORT: u16 = 53;
+const IGNORED_LINES_MAX: usize = 5;
 
 /// The resolver configuration used by host processes.
 pub const HOST_FILE: &str = "/etc/resolv.conf";
@@ -31,22 +35,84 @@ const OPTIONS_MAX: usize = 32;
 
 /// Selects the effective configuration from the contents of the two files. Pass an empty string for a missing file.
 pub fn select(host_file: &str, upstream_file: &str) -> ResolvConf {
-    let host_file = parse(host_file);
-    if !host_file.nameservers.iter().any(|it| is_stub(it)) {
-        return host_file;
-    }
-    let upstream_file = parse(upstream_file);
+    parse(select_file(host_file, upstream_file))
+}
+
+/// Returns the contents of the file that is in effect.
+pub(crate) fn select_file<'a>(host_file: &'a str, upstream_file: &'a str) -> &'a str {
+    let uses_stub = parse(host_file).nameservers.iter().any(|it| is_stub(it));
     // If systemd-resolved has no upstream servers, keep the stub: `hostNetwork` pods can reach it.
-    let is_usable = upstream_file.nameservers.iter().any(|it| !is_stub(it));
-    if is_usable { upstream_file } else { host_file }
+    let has_upstream = parse(upstream_file).nameservers.iter().any(|it| !is_stub(it));
+    if uses_stub && has_upstream { upstream_file } else { host_file }
+}
+
+/// The nameservers of a resolv.conf, as cluster DNS uses them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct HostNameservers {
+    pub usable: Vec<SocketAddr>,
+    /// Each `nameserver` line that is not used, with the reason.
+    pub ignored: Vec<String>,
+}
+
+/// Resolves the `nameserver` lines to addresses. `own_address` is that of cluster DNS, and `interface_index` looks up
+/// the zone of an address such as `fe80::1%eth0`.
+pub(crate) fn nameservers(
+    text: &str,
+    own_address: SocketAddr,
+    interface_index: impl Fn(&str) -> Option<u32>,
+) -> HostNameservers {
+    let mut servers = HostNameservers::default();
+    for mut words in lines(text) {
+        if words.next() != Some("nameserver") {
+            continue;
+        }
+        let value = words.next().unwrap_or_default();
+        let reason = match socket_address(value, &interface_index) {
+            Ok(it) if servers.usable.contains(&it) => continue,
+            Ok(it) if it == own_address => "it is cluster DNS itself",
+            Ok(_) if servers.usable.len() == NAMESERVERS_MAX => "only the first three are used",
+            Ok(it) => {
+                servers.usable.push(it);
+                continue;
+            }
+            Err(reason) => reason,
+        };
+        if servers.ignored.len() < IGNORED_LINES_MAX {
+            servers.ignored.push(format!("nameserver {value:.100}: {reason}"));
+        }
+    }
+    servers
+}
+
+fn socket_address(
+    text: &str,
+    interface_index: impl Fn(&str) -> Option<u32>,
+) -> Result<SocketAddr, &'static str> {
+    let (address, zone) = text.split_once('%').map_or((text, None), |it| (it.0, Some(it.1)));
+    match (address.parse(), zone) {
+        (Ok(IpAddr::V6(address)), Some(zone)) => {
+            let index = interface_index(zone).or_else(|| zone.parse().ok());
+            let index = index.ok_or("the host has no such interface")?;
+            Ok(SocketAddrV6::new(address, DNS_PORT, 0, index).into())
+        }
+        (Ok(IpAddr::V6(address)), None) if address.is_unicast_link_local() => {
+            Err("a link-local address needs its interface, as in fe80::1%eth0")
+        }
+        (Ok(address), None) => Ok(SocketAddr::new(address, DNS_PORT)),
+        _ => Err("it is not an IP address"),
+    }
+}
+
+/// Returns the words of each line, without comments.
+fn lines(text: &str) -> impl Iterator<Item = impl Iterator<Item = &str>> {
+    let lines = text.trim_start_matches('\u{feff}').lines();
+    lines.map(|line| line.split_whitespace().take_while(|it| !it.starts_with(['#', ';'])))
 }
 
 /// Parses a resolv.conf. Nameservers accumulate, the last `search` line wins, and so does the last option of each name.
 pub fn parse(text: &str) -> ResolvConf {
     let mut config = ResolvConf::default();
-    for line in text.trim_start_matches('\u{feff}').lines() {
-        let is_comment = |it: &&str| it.starts_with(['#', ';']);
-        let mut words = line.split_whitespace().take_while(|it| !is_comment(it));
+    for mut words in lines(text) {
         match words.next() {
             Some("nameserver") => {
                 config
@@ -143,6 +209,32 @@ mod tests {
             ("domain a.example\nsortlist 192.0.2.0\nnameservers 192.0.2.1\n", ""),
         ] {
             check(text, expected);
+        }
+    }
+
+    #[test]
+    fn every_nameserver_line_is_used_or_explained() {
+        for (values, usable, ignored) in [
+            ("192.0.2.1 2001:db8::1 192.0.2.1", "192.0.2.1:53 [2001:db8::1]:53", ""),
+            ("fe80::1%eth0 fe80::2%9", "[fe80::1%4]:53 [fe80::2%9]:53", ""),
+            (
+                "fe80::1%gone 192.0.2.1",
+                "192.0.2.1:53",
+                "fe80::1%gone: the host has no such interface",
+            ),
+            ("fe80::1", "", "needs its interface"),
+            ("dns.example", "", "dns.example: it is not an IP address"),
+            ("192.0.2.1%eth0", "", "not an IP address"),
+            ("10.96.0.10", "", "cluster DNS itself"),
+            ("::1 ::2 ::3 ::4", "[::1]:53 [::2]:53 [::3]:53", "::4: only the first three"),
+        ] {
+            let text = format!("nameserver {}", values.replace(' ', "\nnameserver "));
+            let own_address = "10.96.0.10:53".parse().unwrap();
+            let it = nameservers(&text, own_address, |name| (name == "eth0").then_some(4));
+            let addresses: Vec<String> = it.usable.iter().map(ToString::to_string).collect();
+            assert_eq!(addresses.join(" "), usable);
+            assert_eq!(it.ignored.len(), usize::from(!ignored.is_empty()), "{values}");
+            assert!(it.ignored.concat().contains(ignored), "{:?}", it.ignored);
         }
     }
 

@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 
 use super::source_objects::{ZoneChange, ZoneObjectKind, ZoneSettings, ZoneSnapshot};
 use super::zone::{DNS_INDEX, DnsZone};
-use super::{DNS_PORT, DnsListenError, DnsServer, DnsSockets, LISTEN_PORT, read_host_resolv_conf};
+use super::{DNS_PORT, DnsListenError, DnsServer, DnsSockets, LISTEN_PORT};
 use crate::cache::NetworkCache;
 use crate::cidr::Cidr;
 
@@ -95,7 +95,7 @@ impl StandaloneDns {
 
     /// Call it periodically, since DHCP and VPN clients rewrite the host's `resolv.conf`.
     pub fn reload_resolv_conf(&self) {
-        self.server.set_host_resolvers(&read_host_resolv_conf(&*self.server.env.disk));
+        self.server.reload_host_resolvers();
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use hickory_proto::rr::Name;
 use kactor_pod::pod_files::ResolvConf;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
@@ -14,8 +15,11 @@ use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
 use crate::conntrack::kernel;
 use crate::dns::{self, DNS_PORT};
+use crate::host_resolver::{self, HostNameservers};
 
 const RESOLV_CONF_INTERVAL: Duration = Duration::from_secs(3);
+/// The interval while the file is only read to report its problems.
+const RESOLV_CONF_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl NodeNetwork {
     pub(super) async fn run_dns_server(self: Arc<Self>) {
@@ -43,18 +47,41 @@ impl NodeNetwork {
         self.follows_resolv_conf.store(true, Ordering::SeqCst);
         let network = self.clone();
         self.env.spawn(Executor::Blocking, async move {
-            // `zone_feed` is set once another process serves DNS instead of `dns_server`.
-            while network.zone_feed.get().is_none() {
-                let resolv_conf = dns::read_host_resolv_conf(&*network.env.disk);
-                network.dns_server.set_host_resolvers(&resolv_conf);
-                network.env.sleep(RESOLV_CONF_INTERVAL).await;
+            let mut previous = None;
+            loop {
+                let nameservers = network.dns_server.reload_host_resolvers();
+                if previous.as_ref() != Some(&nameservers) {
+                    log_unusable(&nameservers);
+                }
+                network.report_nameservers(&nameservers);
+                previous = Some(nameservers);
+                // `zone_feed` is set once another process serves DNS instead of `dns_server`.
+                let is_serving = network.zone_feed.get().is_none();
+                let interval =
+                    if is_serving { RESOLV_CONF_INTERVAL } else { RESOLV_CONF_CHECK_INTERVAL };
+                network.env.sleep(interval).await;
             }
         });
     }
 
+    /// A host that names no nameserver, such as one without a route out, has no problem.
+    fn report_nameservers(&self, nameservers: &HostNameservers) {
+        let is_broken = nameservers.usable.is_empty()
+            && !nameservers.ignored.is_empty()
+            && self.cache().forwarders().servers_for(&Name::root()).is_none();
+        let problem = is_broken.then(|| {
+            format!(
+                "cluster DNS found no usable nameserver in the host's resolv.conf ({}); correct that file, or set \
+                 upstreamNameservers in the ConfigMap kube-system/kube-dns",
+                nameservers.ignored.join(", ")
+            )
+        });
+        self.problems.set(NetworkComponent::Nameservers, problem);
+    }
+
     pub(super) fn read_resolv_conf(&self) -> Option<ResolvConf> {
         let is_enabled = self.follows_resolv_conf.load(Ordering::SeqCst);
-        is_enabled.then(|| dns::read_host_resolv_conf(&*self.env.disk))
+        is_enabled.then(|| host_resolver::parse(&dns::read_host_resolv_conf(&*self.env.disk)))
     }
 
     /// Deletes conntrack entries of DNS flows that were not translated. Otherwise, a client that keeps its UDP socket
@@ -68,5 +95,16 @@ impl NodeNetwork {
                 "failed to clear stale DNS conntrack entries"
             );
         }
+    }
+}
+
+fn log_unusable(nameservers: &HostNameservers) {
+    for line in &nameservers.ignored {
+        tracing::warn!(line, "cluster DNS ignores a line of the host's resolv.conf");
+    }
+    if nameservers.usable.is_empty() {
+        tracing::warn!(
+            "found no usable nameserver in the host's resolv.conf; pods may not resolve names outside the cluster"
+        );
     }
 }

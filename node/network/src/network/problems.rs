@@ -7,7 +7,9 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NetworkComponent {
     ServiceRules,
+    Routes,
     Dns,
+    Nameservers,
     Firewall,
     LegacyFirewall,
 }

@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 
 use super::encryption_status::ProblemSource;
 use super::error::NodeNetworkError;
+use super::problems::NetworkComponent;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN, encrypted_tunnel};
 use crate::cidr::{Cidr, IpFamily};
 use crate::conntrack::{self, kernel};
@@ -170,12 +171,21 @@ impl NodeNetwork {
                     self.report_route_problem(
                         (!route_problems.is_empty()).then(|| route_problems.join("; ")),
                     );
+                    self.problems.set(NetworkComponent::Routes, None);
                     applied = Some(synced);
                     retry_delay = RETRY_DELAY_MIN;
                     self.routes_applied.send_replace(generation);
                 }
                 Err(error) => {
                     self.report_route_problem(Some(error.message()));
+                    // A write can fail for a moment while an interface changes.
+                    if retry_delay == RETRY_DELAY_MAX {
+                        let message = format!(
+                            "failed to write the routes to other nodes: {}",
+                            error.message()
+                        );
+                        self.problems.set(NetworkComponent::Routes, Some(message));
+                    }
                     applied = None;
                     self.env.sleep(retry_delay).await;
                     retry_delay = (retry_delay * 2).min(RETRY_DELAY_MAX);
