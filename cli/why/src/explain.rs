@@ -83,6 +83,7 @@ async fn explain_object(cluster: &Cluster<'_>, target: &ObjectRef, object: &Valu
         ("policy", "poddisruptionbudgets") => workloads::explain_budget(cluster, object).await,
         ("autoscaling", "horizontalpodautoscalers") => conditions::explain_autoscaler(object),
         ("networking.k8s.io", "ingresses") => ingress::explain(cluster, object).await,
+        ("networking.k8s.io", "networkpolicies") => node::explain_policy(cluster, object).await,
         ("gateway.networking.k8s.io", "httproutes" | "grpcroutes" | "tlsroutes") => {
             ingress::explain_route(cluster, object).await
         }

@@ -7,16 +7,20 @@ use kactor_model::taints::tolerates;
 use kactor_model::{json, meta};
 use kactor_protocol::Timestamp;
 
+use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::Finding;
-use crate::object::{condition, message};
+use crate::object::{condition, message, title};
 
+const PROTECTION_DISABLED: &str = "ProtectionDisabled";
 /// Conditions that are a problem when true, with their fixes.
-const PRESSURE_CONDITIONS: [(&str, &str); 5] = [
+const PRESSURE_CONDITIONS: [(&str, &str); 7] = [
     ("DiskPressure", "Free disk space on the host; `kactor image list` shows its images."),
     ("MemoryPressure", "Free memory on the host; `kubectl top pods -A` shows what pods use."),
     ("PIDPressure", "Find the pod or program that starts too many processes on the host."),
     ("HostNetworkProblem", "Run `kactor doctor` on the host; it prints the command to run."),
     ("NetworkUnavailable", "Check the network plugin on the host."),
+    ("PodRuntimeProblem", "Repair the reported problem on the host; `kactor doctor` checks it."),
+    (PROTECTION_DISABLED, "Repair the reported problem on the host."),
 ];
 
 pub(crate) fn explain(node: &Value) -> Finding {
@@ -56,6 +60,39 @@ pub(crate) fn explain_unavailable(node: &Value) -> Option<Finding> {
     );
     let cause = format!("Node {name} is unreachable{}.", since(ready));
     Some(Finding::problem(cause, fix).with_link(node, "unreachable"))
+}
+
+/// Returns `None` unless the node reports that it does not enforce NetworkPolicies.
+pub(crate) fn explain_unenforced_policies(node: &Value) -> Option<Finding> {
+    let it = condition(node, PROTECTION_DISABLED, "True")?;
+    (it["reason"] == "NetworkPolicyNotEnforced").then(|| {
+        let cause = format!("On the node {}, {}.", meta::name(node), message(it));
+        Finding::problem(cause, "Repair the reported problem on that host.")
+            .with_link(node, PROTECTION_DISABLED)
+    })
+}
+
+/// Returns a sentence if the node leaves NetworkPolicies to a CNI plugin.
+pub(crate) fn describe_policy_plugin(node: &Value) -> Option<String> {
+    let it = condition(node, PROTECTION_DISABLED, "False")?;
+    (it["reason"] == "NetworkPolicyDelegated")
+        .then(|| format!("On the node {}, {}.", meta::name(node), message(it)))
+}
+
+/// Explains a NetworkPolicy by the nodes that do not enforce it.
+pub(crate) async fn explain_policy(cluster: &Cluster<'_>, policy: &Value) -> Finding {
+    let subject = title(policy);
+    let Some(nodes) = cluster.list(ApiResourceType::NODES, "").await else {
+        return Finding::unknown(format!("Failed to list the nodes that enforce {subject}."));
+    };
+    if let Some(finding) = nodes.iter().find_map(explain_unenforced_policies) {
+        return finding.with_link(policy, "is not enforced on every node");
+    }
+    let plugin = nodes.iter().find_map(describe_policy_plugin).map(|it| format!(" {it}"));
+    Finding::healthy(format!(
+        "No node reports a failure to enforce {subject}.{}",
+        plugin.unwrap_or_default()
+    ))
 }
 
 fn since(ready: &Value) -> String {

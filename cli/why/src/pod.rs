@@ -163,6 +163,14 @@ async fn explain_unready(cluster: &Cluster<'_>, pod: &Value) -> Finding {
     {
         return finding;
     }
+    // Without a sandbox, as after a reboot, the containers' last exits do not say why they stay down.
+    if !containers::is_any_unstarted(pod)
+        && condition(pod, "PodReadyToStartContainers", "False").is_some()
+        && let finding = explain_setup(cluster, pod).await
+        && finding.is_problem()
+    {
+        return finding;
+    }
     if let Some(finding) = containers::explain_failure(cluster, pod).await {
         return finding;
     }
@@ -204,6 +212,7 @@ async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         "Pulling" => {
             return Finding::waiting(format!("{subject} is starting: {}.", message(&event)));
         }
+        _ if containers::is_disk_full(message(&event)) => containers::FREE_DISK_SPACE,
         "FailedCreatePodSandBox" => "Fix the reported problem; `kactor doctor` checks the host.",
         "FailedPrepareDynamicResources" => "Check the device driver on the pod's node.",
         _ => "Correct the volume named in the error, or check its CSI driver on the pod's node.",

@@ -11,14 +11,16 @@ use crate::{explain, node, pod, workloads};
 const PODS_LISTED_MAX: usize = 10;
 
 /// Condition types, each with the status that indicates a problem.
-const PROBLEM_CONDITIONS: [(&str, &str); 12] = [
+const PROBLEM_CONDITIONS: [(&str, &str); 14] = [
     ("AbleToScale", "False"),
     ("DiskPressure", "True"),
     ("Failed", "True"),
     ("HostNetworkProblem", "True"),
     ("MemoryPressure", "True"),
     ("PIDPressure", "True"),
+    ("PodRuntimeProblem", "True"),
     ("Progressing", "False"),
+    ("ProtectionDisabled", "True"),
     ("Ready", "False"),
     ("Ready", "Unknown"),
     ("ReplicaFailure", "True"),

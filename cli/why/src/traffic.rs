@@ -10,7 +10,7 @@ use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::network_policy::{self, Connection, Direction, Peer, protocol_of};
 use crate::object::{ObjectRef, join_truncated, title};
-use crate::{pod, service};
+use crate::{node, pod, service};
 
 /// The most endpoints of a Service that are checked.
 const ENDPOINTS_MAX: usize = 20;
@@ -304,6 +304,12 @@ impl TrafficCheck<'_> {
         })
     }
 
+    /// Returns `Null` for cluster DNS, which is on no particular node, and for a node that cannot be read.
+    async fn node_of(&self, pod: &Value) -> Value {
+        let Some(name) = json::opt_text(pod, "spec.nodeName") else { return Value::Null };
+        self.cluster.get(ApiResourceType::NODES, "", name).await.found().unwrap_or_default()
+    }
+
     async fn check_policies(
         &self,
         destination: &Peer,
@@ -342,11 +348,21 @@ impl TrafficCheck<'_> {
             };
             let blocking = network_policy::blocking(&policies, &connection, direction);
             if let Some(first) = blocking.first() {
+                let names = join_truncated(blocking.iter().map(|it| meta::name(it)));
+                let node = self.node_of(subject).await;
+                if let Some(finding) = node::explain_unenforced_policies(&node) {
+                    let cause = format!(
+                        "NetworkPolicy {names} forbids the traffic, but it may pass. {}",
+                        finding.cause
+                    );
+                    return Err(Finding { cause, ..finding }.with_link(first, "is not enforced"));
+                }
+                let plugin = node::describe_policy_plugin(&node).map(|it| format!(" {it}"));
                 let cause = format!(
-                    "NetworkPolicy {} blocks the traffic: no {policy_type} rule allows {} \
-                     to reach {target} on port {port}/{protocol}.",
-                    join_truncated(blocking.iter().map(|it| meta::name(it))),
-                    title(from)
+                    "NetworkPolicy {names} blocks the traffic: no {policy_type} rule allows {} \
+                     to reach {target} on port {port}/{protocol}.{}",
+                    title(from),
+                    plugin.unwrap_or_default()
                 );
                 let fix = format!(
                     "Add such an {policy_type} rule to a NetworkPolicy in the namespace {namespace}."

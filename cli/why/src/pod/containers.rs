@@ -7,6 +7,14 @@ use crate::cluster::Cluster;
 use crate::finding::Finding;
 use crate::object::{kubectl_name, message, title};
 
+pub(super) const FREE_DISK_SPACE: &str =
+    "The node's disk is full. Free space on that host; `kactor image list` shows its images.";
+
+pub(super) fn is_disk_full(error: &str) -> bool {
+    let error = error.to_lowercase();
+    ["the disk is full", "no space left on device"].iter().any(|it| error.contains(it))
+}
+
 /// A container's spec and status.
 struct ContainerView<'a> {
     pod: &'a Value,
@@ -104,7 +112,14 @@ pub(super) async fn explain_failure(cluster: &Cluster<'_>, pod: &Value) -> Optio
             "" => explain_exit(cluster, &container, exit).await,
             reason => Finding::problem(
                 format!("{this} cannot start ({reason}): {}.", message(waiting)),
-                "Fix the reported problem in the pod's spec.",
+                match reason {
+                    _ if is_disk_full(message(waiting)) => FREE_DISK_SPACE,
+                    "CreateContainerConfigError" => "Fix the reported problem in the pod's spec.",
+                    _ => {
+                        "Fix the reported problem. If the pod's spec does not cause it, run `kactor status` and \
+                          `kactor doctor` on its host."
+                    }
+                },
             ),
         });
     }
@@ -121,7 +136,9 @@ async fn explain_pull(cluster: &Cluster<'_>, container: &ContainerView<'_>) -> F
         .find(|it| it.starts_with("Failed to pull image") && it.contains(&format!("\"{image}\"")));
     let error = failure.unwrap_or_else(|| message(&container.status["state"]["waiting"]));
     let mentions = |words: &[&str]| words.iter().any(|it| error.to_lowercase().contains(it));
-    let fix = if mentions(&["unauthorized", "not authorized", "denied", "forbidden"]) {
+    let fix = if is_disk_full(error) {
+        FREE_DISK_SPACE
+    } else if mentions(&["unauthorized", "not authorized", "denied", "forbidden"]) {
         "Check the image name, and give the pod imagePullSecrets with credentials for the registry."
     } else if mentions(&["not found", "manifest unknown"]) {
         "Correct the image's name or tag."
@@ -152,7 +169,13 @@ async fn explain_exit(
         "StartError" | "ContainerCannotRun" => {
             return Finding::problem(
                 format!("{this} cannot start: {}.", message(exit)),
-                "Check that its command exists in the image and is executable.",
+                match message(exit) {
+                    it if is_disk_full(it) => FREE_DISK_SPACE,
+                    it if it.to_lowercase().contains("exec format error") => {
+                        "Use an image that was built for the node's architecture, and start scripts with `#!`."
+                    }
+                    _ => "Check that its command exists in the image and is executable.",
+                },
             );
         }
         _ => {}

@@ -37,7 +37,24 @@ fn names_cause_and_fix() {
             "- {{kind: Pod, name: a, spec: {{nodeName: n1}}, status: {{phase: Failed, {status}}}}}"
         )
     };
+    let without_sandbox =
+        pod_with("state: {terminated: {exitCode: 137, reason: ContainerStatusUnknown}}").replace(
+            "phase: Running,",
+            "phase: Running, conditions: [{type: PodReadyToStartContainers, status: 'False'}],",
+        );
     let cases = [
+        (
+            POD,
+            without_sandbox + &pod_event("FailedCreatePodSandBox", "sandbox u not found on this host"),
+            "cannot start: sandbox u not found",
+            "`kactor doctor`",
+        ),
+        (
+            POD,
+            pod_with("state: {waiting: {reason: ErrImagePull, message: 'the disk is full: r/c:1'}}"),
+            "cannot pull its image",
+            "Free space on that host",
+        ),
         (
             POD,
             pod_with("state: {waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 137, reason: OOMKilled}}"),

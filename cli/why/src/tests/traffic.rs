@@ -94,6 +94,31 @@ fn names_the_step_that_fails() {
 }
 
 #[test]
+fn says_when_the_node_does_not_enforce_the_policy() {
+    for (status, reason, traffic, policy_verdict) in [
+        (
+            "True",
+            "NetworkPolicyNotEnforced",
+            "forbids the traffic, but it may pass",
+            HealthVerdict::Problem,
+        ),
+        ("False", "NetworkPolicyDelegated", "blocks the traffic", HealthVerdict::Healthy),
+    ] {
+        let condition = format!(
+            "{{type: ProtectionDisabled, status: '{status}', reason: {reason}, message: cause}}"
+        );
+        let node = format!("- {{kind: Node, name: n2, status: {{conditions: [{condition}]}}}}\n");
+        let objects = OBJECTS.to_owned() + &policy("web", "Ingress", "") + &node;
+        let cause = check(&objects, "pod/server:8080").cause;
+        assert!(cause.contains(traffic) && cause.ends_with("On the node n2, cause."), "{cause}");
+        let finding =
+            FakeApi::new(&objects).why("/networking.k8s.io/networkpolicies/default/p").finding;
+        assert_eq!(finding.verdict, policy_verdict);
+        assert!(finding.cause.ends_with("On the node n2, cause."), "{finding:?}");
+    }
+}
+
+#[test]
 fn invalid_destinations_are_rejected() {
     for text in [
         "",
