@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod addresses;
+mod cni;
 mod dns;
 mod firewalls;
 
@@ -45,6 +46,11 @@ fn start(hosts: &mut TestHosts) -> Kubectl {
 /// Like `start`, for a host whose API is at `server`.
 fn start_at(hosts: &mut TestHosts, server: &str) -> Kubectl {
     hosts.host(0).start();
+    start_client(hosts, server)
+}
+
+/// Starts the pod `client` on a running host.
+fn start_client(hosts: &TestHosts, server: &str) -> Kubectl {
     let host = &hosts.all()[0];
     let tarball = busybox::tarball(host.dir());
     let imported = host.kactor(&["image", "import", tarball.to_str().unwrap()]);
@@ -71,6 +77,15 @@ fn shell(hosts: &TestHosts, script: &str) -> String {
     let result = try_shell(hosts, script);
     assert!(result.is_ok(), "{script}: {}", result.combined());
     result.stdout
+}
+
+/// Waits until `kactor status` reports a problem with this text, or until it no longer does.
+#[track_caller]
+fn wait_for_problem(hosts: &TestHosts, text: &str, is_reported: bool) {
+    wait_until(&format!("whether the status has {text:?} is {is_reported}"), || {
+        let problems = hosts.status(0)?["problems"].to_string();
+        if problems.contains(text) == is_reported { Ok(()) } else { Err(problems) }
+    });
 }
 
 fn in_client(kubectl: &Kubectl, script: &str) -> ProcessOutput {

@@ -53,6 +53,7 @@ mod pending_admission;
 mod pod_entry;
 mod pod_object;
 pub(crate) mod pod_resources;
+mod problem_conditions;
 mod rejection;
 mod resource_allocation;
 mod runtime_events;
@@ -491,6 +492,7 @@ impl Actor for AgentActor {
         ctx.run_interval(HEARTBEAT_INTERVAL, |actor, ctx| {
             actor.sync_node_addresses(ctx);
             actor.check_network(ctx);
+            actor.check_problems(ctx);
             actor.reconcile_cpusets(ctx);
             actor.update_qos_cgroups(ctx);
             if actor.registered {

@@ -26,6 +26,7 @@ use crate::lifecycle::LifecycleContext;
 use crate::logs::pod_logs::PodLogs;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
+use crate::node::pod_problems::PodProblems;
 use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
 use crate::resources::cpu_policy::CpuTopologyPolicy;
@@ -62,6 +63,7 @@ pub struct AgentDependencies {
     pub probe_counts: Arc<ProbeCounts>,
     pub termination_counts: Arc<TerminationCounts>,
     pub pod_metrics: Arc<PodMetrics>,
+    pub pod_problems: Arc<PodProblems>,
     pub reclaims: Arc<ActiveReclaims>,
     pub quotas: Arc<QuotaTracker>,
     /// Used to record trace events for `kactor why`. Set once the node has started.

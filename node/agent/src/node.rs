@@ -5,5 +5,6 @@ pub(crate) mod node_config;
 pub mod node_object;
 pub mod node_options;
 pub(crate) mod object_event;
+pub(crate) mod pod_problems;
 pub(crate) mod static_pods;
 pub(crate) mod unenforced_policies;

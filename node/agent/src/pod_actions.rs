@@ -15,6 +15,7 @@ use kactor_pod::container_spec::{ContainerInputs, container_spec, sandbox_spec};
 use kactor_pod::downward::NodeValues;
 use kactor_pod::environment::{environment, service_links};
 use kactor_pod::event::{normal, warning};
+use kactor_pod::failure::{FailureCause, PodStep, node_failure};
 use kactor_pod::pod_files::{
     HostNameConfig, ResolvConf, hostname, hostname_and_hosts, resolv_conf,
 };
@@ -46,6 +47,7 @@ use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::setup::{mount_all, sync_volumes, unmount_all};
 use crate::volumes::{env_files, nested_mounts, sub_paths};
 
+mod failure_cause;
 mod runtime_class;
 
 /// Why a pod's sandbox could not be created, or its resources could not be released.
@@ -69,38 +71,45 @@ pub async fn perform_action(
     task: &ActionTask,
     mut events: ActionEventSender,
 ) -> ActionOutcome {
+    let outcome = run_action(deps, task, &mut events).await;
+    if let Some(step) = PodStep::of(&task.action) {
+        let error = node_failure(&outcome, events.failure_cause());
+        deps.pod_problems.record(&task.pod, step, error, deps.env.monotonic());
+    }
+    outcome
+}
+
+async fn run_action(
+    deps: &AgentDependencies,
+    task: &ActionTask,
+    events: &mut ActionEventSender,
+) -> ActionOutcome {
     // The large futures are boxed, so that an action that waits for the API server holds only its own state.
     match &task.action {
-        PodSyncAction::MountVolumes => Box::pin(mount(deps, task, &mut events)).await,
-        PodSyncAction::UnmountVolumes => unmount(deps, task, &mut events).await,
-        PodSyncAction::CreateSandbox => Box::pin(create_sandbox(deps, task, &mut events)).await,
-        PodSyncAction::RemoveSandbox => remove_sandbox(deps, task, &mut events).await,
+        PodSyncAction::MountVolumes => Box::pin(mount(deps, task, events)).await,
+        PodSyncAction::UnmountVolumes => unmount(deps, task, events).await,
+        PodSyncAction::CreateSandbox => Box::pin(create_sandbox(deps, task, events)).await,
+        PodSyncAction::RemoveSandbox => remove_sandbox(deps, task, events).await,
         PodSyncAction::EnsureImage { container } => {
             let images = deps.image_context();
-            let outcome = Box::pin(ensure_image(&images, &task.pod, container, &mut events)).await;
-            Box::pin(image_volumes::ensure(&images, &task.pod, outcome, &mut events)).await
+            let outcome = Box::pin(ensure_image(&images, &task.pod, container, events)).await;
+            Box::pin(image_volumes::ensure(&images, &task.pod, outcome, events)).await
         }
         PodSyncAction::Start { container, attempt } => {
-            Box::pin(start_container(deps, task, container, *attempt, &mut events)).await
+            Box::pin(start_container(deps, task, container, *attempt, events)).await
         }
         PodSyncAction::Stop { container, grace, .. } => {
             let kill_at = task.kill_at.clone();
             let kill_at =
                 kill_at.unwrap_or_else(|| KillDeadline::after(deps.env.monotonic(), *grace));
-            Box::pin(stop_container(
-                &deps.lifecycle_context(),
-                task,
-                container,
-                &kill_at,
-                &mut events,
-            ))
-            .await
+            Box::pin(stop_container(&deps.lifecycle_context(), task, container, &kill_at, events))
+                .await
         }
         PodSyncAction::Resize { container } => {
             resize_container(deps.driver.as_ref(), &task.pod, container).await
         }
         PodSyncAction::ResizeSandbox => resize_sandbox(deps.driver.as_ref(), &task.pod).await,
-        PodSyncAction::DeletePod => delete_pod(deps, task).await,
+        PodSyncAction::DeletePod => delete_pod(deps, task, events).await,
     }
 }
 
@@ -130,14 +139,18 @@ async fn mount(
     }
     if let Err(error) = devices::prepare(&deps.device_context(), &task.pod).await {
         let message = ErrorChain(&error).to_string();
-        events.push(warning("FailedPrepareDynamicResources", message.clone()));
+        events.push_failure(
+            warning("FailedPrepareDynamicResources", message.clone()),
+            FailureCause::Other,
+        );
         return ActionOutcome::SetupFailed { message };
     }
     match mount_all(&deps.volume_context(), &task.pod, &task.observed).await {
         Ok(claims) => ActionOutcome::VolumesReady { pvc_sources: claims },
         Err(error) => {
             let message = ErrorChain(&error).to_string();
-            events.push(warning("FailedMount", message.clone()));
+            let cause = failure_cause::of_volume_error(&task.pod, &error);
+            events.push_failure(warning("FailedMount", message.clone()), cause);
             ActionOutcome::SetupFailed { message }
         }
     }
@@ -152,7 +165,8 @@ async fn unmount(
         Ok(()) => ActionOutcome::VolumesUnmounted,
         Err(error) => {
             let message = ErrorChain(&error).to_string();
-            events.push(warning("FailedUnmount", message.clone()));
+            let cause = failure_cause::of_action_error(&error);
+            events.push_failure(warning("FailedUnmount", message.clone()), cause);
             ActionOutcome::SetupFailed { message }
         }
     }
@@ -177,14 +191,16 @@ async fn create_sandbox(
         && let Some(reason) = deps.pod_network.not_ready_reason()
     {
         let message = format!("network is not ready: {reason}");
-        events.push(warning("NetworkNotReady", message.clone()));
+        // The Node's condition `Ready` reports this.
+        events.push_failure(warning("NetworkNotReady", message.clone()), FailureCause::Other);
         return ActionOutcome::SandboxFailed { message };
     }
     match create_and_attach_sandbox(deps, &task.pod).await {
         Ok((status, addresses)) => ActionOutcome::SandboxReady { id: status.spec.id.0, addresses },
         Err(error) => {
             let message = ErrorChain(&error).to_string();
-            events.push(warning("FailedCreatePodSandBox", message.clone()));
+            let cause = failure_cause::of_action_error(&error);
+            events.push_failure(warning("FailedCreatePodSandBox", message.clone()), cause);
             ActionOutcome::SandboxFailed { message }
         }
     }
@@ -289,10 +305,11 @@ async fn start_container(
     };
     let spec = match prepare_container(deps, task, container, attempt).await {
         Ok(spec) => spec,
-        Err(PrepareError { reason, source }) => {
-            let cause = ErrorChain(&*source).to_string();
-            events.push(warning("Failed", format!("Error: {cause}")));
-            return create_failed(reason, cause);
+        Err(error) => {
+            let message = ErrorChain(&*error.source).to_string();
+            let cause = failure_cause::of_prepare_error(&task.pod, &error);
+            events.push_failure(warning("Failed", format!("Error: {message}")), cause);
+            return create_failed(error.reason, message);
         }
     };
     remove_stale_attempts(deps, &task.pod.metadata.uid).await;
@@ -308,7 +325,8 @@ async fn start_container(
                 _ => CREATE_ERROR,
             };
             let message = ErrorChain(&error).to_string();
-            events.push(warning("Failed", format!("Error: {message}")));
+            let cause = failure_cause::of_driver_error(&error);
+            events.push_failure(warning("Failed", format!("Error: {message}")), cause);
             return create_failed(reason, message);
         }
     }
@@ -468,12 +486,18 @@ async fn remove_stale_attempts(deps: &AgentDependencies, uid: &str) {
 }
 
 /// Deletes the Pod with a UID precondition, so that a newer pod of the same name is not affected.
-async fn delete_pod(deps: &AgentDependencies, task: &ActionTask) -> ActionOutcome {
+async fn delete_pod(
+    deps: &AgentDependencies,
+    task: &ActionTask,
+    events: &mut ActionEventSender,
+) -> ActionOutcome {
     let meta = &task.pod.metadata;
     // An agent that restarted while the pod was terminating has mounted nothing, so it never scheduled an unmount.
     if let Err(error) = release_resources(deps, &meta.uid).await {
+        events.set_failure_cause(failure_cause::of_action_error(&error));
         return ActionOutcome::PodDeleteFailed { message: ErrorChain(&error).to_string() };
     }
+    events.set_failure_cause(FailureCause::Other); // Only the API server can fail from here on.
     let body = json!({
         "apiVersion": "v1", "kind": "DeleteOptions",
         "gracePeriodSeconds": 0, "preconditions": { "uid": meta.uid },

@@ -17,6 +17,7 @@ use kactor_drivers::spec::ContainerId;
 use kactor_pod::action_outcome::{ActionOutcome, apply};
 use kactor_pod::container_map::ContainerMap;
 use kactor_pod::event::{PodEvent, PodEventCorrelator, normal};
+use kactor_pod::failure::PodStep;
 use kactor_pod::image_update::{delay_image_restarts, discard_outdated_pulls, record_pull};
 use kactor_pod::observe;
 use kactor_pod::probes::ContainerProbes;
@@ -260,6 +261,13 @@ impl PodActor {
                         return self.finish(&pod, ctx);
                     }
                 }
+                let monotonic = self.deps.env.monotonic();
+                self.deps.pod_problems.observe(
+                    &pod,
+                    &self.observed,
+                    it.sandbox.as_ref(),
+                    monotonic,
+                );
                 self.apply_runtime_status(&pod, it);
                 self.record_start_duration(&pod);
                 self.run_state_machine(&pod, ctx);
@@ -269,6 +277,8 @@ impl PodActor {
                     error = %ErrorChain(&error),
                 "failed to get the pod's status from the container runtime; will retry"
                 );
+                let (error, now) = (ErrorChain(&error).to_string(), self.deps.env.monotonic());
+                self.deps.pod_problems.record(&pod, PodStep::ReadStatus, Some(&error), now);
                 self.pending_outcomes.extend(outcomes);
                 ctx.run_later(SYNC_RETRY_DELAY, |actor, ctx| actor.sync(ctx));
             }

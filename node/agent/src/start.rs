@@ -106,6 +106,7 @@ impl NodeBackends {
             probe_counts: Arc::default(),
             termination_counts: Arc::default(),
             pod_metrics: Arc::default(),
+            pod_problems: Arc::default(),
             reclaims: Arc::default(),
             quotas: Arc::default(),
             system: None,

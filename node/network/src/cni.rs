@@ -17,7 +17,7 @@ use kactor_ports::{PodNetworkRequest, PortMapping};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
 
-use self::config::{CniConfig, CniConfigError, plugin_type, select_file};
+use self::config::{CniConfig, CniConfigError, PolicyLimitation, plugin_type, select_file};
 use self::plugin_result::{CniOperation, CniPluginError, OUTPUT_BYTES_MAX, parse_output};
 use self::records::{AttachmentStore, CniAttachment};
 use crate::atomic_file;
@@ -131,13 +131,18 @@ impl CniRunner {
         files.map(read).collect()
     }
 
-    /// Returns whether the plugins enforce NetworkPolicies. If the configuration is unreadable, this uses the
-    /// configurations recorded for attached pods, so that editing the file does not lift those pods' isolation.
-    pub fn enforces_policies(&self) -> bool {
-        match self.load_config() {
-            Ok(network) => network.enforces_policies(),
-            Err(_) => self.attachments().values().all(|it| it.network.enforces_policies()),
+    /// Returns why kactor's rules do not enforce NetworkPolicies. A pod keeps the network that it was attached to, so
+    /// policies are left to a plugin only if that plugin has attached every pod. Editing the configuration therefore
+    /// lifts no pod's isolation.
+    pub fn policy_limitation(&self, filters_bridges: bool) -> Option<PolicyLimitation> {
+        let is_delegated = |it: &Option<_>| matches!(it, Some(PolicyLimitation::Delegated(_)));
+        let configured = self.load_config().ok().map(|it| it.policy_limitation(filters_bridges));
+        if configured.as_ref().is_some_and(|it| !is_delegated(it)) {
+            return configured.flatten();
         }
+        let attached = self.attachments().into_values();
+        let attached = attached.map(|it| it.network.policy_limitation(filters_bridges));
+        configured.into_iter().chain(attached).min_by_key(is_delegated).flatten()
     }
 
     /// Returns the UIDs of all pods that have an attachment record.

@@ -30,6 +30,7 @@ mod route_socket;
 pub mod tun;
 mod vxlan_neighbor;
 
+const BRIDGE_NETFILTER_SYSCTL: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 /// Name of the veth interface inside the pod.
 const POD_INTERFACE: &str = "eth0";
 
@@ -134,7 +135,12 @@ pub fn set_loopback_up(netns: &Path) -> Result<(), LinkError> {
 
 /// Makes bridged frames pass the host's netfilter rules. An error means that `br_netfilter` is not loaded.
 pub fn enable_bridge_netfilter() -> Result<(), LinkError> {
-    set_sysctl("/proc/sys/net/bridge/bridge-nf-call-iptables", "1")
+    set_sysctl(BRIDGE_NETFILTER_SYSCTL, "1")
+}
+
+/// Whether the kernel passes bridged IPv4 packets to the host's firewall.
+pub fn is_bridge_netfilter_enabled() -> bool {
+    std::fs::read_to_string(BRIDGE_NETFILTER_SYSCTL).is_ok_and(|it| it.trim() == "1")
 }
 
 /// Returns this host's addresses in `family`, except loopback addresses.

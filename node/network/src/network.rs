@@ -20,7 +20,8 @@ use kactor_pod::environment::{LinkedPort, LinkedService};
 use kactor_pod::pod_files::ResolvConf;
 use kactor_ports::{
     Duplex, HostNetwork, NetworkNodeClient, NetworkWatchSink, PodDialer, PodNetworkBackend,
-    PodNetworkError, PodNetworkRequest, PortMapping, ServiceLinkProvider, UnenforcedPolicies,
+    PodNetworkError, PodNetworkRequest, PortMapping, ProtectionGap, ServiceLinkProvider,
+    UnenforcedPolicies,
 };
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
@@ -585,6 +586,10 @@ impl HostNetwork for NodeNetwork {
 
     fn problem(&self) -> Option<String> {
         self.problems.message()
+    }
+
+    fn protection_gaps(&self) -> Vec<ProtectionGap> {
+        self.policy_sync.protection_gaps()
     }
 
     fn set_cluster_cidr(&self, cidrs: &str) {

@@ -9,6 +9,7 @@ pub mod container_spec;
 pub mod downward;
 pub mod environment;
 pub mod event;
+pub mod failure;
 pub mod huge_pages;
 pub mod image_update;
 pub mod limits;

@@ -25,7 +25,7 @@ pub use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
 pub use self::control_plane::{ControlPlaneClient, NoResponseError, SessionClient};
 pub use self::disk_usage::{ContainerDiskUsage, DiskUsageProvider, DiskUsageScope, PodDiskUsage};
 pub use self::host_network::{
-    HOST_NETWORK_PROBLEM_CONDITION, HostNetwork,
+    HOST_NETWORK_PROBLEM_CONDITION, HostNetwork, ProtectionGap, ProtectionGapKind,
 };
 pub use self::host_stats::{HostStats, HostStatsProvider, ResourceStats};
 pub use self::kubelet_backends::{KubeletBackends, KubeletSettings, VolumeStatsProvider};

@@ -62,10 +62,12 @@ pub struct PolicyName {
     pub uid: String,
 }
 
-/// NetworkPolicies whose rules the host's kernel rejects.
+/// NetworkPolicies that kactor does not enforce on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnenforcedPolicies {
     pub message: String,
+    /// Whether a CNI plugin enforces them instead.
+    pub is_delegated: bool,
     pub policies: BTreeSet<PolicyName>,
 }
 

@@ -54,3 +54,27 @@ fn cluster_dns_leaves_port_53_free_follows_resolv_conf_and_obeys_policies() {
     ));
     wait_for_success(&kubectl, "an ingress rule allows DNS", RESOLVE_API);
 }
+
+#[test]
+fn link_local_nameserver_is_reported_until_its_interface_exists_and_then_used() {
+    let Some(mut hosts) = single_host(&[]) else { return };
+    shell(
+        &hosts,
+        "echo nameserver fe80::53%lan0 >resolv.conf; mount --bind resolv.conf /etc/resolv.conf",
+    );
+    let kubectl = start(&mut hosts);
+    let problem = "nameserver fe80::53%lan0: the host has no such interface";
+    wait_for_problem(&hosts, problem, true);
+    shell(
+        &hosts,
+        "ip link add lan0 type veth peer name lan1; ip link set lan0 up; ip link set lan1 up
+         ip address add fe80::53/64 dev lan0 nodad",
+    );
+    let upstream = hosts.all()[0].in_netns(|| UdpSocket::bind("[::]:53").unwrap());
+    upstream.set_nonblocking(true).unwrap();
+    wait_until("the link-local server gets queries", || {
+        in_client(&kubectl, "nslookup -type=a -timeout=1 -retry=1 outside.test.");
+        upstream.recv(&mut [0; 512]).map_err(|it| it.to_string())
+    });
+    wait_for_problem(&hosts, problem, false);
+}

@@ -12,12 +12,14 @@ const PROBLEMS_PER_KIND_MAX: usize = 5;
 /// Maximum quoted length of a condition's message, in characters.
 const CONDITION_MESSAGE_CHARS_MAX: usize = 1000;
 /// Node conditions that indicate a problem when they are True. The last two are set by node-problem-detector.
-const PROBLEM_CONDITIONS: [&str; 7] = [
+const PROBLEM_CONDITIONS: [&str; 9] = [
     "DiskPressure",
     "MemoryPressure",
     "PIDPressure",
     "NetworkUnavailable",
     "HostNetworkProblem",
+    "PodRuntimeProblem",
+    "ProtectionDisabled",
     "KernelDeadlock",
     "ReadonlyFilesystem",
 ];
@@ -133,6 +135,8 @@ mod tests {
             ("DiskPressure", "False", None),
             ("DiskPressure", "Unknown", None),
             ("HostNetworkProblem", "True", Some("has HostNetworkProblem")),
+            ("PodRuntimeProblem", "True", Some("has PodRuntimeProblem")),
+            ("ProtectionDisabled", "True", Some("has ProtectionDisabled")),
             ("EtcdIsVoter", "True", None),
         ] {
             let since = Some(Timestamp(0));

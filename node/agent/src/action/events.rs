@@ -3,6 +3,7 @@
 
 use futures::channel::mpsc;
 use kactor_pod::event::PodEvent;
+use kactor_pod::failure::FailureCause;
 use kactor_pod::state_machine::ActionTarget;
 
 /// Maximum number of an action's Events that the pod actor has not yet recorded.
@@ -13,6 +14,7 @@ pub struct ActionEventSender {
     /// The container that the action concerns, if any.
     container: Option<String>,
     sender: mpsc::Sender<PodEvent>,
+    failure_cause: Option<FailureCause>,
 }
 
 impl ActionEventSender {
@@ -22,12 +24,26 @@ impl ActionEventSender {
             _ => None,
         };
         let (sender, receiver) = mpsc::channel(QUEUE_LEN_MAX);
-        (Self { container, sender }, receiver)
+        (Self { container, sender, failure_cause: None }, receiver)
     }
 
     /// Emits an Event, or drops it if the queue is full.
     pub fn push(&mut self, event: PodEvent) {
         let _ = self.sender.try_send(PodEvent { container: self.container.clone(), ..event });
+    }
+
+    /// Emits the warning for the error that ends the action, and notes what caused that error.
+    pub(crate) fn push_failure(&mut self, event: PodEvent, cause: FailureCause) {
+        self.set_failure_cause(cause);
+        self.push(event);
+    }
+
+    pub(crate) fn set_failure_cause(&mut self, cause: FailureCause) {
+        self.failure_cause = Some(cause);
+    }
+
+    pub(crate) fn failure_cause(&self) -> Option<FailureCause> {
+        self.failure_cause
     }
 }
 

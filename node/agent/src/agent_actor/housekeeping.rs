@@ -1,5 +1,7 @@
 //! The agent's state between its periodic checks.
 
+use std::time::Duration;
+
 use crate::eviction::pressure::PressureTracker;
 use crate::images::image_gc::ImageRecords;
 use crate::node::static_pods::StaticPods;
@@ -11,6 +13,8 @@ pub struct Housekeeping {
     pub static_pods: StaticPods,
     /// The result of configuring the pod network with the node's pod CIDR.
     pub network_setup: Option<Result<(), String>>,
+    /// Since when a protection has been missing.
+    pub unprotected_since: Option<Duration>,
     /// Whether the host is shutting down. Never reset, because this process exits when the host shuts down.
     pub is_shutting_down: bool,
 }

@@ -20,10 +20,12 @@ use crate::node::node_config::NodeConfig;
 use crate::start::{AGENT, NodeBackends};
 
 mod cpu_manager;
+mod image_changes;
 mod memory;
 mod node_shutdown;
 mod node_status;
 mod pending_admission;
+mod problem_conditions;
 mod restart_all;
 mod start_limiter;
 mod status_writes;
@@ -187,7 +189,8 @@ impl TestNode {
         let terminations = deps.termination_counts.clone();
         let probes = deps.probe_counts.clone();
         let (identity, session) = ((system.clone(), AGENT.to_owned()), api.clone());
-        let machine_info = Arc::new(MachineInfo { cpus: 12, ..MachineInfo::default() });
+        let machine_info =
+            Arc::new(MachineInfo { cpus: 12, serves_dns: true, ..MachineInfo::default() });
         let factory = move || {
             let network = backends.network.clone();
             AgentActor::new(

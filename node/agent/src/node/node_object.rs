@@ -15,7 +15,7 @@ use kactor_json::{Value, json};
 use kactor_model::quantity::{Format, Quantity};
 use kactor_model::well_known::{ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL};
 use kactor_pod::huge_pages;
-use kactor_ports::HOST_NETWORK_PROBLEM_CONDITION;
+use kactor_ports::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
 use kactor_protocol::node::{LOCAL_PV_ROOT_ANNOTATION, SERVES_DNS_LABEL};
 use kactor_protocol::time::Timestamp;
 
@@ -55,6 +55,10 @@ pub struct NodeState {
     pub not_ready_reason: Option<String>,
     /// A host problem that breaks pod networking although the node is ready.
     pub network_problem: Option<String>,
+    /// The pods that the node keeps failing to start or stop, with the errors.
+    pub pod_failures: Option<String>,
+    /// Sorted, the worst first.
+    pub protection_gaps: Vec<ProtectionGap>,
     pub memory_pressure: bool,
     pub disk_pressure: bool,
     pub pid_pressure: bool,
@@ -297,12 +301,21 @@ fn conditions(
         ),
         Some(problem) => (true, "PodTrafficBlocked".to_owned(), problem.clone()),
     };
-    // Nodes with simulated pods have no network.
-    let network = machine_info.serves_dns.then_some((HOST_NETWORK_PROBLEM_CONDITION, network));
+    let pods = match &node_state.pod_failures {
+        None => (false, "NoLastingFailure".to_owned(), "the node starts and stops its pods".into()),
+        Some(failures) => (true, "PodOperationsFail".to_owned(), failures.clone()),
+    };
+    let host_conditions = [
+        (HOST_NETWORK_PROBLEM_CONDITION, network),
+        ("PodRuntimeProblem", pods),
+        ("ProtectionDisabled", protection_condition(&node_state.protection_gaps)),
+    ];
+    // Simulated pods use neither the host's network nor its kernel.
+    let host_conditions = host_conditions.into_iter().filter(|_| machine_info.serves_dns);
     let previous_conditions = previous["conditions"].as_array();
     pressure_conditions
         .into_iter()
-        .chain(network)
+        .chain(host_conditions)
         .chain([("Ready", ready)])
         .map(|(kind, (is_true, reason, message))| {
             let status = if is_true { "True" } else { "False" };
@@ -327,6 +340,16 @@ fn conditions(
             })
         })
         .collect()
+}
+
+/// Returns whether the condition is true, its reason and its message.
+fn protection_condition(gaps: &[ProtectionGap]) -> (bool, String, String) {
+    let Some(worst) = gaps.first() else {
+        return (false, "NoProtectionDisabled".to_owned(), "no protection has failed".to_owned());
+    };
+    let messages: Vec<&str> = gaps.iter().map(|it| it.message.as_str()).collect();
+    let is_problem = worst.kind != ProtectionGapKind::NetworkPolicyDelegated;
+    (is_problem, worst.kind.reason().to_owned(), messages.join("; "))
 }
 
 /// Returns the node's pod CIDR, if the control plane has assigned one.
@@ -446,6 +469,20 @@ mod tests {
             |previous| status(&machine_info(), &NodeState::default(), previous, Timestamp(1000));
         assert_eq!(without_images(&Value::Null).get("images"), None);
         assert_eq!(without_images(&with_images)["images"], json!([]));
+    }
+
+    #[test]
+    fn policies_that_a_plugin_enforces_are_no_problem() {
+        use ProtectionGapKind::{AppArmorNotApplied, NetworkPolicyDelegated};
+        for (kinds, expected) in [
+            (vec![], (false, "NoProtectionDisabled")),
+            (vec![NetworkPolicyDelegated], (false, "NetworkPolicyDelegated")),
+            (vec![AppArmorNotApplied, NetworkPolicyDelegated], (true, "AppArmorNotApplied")),
+        ] {
+            let gaps = kinds.into_iter().map(|kind| ProtectionGap { kind, message: String::new() });
+            let (is_true, reason, _) = protection_condition(&gaps.collect::<Vec<_>>());
+            assert_eq!((is_true, reason.as_str()), expected);
+        }
     }
 
     #[test]

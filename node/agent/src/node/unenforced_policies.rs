@@ -1,5 +1,5 @@
-//! Reports the NetworkPolicies that this host does not enforce because its kernel rejects their rules, with an Event on
-//! each policy and a trace event for `kactor why`.
+//! Reports the NetworkPolicies that kactor does not enforce on this node, with an Event on each policy and a trace event
+//! for `kactor why`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,8 +22,15 @@ pub async fn run_reporter(
     let mut reported = None;
     loop {
         let current = updates.borrow_and_update().clone();
+        let is_delegated = current.as_ref().is_some_and(|it| it.is_delegated);
         for (policy, reason) in unreported(reported.as_ref(), current.as_ref()) {
-            let message = format!("node {node} does not enforce this policy: {reason}");
+            let (type_and_reason, message) = match is_delegated {
+                true => (("Normal", "EnforcedByPlugin"), format!("on node {node}, {reason}")),
+                false => (
+                    ("Warning", "NotEnforced"),
+                    format!("node {node} does not enforce this policy: {reason}"),
+                ),
+            };
             let key =
                 format!("/networking.k8s.io/networkpolicies/{}/{}", policy.namespace, policy.name);
             system.record_trace_event(key, message.clone());
@@ -31,13 +38,8 @@ pub async fn run_reporter(
                 "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
                 "namespace": policy.namespace, "name": policy.name, "uid": policy.uid,
             });
-            let event = build_event(
-                system.env(),
-                &node,
-                involved_object,
-                ("Warning", "NotEnforced"),
-                &message,
-            );
+            let event =
+                build_event(system.env(), &node, involved_object, type_and_reason, &message);
             let target = ApiTarget {
                 group: String::new(),
                 version: "v1".to_owned(),
@@ -91,6 +93,7 @@ mod tests {
         };
         UnenforcedPolicies {
             message: reason.to_owned(),
+            is_delegated: false,
             policies: names.iter().map(name).collect(),
         }
     }

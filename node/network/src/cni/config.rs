@@ -11,27 +11,30 @@ const VERSIONS: [&str; 7] = ["0.1.0", "0.2.0", "0.3.0", "0.3.1", "0.4.0", "1.0.0
 /// Version assumed for a file without `cniVersion`.
 const DEFAULT_VERSION: &str = "0.1.0";
 const EXTENSIONS: [&str; 3] = [".conf", ".conflist", ".json"];
-/// Plugins known not to enforce NetworkPolicies: the reference plugins and Flannel.
-const PLUGINS_WITHOUT_POLICIES: [&str; 18] = [
-    "bandwidth",
-    "bridge",
-    "dhcp",
-    "dummy",
-    "firewall",
-    "flannel",
-    "host-device",
-    "host-local",
-    "ipvlan",
-    "loopback",
-    "macvlan",
-    "portmap",
-    "ptp",
-    "sbr",
-    "static",
-    "tuning",
-    "vlan",
-    "vrf",
-];
+/// Plugins known to enforce NetworkPolicies. With any other plugin kactor enforces them, because a wrong guess must
+/// not lift a pod's isolation.
+const POLICY_PLUGINS: [&str; 6] =
+    ["antrea", "calico", "cilium-cni", "kube-ovn", "ovn-k8s-cni-overlay", "weave-net"];
+/// Plugins that connect a pod directly to a network, so that its packets never reach the host's forward hook.
+const DIRECT_PLUGINS: [&str; 5] = ["host-device", "ipvlan", "macvlan", "sriov", "vlan"];
+/// Plugins that put all pods of a node on one bridge.
+const BRIDGE_PLUGINS: [&str; 2] = ["bridge", "flannel"];
+
+/// Why kactor's rules for NetworkPolicies do not decide about all of a network's traffic.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PolicyLimitation {
+    #[error("the CNI plugin {0} enforces NetworkPolicies instead of kactor")]
+    Delegated(&'static str),
+    #[error(
+        "the traffic of the CNI plugin {0} bypasses the host's firewall; use a plugin that routes through the host"
+    )]
+    Bypassed(&'static str),
+    #[error(
+        "traffic between pods on the CNI bridge bypasses the host's firewall; run `modprobe br_netfilter` and \
+         `sysctl net.bridge.bridge-nf-call-iptables=1`"
+    )]
+    UnfilteredBridge,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CniConfigError {
@@ -126,9 +129,37 @@ impl CniConfig {
         self.plugins.iter().any(|it| declares_capability(it, capability))
     }
 
-    /// Returns whether the network enforces NetworkPolicies itself. Unknown plugins are assumed to do so.
-    pub fn enforces_policies(&self) -> bool {
-        self.plugins.iter().any(|it| !PLUGINS_WITHOUT_POLICIES.contains(&plugin_type(it)))
+    /// Returns `None` if kactor's rules enforce NetworkPolicies on this network. `filters_bridges` says whether the
+    /// kernel passes bridged packets to the host's firewall.
+    pub fn policy_limitation(&self, filters_bridges: bool) -> Option<PolicyLimitation> {
+        let types = self.plugin_types();
+        let main_plugin = types.first()?;
+        if let Some(name) = POLICY_PLUGINS.into_iter().find(|it| types.contains(it)) {
+            return Some(PolicyLimitation::Delegated(name));
+        }
+        if let Some(name) = DIRECT_PLUGINS.into_iter().find(|it| it == main_plugin) {
+            return Some(PolicyLimitation::Bypassed(name));
+        }
+        (BRIDGE_PLUGINS.contains(main_plugin) && !filters_bridges)
+            .then_some(PolicyLimitation::UnfilteredBridge)
+    }
+
+    /// Returns the plugins in the order in which they run. Multus is replaced by the plugins of its first delegate, which
+    /// is the pod network.
+    fn plugin_types(&self) -> Vec<&str> {
+        let mut types = Vec::new();
+        for plugin in &self.plugins {
+            match plugin.get("delegates").and_then(Value::as_array).and_then(|it| it.first()) {
+                Some(delegate) => {
+                    let list = delegate["plugins"].as_array().into_iter().flatten();
+                    types.extend(
+                        [delegate].into_iter().chain(list).filter_map(|it| it["type"].as_str()),
+                    );
+                }
+                None => types.push(plugin_type(plugin)),
+            }
+        }
+        types
     }
 
     /// Builds a plugin's stdin: its configuration, the network name and version, `runtimeConfig` for its capabilities,
@@ -305,17 +336,34 @@ mod tests {
     }
 
     #[test]
-    fn unknown_plugins_are_assumed_to_enforce_policies() {
-        for (plugin_types, expected) in [
-            (vec!["flannel", "portmap"], false),
-            (vec!["bridge", "portmap", "firewall"], false),
-            (vec!["calico", "portmap"], true),
-            (vec!["cilium-cni"], true),
-        ] {
-            let plugins: Vec<Value> = plugin_types.iter().map(|it| json!({ "type": it })).collect();
+    fn only_known_plugins_take_over_policies() {
+        use PolicyLimitation::{Bypassed, Delegated, UnfilteredBridge};
+        let limitation = |plugins: Value, filters_bridges| {
             let list = json!({ "cniVersion": "1.0.0", "name": "n", "plugins": plugins });
-            let network = CniConfig::parse(list.to_string().as_bytes()).unwrap();
-            assert_eq!(network.enforces_policies(), expected, "{plugin_types:?}");
+            CniConfig::parse(list.to_string().as_bytes())
+                .unwrap()
+                .policy_limitation(filters_bridges)
+        };
+        for (plugin_types, filters_bridges, expected) in [
+            ("flannel portmap", true, None),
+            ("bridge istio-cni", true, None),
+            ("bridge linkerd-cni tap", true, None),
+            ("multus-shim", true, None),
+            ("ptp", false, None),
+            ("flannel portmap", false, Some(UnfilteredBridge)),
+            ("macvlan tuning", true, Some(Bypassed("macvlan"))),
+            ("calico portmap istio-cni", false, Some(Delegated("calico"))),
+            ("bridge cilium-cni", true, Some(Delegated("cilium-cni"))),
+        ] {
+            let plugins = plugin_types.split(' ').map(|it| json!({ "type": it })).collect();
+            assert_eq!(limitation(plugins, filters_bridges), expected, "{plugin_types}");
+        }
+        for (delegate, expected) in [
+            (json!({ "type": "flannel" }), None),
+            (json!({ "plugins": [{ "type": "calico" }] }), Some(Delegated("calico"))),
+        ] {
+            let multus = json!([{ "type": "multus", "delegates": [delegate] }]);
+            assert_eq!(limitation(multus, true), expected, "{delegate}");
         }
     }
 }

@@ -208,19 +208,20 @@ fn reports_kubelet_not_ready_message_without_config() {
 }
 
 #[test]
-fn policy_enforcement_is_unchanged_while_config_is_unreadable() {
-    for (plugin, expected) in [("bridge", false), ("calico", true)] {
+fn editing_the_config_lifts_no_attached_pods_isolation() {
+    for (plugin, expected) in
+        [("bridge", None), ("calico", Some(PolicyLimitation::Delegated("calico")))]
+    {
         let add = format!("{plugin}.ADD");
         let fixture = CniFixture::new(&[plugin], &[(add.as_str(), PRINT_RESULT)]);
-        assert!(fixture.runner(LONG_TIMEOUT).enforces_policies(), "no pod is attached");
+        let limitation = || fixture.runner(LONG_TIMEOUT).policy_limitation(true);
+        assert_eq!(limitation(), None, "no pod is attached");
         fixture.configure(&json!([{ "type": plugin }]));
         fixture.add(LONG_TIMEOUT, &pod_request()).unwrap();
-        assert_eq!(fixture.runner(LONG_TIMEOUT).enforces_policies(), expected, "{plugin}");
+        assert_eq!(limitation(), expected, "{plugin}");
         fs::write(fixture.path("10-net.conflist"), "{").unwrap();
-        assert_eq!(
-            fixture.runner(LONG_TIMEOUT).enforces_policies(),
-            expected,
-            "{plugin}, truncated file"
-        );
+        assert_eq!(limitation(), expected, "{plugin}, truncated file");
+        fixture.configure(&json!([{ "type": "calico" }]));
+        assert_eq!(limitation(), expected, "{plugin}, then calico");
     }
 }

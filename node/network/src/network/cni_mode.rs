@@ -1,8 +1,8 @@
 //! The node's network when CNI plugins connect pods. The plugins handle links, routes and NAT, and kactor handles
 //! Services and DNS.
 //!
-//! kactor enforces NetworkPolicies only if the plugins are known not to enforce them. With two sets of rules, each
-//! would block traffic that the other allows.
+//! kactor enforces NetworkPolicies unless a plugin is known to enforce them. With two sets of rules, each would block
+//! traffic that the other allows.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -14,6 +14,7 @@ use kactor_protocol::ErrorChain;
 use super::NodeNetwork;
 use super::error::NodeNetworkError;
 use crate::cidr::{Cidr, ipv4};
+use crate::cni::config::PolicyLimitation;
 use crate::cni::records::CniAttachment;
 use crate::cni::{CniRunner, plugin_result};
 use crate::ipam::PodIpam;
@@ -62,7 +63,7 @@ impl NodeNetwork {
         netns: &Path,
         request: PodNetworkRequest,
     ) -> Result<Vec<IpAddr>, NodeNetworkError> {
-        let cni_enforces = self.cni_enforces_policies();
+        let cni_enforces = matches!(self.policy_limitation(), Some(PolicyLimitation::Delegated(_)));
         if !cni_enforces {
             self.wait_for_policy_data(pod_uid).await;
         }
@@ -100,10 +101,9 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Returns whether CNI plugins enforce NetworkPolicies. The result does not matter while there is no CNI
-    /// configuration, because no pod can be attached then.
-    pub(super) fn cni_enforces_policies(&self) -> bool {
-        self.cni.as_ref().is_some_and(|it| it.enforces_policies())
+    /// Returns `None` on the built-in network.
+    pub(super) fn policy_limitation(&self) -> Option<PolicyLimitation> {
+        self.cni.as_ref()?.policy_limitation(links::is_bridge_netfilter_enabled())
     }
 }
 

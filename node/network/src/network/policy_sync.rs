@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_json::Value;
-use kactor_ports::{PolicyName, UnenforcedPolicies};
+use kactor_ports::{PolicyName, ProtectionGap, ProtectionGapKind, UnenforcedPolicies};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
 use kactor_runtime::watch;
@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use super::table_monitor::TableMonitor;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
+use crate::cni::config::PolicyLimitation;
 use crate::ipam::IpLease;
 use crate::nft::message::NftFamily;
 use crate::nft::table::source_filter::AllowedSources;
@@ -40,6 +41,8 @@ pub(super) struct PolicySync {
     /// The generation that the kernel's policy rules reflect, like `NodeNetwork::rules_applied`.
     pub(super) applied: watch::Sender<u64>,
     unenforced: watch::Sender<Option<UnenforcedPolicies>>,
+    /// Why the kernel rejected the anti-spoofing rules.
+    source_filter_error: Mutex<Option<String>>,
 }
 
 /// The contents of one family's table.
@@ -48,14 +51,6 @@ struct PolicyTable {
     policies: PolicyRules,
     tunnel_filter: Option<VxlanPortFilter>,
     dns_filter: Option<DnsFilter>,
-}
-
-/// The source address filter that was last sent to the kernel.
-#[derive(Default)]
-struct SourceFilterState {
-    sources: Option<AllowedSources>,
-    /// Whether the kernel rejected it, so that the warning is logged only once.
-    is_rejected: bool,
 }
 
 impl PolicySync {
@@ -84,7 +79,12 @@ impl PolicySync {
 
     /// Publishes why policies are not enforced. Subscribers are notified only if the reason or the set of policies
     /// changes.
-    fn report_unenforced(&self, reason: Option<String>) {
+    fn report_unenforced(&self, error: Option<String>, limitation: Option<PolicyLimitation>) {
+        let is_delegated = matches!(limitation, Some(PolicyLimitation::Delegated(_)));
+        let reason = match limitation {
+            Some(it) if is_delegated || error.is_none() => Some(it.to_string()),
+            _ => error,
+        };
         let name = |it: &wire::ResolvedPolicy| PolicyName {
             namespace: it.namespace.clone(),
             name: it.name.clone(),
@@ -92,7 +92,8 @@ impl PolicySync {
         };
         let current = reason.map(|reason| {
             let cache = self.cache();
-            UnenforcedPolicies { message: reason, policies: cache.policies().map(name).collect() }
+            let policies = cache.policies().map(name).collect();
+            UnenforcedPolicies { message: reason, is_delegated, policies }
         });
         self.unenforced.send_if_modified(|it| {
             let has_changed = *it != current;
@@ -100,24 +101,56 @@ impl PolicySync {
             has_changed
         });
     }
+
+    fn source_filter_error(&self) -> MutexGuard<'_, Option<String>> {
+        self.source_filter_error.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Nothing is unprotected while no NetworkPolicy asks for protection.
+    pub(super) fn protection_gaps(&self) -> Vec<ProtectionGap> {
+        let mut gaps = Vec::new();
+        if let Some(it) = self.unenforced.borrow().as_ref().filter(|it| !it.policies.is_empty()) {
+            gaps.push(match it.is_delegated {
+                true => ProtectionGap {
+                    kind: ProtectionGapKind::NetworkPolicyDelegated,
+                    message: it.message.clone(),
+                },
+                false => ProtectionGap {
+                    kind: ProtectionGapKind::NetworkPolicyNotEnforced,
+                    message: format!("NetworkPolicies are not enforced: {}", it.message),
+                },
+            });
+        }
+        let error = self.source_filter_error().clone();
+        gaps.extend(error.map(|error| ProtectionGap {
+            kind: ProtectionGapKind::AntiSpoofingDisabled,
+            message: format!(
+                "pods with NET_RAW can bypass NetworkPolicies, because the anti-spoofing rules were rejected \
+                 ({error}); use a kernel with CONFIG_NF_TABLES_BRIDGE"
+            ),
+        }));
+        gaps
+    }
 }
 
 impl NodeNetwork {
     pub(super) async fn run_policy_sync(self: Arc<Self>) {
         let mut applied_tables: BTreeMap<IpFamily, PolicyTable> = BTreeMap::new();
-        let mut state = SourceFilterState::default();
+        let mut written_sources = None;
         let mut retry_delay = RETRY_DELAY_MIN;
         let mut monitor = TableMonitor::new(&self.names.policy_table, "ingress");
         loop {
             if monitor.wait_for_change(&self.env, &self.policy_sync.wake).await {
                 applied_tables.clear();
-                state.sources = None;
+                written_sources = None;
             }
             let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
-            self.sync_source_filter(&mut state, &mut monitor);
+            self.sync_source_filter(&mut written_sources, &mut monitor);
+            let limitation = self.policy_limitation();
+            let is_delegated = matches!(limitation, Some(PolicyLimitation::Delegated(_)));
             let mut first_error = None;
             for &family in self.families() {
-                let rules = self.plan_policies(family);
+                let rules = self.plan_policies(family, is_delegated);
                 let Some(rules) = rules.filter(|it| applied_tables.get(&family) != Some(it)) else {
                     continue;
                 };
@@ -135,7 +168,7 @@ impl NodeNetwork {
                     }
                 }
             }
-            self.policy_sync.report_unenforced(first_error.clone());
+            self.policy_sync.report_unenforced(first_error.clone(), limitation);
             if let Some(message) = first_error {
                 tracing::error!(error = %message, "failed to apply NetworkPolicy rules, so they are not enforced on this host; will retry");
                 self.env.sleep(retry_delay).await;
@@ -150,21 +183,24 @@ impl NodeNetwork {
 
     /// Updates the anti-spoofing rules. A failure blocks nothing else, since many kernels lack nftables bridge support.
     /// The next pod change retries.
-    fn sync_source_filter(&self, state: &mut SourceFilterState, monitor: &mut TableMonitor) {
+    fn sync_source_filter(&self, written: &mut Option<AllowedSources>, monitor: &mut TableMonitor) {
         let sources = self.plan_source_filter();
-        let Some(sources) = sources.filter(|it| state.sources.as_ref() != Some(it)) else {
+        let Some(sources) = sources.filter(|it| written.as_ref() != Some(it)) else {
             return;
         };
-        let written = nft::replace_source_filter(&self.names.policy_table, &sources);
-        if let (Err(error), false) = (&written, state.is_rejected) {
+        let error = nft::replace_source_filter(&self.names.policy_table, &sources).err();
+        let error = error.filter(|_| !sources.is_empty()).map(|it| ErrorChain(&it).to_string());
+        let previous =
+            std::mem::replace(&mut *self.policy_sync.source_filter_error(), error.clone());
+        if let (Some(error), None) = (error, previous) {
             tracing::warn!(
-                error = %ErrorChain(error),
+                error,
                 "failed to install anti-spoofing rules, so pods with NET_RAW can bypass NetworkPolicies; \
                      check that the kernel supports nf_tables for bridges"
             );
         }
         monitor.record_write(&self.env, NftFamily::BRIDGE);
-        *state = SourceFilterState { sources: Some(sources), is_rejected: written.is_err() };
+        *written = Some(sources);
     }
 
     /// Returns `None` until policies are synced, like `plan_policies`.
@@ -202,7 +238,7 @@ impl NodeNetwork {
     }
 
     /// Returns `None` until policies are fully synced, which keeps the rules of an earlier run in place.
-    fn plan_policies(&self, family: IpFamily) -> Option<PolicyTable> {
+    fn plan_policies(&self, family: IpFamily, is_delegated: bool) -> Option<PolicyTable> {
         let addresses: BTreeMap<String, IpAddr> = {
             let ipam = self.ipam();
             let leases = ipam.as_ref()?.leases();
@@ -210,11 +246,10 @@ impl NodeNetwork {
         };
         let gateway = self.ipam().as_ref()?.gateway();
         let server = DnsAddresses { service: self.dns_address, gateway };
-        let (cni_enforces, tunnel_filter) =
-            (self.cni_enforces_policies(), self.plan_tunnel_filter(family));
+        let tunnel_filter = self.plan_tunnel_filter(family);
         let cache = self.policy_sync.cache();
         let plan = || {
-            if cni_enforces {
+            if is_delegated {
                 return PolicyTable {
                     policies: PolicyRules::default(),
                     tunnel_filter,
