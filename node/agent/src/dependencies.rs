@@ -18,6 +18,7 @@ use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
+use crate::disk_usage::DiskUsageMeter;
 use crate::eviction::EvictionContext;
 use crate::images::ImageContext;
 use crate::kubelet_config::KubeletConfig;
@@ -25,6 +26,7 @@ use crate::lifecycle::LifecycleContext;
 use crate::logs::pod_logs::PodLogs;
 use crate::node::host_addresses::HostAddresses;
 use crate::node::node_config::NodeConfig;
+use crate::node::pod_problems::PodProblems;
 use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
 use crate::resources::cpu_policy::CpuTopologyPolicy;
@@ -61,6 +63,7 @@ pub struct AgentDependencies {
     pub probe_counts: Arc<ProbeCounts>,
     pub termination_counts: Arc<TerminationCounts>,
     pub pod_metrics: Arc<PodMetrics>,
+    pub pod_problems: Arc<PodProblems>,
     pub reclaims: Arc<ActiveReclaims>,
     pub quotas: Arc<QuotaTracker>,
     /// Used to record trace events for `kactor why`. Set once the node has started.
@@ -194,6 +197,10 @@ impl AgentDependencies {
             pod_network: self.pod_network.clone(),
             streams: self.pod_streams(dialer),
             volume_stats: Arc::new(self.volume_context()),
+            disk_usage: Arc::new(DiskUsageMeter {
+                storage: self.eviction_context(),
+                volumes: self.volume_context(),
+            }),
             probe_counts: self.probe_counts.clone(),
             termination_counts: self.termination_counts.clone(),
             pod_metrics: self.pod_metrics.clone(),
