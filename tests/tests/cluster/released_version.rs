@@ -1,8 +1,9 @@
 //! Upgrades a three-host cluster of a released version, with real pods and under load. `tests/upgrade` runs this.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use kactor_tests::harness::hosts::TestHost;
 use kactor_tests::harness::{Kubectl, TestHosts, binary, busybox, kubectl, skip};
 
 use crate::cluster::scenarios::CLIENTS;
@@ -44,6 +45,15 @@ fn observe_pods(kubectl: &Kubectl) -> Vec<String> {
     pods.iter().enumerate().map(describe).collect()
 }
 
+/// Returns a copy of the binary under test, with `name` appended so that it has its own checksum.
+fn copy_of_this_build(host: &TestHost, name: &str) -> PathBuf {
+    let path = host.dir().join(name).join("kactor");
+    install(binary::kactor(), &path);
+    std::fs::File::options().append(true).open(&path).unwrap().write_all(name.as_bytes()).unwrap();
+    write_checksums(&path);
+    path
+}
+
 #[test]
 #[ignore = "needs the binary of a released version; run tests/upgrade"]
 fn loses_no_write_and_restarts_no_container() {
@@ -72,34 +82,42 @@ fn loses_no_write_and_restarts_no_container() {
     kubectl.apply(WORKLOAD);
     let before = observe_pods(&kubectl);
     println!("before:\n{}", before.join("\n"));
-    // Trailing bytes give the binary another checksum.
-    let next = hosts.all()[0].dir().join("next/kactor");
-    install(binary::kactor(), &next);
-    std::fs::File::options().append(true).open(&next).unwrap().write_all(b"next").unwrap();
-    write_checksums(&next);
+    let [current, next] = ["current", "next"].map(|it| copy_of_this_build(&hosts.all()[0], it));
     let load = Workload::start(&hosts, CLIENTS);
 
-    // A released version without `kactor upgrade` is upgraded manually.
-    for index in [1, 2, 0] {
+    // One host is upgraded manually, and so are all if the released version lacks `kactor upgrade`.
+    let has_upgrade_command = hosts.all()[0].kactor(&["upgrade", "--help"]).is_ok();
+    let manual_hosts: &[usize] = if has_upgrade_command { &[1] } else { &[1, 2, 0] };
+    for &index in manual_hosts {
         load.wait_for_writes(100);
         let host = hosts.host(index);
-        install(binary::kactor(), &installed_binary(host));
+        install(&current, &installed_binary(host));
         assert!(host.stop().success());
         host.start();
         hosts.wait_voters(N_HOSTS);
         assert_eq!(observe_pods(&kubectl), before, "after the restart of host-{}", index + 1);
         if index == 1 {
             let result = upgrade(&hosts.all()[index], &next, &["--dry-run"]);
-            assert!(result.is_ok() || result.stderr.contains("upgrade it manually"), "{result:?}");
+            let is_unsupported =
+                !has_upgrade_command && result.stderr.contains("upgrade it manually");
+            assert!(result.is_ok() || is_unsupported, "{result:?}");
         }
     }
+    let upgrade_from_host_1 = |binary: &Path, n_hosts: usize| {
+        let result = upgrade(&hosts.all()[0], binary, &["--min-ready", "3"]);
+        let summary = format!("upgraded {n_hosts} host(s)");
+        assert!(result.stdout.contains(&summary), "{}", result.combined());
+        print!("{}", result.stdout);
+        load.wait_for_writes(100);
+        assert_eq!(observe_pods(&kubectl), before, "after the upgrade to {binary:?}");
+    };
+    if has_upgrade_command {
+        // host-1 still has the released version, so this runs that version's command and trial run.
+        upgrade_from_host_1(&current, N_HOSTS - 1);
+    }
+    // This build must be able to upgrade to a later one.
+    upgrade_from_host_1(&next, N_HOSTS);
 
-    // All hosts now support `kactor upgrade`, so the second upgrade uses it.
-    let result = upgrade(&hosts.all()[0], &next, &["--min-ready", "3"]);
-    assert!(result.stdout.contains("upgraded 3 host(s)"), "{}", result.combined());
-    print!("{}", result.stdout);
-
-    load.wait_for_writes(100);
     println!("no write was lost: {}", load.finish());
     assert_eq!(observe_pods(&kubectl), before);
     println!("no container restarted");
