@@ -12,6 +12,7 @@ mod configuration;
 mod containers;
 mod control_hosts;
 mod control_plane;
+mod crash_states;
 mod cri;
 mod data_directory;
 mod dataplane;
