@@ -40,6 +40,7 @@ mod repair;
 mod runtime_parity;
 mod sim;
 mod snapshot;
+mod soak;
 mod structure;
 mod tenants;
 mod tidy;
