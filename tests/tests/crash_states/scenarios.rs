@@ -213,7 +213,7 @@ fn image_import_and_first_use() {
 }
 
 /// Starts the pod `web`, which mounts a PVC, a ConfigMap, a Secret and an `emptyDir`. It writes a file to the PVC and
-/// syncs it. Once the ConfigMap `volume-used` exists, a new container does not write it again, which would hide its loss.
+/// syncs it. Once the ConfigMap `volume-used` exists, a new container leaves the file alone, so that its loss shows.
 fn start_pod_with_volumes(run: &ScenarioRun) {
     run.change(CONFIG_MAPS, "settings", None, Some("from-a-configmap"));
     run.change(SECRETS, "password", None, ONE);
