@@ -10,6 +10,9 @@ use kactor_simulations::SimRng;
 
 use super::model::{Fate, Inode, Losses, Operation, Record};
 
+/// How many of the points that `overwrites_after_growth` finds are in a sample.
+const RISKY_POINTS_MAX: usize = 3;
+
 /// Which unsynced operations a power cut loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LossPattern {
@@ -100,8 +103,9 @@ pub fn sample(record: &Record, first_point: usize, n_random: usize, seed: u64) -
         [LossPattern::Data, LossPattern::Everything]
             .map(|pattern| PowerCut { point: end, pattern }),
     );
-    let risky_point = largest_overwrite_in_grown_file(record, first_point);
-    cuts.extend(risky_point.map(|point| PowerCut { point, pattern: LossPattern::Metadata }));
+    let risky_points = overwrites_after_growth(record, first_point).into_iter();
+    let risky_cuts = risky_points.map(|point| PowerCut { point, pattern: LossPattern::Metadata });
+    cuts.extend(risky_cuts.take(RISKY_POINTS_MAX));
 
     // Choose a kind of step first, so that thousands of appends do not crowd out a single rename.
     let mut kinds: BTreeMap<_, Vec<usize>> = BTreeMap::new();
@@ -120,35 +124,37 @@ pub fn sample(record: &Record, first_point: usize, n_random: usize, seed: u64) -
     cuts
 }
 
-/// The unsynced changes to one file.
+/// The state of one file since its last sync.
 #[derive(Default)]
 struct FileGrowth {
     length: usize,
     synced_length: usize,
-    overwritten_bytes: usize,
+    synced_at: usize,
 }
 
-/// Returns the point at which the most synced bytes have been overwritten in a file whose growth is not yet synced. A
-/// database that moves its pages to the end of its file and reuses their old place can lose both copies there.
-fn largest_overwrite_in_grown_file(record: &Record, first_point: usize) -> Option<usize> {
+/// Returns the points at which a file has grown and synced bytes of it have then been overwritten: the last such point
+/// before each sync, those with the most bytes first. A database that moves its pages to the end of its file and reuses
+/// their old place can lose both copies there.
+fn overwrites_after_growth(record: &Record, first_point: usize) -> Vec<usize> {
     let mut files: BTreeMap<Inode, FileGrowth> = BTreeMap::new();
-    let (mut best_point, mut best_bytes) = (None, 0);
-    let sync = |it: &mut FileGrowth| (it.synced_length, it.overwritten_bytes) = (it.length, 0);
+    // The number of overwritten bytes and the last point, by file and by its preceding sync.
+    let mut overwrites: BTreeMap<(Inode, usize), (usize, usize)> = BTreeMap::new();
     for (index, step) in record.steps().iter().enumerate() {
+        let sync = |it: &mut FileGrowth| (it.synced_length, it.synced_at) = (it.length, index);
         match &step.operation {
             Operation::Allocate { inode, content, .. } => {
                 files.entry(*inode).or_default().length = content.len();
             }
             Operation::Resize { inode, length } => {
-                files.entry(*inode).or_default().length = *length
+                files.entry(*inode).or_default().length = *length;
             }
             Operation::Write { inode, offset, data } => {
                 let (file, end) = (files.entry(*inode).or_default(), offset + data.len());
                 file.length = file.length.max(end);
-                file.overwritten_bytes += end.min(file.synced_length).saturating_sub(*offset);
-                let has_grown = file.length > file.synced_length;
-                if index >= first_point && has_grown && file.overwritten_bytes > best_bytes {
-                    (best_point, best_bytes) = (Some(index + 1), file.overwritten_bytes);
+                let n_bytes = end.min(file.synced_length).saturating_sub(*offset);
+                if index >= first_point && file.length > file.synced_length && n_bytes > 0 {
+                    let overwrite = overwrites.entry((*inode, file.synced_at)).or_default();
+                    *overwrite = (overwrite.0 + n_bytes, index + 1);
                 }
             }
             Operation::Fsync(inode) | Operation::Fdatasync(inode) => {
@@ -158,7 +164,9 @@ fn largest_overwrite_in_grown_file(record: &Record, first_point: usize) -> Optio
             _ => {}
         }
     }
-    best_point
+    let mut overwrites: Vec<(usize, usize)> = overwrites.into_values().collect();
+    overwrites.sort_unstable();
+    overwrites.into_iter().rev().map(|(_, point)| point).collect()
 }
 
 mod tests {
@@ -204,13 +212,15 @@ mod tests {
     #[test]
     fn finds_overwrites_in_a_file_whose_growth_is_not_synced() {
         for (script, expected) in [
-            ("write a 2 x; write a 0 y; sync_file_range a; write a 1 z; fsync a", Some(8)),
-            ("resize a 9; write a 0 y", Some(6)),
-            ("write a 2 x; fsync a; write a 0 y", None),
-            ("write a 2 x; write a 3 y", None),
+            ("write a 2 x; write a 0 y; sync_file_range a; write a 1 z; fsync a", vec![8]),
+            ("resize a 9; write a 0 y", vec![6]),
+            ("write a 2 x; write a 0 yy; fsync a; write a 3 x; write a 0 y", vec![6, 9]),
+            ("write a 0 y; write a 2 x", vec![]),
+            ("write a 2 x; fsync a; write a 0 y", vec![]),
+            ("write a 2 x; write a 3 y", vec![]),
         ] {
             let record = record(&format!("create a; write a 0 oo; syncfs; {script}"));
-            assert_eq!(largest_overwrite_in_grown_file(&record, 0), expected, "{script}");
+            assert_eq!(overwrites_after_growth(&record, 0), expected, "{script}");
         }
     }
 }
