@@ -19,6 +19,7 @@ mod lifecycle;
 pub mod network;
 pub mod port;
 pub mod postgresql;
+pub mod power_cut;
 pub mod process;
 pub mod rest;
 pub mod skip;

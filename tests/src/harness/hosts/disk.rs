@@ -1,9 +1,12 @@
 //! A small per-host disk: a loop-mounted file system that can be filled up, or frozen to simulate a hung disk.
+//! `harness::power_cut` cuts its power.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
@@ -11,7 +14,10 @@ use nix::sys::statvfs::statvfs;
 use super::super::process;
 
 pub struct LoopDisk {
+    image: PathBuf,
     mount_point: PathBuf,
+    /// The device number of the mounted file system.
+    device: AtomicU64,
     is_frozen: bool,
 }
 
@@ -25,8 +31,29 @@ impl LoopDisk {
         let file = File::create(image).expect("failed to create the disk image");
         file.set_len(mib << 20).expect("a sparse file takes no space");
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image));
-        run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(mount_point));
-        Self { mount_point: mount_point.to_owned(), is_frozen: false }
+        let (image, mount_point) = (image.to_owned(), mount_point.to_owned());
+        let disk = Self { image, mount_point, device: AtomicU64::new(0), is_frozen: false };
+        disk.mount_image();
+        disk
+    }
+
+    #[track_caller]
+    pub(in crate::harness) fn mount_image(&self) {
+        run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.mount_point));
+        let root = std::fs::metadata(&self.mount_point).expect("the disk is mounted");
+        self.device.store(root.dev(), Ordering::SeqCst);
+    }
+
+    pub(in crate::harness) fn device(&self) -> u64 {
+        self.device.load(Ordering::SeqCst)
+    }
+
+    pub fn image(&self) -> &Path {
+        &self.image
+    }
+
+    pub fn mount_point(&self) -> &Path {
+        &self.mount_point
     }
 
     /// Returns the filler file's path. `lost+found` is the only foreign entry that kactor tolerates in a data
