@@ -122,7 +122,8 @@ const CLIENT_FLAGS: &[&str] = &[
     "--secure-port=0",
 ];
 
-const API_FLAGS: &[&str] = &[
+/// The flags of kube-apiserver, which must run in the directory of [`write_credentials`].
+pub const API_FLAGS: &[&str] = &[
     "--bind-address=127.0.0.1",
     "--advertise-address=127.0.0.1",
     "--endpoint-reconciler-type=none",
@@ -139,7 +140,7 @@ const API_FLAGS: &[&str] = &[
 ];
 
 /// Writes a CA, a server certificate and an admin kubeconfig.
-fn write_credentials(dir: &Path, port: u16) -> anyhow::Result<()> {
+pub fn write_credentials(dir: &Path, port: u16) -> anyhow::Result<()> {
     let new_params = |name: &str, hosts: &[&str]| {
         let hosts: Vec<String> = hosts.iter().map(|it| (*it).to_owned()).collect();
         let mut params = CertificateParams::new(hosts)?;
