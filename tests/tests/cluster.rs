@@ -5,9 +5,11 @@
 
 mod addresses;
 mod certificates;
+mod checker;
 mod hosts;
 mod imported_images;
 mod joining;
+mod random_faults;
 mod recovery;
 mod released_version;
 mod scenarios;
