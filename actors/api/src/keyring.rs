@@ -238,7 +238,8 @@ impl Keyring {
 
     /// Whether the keys are available and yet do not decrypt this object.
     pub fn is_undecryptable(&self, stored: &StoredObject) -> bool {
-        matches!(self.decrypt(stored), Err(KeyringError::Cipher(_)))
+        // A body that is damaged on this host's disk is intact on the others, and must not be offered for deletion.
+        stored.verify_body().is_ok() && matches!(self.decrypt(stored), Err(KeyringError::Cipher(_)))
     }
 
     /// Returns the precondition that keeps these writes from committing after a rotation has replaced their encryption
