@@ -27,8 +27,8 @@ pub fn check(history: &ClientHistory) -> Violations {
     let mut violations = Violations::default();
     for collection in &history.collections {
         let log = ChangeLog::build(collection, &mut violations);
-        watches::check(collection, history.cache, &log, &mut violations);
-        ordering::check(collection, history.cache, &log, &mut violations);
+        watches::check(collection, history.server, &log, &mut violations);
+        ordering::check(collection, history.server, &log, &mut violations);
     }
     revocation::check(&history.access, &mut violations);
     violations

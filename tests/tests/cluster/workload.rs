@@ -33,8 +33,8 @@ pub use self::recorder::FailedWrite;
 use self::recorder::{CallRecorder, Recording};
 use self::watchers::CollectionWatcher;
 use crate::cluster::checker::history::{
-    ApiAnswer, ApiOperation, CacheModel, ClientHistory, CollectionHistory, CollectionKind,
-    FENCE_KEY, ReadVersion, WriteVerb,
+    ApiAnswer, ApiOperation, ClientHistory, CollectionHistory, CollectionKind, FENCE_KEY,
+    ReadVersion, ServerUnderTest, WriteVerb,
 };
 use crate::cluster::checker::{self, coverage};
 
@@ -48,7 +48,7 @@ pub struct WorkloadTarget {
     /// Admin credentials that all servers accept.
     pub kubeconfig: PathBuf,
     pub servers: Vec<ServerAddress>,
-    pub cache: CacheModel,
+    pub server: ServerUnderTest,
 }
 
 impl WorkloadTarget {
@@ -58,7 +58,7 @@ impl WorkloadTarget {
             ServerAddress { address: host.server(), name: host.address().to_string() }
         };
         let servers = indexes.iter().map(server).collect();
-        Self { kubeconfig: hosts.all()[0].kubeconfig(), servers, cache: CacheModel::Replica }
+        Self { kubeconfig: hosts.all()[0].kubeconfig(), servers, server: ServerUnderTest::Kactor }
     }
 }
 
@@ -211,9 +211,9 @@ impl Workload {
         self.recorder.hosts[host].next_generation();
     }
 
-    /// Sends one host another mix of operations, until this is called with `None`.
-    pub fn set_host_mix(&self, host_mix: Option<(usize, OperationMix)>) {
-        *self.control.host_mix.lock().unwrap() = host_mix;
+    /// Changes the operations that the clients send to one host.
+    pub fn set_host_mix(&self, host: usize, mix: OperationMix) {
+        self.control.host_mixes.lock().unwrap().insert(host, mix);
     }
 
     /// Returns how many responses the host has sent, including errors.
@@ -343,7 +343,7 @@ fn new_recorder(target: &WorkloadTarget, options: &WorkloadOptions) -> CallRecor
         _ => &[CollectionKind::ConfigMap],
     };
     let mut recording = Recording::default();
-    recording.history.cache = target.cache;
+    recording.history.server = target.server;
     for &kind in kinds {
         let history = CollectionHistory { kind, calls: Vec::new(), watches: Vec::new() };
         recording.history.collections.push(history);

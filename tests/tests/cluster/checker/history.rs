@@ -11,21 +11,22 @@ pub const FENCE_KEY: usize = KEYS - 1;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ClientHistory {
-    pub cache: CacheModel,
+    pub server: ServerUnderTest,
     pub collections: Vec<CollectionHistory>,
     pub access: AccessHistory,
     /// What the test did to the cluster. Used only to explain a violation.
     pub faults: Vec<(RunTime, String)>,
 }
 
-/// Where a server takes its watches and its reads at `resourceVersion=0` from.
+/// The server under test. kactor promises a little more than kube-apiserver.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CacheModel {
-    /// kactor: from the same state as every other read.
+pub enum ServerUnderTest {
+    /// Serves all reads and watches from one state, and does not store a write that it answers with 503.
     #[default]
-    Replica,
-    /// kube-apiserver: from a cache that lags behind the reads that go to etcd, and starts without past changes.
-    WatchCache,
+    Kactor,
+    /// Serves watches and reads at `resourceVersion=0` from a cache, which lags behind the reads that go to etcd and
+    /// starts without past changes.
+    KubeApiserver,
 }
 
 /// Microseconds since the start of the run, on the one clock that all clients share.

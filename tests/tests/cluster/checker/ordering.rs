@@ -14,8 +14,8 @@ use std::fmt;
 
 use super::change_log::ChangeLog;
 use super::history::{
-    ApiAnswer, ApiCall, ApiOperation, CacheModel, ChangeType, CollectionHistory, HostIdentity,
-    KEYS, ObjectState, ReadVersion, RunTime, WatchSession, WriteVerb,
+    ApiAnswer, ApiCall, ApiOperation, ChangeType, CollectionHistory, HostIdentity, KEYS,
+    ObjectState, ReadVersion, RunTime, ServerUnderTest, WatchSession, WriteVerb,
 };
 use super::model;
 use super::violation::{Guarantee, Violations};
@@ -75,7 +75,7 @@ enum ChangeCause {
 
 struct OrderCheck<'a> {
     log: &'a ChangeLog,
-    cache: CacheModel,
+    server: ServerUnderTest,
     cluster_floor: FloorSteps<'a>,
     host_floors: BTreeMap<HostIdentity, FloorSteps<'a>>,
     /// By position.
@@ -86,7 +86,7 @@ struct OrderCheck<'a> {
 
 pub fn check(
     history: &CollectionHistory,
-    cache: CacheModel,
+    server: ServerUnderTest,
     log: &ChangeLog,
     violations: &mut Violations,
 ) {
@@ -98,7 +98,7 @@ pub fn check(
     observations.sort_by_key(Observation::received);
     let mut check = OrderCheck {
         log,
-        cache,
+        server,
         cluster_floor: FloorSteps::default(),
         host_floors: BTreeMap::new(),
         causes: vec![ChangeCause::Unknown; log.end() + 1],
@@ -159,11 +159,11 @@ impl<'a> OrderCheck<'a> {
 
     /// Whether the answer came from the state that the host's reads at `resourceVersion=0` use.
     fn shows_state_of_host(&self, call: &ApiCall) -> bool {
-        match (self.cache, call.operation) {
+        match (self.server, call.operation) {
             (_, ApiOperation::Write { .. }) => false,
-            (CacheModel::Replica, _) => true,
+            (ServerUnderTest::Kactor, _) => true,
             // While its cache is starting, kube-apiserver passes a get to etcd, but rejects such a list.
-            (CacheModel::WatchCache, operation) => {
+            (ServerUnderTest::KubeApiserver, operation) => {
                 operation == ApiOperation::List { version: ReadVersion::Any, is_paged: false }
             }
         }
@@ -246,7 +246,12 @@ impl<'a> OrderCheck<'a> {
     /// change are interchangeable from then on. So this order finds a matching whenever there is one.
     fn explain_remaining_changes(&self, history: &CollectionHistory, violations: &mut Violations) {
         let mut unknown: Vec<(usize, usize, WriteVerb)> = Vec::new();
-        for call in history.calls.iter().filter(|it| matches!(it.answer, ApiAnswer::Unknown(_))) {
+        let is_unknown = |call: &&ApiCall| match call.answer {
+            ApiAnswer::Unknown(Some(503)) => self.server != ServerUnderTest::Kactor,
+            ApiAnswer::Unknown(_) => true,
+            _ => false,
+        };
+        for call in history.calls.iter().filter(is_unknown) {
             if let ApiOperation::Write { key, write, is_dry_run: false } = call.operation {
                 let floor = self.cluster_floor.before(call.called).map_or(0, |it| it.0);
                 unknown.push((floor, key, write));

@@ -1,7 +1,7 @@
 //! Checks that each watch delivers the changes after its start revision, in order and without gaps.
 
 use super::change_log::ChangeLog;
-use super::history::{CacheModel, CollectionHistory, WatchSession, WatchedEvent};
+use super::history::{CollectionHistory, ServerUnderTest, WatchSession, WatchedEvent};
 use super::violation::{Guarantee, Violations};
 
 /// kactor keeps a replaced version for five minutes. The margin covers the time until a watch reports the change.
@@ -9,18 +9,18 @@ const RETENTION_MICROS: u64 = 120_000_000;
 
 pub fn check(
     history: &CollectionHistory,
-    cache: CacheModel,
+    server: ServerUnderTest,
     log: &ChangeLog,
     violations: &mut Violations,
 ) {
     for watch in &history.watches {
-        check_watch(watch, cache, log, violations);
+        check_watch(watch, server, log, violations);
     }
 }
 
 fn check_watch(
     watch: &WatchSession,
-    cache: CacheModel,
+    server: ServerUnderTest,
     log: &ChangeLog,
     violations: &mut Violations,
 ) {
@@ -46,7 +46,7 @@ fn check_watch(
             WatchedEvent::Bookmark(revision) => (reached.max(*revision), position),
             WatchedEvent::Expired => {
                 let current_at = log.change(position).map_or(0, |it| it.time.0);
-                if cache == CacheModel::Replica && time.0 < current_at + RETENTION_MICROS {
+                if server == ServerUnderTest::Kactor && time.0 < current_at + RETENTION_MICROS {
                     violations.add(Guarantee::ResumableWatches, *time, evidence);
                 }
                 continue;

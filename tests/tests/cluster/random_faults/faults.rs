@@ -59,7 +59,7 @@ impl<'a> FaultInjector<'a> {
         let leader = self.leader + 1;
         self.load.note_fault(format!("{name} (host-{}; the leader is host-{leader})", host + 1));
         inject(self, host);
-        self.load.set_host_mix(None);
+        (0..HOSTS).for_each(|it| self.load.set_host_mix(it, OperationMix::Full));
         self.plane.hosts().set_link_profiles(LinkProfile::default());
         let timeout = PollTimeout::new(RECOVERY_TIMEOUT);
         loop {
@@ -147,14 +147,16 @@ fn one_way_partition(it: &mut FaultInjector<'_>, host: usize) {
 fn lost_replies(it: &mut FaultInjector<'_>, host: usize) {
     let leader = it.leader;
     let follower = if host == leader { others(leader)[0] } else { host };
-    // A repeated create does harm once the object has been deleted. Other writes fail their revision precondition.
-    it.load.set_host_mix(Some((follower, OperationMix::Creates)));
-    it.sleep_between(50, 100);
+    // A repeated create does harm once its object has been deleted. Other writes fail their revision precondition.
+    (0..HOSTS).for_each(|host| it.load.set_host_mix(host, OperationMix::Deletes));
+    it.sleep_between(300, 500);
     others(follower).into_iter().for_each(|other| it.drop_packets(other, follower));
-    it.sleep_between(500, 1500);
+    it.load.set_host_mix(follower, OperationMix::Creates);
+    it.load.acknowledged(); // Keeps the full rate.
+    it.sleep_between(700, 1500);
     it.plane.kill(leader);
     it.plane.hosts().set_link_profiles(LinkProfile::default());
-    it.hold();
+    it.sleep_between(1000, 2500);
     it.plane.spawn(leader);
 }
 
@@ -182,7 +184,7 @@ fn late_acknowledgments(it: &mut FaultInjector<'_>, _: usize) {
     }
     it.sleep_between(30, 100);
     // With further writes, the late acknowledgments would not be those of the end of its log.
-    it.load.set_host_mix(Some((leader, OperationMix::Reads)));
+    it.load.set_host_mix(leader, OperationMix::Reads);
     it.sleep_between(80, 150);
     others(leader).into_iter().for_each(|follower| it.drop_packets(leader, follower));
     it.load.acknowledged(); // Keeps the full rate until the acknowledgments have arrived.

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use super::control_plane::{ControlPlaneUnderTest, HOSTS, hosts_with_disks};
-use crate::cluster::checker::history::CacheModel;
+use crate::cluster::checker::history::ServerUnderTest;
 use crate::cluster::workload::{ServerAddress, WorkloadTarget};
 
 /// A process that is killed on drop.
@@ -149,7 +149,7 @@ impl ControlPlaneUnderTest for KubernetesHosts {
             servers: addresses
                 .map(|address| ServerAddress { address, name: "kubernetes".into() })
                 .collect(),
-            cache: CacheModel::WatchCache,
+            server: ServerUnderTest::KubeApiserver,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The clients that read and write: which host they use, and how fast they go.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -30,8 +31,8 @@ pub struct ClientControl {
     pub stop: AtomicBool,
     /// Since the start of the run.
     pub progress_checked_at: Mutex<Duration>,
-    /// A host that gets other operations than the rest.
-    pub host_mix: Mutex<Option<(usize, OperationMix)>>,
+    /// The hosts that get another mix of operations during a fault.
+    pub host_mixes: Mutex<BTreeMap<usize, OperationMix>>,
 }
 
 pub struct WorkloadClient {
@@ -91,8 +92,7 @@ impl WorkloadClient {
     async fn call(&self, host: usize, collection: usize, key: usize) -> ApiAnswer {
         let known = self.recorder.recording().known[collection][key].clone();
         let state = known.as_ref().map(|it| it.state);
-        let special_mix = self.control.host_mix.lock().unwrap().filter(|it| it.0 == host);
-        let mix = special_mix.map_or(self.mix, |it| it.1);
+        let mix = self.control.host_mixes.lock().unwrap().get(&host).copied().unwrap_or(self.mix);
         let operation =
             mix.choose(&self.rng, self.recorder.collections[collection].kind, key, state);
         let full_uid = known.as_ref().map(|it| it.full_uid.as_str());

@@ -19,6 +19,7 @@ pub enum OperationMix {
     /// The reads of `Full`.
     Reads,
     Creates,
+    Deletes,
 }
 
 impl OperationMix {
@@ -39,11 +40,14 @@ impl OperationMix {
             };
         }
         let value = 1 + rng.below(VALUES);
-        if self == Self::Creates {
-            return ApiOperation::Write { key, write: WriteVerb::Create(value), is_dry_run: false };
-        }
-        if self == Self::Reads || rng.percent_chance(35) {
-            return choose_read(rng, key, known);
+        let only = |write| ApiOperation::Write { key, write, is_dry_run: false };
+        match self {
+            Self::Creates => return only(WriteVerb::Create(value)),
+            Self::Deletes => return only(WriteVerb::Delete { if_uid: None }),
+            _ if self == Self::Reads || rng.percent_chance(35) => {
+                return choose_read(rng, key, known);
+            }
+            _ => {}
         }
         let write = match (rng.below(20), known, kind) {
             (0..3, ..) | (3..12, None, _) => WriteVerb::Create(value),

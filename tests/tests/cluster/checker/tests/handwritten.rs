@@ -6,8 +6,8 @@ use crate::cluster::checker::history::ChangeType::{self, Added, Deleted, Modifie
 use crate::cluster::checker::history::ReadVersion::{self, Any, Exact, Latest, NotOlderThan};
 use crate::cluster::checker::history::WriteVerb::{self, Create, Patch, PatchStatus, Replace};
 use crate::cluster::checker::history::{
-    AccessHistory, AccessProbe, ApiCall, ApiOperation, CacheModel, ClientHistory,
-    CollectionHistory, CollectionKind, GrantId, HostIdentity, ObjectState, RunTime, WatchSession,
+    AccessHistory, AccessProbe, ApiCall, ApiOperation, ClientHistory, CollectionHistory,
+    CollectionKind, GrantId, HostIdentity, ObjectState, RunTime, ServerUnderTest, WatchSession,
     WatchedEvent,
 };
 use crate::cluster::checker::violation::Guarantee::{self, *};
@@ -151,6 +151,12 @@ fn needs_one_request_for_each_change() {
             vec![set(30, 1)],
             Some(RequestedChanges),
         ),
+        (
+            "kactor answered 503",
+            vec![write(30, Patch(1), ApiAnswer::Unknown(Some(503)))],
+            vec![set(30, 1)],
+            Some(RequestedChanges),
+        ),
         ("dry run", vec![dry_run(30, Patch(1), UNKNOWN)], vec![set(30, 1)], Some(RequestedChanges)),
         (
             "another subresource",
@@ -211,22 +217,22 @@ fn needs_one_request_for_each_change() {
 
 #[test]
 fn host_may_lag_but_not_go_back() {
-    use CacheModel::{Replica, WatchCache};
+    use ServerUnderTest::{Kactor, KubeApiserver};
     let new = [state(20, 2)];
     let (other, replaced) =
         (HostIdentity { index: 1, ..HOST }, HostIdentity { generation: 1, ..HOST });
-    for (cache, first, host, expected) in [
-        (Replica, list(30, Any, 20, &new), HOST, Some(MonotonicHosts)),
-        (Replica, list(30, Any, 20, &new), other, None),
-        (Replica, list(30, Any, 20, &new), replaced, None),
-        (Replica, list(38, Any, 20, &new), HOST, None),
-        (Replica, get(30, Latest, object(20, 2)), HOST, Some(MonotonicHosts)),
-        (WatchCache, get(30, Latest, object(20, 2)), HOST, None),
-        (WatchCache, list(30, Any, 20, &new), HOST, Some(MonotonicHosts)),
+    for (server, first, host, expected) in [
+        (Kactor, list(30, Any, 20, &new), HOST, Some(MonotonicHosts)),
+        (Kactor, list(30, Any, 20, &new), other, None),
+        (Kactor, list(30, Any, 20, &new), replaced, None),
+        (Kactor, list(38, Any, 20, &new), HOST, None),
+        (Kactor, get(30, Latest, object(20, 2)), HOST, Some(MonotonicHosts)),
+        (KubeApiserver, get(30, Latest, object(20, 2)), HOST, None),
+        (KubeApiserver, list(30, Any, 20, &new), HOST, Some(MonotonicHosts)),
     ] {
-        let name = format!("{cache:?}, {host:?}, {first}");
+        let name = format!("{server:?}, {host:?}, {first}");
         let calls = vec![first, ApiCall { host, ..get(40, Any, object(10, 1)) }];
-        assert_verdict(&name, &ClientHistory { cache, ..history(calls, &[]) }, expected);
+        assert_verdict(&name, &ClientHistory { server, ..history(calls, &[]) }, expected);
     }
 }
 
