@@ -13,7 +13,7 @@ mod identity;
 mod key_rotation;
 mod recovery;
 mod rejected_entries;
-mod restart_without_quorum;
+mod stale_state;
 
 use kactor_tests::harness::cluster::TestCluster;
 use kactor_tests::harness::health::check_healthy;

@@ -353,7 +353,7 @@ fn upgrade_command() {
 #[test]
 fn first_start_on_released_data() {
     let Some(mut machine) = Machine::new("hollow") else { return };
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/released/328a32d7");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/released/6c6b7c95");
     let mut unpack = Command::new("tar");
     unpack.args(["--transform", "s/^one/data/", "-xf"]).arg(released.join("killed.tar.gz"));
     machine.run(unpack.current_dir(machine.disk().root())).unwrap();

@@ -1,9 +1,12 @@
-//! A control host that restarts without a quorum does not serve its last checkpoint, or the permissions in it.
+//! A control host whose state may be far behind serves neither that state nor the permissions in it.
 
-use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, TestCluster, wait_until};
+use kactor_tests::harness::hosts::LoopDisk;
+use kactor_tests::harness::{
+    ClientAccess, NodeRuntime, RestConnection, RestRequest, TestCluster, skip, wait_until,
+};
 use serde_json::{Value, json};
 
-use super::{block_on, start_three_hosts, status};
+use super::{block_on, config_map, create_join_args, is_stored, start_three_hosts, status};
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -43,12 +46,10 @@ fn force_checkpoint(host: &TestCluster) {
     });
 }
 
-#[test]
-fn deleted_object_and_revoked_token_stay_gone() {
-    let [mut a, mut b, mut c] = start_three_hosts();
-    let admin = ClientAccess::admin(&c);
+/// Creates the ServiceAccount `former` with all permissions, and returns its access to `host`.
+fn create_account(host: &TestCluster) -> ClientAccess {
+    let admin = ClientAccess::admin(host);
     create(&admin, ACCOUNTS, &json!({"metadata": {"name": "former"}}));
-    create(&admin, CONFIG_MAPS, &json!({"metadata": {"name": "gone"}}));
     let binding = json!({
         "metadata": {"name": "former"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
@@ -57,7 +58,15 @@ fn deleted_object_and_revoked_token_stay_gone() {
     create(&admin, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding);
     let issued = create(&admin, &format!("{ACCOUNTS}/former/token"), &json!({"spec": {}}));
     let token = issued["status"]["token"].as_str().unwrap();
-    let former = ClientAccess::with_token(&c.kubeconfig(), token).unwrap();
+    ClientAccess::with_token(&host.kubeconfig(), token).unwrap()
+}
+
+#[test]
+fn restart_without_quorum_brings_back_no_object_and_no_token() {
+    let [mut a, mut b, mut c] = start_three_hosts();
+    let admin = ClientAccess::admin(&c);
+    let former = create_account(&c);
+    create(&admin, CONFIG_MAPS, &json!({"metadata": {"name": "gone"}}));
     let local_read = RestRequest::get(&format!("{CONFIG_MAPS}/gone?resourceVersion=0"));
     send_until(&former, &local_read, &[200]);
     force_checkpoint(&c);
@@ -81,4 +90,32 @@ fn deleted_object_and_revoked_token_stay_gone() {
     a.spawn();
     c.wait_ready();
     assert_eq!(answers(), [404, 401]);
+}
+
+#[test]
+fn host_with_a_full_disk_forwards_no_write_of_a_revoked_token() {
+    if !nix::unistd::geteuid().is_root() {
+        return skip::skip("mounting a separate disk needs root");
+    }
+    let leader = TestCluster::start(NodeRuntime::None);
+    let mut learner = TestCluster::new_stopped(NodeRuntime::None).with_node_name("host-b");
+    std::fs::create_dir(learner.data_dir()).unwrap();
+    let disk = LoopDisk::mount(&learner.dir().join("disk"), &learner.data_dir(), 400);
+    learner
+        .spawn_with(&create_join_args(&leader, &[]).iter().map(String::as_str).collect::<Vec<_>>());
+    learner.wait_ready();
+    let (admin, former) = (ClientAccess::admin(&leader), create_account(&learner));
+    send_until(&former, &config_map("allowed"), &[201, 409]);
+    disk.fill();
+    wait_until("the host reports its full disk", || match status(&learner)?.to_string() {
+        text if text.contains("almost full") => Ok(()),
+        text => Err(text),
+    });
+    // The host refuses this write, and so never sees the deletion behind it.
+    create(&admin, CONFIG_MAPS, &json!({"metadata": {"name": "refused"}}));
+    send_until(&admin, &RestRequest::delete(&format!("{ACCOUNTS}/former")), &[200, 404]);
+    let (code, _) = send_until(&former, &config_map("revoked"), &[201, 401, 503]);
+    learner.kill();
+    assert_ne!(code, 201);
+    assert!(!is_stored(&leader, "revoked"));
 }
