@@ -455,7 +455,8 @@ impl Log for RaftLog {
     }
 
     fn is_stalled(&self) -> bool {
-        self.stall_reason().is_some()
+        // Within its reserve, a follower may refuse a large append and then receives nothing behind it.
+        self.disk_space.is_low() || self.stall_reason().is_some()
     }
 
     fn transfers(&self) -> Vec<SnapshotTransfer> {
