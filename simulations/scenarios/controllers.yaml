@@ -190,7 +190,12 @@ objects:
   - apiVersion: flowcontrol.apiserver.k8s.io/v1
     kind: FlowSchema
     metadata: {name: robots}
-    spec: {priorityLevelConfiguration: {name: missing}}
+    spec: {priorityLevelConfiguration: {name: robots}}
+  # It comes after its FlowSchema, which is therefore created with `Dangling`.
+  - apiVersion: flowcontrol.apiserver.k8s.io/v1
+    kind: PriorityLevelConfiguration
+    metadata: {name: robots}
+    spec: {type: Limited, limited: {limitResponse: {type: Reject}}}
   - {apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: more}, spec: {cidrs: [10.200.0.0/24]}}
   - apiVersion: rbac.authorization.k8s.io/v1
     kind: ClusterRole

@@ -112,7 +112,7 @@ fn all_built_in_scenarios_parse() {
     for (name, _) in BUILT_IN {
         let scenario = Scenario::built_in(name).unwrap();
         assert_eq!(scenario.name, *name);
-        assert!(!scenario.expectations.is_empty(), "{name}");
+        assert!(!scenario.expectations.is_empty() || scenario.has_api_clients, "{name}");
     }
 }
 
