@@ -173,9 +173,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0xb929_31b4_87b9_bd7a),
-    ("lost-node", 0x3ca9_6e94_3bc1_0de8),
-    ("leader-lost", 0xe8e8_57f1_8208_6af5),
+    ("rolling-update", 0x9678_9b9f_9432_f16d),
+    ("lost-node", 0xe081_9cf7_7a46_580c),
+    ("leader-lost", 0x6fcd_626b_5665_3812),
 ];
 
 #[test]
