@@ -108,8 +108,8 @@ impl ObjectCodec {
     ) -> Result<Bytes, Status> {
         match unset_fields::schema_of(kind) {
             Some(schema) if is_served_as_stored(kind) => {
-                let body = &stored.value.body;
-                let body = unset_fields_of(stored, body, schema).apply(body.clone());
+                let body = self.plaintext(stored)?;
+                let body = unset_fields_of(stored, &body, schema).apply(body.clone());
                 Ok(splice::with_revision(&body, revision))
             }
             _ => Ok(unset_fields::add_to_text(kind, self.encode(kind, stored, revision)?)),
