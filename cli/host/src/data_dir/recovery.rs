@@ -37,7 +37,7 @@ pub fn finish(dir: &DataDir, plan: &RecoveryPlan) -> anyhow::Result<()> {
     store_swap::move_store_aside(dir, &dir.root().join(&plan.backup_dir))?;
     let store = staging_dir.join("store");
     if store.exists() {
-        store_swap::rename(&store, &dir.store())?;
+        store_swap::move_durably(&store, &dir.store())?;
     }
     write_private(&dir.cluster_name_file(), format!("{}\n", plan.cluster).as_bytes())?;
     store_swap::reset_to_single_host(dir)?;

@@ -77,7 +77,7 @@ pub fn move_store_aside(dir: &DataDir, backup: &Path) -> anyhow::Result<()> {
     for file in [dir.cluster_name_file(), dir.hosts_file()] {
         copy_if_exists(&file, backup)?;
     }
-    rename(&store, &moved_store)
+    move_durably(&store, &moved_store)
 }
 
 fn copy_if_exists(file: &Path, target_dir: &Path) -> anyhow::Result<()> {
@@ -90,7 +90,7 @@ fn copy_if_exists(file: &Path, target_dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Durably moves a file or directory whose contents are durable already.
-pub fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
+pub fn move_durably(from: &Path, to: &Path) -> anyhow::Result<()> {
     durable::rename_synced(from, to)
         .with_context(|| format!("failed to move {} to {}", from.display(), to.display()))
 }

@@ -8,7 +8,7 @@ use kactor_cluster::host::HostRole;
 use kactor_gateway::pki::private_key_hash;
 use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
-use kactor_host::data_dir::store_swap::{create_private_dir, rename, unused_backup_dir};
+use kactor_host::data_dir::store_swap::{create_private_dir, move_durably, unused_backup_dir};
 use kactor_host::data_dir::stored_file::write_private;
 use kactor_host::data_dir::{DataDir, copies};
 use kactor_runtime::env::Env;
@@ -52,7 +52,7 @@ pub fn run(dir: &DataDir, yes: bool) -> anyhow::Result<ExitCode> {
     let backup = unused_backup_dir(&Env::host(), dir, "rejoin");
     create_private_dir(&backup)?;
     for name in existing() {
-        rename(&root.join(name), &backup.join(name))?;
+        move_durably(&root.join(name), &backup.join(name))?;
     }
     // With its old key, the host can keep its membership and its pods.
     if let Some(key) = key {

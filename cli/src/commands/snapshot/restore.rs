@@ -18,7 +18,7 @@ use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::saved_settings::SavedSettings;
 use kactor_host::data_dir::store_swap::{
-    create_private_dir, ensure_stopped, rename, reset_to_single_host, sync_dir, sync_staged,
+    create_private_dir, ensure_stopped, move_durably, reset_to_single_host, sync_dir, sync_staged,
     unused_backup_dir,
 };
 use kactor_host::data_dir::stored_file::{self, write_private};
@@ -133,7 +133,7 @@ async fn restore(
     };
     let backup = move_aside(env, dir)?;
     for name in ["store", "pki"] {
-        rename(&staging_dir.join(name), &dir.root().join(name))?;
+        move_durably(&staging_dir.join(name), &dir.root().join(name))?;
     }
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;
@@ -227,7 +227,7 @@ fn move_aside(env: &Env, dir: &DataDir) -> anyhow::Result<Option<PathBuf>> {
     let backup = unused_backup_dir(env, dir, "restore");
     create_private_dir(&backup)?;
     for name in existing {
-        rename(&dir.root().join(name), &backup.join(name))?;
+        move_durably(&dir.root().join(name), &backup.join(name))?;
     }
     Ok(Some(backup))
 }

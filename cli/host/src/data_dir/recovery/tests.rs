@@ -40,7 +40,8 @@ fn interrupted_recovery_blocks_up_and_can_be_finished() {
             store_swap::move_store_aside(&dir, &backup_dir).unwrap();
         }
         if steps_done >= 2 {
-            store_swap::rename(&dir.recovery_staging_dir().join("store"), &dir.store()).unwrap();
+            store_swap::move_durably(&dir.recovery_staging_dir().join("store"), &dir.store())
+                .unwrap();
         }
         if steps_done >= 3 {
             write_private(&dir.cluster_name_file(), b"new-cluster\n").unwrap();
