@@ -59,7 +59,8 @@ fn exit_on_full_disk_is_not_lost() {
         // Unmount the rootfs, which the new mount would hide. The container keeps its own mount of it.
         let _ = umount2(&dir.join("rootfs"), MntFlags::MNT_DETACH);
         mount(Some(&staging), &dir, None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
-        umount2(&staging, MntFlags::empty()).unwrap();
+        // Lazily, because a process that another test has just forked may still have one of the files open.
+        umount2(&staging, MntFlags::MNT_DETACH).unwrap();
         dir
     });
     let kill_container = |cluster: &TestCluster, command: &str| {

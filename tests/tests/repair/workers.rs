@@ -30,6 +30,10 @@ fn overdue_certificate_is_renewed_by_following_the_advice() {
     control_clock.set_offset(0);
     a.restart();
     let problem = wait_problem(&a, "the certificate of host host-w expires in");
+    wait_until("the worker has reconnected", || {
+        let output = a.kactor(&["inspect", "host-certificate", "--host", "host-w"]);
+        if output.is_ok() { Ok(()) } else { Err(output.combined()) }
+    });
     let inspected = follow_advice(&mut a, suggested_command(&problem, "kactor inspect")).stdout;
     assert!(inspected.contains(r#""last_error": null"#), "{inspected}");
     assert!(problem.contains("if there is none, correct that host's clock"), "{problem}");
