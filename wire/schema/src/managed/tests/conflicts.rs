@@ -130,3 +130,35 @@ fn limits_conflict_message_size() {
         apply(&schema, Some(&live), &config(2), &field_writer, OnConflict::Reject).unwrap_err();
     assert!(result.to_string().len() < 2 << 20);
 }
+
+#[test]
+fn applying_the_nulls_that_a_read_shows_is_no_conflict() {
+    let source = |source: Value| json!({"spec": {"dataSource": source}});
+    let stored_source = source(json!({"kind": "K", "name": "a"}));
+    let (claim, slice) = (("", "PersistentVolumeClaim"), ("discovery.k8s.io", "EndpointSlice"));
+    let endpoints = |list: Value| json!({"endpoints": list});
+    for ((group, kind), mut live, config, is_conflict) in [
+        (
+            claim,
+            stored_source.clone(),
+            source(json!({"apiGroup": null, "kind": "K", "name": "a"})),
+            false,
+        ),
+        (claim, stored_source, source(json!({"apiGroup": null, "kind": "K", "name": "b"})), true),
+        (
+            claim,
+            source(json!({"apiGroup": "g", "kind": "K", "name": "a"})),
+            source(json!({"apiGroup": null, "kind": "K", "name": "a"})),
+            true,
+        ),
+        (slice, endpoints(json!([])), endpoints(Value::Null), false),
+        (slice, endpoints(json!([{"addresses": ["192.0.2.1"]}])), endpoints(Value::Null), true),
+    ] {
+        let schema = Schema::of(group, "v1", kind).expect("a built-in kind");
+        let no_fields = FieldSet::default();
+        update_fields(schema, None, &mut live, &writer("creator", "t1", &no_fields));
+        let applier = writer("applier", "t2", &no_fields);
+        let outcome = apply(schema, Some(&live), &config, &applier, OnConflict::Reject);
+        assert_eq!(outcome.is_err(), is_conflict, "{config} on {live}");
+    }
+}
