@@ -6,7 +6,9 @@
 
 use super::field_set::{FieldSet, FieldSetEntry, PathElement};
 use crate::canonical::zero_of;
-use crate::schema::{FieldSchema, ListSchema, ListType, NodeShape, Scalar, SchemaNode, ZeroValue};
+use crate::schema::{
+    FieldSchema, ListSchema, ListType, NodeShape, Scalar, SchemaNode, UnsetValue, ZeroValue,
+};
 use kactor_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -327,6 +329,13 @@ impl FieldComparison {
             if before == Some(value) {
                 continue;
             }
+            let is_still_unset = |it| is_unset(it, before) && is_unset(it, Some(value));
+            if before.is_some()
+                && value.is_null()
+                && declared_field(node, name).is_some_and(is_still_unset)
+            {
+                continue;
+            }
             let unset = match (old, before) {
                 (Some(_), None) => declared_field(node, name).and_then(value_when_unset),
                 _ => None,
@@ -389,6 +398,45 @@ fn value_when_unset(field: FieldSchema<'_>) -> Option<Value> {
     }
 }
 
+/// Whether a read shows this value of the field like an unset one.
+fn is_unset(field: FieldSchema<'_>, value: Option<&Value>) -> bool {
+    match value {
+        None => true,
+        Some(Value::Null) => field.unset_value() != UnsetValue::Omitted,
+        Some(Value::Array(items)) => {
+            items.is_empty() && field.unset_value() == UnsetValue::NullIfEmpty
+        }
+        Some(_) => false,
+    }
+}
+
+/// Whether two values differ only in the nulls that a read adds. Those are not stored, but a client can apply them.
+fn is_equivalent(node: Option<SchemaNode<'_>>, old: &Value, new: &Value) -> bool {
+    if old == new {
+        return true;
+    }
+    match (node.map(|it| it.shape()), old, new) {
+        (
+            Some(NodeShape::Struct(_) | NodeShape::Map(_)),
+            Value::Object(old),
+            Value::Object(new),
+        ) => old.keys().chain(new.keys().filter(|it| !old.contains_key(it))).all(|name| {
+            let (old, new) = (old.get(name), new.get(name));
+            let child = node.and_then(|node| node.child(name));
+            declared_field(node, name).is_some_and(|it| is_unset(it, old) && is_unset(it, new))
+                || old.zip(new).is_some_and(|(old, new)| is_equivalent(child, old, new))
+        }),
+        (Some(NodeShape::List(list)), Value::Array(old), Value::Array(new)) => {
+            old.len() == new.len()
+                && old
+                    .iter()
+                    .zip(new.iter())
+                    .all(|(old, new)| is_equivalent(Some(list.items), old, new))
+        }
+        _ => false,
+    }
+}
+
 pub(super) fn compare(node: SchemaNode<'_>, old: &Value, new: &Value) -> FieldComparison {
     compare_values(Some(node), Some(old), Some(new))
 }
@@ -411,7 +459,7 @@ fn compare_values(
         let is_single_field = is_leaf(&old_children, old)
             || is_leaf(&new_children, new)
             || !(old_children.has_children() || new_children.has_children());
-        comparison.modified.is_member = is_single_field && old != new;
+        comparison.modified.is_member = is_single_field && !is_equivalent(node, old, new);
     }
     match (old_children, new_children) {
         (Children::Fields(old), Children::Fields(new)) => {
