@@ -454,3 +454,27 @@ async fn status_reports_type_check_warnings() {
     let status = json!({"observedGeneration": 2, "typeChecking": {}});
     assert_eq!(fixture.get(path).await.unwrap()["status"], status);
 }
+
+#[tokio::test]
+async fn expressions_and_patches_see_the_unset_fields() {
+    const SERVICE: &str = "object.spec.template.spec.containers[0].livenessProbe.grpc.service";
+    let fixture = ApiFixture::new().await;
+    let probed = |name: &str| {
+        let container = json!({"name": "c", "image": "i", "livenessProbe": {"grpc": {"port": 80}}});
+        let mut object = deployment(name);
+        object["spec"]["template"]["spec"]["containers"] = json!([container]);
+        object
+    };
+    let deployments = match_resources("apps", "deployments");
+    let expression = format!("{SERVICE} == null || {SERVICE} == 'health'");
+    let spec = json!({"matchConstraints": deployments.clone(), "validations": [{"expression": expression}]});
+    add_validating_policy(&fixture, "p", spec, json!({})).await;
+    assert_eq!(denial_message(&fixture, "deployments", probed("a")).await, "");
+
+    let path = "/spec/template/spec/containers/0/livenessProbe/grpc/service";
+    let patch = format!("[JSONPatch{{op: 'replace', path: '{path}', value: 'health'}}]");
+    let spec = json!({"matchConstraints": deployments});
+    add_mutating_policy(&fixture, "p", ("JSONPatch", patch.as_str()), spec).await;
+    let created = fixture.create("deployments", probed("b")).await.unwrap();
+    assert_eq!(created.pointer(path), Some(&json!("health")));
+}
