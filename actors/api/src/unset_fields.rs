@@ -4,10 +4,12 @@
 //! managedFields, template hashes and what controllers and nodes read do not depend on them. The schema data says
 //! which keys they are (`UnsetValue`).
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
 use kactor_json::Value;
+use kactor_objects::meta;
 use kactor_objects::registry::{Kind, split_api_version};
 use kactor_schema::{FieldSchema, NodeShape, Schema, SchemaNode, StructSchema, UnsetValue};
 
@@ -30,11 +32,22 @@ struct Edit {
     text_end: u32,
 }
 
+/// What to do with an empty list in a field that is `UnsetValue::NullIfEmpty`.
+#[derive(Clone, Copy, PartialEq)]
+enum EmptyLists {
+    ReplaceWithNull,
+    Keep,
+}
+
 impl UnsetFields {
     /// `object` must have no whitespace. Malformed text gets no edits.
     pub fn find(schema: &Schema, object: &[u8]) -> Self {
+        Self::find_with(schema, object, EmptyLists::ReplaceWithNull)
+    }
+
+    fn find_with(schema: &Schema, object: &[u8], empty_lists: EmptyLists) -> Self {
         let (cursor, found) = (JsonCursor::new(object), Self::default());
-        let mut finder = UnsetFieldFinder { cursor, found, present: Vec::new() };
+        let mut finder = UnsetFieldFinder { cursor, found, empty_lists, present: Vec::new() };
         match finder.visit(schema.root()) {
             Some(()) => finder.found,
             None => Self::default(),
@@ -113,10 +126,25 @@ pub(crate) fn add_to_value(kind: &Kind, object: &Value) -> Value {
     kactor_json::parse(&text).unwrap_or_else(|_| object.clone())
 }
 
+/// Adds the unset fields to an object that CEL expressions read. An empty list stays, because Kubernetes turns it into
+/// null only in storage, and an expression that iterates over null fails.
+pub(crate) fn add_for_cel<'a>(kind: &Kind, object: Cow<'a, Value>) -> Cow<'a, Value> {
+    let (group, version) = split_api_version(meta::api_version(&object));
+    let schema = kind.custom.is_none().then(|| Schema::of(group, version, meta::kind(&object)));
+    let Some(schema) = schema.flatten() else { return object };
+    let text = Bytes::from(Value::to_vec(&object));
+    let unset = UnsetFields::find_with(schema, &text, EmptyLists::Keep);
+    if unset.edits.is_empty() {
+        return object;
+    }
+    kactor_json::parse(&unset.apply(text)).map_or(object, Cow::Owned)
+}
+
 /// Walks an object's text along its schema.
 struct UnsetFieldFinder<'a> {
     cursor: JsonCursor<'a>,
     found: UnsetFields,
+    empty_lists: EmptyLists,
     /// A stack with the names of the always written fields that each open struct has.
     present: Vec<&'a [u8]>,
 }
@@ -159,7 +187,10 @@ impl UnsetFieldFinder<'_> {
                 continue;
             }
             let start = self.cursor.offset();
-            if field.unset_value() == UnsetValue::NullIfEmpty && self.cursor.consume_value(b"[]") {
+            if field.unset_value() == UnsetValue::NullIfEmpty
+                && self.empty_lists == EmptyLists::ReplaceWithNull
+                && self.cursor.consume_value(b"[]")
+            {
                 self.found.text.extend_from_slice(b"null");
                 self.end_edit(start..self.cursor.offset())?;
             } else {

@@ -1,6 +1,7 @@
 //! Calls one admission webhook: checks its selectors and match conditions, sends the review, and applies its failure
 //! policy.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -182,9 +183,11 @@ impl<'a> AdmissionAttributes<'a> {
         let request = review::request(self, kind, object, old);
         if !webhook.conditions.is_empty() {
             let authorizer = self.authorizer();
+            let [object, old] = [object, old]
+                .map(|it| it.map(|it| crate::unset_fields::add_for_cel(kind, Cow::Borrowed(it))));
             let input = AdmissionInput {
-                object,
-                old_object: old,
+                object: object.as_deref(),
+                old_object: old.as_deref(),
                 request: &request,
                 params: None,
                 namespace: None,

@@ -21,7 +21,7 @@ use super::super::webhook::FailurePolicy;
 use super::matches::MatchedVersion;
 use super::request::{PolicyRequest, PolicyVariables};
 use super::{AdmissionPolicy, BoundPolicies, PolicyBinding};
-use crate::fields;
+use crate::{fields, unset_fields};
 
 /// A policy with one of its bindings and one parameter object.
 struct PolicyInvocation<'p> {
@@ -206,7 +206,7 @@ fn apply_mutation(
     change: PolicyPatch,
 ) -> Result<Value, String> {
     let mut result = match change {
-        PolicyPatch::JsonPatch(operations) => match apply_json_patch(object, &operations)? {
+        PolicyPatch::JsonPatch(operations) => match apply_json_patch(kind, object, &operations)? {
             Some(patched) => patched,
             None => return Ok(object.clone()),
         },
@@ -253,8 +253,16 @@ fn apply_configuration(
 }
 
 /// Returns `None` if a `test` operation fails.
-fn apply_json_patch(object: &Value, operations: &[Value]) -> Result<Option<Value>, String> {
-    match json_patch(object, &Value::Array(operations.to_vec())) {
+fn apply_json_patch(
+    kind: &Kind,
+    object: &Value,
+    operations: &[Value],
+) -> Result<Option<Value>, String> {
+    let patch = Value::Array(operations.to_vec());
+    // The patch can name the unset fields that its expression saw.
+    let outcome = json_patch(object, &patch)
+        .or_else(|_| json_patch(&unset_fields::add_for_cel(kind, Cow::Borrowed(object)), &patch));
+    match outcome {
         Ok(patched) => Ok(Some(patched)),
         Err(PatchError::TestFailed(_)) => Ok(None),
         Err(cause) => Err(format!("JSON Patch: {cause}")),

@@ -12,6 +12,7 @@ use kactor_objects::registry::Kind;
 use super::super::call::{AdmissionAttributes, UserAuthorizer};
 use super::super::review;
 use super::matches::MatchedVersion;
+use crate::unset_fields;
 
 pub(super) struct PolicyRequest<'a> {
     pub attributes: &'a AdmissionAttributes<'a>,
@@ -69,6 +70,8 @@ impl<'a> PolicyVariables<'a> {
         object: Option<Cow<'a, Value>>,
         old: Option<Cow<'a, Value>>,
     ) -> Self {
+        let [object, old] =
+            [object, old].map(|it| it.map(|it| unset_fields::add_for_cel(kind, it)));
         let request = review::request(attributes, kind, object.as_deref(), old.as_deref());
         let namespace = match attributes.is_namespace_request() {
             true => None,
