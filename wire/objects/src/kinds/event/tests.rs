@@ -15,12 +15,20 @@ fn event() -> Value {
     })
 }
 
+/// events.k8s.io/v1 omits these fields if they are empty.
+fn event_without_empty_reporter() -> Value {
+    let mut event = event();
+    json::remove(&mut event, "reportingComponent");
+    json::remove(&mut event, "reportingInstance");
+    event
+}
+
 #[test]
 fn conversion_round_trips() {
     let core = event();
     let events_v1 = to_events_v1(&core);
-    expect_test::expect![[r#"{"apiVersion":"events.k8s.io/v1","deprecatedCount":3,"deprecatedFirstTimestamp":"2026-01-01T00:00:00Z","deprecatedLastTimestamp":"2026-01-01T00:05:00Z","deprecatedSource":{"component":"agent","host":"n1"},"eventTime":null,"kind":"Event","metadata":{"name":"web.1","namespace":"default"},"note":"Started it\n","reason":"Started","regarding":{"fieldPath":"spec.containers{a}","kind":"Pod","name":"web","namespace":"default"},"reportingController":"","reportingInstance":"","type":"Normal"}"#]].assert_eq(&events_v1.to_string());
-    assert_eq!(to_core_v1(&events_v1), core);
+    expect_test::expect![[r#"{"apiVersion":"events.k8s.io/v1","deprecatedCount":3,"deprecatedFirstTimestamp":"2026-01-01T00:00:00Z","deprecatedLastTimestamp":"2026-01-01T00:05:00Z","deprecatedSource":{"component":"agent","host":"n1"},"eventTime":null,"kind":"Event","metadata":{"name":"web.1","namespace":"default"},"note":"Started it\n","reason":"Started","regarding":{"fieldPath":"spec.containers{a}","kind":"Pod","name":"web","namespace":"default"},"type":"Normal"}"#]].assert_eq(&events_v1.to_string());
+    assert_eq!(to_core_v1(&events_v1), event_without_empty_reporter());
 }
 
 #[test]
@@ -32,7 +40,10 @@ fn both_versions_share_one_storage() {
         .and_then(|it| it.storage_info())
         .expect("new");
     assert_eq!((core.group, core.resource), (events_v1.group, events_v1.resource));
-    assert_eq!((events_v1.to_storage)((events_v1.from_storage)(event())), event());
+    assert_eq!(
+        (events_v1.to_storage)((events_v1.from_storage)(event())),
+        event_without_empty_reporter()
+    );
 }
 
 fn format_errors(errors: &[FieldError]) -> String {
