@@ -194,7 +194,14 @@ const RENAMED_FIELDS: &[(&str, &str)] = &[
 
 /// Converts core/v1 to events.k8s.io/v1.
 pub fn to_events_v1(event: &Value) -> Value {
-    rename_fields(event, "events.k8s.io/v1", RENAMED_FIELDS.iter().copied())
+    let mut event = rename_fields(event, "events.k8s.io/v1", RENAMED_FIELDS.iter().copied());
+    // Only core/v1 writes these fields if they are empty.
+    for field in ["reportingController", "reportingInstance"] {
+        if json::text(&event, field).is_empty() {
+            json::remove(&mut event, field);
+        }
+    }
+    event
 }
 
 /// Converts events.k8s.io/v1 to core/v1.
