@@ -250,3 +250,15 @@ fn cron_job_without_time_zone_uses_the_zone_of_the_cluster() {
         assert!(plan.contains(expected), "{annotations} {zone}: {plan}");
     }
 }
+
+#[test]
+fn scheduled_time_annotation_is_in_utc_without_time_zone() {
+    let cluster = r#"ns/kube-system .metadata.annotations={"kactor.dev/cron-time-zone":"Asia/Tokyo"}
+        cronjob/c schedule="*/10 * * * *" last-schedule=600 <- subject"#;
+    let plan = testing::plan(&CronJobController::default(), cluster, 1230);
+    let PlanOperation::Create { body } = &plan.requests[0].operation else { panic!("{plan}") };
+    assert_eq!(
+        body["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"],
+        "1970-01-01T00:20:00Z"
+    );
+}
