@@ -281,7 +281,12 @@ fn create_due_job(
             }
         }
     }
-    plan.create(key, new_job(cron_job, &name, zoned_schedule.format_local(due)))
+    // As in Kubernetes, only `timeZone` gives the annotation an offset.
+    let scheduled = match cron_job.time_zone {
+        Some(_) => zoned_schedule.format_local(due),
+        None => due.rfc3339(),
+    };
+    plan.create(key, new_job(cron_job, &name, scheduled))
         .on_success(new_event(
             cron_job,
             EventSeverity::Normal,
