@@ -90,3 +90,14 @@ fn undecryptable_secret_is_named_skipped_by_a_rotation_and_deleted_as_advised() 
     assert_secret(&host, "old");
     wait_healthy([&host], 1);
 }
+
+#[test]
+fn host_with_a_wrong_key_saves_no_scheduled_snapshot() {
+    let mut host = TestCluster::new_stopped(NodeRuntime::None);
+    tar::Archive::new(flate2::read::GzDecoder::new(MIXED_KEYS)).unpack(host.data_dir()).unwrap();
+    replace_key(&host, "pki/secrets.key");
+    host.spawn_with(&["--snapshot-schedule", "@every 1s"]);
+    host.wait_ready();
+    let key = host.data_dir().join("pki/secrets.key");
+    wait_problem(&host, &format!("(none has succeeded yet): {} decrypts none", key.display()));
+}
