@@ -220,7 +220,9 @@ impl ControlHost {
         let observer = ControlPlaneObserver::default();
         let snapshots = config.snapshots.as_ref().map(|it| {
             let host = config_summary(config);
-            SnapshotScheduler::start(&store, &config.dir, replica.cluster(), host, it)
+            let key_proof = key_proof.clone();
+            let check_keys = Box::new(move || key_proof.ensure_restorable());
+            SnapshotScheduler::start(&store, &config.dir, replica.cluster(), host, it, check_keys)
         });
         let api_server = ApiServer::new(ApiServerConfig {
             api: api.clone(),

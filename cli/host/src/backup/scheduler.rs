@@ -38,6 +38,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
+/// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
+pub(crate) type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
+
 pub(crate) struct SnapshotScheduler {
     env: Env,
     store: Store,
@@ -47,6 +50,7 @@ pub(crate) struct SnapshotScheduler {
     config: SnapshotConfig,
     dir: PathBuf,
     series: SnapshotSeries,
+    check_keys: KeyCheck,
     /// When this host got the cluster's keys. The first snapshot is due at the next scheduled time after that.
     created_at: Timestamp,
     history: Mutex<SnapshotHistory>,
@@ -69,6 +73,7 @@ impl SnapshotScheduler {
         cluster: &str,
         host: HostSummary,
         config: &SnapshotConfig,
+        check_keys: KeyCheck,
     ) -> Arc<Self> {
         let env = store.env();
         let last_success = LastSnapshot::read(data_dir).unwrap_or_else(|error| {
@@ -96,6 +101,7 @@ impl SnapshotScheduler {
             host,
             config: config.clone(),
             dir: config.dir.clone().unwrap_or_else(|| data_dir.scheduled_snapshots()),
+            check_keys,
             created_at,
             history: Mutex::new(SnapshotHistory { last_success, ..Default::default() }),
         });
@@ -239,6 +245,7 @@ impl SnapshotScheduler {
         let deadline = Deadline::after(self.env.monotonic(), READ_INDEX_TIMEOUT);
         let confirmed = self.store.read_index(deadline).await;
         confirmed.context("no leader confirmed that this host's store is current")?;
+        (self.check_keys)()?;
         let saved_at = Timestamp::from_seconds(self.env.wall().seconds());
         let mut writer = SnapshotFileWriter::create(&self.dir.join(self.name(saved_at)))?;
         if !self.config.recipients.is_empty() {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use kactor_api::{Api, INTERNAL_GROUP, KeyTrust};
 use kactor_cluster::host::KeyHash;
 use kactor_cluster::records::ClusterRecords;
@@ -157,6 +157,31 @@ impl KeyProof {
 
     pub fn problem(&self) -> Option<String> {
         self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Fails if a snapshot with this host's key files might not decrypt its own Secrets. The store must be current.
+    pub fn ensure_restorable(&self) -> anyhow::Result<()> {
+        let record = self.read_record()?.0;
+        if let Some(agreed) = &record.agreed {
+            let files = differing_files(&self.keys.fingerprints, agreed).join(" and ");
+            ensure!(files.is_empty(), "the key in {files} is not the cluster's");
+        } else if self.api.decrypts_no_secret() {
+            bail!(self.describe_doubt());
+        } else if let Some(disagreement) = self.describe_disagreement(&record) {
+            bail!(disagreement);
+        }
+        // This decrypts the rotated keys.
+        self.api.unfinished_rotations().map_err(|it| anyhow!("{}", it.message))?;
+        // A key without a copy is not restored when its file changes.
+        for (file, loaded) in &self.keys.files {
+            let path = file.path(&self.dir);
+            ensure!(
+                std::fs::read(&path).is_ok_and(|it| it == *loaded),
+                "{} has changed since kactor started; {CLUSTER_KEY_REMEDY}",
+                path.display()
+            );
+        }
+        Ok(())
     }
 
     async fn step(self: &Arc<Self>) -> anyhow::Result<ProofState> {
