@@ -261,3 +261,32 @@ fn damage_while_running_is_repaired_and_reported() {
     assert!(problems(&status(&host).unwrap()).any(|it| it["kind"] == "DamagedFile"));
     assert!(fs::read(&key).unwrap() == original);
 }
+
+#[test]
+fn well_formed_files_of_another_cluster_do_not_replace_the_copies() {
+    let start = || {
+        let (mut control, mut worker) = start_with("worker", NodeRuntime::Hollow);
+        run_cluster_command(&control, &["rotate", "ca"]);
+        worker.kill();
+        control.kill();
+        (control, worker)
+    };
+    let ((mut control, mut worker), (other_control, other_worker)) = (start(), start());
+    for (host, other, names) in [
+        (&mut control, &other_control, &["hosts.json", "pki/ca-rotation.json"][..]),
+        (
+            &mut worker,
+            &other_worker,
+            &["hosts.json", "host/ca-rotation.json", "host/kubelet.crt"][..],
+        ),
+    ] {
+        for name in names {
+            fs::copy(other.data_dir().join(name), host.data_dir().join(name)).unwrap();
+        }
+        host.restart();
+        let log = host.stderr();
+        for name in names {
+            assert!(log.contains(&format!("{name} is damaged or was replaced; restored")), "{log}");
+        }
+    }
+}
