@@ -8,13 +8,9 @@ use kactor_gateway::Pki;
 use kactor_gateway::pki::CaSet;
 use kactor_runtime::watch;
 
-use crate::data_dir::ca_file::CaFile;
+use crate::data_dir::ca_file::{CaFile, KEYS_MAX};
 use crate::data_dir::copies::ProtectedFile;
 use crate::data_dir::{DataDir, stored_file};
-
-/// Maximum number of CA private keys kept. Old ones are needed after a snapshot restore, because the rotated Secret
-/// encryption and token signing keys in the store are encrypted with a key derived from a CA key.
-const KEYS_MAX: usize = 32;
 
 type ChangeCallback = Box<dyn Fn(&Pki) -> anyhow::Result<()> + Send>;
 

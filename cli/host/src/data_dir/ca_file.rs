@@ -3,12 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use kactor_gateway::pki::CaSet;
+use kactor_gateway::pki::{CaSet, private_key_hash};
 use serde::{Deserialize, Serialize};
 
 use super::{DataDir, stored_file};
 
 pub const CA_FILE: &str = "ca-rotation.json";
+/// Maximum number of CA private keys kept. Old ones are needed after a snapshot restore, because the rotated Secret
+/// encryption and token signing keys in the store are encrypted with a key derived from a CA key.
+pub(crate) const KEYS_MAX: usize = 32;
 
 /// The content of `ca-rotation.json`. It has no `Debug`, so that the keys cannot reach a log.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -31,6 +34,16 @@ impl CaFile {
     pub fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         let advice = "`kactor up` repairs the file or says what to do";
         stored_file::read(path, advice)
+    }
+
+    /// Whether a control host's file is from another cluster than `first_key`, the content of `pki/ca.key`. Every
+    /// rotation keeps that key until the list is full. A damaged `first_key` proves nothing.
+    pub fn is_foreign_to(&self, first_key: &[u8]) -> bool {
+        let Some(first) = private_key_hash(&String::from_utf8_lossy(first_key)) else {
+            return false;
+        };
+        self.keys.len() < KEYS_MAX
+            && !self.keys.iter().any(|it| private_key_hash(it) == Some(first))
     }
 }
 

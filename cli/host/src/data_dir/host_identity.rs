@@ -61,6 +61,11 @@ impl HostIdentity {
         cidrs::split(&self.service_cidr).1.is_some()
     }
 
+    /// The hash of the key that the other hosts expect from this one, if it is known.
+    pub fn registered_key(&self) -> Option<[u8; 32]> {
+        self.hosts.iter().find(|it| it.host.as_str() == self.node).map(|it| it.key_hash.0)
+    }
+
     /// Whether the cluster has other hosts to connect to.
     pub fn has_other_hosts(&self) -> bool {
         self.hosts.iter().any(|it| it.host.as_str() != self.node)

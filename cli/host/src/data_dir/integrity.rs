@@ -2,7 +2,7 @@
 //!
 //! A file that differs from its copy is not always damaged: an earlier kactor version or an administrator may have
 //! replaced it. So a valid file wins over its copy, except for the cluster's keys, which never change. Their copies are
-//! made only once `control/key_proof.rs` has verified them.
+//! made only once `control/key_proof.rs` has verified them. A file of another cluster or host is not valid.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -129,7 +129,7 @@ impl<'a> Inspection<'a> {
         let is_joining = dir.joining_marker().exists();
         // Without this file, a worker would start a new cluster.
         let was_worker = dir.host_certificate().exists() && !has_control_state && !is_joining;
-        this.check(ProtectedFile::Hosts, was_worker, decodes_as::<HostIdentity>)?;
+        this.check_hosts_file(was_worker)?;
         this.identity =
             this.contents.get(&ProtectedFile::Hosts).and_then(|it| stored_file::decode(it));
         if is_joining && this.identity.is_none() {
@@ -143,6 +143,19 @@ impl<'a> Inspection<'a> {
             Some(HostRole::Control) | None => this.check_control_files(env)?,
         }
         Ok(this)
+    }
+
+    /// A file that expects another host key is another host's, if the copy expects the key that this host has.
+    fn check_hosts_file(&mut self, is_required: bool) -> anyhow::Result<()> {
+        let key = read_file(self.dir, ProtectedFile::HostKey)?
+            .and_then(|it| private_key_hash(&text(&it)));
+        let copy = self.copies.read(ProtectedFile::Hosts, None);
+        let copy = copy.and_then(|it| stored_file::decode::<HostIdentity>(&it));
+        let confirmed = copy.and_then(|it| it.registered_key()).filter(|it| key == Some(*it));
+        self.check(ProtectedFile::Hosts, is_required, |content| {
+            stored_file::decode::<HostIdentity>(content)
+                .is_some_and(|it| it.registered_key().zip(confirmed).is_none_or(|(a, b)| a == b))
+        })
     }
 
     fn check_control_files(&mut self, env: &Env) -> anyhow::Result<()> {
@@ -182,12 +195,12 @@ impl<'a> Inspection<'a> {
         self.check(ProtectedFile::SecretsKey, true, |it| it.len() >= SECRETS_KEY_BYTES)?;
         // Without the rotated CAs, the host would trust a revoked one again.
         let rotated = |key| key_hash(&known_ca) != Some(key) && is_signed_by(&known_ca, &known_ca);
-        self.check(ProtectedFile::RotatedCas, ca_key.is_some_and(rotated), decodes_as::<CaFile>)?;
+        let first_key = self.contents.get(&ProtectedFile::CaKey).cloned().unwrap_or_default();
+        self.check(ProtectedFile::RotatedCas, ca_key.is_some_and(rotated), |content| {
+            stored_file::decode::<CaFile>(content).is_some_and(|it| !it.is_foreign_to(&first_key))
+        })?;
 
-        let own_entry = self.identity.as_ref().and_then(|identity| {
-            identity.hosts.iter().find(|it| it.host.as_str() == identity.node)
-        });
-        self.check_host_key(own_entry.map(|it| it.key_hash.0))?;
+        self.check_host_key(self.identity.as_ref().and_then(HostIdentity::registered_key))?;
         // Every start issues this certificate again, so only its copy can show that it is damaged.
         let has_copy = self.copies.read(ProtectedFile::HostCertificate, None).is_some();
         self.check(ProtectedFile::HostCertificate, false, |it| {
@@ -220,7 +233,10 @@ impl<'a> Inspection<'a> {
 
     fn check_worker_files(&mut self) -> anyhow::Result<()> {
         let ca = self.identity.as_ref().map(|it| it.ca.clone()).unwrap_or_default();
-        self.check(ProtectedFile::WorkerRotatedCas, false, decodes_as::<CaFile>)?;
+        // The version in another cluster's file could make this host ignore a rotation.
+        self.check(ProtectedFile::WorkerRotatedCas, false, |content| {
+            stored_file::decode::<CaFile>(content).is_some_and(|it| ca.contains(&it.ca_set.signing))
+        })?;
         self.check(ProtectedFile::HostCertificate, true, |it| is_signed_by(&text(it), &ca))?;
         let certificate = self.contents.get(&ProtectedFile::HostCertificate);
         // An earlier version's `hosts.json` has no checksum, so the damage may be in its CA.
@@ -229,8 +245,11 @@ impl<'a> Inspection<'a> {
             self.damages.push(Damage { file, is_missing: false, replacement: None });
         }
         self.check_host_key(certificate.and_then(|it| key_hash(&text(it))))?;
+        let key =
+            self.contents.get(&ProtectedFile::HostKey).and_then(|it| private_key_hash(&text(it)));
         self.check(ProtectedFile::KubeletCertificate, false, |it| {
             is_signed_by(&text(it), &(text(it) + &ca))
+                && (key.is_none() || key == key_hash(&text(it)))
         })
     }
 

@@ -33,15 +33,16 @@ pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result
         header.cluster
     );
     let identity = HostIdentity::read(dir).ok().flatten();
-    let registered_key = identity.as_ref().and_then(|identity| {
-        let own = identity.hosts.iter().find(|it| it.host.as_str() == identity.node)?;
-        Some(own.key_hash.0)
-    });
+    let registered_key = identity.as_ref().and_then(HostIdentity::registered_key);
+    let first_key = header.keys.iter().find(|it| it.name == "ca.key");
+    let first_key = first_key.map(|it| it.content.clone()).unwrap_or_default();
     let is_wanted = |file: ProtectedFile, content: &[u8]| match file {
         ProtectedFile::HostKey => private_key_hash(&String::from_utf8_lossy(content))
             .is_some_and(|it| registered_key == Some(it)),
         // An intact file may have newer CAs than the snapshot.
-        ProtectedFile::RotatedCas => !matches!(CaFile::read(&file.path(dir)), Ok(Some(_))),
+        ProtectedFile::RotatedCas => {
+            !matches!(CaFile::read(&file.path(dir)), Ok(Some(it)) if !it.is_foreign_to(&first_key))
+        }
         _ => true,
     };
     let files = ProtectedFile::CLUSTER_KEYS

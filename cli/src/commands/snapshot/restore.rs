@@ -190,6 +190,7 @@ fn keep_newer_cas(dir: &DataDir, staging_dir: &Path) -> anyhow::Result<()> {
     if let Ok(Some(file)) = CaFile::read(&existing.join(CA_FILE))
         && file.ca_set.version > restored_version
         && first_ca(&existing) == first_ca(&restored)
+        && !file.is_foreign_to(&std::fs::read(restored.join("ca.key")).unwrap_or_default())
     {
         stored_file::write(&restored.join(CA_FILE), &file)?;
         println!("the CA was rotated after the snapshot was saved; keeping the newer CA");
