@@ -70,8 +70,12 @@ pub fn startup_message(env: &Env, dir: &DataDir, runtime: RuntimeKind) -> Option
 
 #[cfg(test)]
 mod tests {
+    use kactor_runtime::env::HostRuntime;
+
     use super::PodEncryption::{Off, On};
     use super::*;
+    use crate::blocking::block_on;
+    use crate::data_dir::integrity::repair_running;
 
     #[test]
     fn cni_and_encryption_conflict_even_if_saved() {
@@ -84,5 +88,29 @@ mod tests {
         std::fs::write(network_dir(&dir).join("encryption.json"), "").unwrap();
         assert_eq!(accepted(PodNetwork::Cni), [false, false, true]);
         assert_eq!(accepted(PodNetwork::BuiltIn), [true; 3]);
+    }
+
+    #[test]
+    fn lost_network_settings_are_restored_unless_they_were_switched_off() {
+        let (temp, runtime) = (tempfile::tempdir().unwrap(), HostRuntime::start());
+        let (env, dir) = (runtime.env(), DataDir::find(Some(temp.path())).unwrap());
+        let n_restored = || repair_running(env, &dir).unwrap().restored.len();
+        std::fs::create_dir_all(network_dir(&dir)).unwrap();
+        for (name, text) in [
+            ("connected-by", "cni 1\n"),
+            ("encryption.json", r#"{"version":1,"podNetworks":["10.244.0.0/16"]}"#),
+        ] {
+            let path = network_dir(&dir).join(name);
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(n_restored(), 0);
+            std::fs::write(&path, "").unwrap();
+            assert_eq!(n_restored(), 1, "{name}");
+            std::fs::remove_file(&path).unwrap();
+            assert_eq!(n_restored(), 1, "{name}");
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
+        }
+        block_on(apply(env, &dir, Some(Off), "10.244.0.0/16", "10.96.0.0/16")).unwrap();
+        assert_eq!(n_restored(), 0);
+        assert!(!is_on(env, &dir, None));
     }
 }
