@@ -1,5 +1,5 @@
-//! Checksummed copies (`copies/`) of the small files that a host cannot make again: its keys, its certificates and what
-//! it knows about its cluster. `integrity.rs` restores a damaged file from its copy.
+//! Checksummed copies (`copies/`) of the small files that a host cannot make again: its keys, its certificates, its
+//! network settings and what it knows about its cluster. `integrity.rs` restores a damaged file from its copy.
 //!
 //! A copy is disposable: one that is missing or damaged is made again from its file. The copy of a file in `pki` names
 //! its cluster, so it is ignored after a restore or a recovery, even one by a kactor version that keeps no copies.
@@ -37,6 +37,8 @@ pub enum ProtectedFile {
     HostCertificate,
     KubeletCertificate,
     JoinTokenId,
+    PodNetwork,
+    PodEncryption,
 }
 
 impl ProtectedFile {
@@ -60,6 +62,8 @@ impl ProtectedFile {
             Self::HostCertificate => "host/host.crt",
             Self::KubeletCertificate => "host/kubelet.crt",
             Self::JoinTokenId => "host/token-id",
+            Self::PodNetwork => "network/connected-by",
+            Self::PodEncryption => "network/encryption.json",
         }
     }
 

@@ -19,6 +19,7 @@ use super::host_identity::HostIdentity;
 use super::saved_settings::SavedSettings;
 use super::store_swap::create_private_dir;
 use super::{DataDir, stored_file};
+use crate::network::pod_network::is_intact_choice;
 
 pub const SECRETS_KEY_BYTES: usize = 32;
 
@@ -34,6 +35,8 @@ pub(crate) const HOSTS_REMEDY: &str = "start kactor without the file and with th
      && kactor recover --join-again`. Both keep the volumes";
 const SETTINGS_REMEDY: &str =
     "move the file away and start kactor with this cluster's --cluster-domain and --tls-san";
+const NETWORK_REMEDY: &str =
+    "remove it, and start kactor with this host's --network and --pod-encryption";
 
 /// How a file compares with its copy.
 #[derive(Debug, PartialEq, Eq)]
@@ -137,6 +140,7 @@ impl<'a> Inspection<'a> {
         }
         this.check(ProtectedFile::Settings, false, decodes_as::<SavedSettings>)?;
         this.check(ProtectedFile::JoinTokenId, false, is_token_id)?;
+        this.check_network_files()?;
         match this.identity.as_ref().map(|it| it.role) {
             Some(HostRole::Worker) => this.check_worker_files()?,
             None if was_worker => {}
@@ -155,6 +159,16 @@ impl<'a> Inspection<'a> {
         self.check(ProtectedFile::Hosts, is_required, |content| {
             stored_file::decode::<HostIdentity>(content)
                 .is_some_and(|it| it.registered_key().zip(confirmed).is_none_or(|(a, b)| a == b))
+        })
+    }
+
+    /// Without these files, the host would use the built-in network and send pod traffic unencrypted.
+    fn check_network_files(&mut self) -> anyhow::Result<()> {
+        self.check(ProtectedFile::PodNetwork, false, is_intact_choice)?;
+        // Any content keeps encryption on, and every start writes the file again.
+        let has_copy = self.copies.read(ProtectedFile::PodEncryption, None).is_some();
+        self.check(ProtectedFile::PodEncryption, false, |it| {
+            !has_copy || decodes_as::<kactor_json::Value>(it)
         })
     }
 
@@ -305,6 +319,9 @@ impl<'a> Inspection<'a> {
             },
             ProtectedFile::Hosts => Remedy::Manual(HOSTS_REMEDY),
             ProtectedFile::Settings => Remedy::Manual(SETTINGS_REMEDY),
+            ProtectedFile::PodNetwork | ProtectedFile::PodEncryption => {
+                Remedy::Manual(NETWORK_REMEDY)
+            }
             ProtectedFile::HostKey if has_other_control_hosts => Remedy::Manual(HOST_KEY_REMEDY),
             ProtectedFile::HostKey => Remedy::Discard(
                 "making a new host key; restart each worker with the command that `kactor token create --role \

@@ -10,6 +10,7 @@ use kactor_runtime::env::Env;
 
 use super::cidrs;
 use super::pod_network::{PodNetwork, needs_network, network_dir};
+use crate::data_dir::copies::{Copies, ProtectedFile};
 use crate::data_dir::{DataDir, data_dir_id};
 use crate::runtime_kind::RuntimeKind;
 
@@ -57,6 +58,9 @@ pub async fn apply(
         cidrs::validate(pod_cidr, service_cidr, &host_networks).context(
             "--pod-encryption on would block traffic from a network that this host is connected to",
         )?;
+    } else {
+        // The copy goes first, or the check of the files would turn encryption on again.
+        Copies::lock(dir).discard(ProtectedFile::PodEncryption)?;
     }
     let written = encryption::write(&*env.disk, &network_dir(dir), networks.as_deref()).await;
     written.context("failed to save --pod-encryption")

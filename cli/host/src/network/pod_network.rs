@@ -16,6 +16,7 @@ use kactor_runtime::env::{Env, ProcessSpec};
 
 use crate::blocking::block_on;
 use crate::data_dir::DataDir;
+use crate::data_dir::copies::ProtectedFile;
 use crate::runtime_kind::RuntimeKind;
 
 /// The pod network implementation.
@@ -47,7 +48,7 @@ const CHOICE_FILE_VERSION: u32 = 1;
 
 /// The file that stores the choice of network as `NAME VERSION`. If it is missing, the built-in network is used.
 fn choice_file(dir: &DataDir) -> PathBuf {
-    network_dir(dir).join("connected-by")
+    ProtectedFile::PodNetwork.path(dir)
 }
 
 pub fn saved_choice(dir: &DataDir) -> PodNetwork {
@@ -74,10 +75,21 @@ fn reject_newer_format(dir: &DataDir) -> anyhow::Result<()> {
     }
 }
 
+/// Whether the content names a network, or has a newer format, which `validate` reports.
+pub(crate) fn is_intact_choice(content: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(content);
+    let mut words = text.split_whitespace();
+    matches!(words.next(), Some("cni" | "own"))
+        || words
+            .next()
+            .and_then(|it| it.parse::<u32>().ok())
+            .is_some_and(|it| it > CHOICE_FILE_VERSION)
+}
+
 /// A damaged file would silently select the built-in network.
 fn reject_damaged_choice(dir: &DataDir) -> anyhow::Result<()> {
     let Ok(text) = std::fs::read(choice_file(dir)) else { return Ok(()) };
-    if !matches!(String::from_utf8_lossy(&text).split_whitespace().next(), Some("cni" | "own")) {
+    if !is_intact_choice(&text) {
         bail!(
             "{} is damaged; remove it, and start kactor with this host's --network",
             choice_file(dir).display()
