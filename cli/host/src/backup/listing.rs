@@ -67,3 +67,18 @@ pub fn list_dir(dir: &Path) -> anyhow::Result<Vec<FileEntry>> {
     };
     Ok(entries.flatten().filter_map(describe).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_default_directory_if_the_record_is_damaged() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        std::fs::create_dir(dir.scheduled_snapshots()).unwrap();
+        std::fs::write(dir.scheduled_snapshots().join("a.snapshot"), "").unwrap();
+        std::fs::write(dir.last_snapshot_file(), "").unwrap();
+        assert_eq!(SnapshotListing::of_host(&dir).unwrap().files.len(), 1);
+    }
+}
