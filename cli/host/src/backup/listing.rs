@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::last_success::LastSnapshot;
 use super::names::{ENCRYPTED_SUFFIX, PLAIN_SUFFIX};
 use crate::data_dir::DataDir;
+use crate::format::error_chain;
 
 /// A file in a directory, or an object in a bucket's folder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +44,14 @@ impl SnapshotListing {
 
     /// Lists the directory of the host's last scheduled snapshot, or else the default directory.
     pub fn of_host(data_dir: &DataDir) -> anyhow::Result<Self> {
-        let last = LastSnapshot::read(data_dir)?;
+        // A host with damaged files is the one that needs its snapshots.
+        let last = LastSnapshot::read(data_dir).unwrap_or_else(|error| {
+            tracing::warn!(
+                error = %error_chain(&error),
+                "failed to read the record of the last snapshot; listing the default directory"
+            );
+            None
+        });
         let last_dir = last.as_ref().and_then(|it| it.file.parent());
         Self::of_dir(last_dir.unwrap_or(&data_dir.scheduled_snapshots()))
     }
