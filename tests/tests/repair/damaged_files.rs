@@ -174,7 +174,8 @@ fn assert_joins_again(control: &mut TestCluster, host: &mut TestCluster, role: &
     let advice =
         follow_advice(host, suggested_command(&error, "kactor recover --join-again")).stdout;
     assert!(failed_up(host, &[]).contains("--join"), "the host must not create a cluster");
-    follow_advice(control, suggested_command(&advice, "kactor leave"));
+    let left = follow_advice(control, suggested_command(&advice, "kactor leave")).stdout;
+    assert!(left.contains("unless it will join again"), "a purge deletes the volumes: {left}");
     join_with(host, &create_token(control, role));
     wait_healthy([&*control, &*host], 1);
     assert!(host.data_dir().join(VOLUME).exists());
