@@ -91,8 +91,8 @@ pub fn run(args: &LeaveArgs) -> anyhow::Result<ExitCode> {
         );
     } else {
         println!(
-            "run `kactor down --purge` on that host to stop it and remove its data; until then, a former \
-                 control host still has the cluster's keys"
+            "unless it will join again, run `kactor down --purge` on that host to stop it and remove its data, \
+                 including its volumes; until then, a former control host still has the cluster's keys"
         );
     }
     Ok(ExitCode::SUCCESS)
