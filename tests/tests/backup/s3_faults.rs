@@ -26,6 +26,7 @@ struct Bucket {
     fault: Option<Fault>,
     /// Each applies to one request, the last one first.
     next_faults: Vec<Fault>,
+    was_listed: bool,
 }
 
 fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
@@ -40,6 +41,7 @@ fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
     let name = path.rsplit('/').next().unwrap().to_owned();
 
     let mut bucket = bucket.lock().unwrap();
+    bucket.was_listed |= name.is_empty();
     let fault = bucket.next_faults.pop().or(bucket.fault);
     let (status, mut data) = match (method, fault) {
         (_, Some(Fault::WebPage)) => ("200 OK".to_owned(), b"<html>Sign in</html>".to_vec()),
@@ -110,6 +112,7 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
     wait_status(&host, "the backup is reported as unverified", |it| {
         it["wrong"].to_string().contains("uploaded but not verified")
     });
+    assert!(!bucket.lock().unwrap().was_listed, "retention must wait for a verified upload");
     bucket.lock().unwrap().fault = None;
     wait_status(&host, "a verified backup clears the problem", |it| {
         it["snapshots"]["file"].is_string() && !it["wrong"].to_string().contains("snapshot")
