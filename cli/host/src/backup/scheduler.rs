@@ -279,6 +279,9 @@ impl SnapshotScheduler {
     ) -> anyhow::Result<Option<String>> {
         let client = S3Client::new(&self.env, config)?;
         let unverified = client.upload(name, &self.dir.join(name), sha256).await?;
+        if unverified.is_some() {
+            return Ok(unverified); // The older objects may be the only intact ones.
+        }
         let prune = async {
             let objects = client.list(self.series.prefix()).await?;
             let names = objects.iter().map(|it| it.name.as_str());
@@ -291,7 +294,7 @@ impl SnapshotScheduler {
         if let Err(error) = prune.await {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
-        Ok(unverified)
+        Ok(None)
     }
 
     pub fn status(&self) -> SnapshotStatus {
