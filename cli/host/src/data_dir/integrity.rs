@@ -155,10 +155,19 @@ impl<'a> Inspection<'a> {
             .and_then(|it| private_key_hash(&text(&it)));
         let copy = self.copies.read(ProtectedFile::Hosts, None);
         let copy = copy.and_then(|it| stored_file::decode::<HostIdentity>(&it));
-        let confirmed = copy.and_then(|it| it.registered_key()).filter(|it| key == Some(*it));
+        let confirmed =
+            copy.as_ref().and_then(HostIdentity::registered_key).filter(|it| key == Some(*it));
+        // A worker's file lists only the control hosts, so it must fit the worker's unchanged certificate instead.
+        let certificate = read_file(self.dir, ProtectedFile::HostCertificate)?;
+        let certificate_copy = self.copies.read(ProtectedFile::HostCertificate, None);
+        let certificate = certificate.filter(|it| certificate_copy.as_ref() == Some(it));
+        let worker = copy.filter(|it| it.role == HostRole::Worker).zip(certificate);
         self.check(ProtectedFile::Hosts, is_required, |content| {
-            stored_file::decode::<HostIdentity>(content)
-                .is_some_and(|it| it.registered_key().zip(confirmed).is_none_or(|(a, b)| a == b))
+            let Some(file) = stored_file::decode::<HostIdentity>(content) else { return false };
+            file.registered_key().zip(confirmed).is_none_or(|(a, b)| a == b)
+                && worker.is_none_or(|(copy, certificate)| {
+                    copy.node == file.node && is_signed_by(&text(&certificate), &file.ca)
+                })
         })
     }
 
