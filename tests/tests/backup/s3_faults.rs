@@ -27,6 +27,7 @@ struct Bucket {
     /// Each applies to one request, the last one first.
     next_faults: Vec<Fault>,
     was_listed: bool,
+    n_deleted: usize,
 }
 
 fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
@@ -50,6 +51,10 @@ fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
         ("PUT", _) => {
             bucket.objects.insert(name, body);
             ("200 OK\r\netag: \"1\"".to_owned(), Vec::new())
+        }
+        ("DELETE", _) => {
+            bucket.n_deleted += usize::from(bucket.objects.remove(&name).is_some());
+            ("200 OK".to_owned(), Vec::new())
         }
         (_, Some(Fault::ReadDenied)) => ("403 Forbidden".to_owned(), Vec::new()),
         _ => match (bucket.objects.get(&name), header("range: bytes=")) {
@@ -108,6 +113,7 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
         assert!(status["wrong"].to_string().contains("returns other data"), "{status}");
         n_failures = status["snapshots"]["failures"].as_u64().unwrap();
     }
+    assert!(bucket.lock().unwrap().n_deleted > 0, "a changed upload must not stay in the bucket");
     bucket.lock().unwrap().fault = Some(Fault::ReadDenied);
     wait_status(&host, "the backup is reported as unverified", |it| {
         it["wrong"].to_string().contains("uploaded but not verified")

@@ -22,6 +22,7 @@ use self::credentials::{CredentialSource, S3Credentials};
 use self::retry::{Attempts, ErrorResponse};
 use super::digest::{Hasher, read_chunk};
 use super::listing::FileEntry;
+use crate::format::error_chain;
 use crate::text_file;
 
 pub mod credentials;
@@ -137,15 +138,23 @@ impl S3Client {
     ) -> anyhow::Result<Option<String>> {
         let context = || format!("failed to upload {}", self.config.location(name));
         let has_etag = self.put(name, path).await.with_context(context)?;
-        let (mut hasher, mut bytes_left) = (Hasher::default(), path.metadata()?.len());
+        let (mut hasher, len, mut n_read) = (Hasher::default(), path.metadata()?.len(), 0);
         let read_back = self.download(name, |chunk| {
-            bytes_left = bytes_left.checked_sub(chunk.len() as u64).context(NOT_STORED)?;
+            n_read += chunk.len() as u64;
+            ensure!(n_read <= len, NOT_STORED);
             hasher.update(chunk);
             Ok(())
         });
-        match read_back.await {
-            Ok(()) if hasher.finish() == sha256 => Ok(None),
-            Ok(()) => Err(anyhow!(NOT_STORED).context(context())),
+        let read_back = read_back.await;
+        if n_read > len || (read_back.is_ok() && hasher.finish() != sha256) {
+            // Retention would count the object as a snapshot, and delete an intact one in its place.
+            if let Err(error) = self.delete(name).await {
+                tracing::warn!(error = %error_chain(&error), "a damaged upload stays in the bucket");
+            }
+            return Err(anyhow!(NOT_STORED).context(context()));
+        }
+        match read_back {
+            Ok(()) => Ok(None),
             // Every S3 server answers an upload with an ETag, and a web server usually does not.
             Err(error) if has_etag && retry::status_of(&error) == Some(StatusCode::FORBIDDEN) => {
                 let location = self.config.location(name);
