@@ -60,7 +60,7 @@ pub(super) async fn store_crd(fixture: &ApiFixture, crd: &Value) {
     write(fixture, Write::Put { key, precondition, value, expires_at: None }).await;
 }
 
-async fn remove_crd(fixture: &ApiFixture, crd: &Value) {
+pub(super) async fn remove_crd(fixture: &ApiFixture, crd: &Value) {
     let (key, precondition) = (crd_key(crd), Precondition::None);
     write(fixture, Write::Delete { key, precondition }).await;
 }

@@ -9,6 +9,7 @@ use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, SharedState, Store};
 
+use super::custom_resources::{api_request, remove_crd, store_crd, widget_crd, widgets_resource};
 use super::fixture::{ApiFixture, pod};
 use crate::request::DryRun;
 use crate::{Api, Operation, PatchType, Request, User};
@@ -152,4 +153,22 @@ async fn eviction_respects_a_budget_that_only_the_leader_has() {
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "web"}});
     assert_eq!(follower.create("pods/web/eviction", eviction).await.unwrap_err().code, 429);
+}
+
+#[tokio::test]
+async fn custom_resource_is_not_created_after_the_deletion_of_its_crd() {
+    for (is_removed, code) in [(false, 405), (true, 404)] {
+        let Hosts { leader, follower, .. } = hosts().await;
+        let mut crd = widget_crd();
+        store_crd(&leader, &crd).await;
+        follower.api.catch_up(follower.deadline()).await.unwrap();
+        crd["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        store_crd(&leader, &crd).await;
+        if is_removed {
+            remove_crd(&leader, &crd).await;
+        }
+        let body = json!({"metadata": {"name": "a"}});
+        let create = api_request(&follower, Operation::Create, widgets_resource("v1"), body);
+        assert_eq!(follower.send(create).await.unwrap_err().code, code);
+    }
 }
