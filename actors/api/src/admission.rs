@@ -6,7 +6,7 @@
 //! has a file under `admission/` and an entry in `PLUGINS`.
 
 use kactor_json::Value;
-use kactor_objects::registry::Kind;
+use kactor_objects::registry::{Kind, Verb};
 use kactor_objects::status::{GroupResource, Status, StatusCause};
 use kactor_objects::{json, meta};
 use kactor_protocol::store::{Guard, Key, Write};
@@ -16,6 +16,7 @@ use crate::admission_output::AdmissionOutput;
 use crate::allocate;
 use crate::body_layout::BodyLayout;
 use crate::internal_keys::allocation_key;
+use crate::kinds;
 
 mod certificate_approval;
 mod certificate_signing;
@@ -120,7 +121,25 @@ impl AdmissionContext<'_> {
             guards
                 .extend(namespace.map(|it| Guard::Revision { key: it.key, revision: it.modified }));
         }
+        if self.kind.custom.is_some() {
+            guards.extend(self.crd_guard()?);
+        }
         Ok(guards)
+    }
+
+    /// Requires that the CRD still allows creates. An object that is stored after the CRD's cleanup would be invisible,
+    /// and would return with the next CRD of that name.
+    fn crd_guard(&self) -> Result<Option<Guard>, Status> {
+        let Kind { group, version, resource, .. } = self.kind;
+        // Read the CRD before the kinds, so that the guard fails if it changes in between.
+        let crd = kinds::crd_key(group, resource).and_then(|it| self.deps.store.get(&it));
+        let served = self.deps.kinds.current();
+        let kind =
+            served.by_resource(group, version, resource).ok_or_else(Status::path_not_found)?;
+        if !kind.allows(Verb::Create) {
+            return Err(kinds::not_allowed(kind, Verb::Create));
+        }
+        Ok(crd.map(|it| Guard::Revision { key: it.key, revision: it.modified }))
     }
 
     /// Allocates IPs and ports, charges quotas, and returns the additional writes for the transaction.

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use kactor_objects::registry::{Kind, Registry, registry};
 use kactor_objects::status::Status;
-use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
 use kactor_store::StoredObject;
 
 use crate::api::Api;
 use crate::api_services::{AggregatedApi, ApiServices};
+use crate::kinds::crd_key;
 use crate::request::Resource;
 use crate::resource_version::RequestedVersion;
 
@@ -21,9 +21,7 @@ impl Api {
 
     /// Returns the local copy of a custom resource's CRD.
     pub fn stored_crd(&self, group: &str, resource: &str) -> Option<StoredObject> {
-        let name = format!("{resource}.{group}");
-        let key = Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", &name).ok()?;
-        self.store().get(&key)
+        self.store().get(&crd_key(group, resource)?)
     }
 
     /// Looks up a resource's kind in the local state. Built-in kinds cannot be shadowed, so they are found without

@@ -14,6 +14,7 @@ use kactor_objects::custom::NameTable;
 use kactor_objects::registry::{Kind, Registry, Verb, registry};
 use kactor_objects::status::Status;
 use kactor_objects::{custom, json, meta};
+use kactor_protocol::store::Key;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject};
 
 use crate::api_services::{ApiServiceCache, ApiServices};
@@ -190,6 +191,12 @@ impl KindCache {
     }
 }
 
+/// Returns the key of a custom resource's CRD.
+pub(crate) fn crd_key(group: &str, resource: &str) -> Option<Key> {
+    let name = format!("{resource}.{group}");
+    Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", &name).ok()
+}
+
 /// Returns the kinds of a stored CRD, or none if it is not established.
 fn parse_crd_kinds(name: &str, body: &[u8], name_table: NameTable) -> Vec<Arc<Kind>> {
     let crd = kactor_json::parse(body).unwrap_or_default();
@@ -234,7 +241,7 @@ mod tests {
     use std::time::Duration;
 
     use kactor_protocol::ids::Uid;
-    use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
+    use kactor_protocol::store::{Precondition, Propose, StoreValue, Write};
     use kactor_protocol::time::Deadline;
     use kactor_runtime::env::Env;
     use kactor_store::Store;
