@@ -172,3 +172,19 @@ async fn custom_resource_is_not_created_after_the_deletion_of_its_crd() {
         assert_eq!(follower.send(create).await.unwrap_err().code, code);
     }
 }
+
+#[tokio::test]
+async fn subresource_that_a_crd_has_just_gained_is_found() {
+    let Hosts { leader, follower, .. } = hosts().await;
+    let mut crd = widget_crd();
+    store_crd(&leader, &crd).await;
+    let body = json!({"metadata": {"name": "a"}});
+    let create = api_request(&follower, Operation::Create, widgets_resource("v1"), body);
+    follower.send(create).await.unwrap();
+    for version in kactor_objects::json::each_mut(&mut crd, "spec.versions") {
+        version["subresources"] = json!({"status": {}});
+    }
+    store_crd(&leader, &crd).await;
+    let status = widgets_resource("v1").named("a").subresource("status");
+    follower.send(api_request(&follower, Operation::Get, status, Value::Null)).await.unwrap();
+}
