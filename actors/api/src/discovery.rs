@@ -37,20 +37,27 @@ impl Api {
             .ok_or_else(Status::path_not_found)
     }
 
-    /// Looks up a request's kind. A lagging host may not have the CRD yet, so it catches up with the leader before it
-    /// returns 404. It skips that for a group without a dot, which cannot belong to a CRD.
+    /// Looks up a request's kind. A lagging host may not have the CRD or its subresource yet, so it catches up with the
+    /// leader before a 404. It skips that for a group without a dot, which cannot belong to a CRD.
     pub(crate) async fn resolve_kind(
         &self,
         resource: &Resource,
         deadline: Deadline,
     ) -> Result<Arc<Kind>, Status> {
-        match self.local_kind(resource) {
-            Err(_) if resource.group.contains('.') => {
-                self.wait_for_version(RequestedVersion::Latest, deadline).await?;
-                self.local_kind(resource)
+        let local = self.local_kind(resource);
+        let subresource = resource.subresource.as_deref();
+        let may_be_outdated = match &local {
+            Ok(kind) => {
+                kind.custom.is_some()
+                    && subresource.is_some_and(|it| kind.subresource(it).is_none())
             }
-            result => result,
+            Err(_) => resource.group.contains('.'),
+        };
+        if !may_be_outdated {
+            return local;
         }
+        self.wait_for_version(RequestedVersion::Latest, deadline).await?;
+        self.local_kind(resource)
     }
 
     /// Returns the current APIServices.
