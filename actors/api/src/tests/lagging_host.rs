@@ -11,6 +11,7 @@ use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, SharedSta
 
 use super::custom_resources::{api_request, remove_crd, store_crd, widget_crd, widgets_resource};
 use super::fixture::{ApiFixture, pod};
+use super::webhooks::configure_webhook;
 use crate::request::DryRun;
 use crate::{Api, Operation, PatchType, Request, User};
 
@@ -187,4 +188,33 @@ async fn subresource_that_a_crd_has_just_gained_is_found() {
     store_crd(&leader, &crd).await;
     let status = widgets_resource("v1").named("a").subresource("status");
     follower.send(api_request(&follower, Operation::Get, status, Value::Null)).await.unwrap();
+}
+
+#[tokio::test]
+async fn webhook_denial_of_an_outdated_object_is_not_final() {
+    let Hosts { leader, follower, .. } = hosts().await;
+    let protect_off = |request: &Value| {
+        let is_denied =
+            request["operation"] == "DELETE" && request["oldObject"]["data"]["v"] == "off";
+        let is_allowed = !is_denied;
+        json!({"allowed": is_allowed})
+    };
+    configure_webhook(&leader, ("validating", "lock"), json!({}), protect_off).await;
+    follower.api.catch_up(follower.deadline()).await.unwrap();
+    leader.send(patch(&leader, "other", value("on"))).await.unwrap();
+    follower.delete("configmaps/other", json!({})).await.unwrap();
+}
+
+#[tokio::test]
+async fn port_that_was_just_released_can_be_allocated() {
+    let Hosts { leader, follower, .. } = hosts().await;
+    let spec = json!({
+        "type": "LoadBalancer",
+        "externalTrafficPolicy": "Local",
+        "healthCheckNodePort": 30001,
+        "ports": [{"port": 80}],
+    });
+    follower.create("services", json!({"metadata": {"name": "a"}, "spec": spec})).await.unwrap();
+    leader.delete("services/a", json!({})).await.unwrap();
+    follower.create("services", json!({"metadata": {"name": "b"}, "spec": spec})).await.unwrap();
 }

@@ -13,11 +13,11 @@ use crate::egress::MockHandler;
 use crate::{DryRun, Operation, User};
 
 /// The admission requests that a webhook received, in order.
-type ReceivedRequests = Arc<Mutex<Vec<Value>>>;
+pub(super) type ReceivedRequests = Arc<Mutex<Vec<Value>>>;
 
 /// Configures a webhook for ConfigMaps, with some fields overridden. `reply` returns its response; `Null` makes it
 /// hang.
-async fn configure_webhook(
+pub(super) async fn configure_webhook(
     fixture: &ApiFixture,
     (phase, name): (&str, &str),
     overrides: Value,
