@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use kactor_objects::registry::Kind;
-use kactor_objects::status::{Status, StatusReason};
+use kactor_objects::status::Status;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::store::{Guard, Propose, ProposeError, Retry, Write, WriteEffect};
 use kactor_protocol::time::Deadline;
@@ -87,14 +87,17 @@ impl Api {
             let (mut plan, output) = match transaction.plan().await {
                 Ok(it) => it,
                 Err(status) => {
-                    if !has_caught_up
-                        && depends_on_state(&status)
-                        && self.is_behind(planned_at, request.deadline).await?
-                    {
-                        has_caught_up = true;
-                        continue;
+                    if has_caught_up || !depends_on_state(&status) {
+                        return Err(status);
                     }
-                    return Err(status);
+                    match self.is_behind(planned_at, request.deadline).await {
+                        Ok(true) => has_caught_up = true,
+                        Err(unconfirmed) if status.code < 500 => return Err(unconfirmed),
+                        // A failure says nothing about the object. It keeps its cause, such as a webhook that has
+                        // used up the request's time.
+                        Ok(false) | Err(_) => return Err(status),
+                    }
+                    continue;
                 }
             };
             self.converter().convert_to_stored(kind, &mut plan.writes).await?;
@@ -197,16 +200,10 @@ impl Api {
     }
 }
 
-/// Whether newer state could have produced a different result.
+/// Whether newer state could have produced a different result. A webhook chooses its own code and reason, and a full
+/// range of ports is a 500, so this excludes only the codes that ask the client to try again.
 pub(crate) fn depends_on_state(status: &Status) -> bool {
-    matches!(
-        status.reason,
-        StatusReason::NotFound
-            | StatusReason::AlreadyExists
-            | StatusReason::Conflict
-            | StatusReason::Forbidden
-            | StatusReason::Invalid
-    )
+    !matches!(status.code, 429 | 503 | 504)
 }
 
 fn unknown_outcome_status(error: &ProposeError) -> Status {
