@@ -348,3 +348,21 @@ fn to_status(error: ProposeError) -> Status {
         false => Status::service_unavailable(error.to_string()).retry_after(1),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unavailable_means_that_nothing_was_stored() {
+        for (error, code) in [
+            (ProposeError::NoQuorum, 503),
+            (ProposeError::Overloaded, 503),
+            (ProposeError::Timeout, 504),
+            (ProposeError::Stopped, 504),
+            (ProposeError::Full, 500),
+        ] {
+            assert_eq!(to_status(error).code, code);
+        }
+    }
+}
