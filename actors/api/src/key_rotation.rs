@@ -102,7 +102,7 @@ impl Api {
     }
 
     /// Performs one step of a rotation. The caller has checked that the user is an administrator and that all hosts
-    /// support rotated keys. After a 503 the step can be repeated.
+    /// support rotated keys. After a 503 or 504 the step can be repeated.
     pub async fn rotate_key(
         &self,
         step: RotationStep,
@@ -141,7 +141,9 @@ impl Api {
         };
         if has_changed {
             let write = self.keyring().replace(self.env(), &keys, &record).map_err(internal)?;
-            self.commit_rotation(Vec::new(), vec![write], deadline).await.map_err(to_status)?;
+            self.commit_rotation(Vec::new(), vec![write], deadline)
+                .await
+                .map_err(rotation_error_status)?;
         }
         Ok(RotationProgress {
             phase: record.phase(key),
@@ -159,7 +161,7 @@ impl Api {
             return Ok(());
         }
         let write = self.keyring().replace(self.env(), &keys, &keys.record).map_err(internal)?;
-        self.commit_rotation(Vec::new(), vec![write], deadline).await.map_err(to_status)
+        self.commit_rotation(Vec::new(), vec![write], deadline).await.map_err(rotation_error_status)
     }
 
     fn current_keys(&self) -> Result<Arc<KeySet>, Status> {
@@ -255,7 +257,7 @@ impl Api {
                     | ProposeError::NotFound { .. }
                     | ProposeError::UidMismatch { .. },
                 ) => self.catch_up(deadline).await?,
-                Err(error) => return Err(to_status(error)),
+                Err(error) => return Err(rotation_error_status(error)),
             }
             if self.env().monotonic() >= stop_at {
                 return Ok(false);
@@ -341,8 +343,12 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(&error.to_string())
 }
 
-/// Returns 503 if repeating the step soon may succeed.
-fn to_status(error: ProposeError) -> Status {
+/// Returns the status of a rotation step whose write failed: 504 if the write may have been stored, and otherwise 503
+/// if repeating the step soon may succeed.
+pub fn rotation_error_status(error: ProposeError) -> Status {
+    if error.outcome_is_unknown() {
+        return Status::timeout(&error.to_string(), 1);
+    }
     match error == ProposeError::Full || error.retry() == Retry::Never {
         true => internal(error),
         false => Status::service_unavailable(error.to_string()).retry_after(1),
@@ -362,7 +368,7 @@ mod tests {
             (ProposeError::Stopped, 504),
             (ProposeError::Full, 500),
         ] {
-            assert_eq!(to_status(error).code, code);
+            assert_eq!(rotation_error_status(error).code, code);
         }
     }
 }

@@ -110,7 +110,7 @@ pub use items::ListItems;
 pub use json_index::{JsonIndex, JsonNode, JsonType};
 pub use json_text::{JsonCursor, is_unescaped};
 pub use kactor_objects::status::{Status, StatusReason};
-pub use key_rotation::{RotatedKey, RotationProgress, RotationStep};
+pub use key_rotation::{RotatedKey, RotationProgress, RotationStep, rotation_error_status};
 pub use keyring::{KeyTrust, KeyringError, RotationPhase};
 pub use request::{
     ApiResponseBody, ApplyConflicts, Body, Bookmarks, Caller, DeletionPropagation, DryRun,

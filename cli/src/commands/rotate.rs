@@ -150,7 +150,8 @@ impl RotationClient {
                 !response.message().contains("unknown variant"),
                 "the running kactor is too old to rotate keys; restart it with this version"
             );
-            if response.code != 503 || self.env.monotonic() >= give_up_at {
+            // A step may be repeated even if its outcome is unknown.
+            if !matches!(response.code, 503 | 504) || self.env.monotonic() >= give_up_at {
                 return Ok(response);
             }
             self.env.sleep(POLL_INTERVAL).await;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use kactor_api::{Api, Status};
-use kactor_cluster::records::ClusterRecords;
+use kactor_api::{Api, Status, rotation_error_status};
+use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_gateway::pki::{CaPhase, CaSet};
 use kactor_protocol::certificates::{CaSyncStatus, SyncCa};
 use kactor_protocol::time::Deadline;
@@ -218,7 +218,10 @@ impl CaRotation {
         for (id, token) in self.records.tokens() {
             if !token.revoked && now < token.expires_at {
                 let revoked = self.records.revoke_token(&id, deadline).await;
-                revoked.map_err(|it| unavailable(ErrorChain(&it)))?;
+                revoked.map_err(|error| match error {
+                    RecordError::Write(it) if it.outcome_is_unknown() => rotation_error_status(it),
+                    error => unavailable(ErrorChain(&error)),
+                })?;
             }
         }
         Ok(())

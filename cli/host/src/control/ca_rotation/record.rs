@@ -1,10 +1,10 @@
 //! The stored record of the cluster's CAs. It is updated by compare-and-swap, which serializes the steps of a CA
 //! rotation. It holds certificates but no private keys.
 
-use kactor_api::{INTERNAL_GROUP, Status};
+use kactor_api::{INTERNAL_GROUP, Status, rotation_error_status};
 use kactor_gateway::pki::CaSet;
 use kactor_protocol::ids::{Revision, Uid};
-use kactor_protocol::store::{Key, Precondition, Propose, ProposeError, Retry, StoreValue, Write};
+use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_store::Store;
 
@@ -35,7 +35,7 @@ impl CaRecord {
         Ok(Self { ca_set, stored: Some((stored.value.uid, stored.modified)) })
     }
 
-    /// Writes `ca_set` if the record has not changed since it was read. After a 503 the caller can start again.
+    /// Writes `ca_set` if the record has not changed since it was read. After a 503 or 504 the caller can start again.
     pub async fn replace(
         &mut self,
         store: &Store,
@@ -50,12 +50,7 @@ impl CaRecord {
         let value = StoreValue { storage_version: FORMAT, flags: 0, uid: uid.clone(), body };
         let write = Write::Put { key: record_key(), precondition, value, expires_at: None };
         let committed = store.propose(Propose::single_write(write), deadline).await;
-        let committed = committed.map_err(|it| {
-            match it == ProposeError::Full || it.retry() == Retry::Never {
-                true => Status::internal(&it.to_string()),
-                false => Status::service_unavailable(it.to_string()).retry_after(1),
-            }
-        })?;
+        let committed = committed.map_err(rotation_error_status)?;
         *self = Self { ca_set: ca_set.clone(), stored: Some((uid, committed.revision)) };
         Ok(())
     }
