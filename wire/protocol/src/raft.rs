@@ -62,8 +62,9 @@ pub enum RaftRejection {
 /// One run of a replica, from start to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Boot {
-    /// The number of starts recorded on the replica's disk. It is incremented and persisted before the replica sends
-    /// any message.
+    /// Counts the runs in which the replica has reached a peer. A replica first announces the last boot on its disk,
+    /// and persists and announces the next number once a peer has confirmed that one. `u64::MAX` marks a replica that
+    /// has lost data.
     pub number: u64,
     /// Chosen randomly at each start, because two copies of the same disk have the same `number`.
     pub nonce: u64,
