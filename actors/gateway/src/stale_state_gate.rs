@@ -29,10 +29,21 @@ pub(crate) fn is_closed(
     method: &Method,
     route: &ApiRoute,
 ) -> bool {
+    is_closed_for(api.store().has_caught_up(), || api.store().is_stalled(), peer, method, route)
+}
+
+/// `is_stalled` takes locks, so it is called only for the requests that depend on it.
+fn is_closed_for(
+    has_caught_up: bool,
+    is_stalled: impl FnOnce() -> bool,
+    peer: &ClientIdentity,
+    method: &Method,
+    route: &ApiRoute,
+) -> bool {
     let is_admin = matches!(peer, ClientIdentity::Verified { subject, .. }
         if subject.groups.iter().any(|it| it == GROUP_MASTERS));
     let is_authorized_by_store = !is_admin && method != Method::GET;
-    (!api.store().has_caught_up() || (is_authorized_by_store && api.store().is_stalled()))
+    (!has_caught_up || (is_authorized_by_store && is_stalled()))
         && depends_on_store(route, is_admin)
 }
 
@@ -72,8 +83,46 @@ fn depends_on_store(route: &ApiRoute, is_admin: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kactor_protocol::Timestamp;
+
     use super::*;
+    use crate::pki::CertificateSubject;
     use crate::route::parse_route;
+
+    fn certificate(group: &str) -> ClientIdentity {
+        ClientIdentity::Verified {
+            subject: CertificateSubject { user: "user".to_owned(), groups: vec![group.to_owned()] },
+            credential_id: String::new(),
+            key_hash: [0; 32],
+            not_after: Timestamp(0),
+            chain: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn starting_host_holds_back_all_requests_and_stalled_host_the_writes_that_it_would_authorize() {
+        let (admin, user) = (certificate(GROUP_MASTERS), certificate("developers"));
+        let (token, pods) = (ClientIdentity::NoCertificate, "/api/v1/namespaces/default/pods");
+        // Whether the gate is closed on a host that is starting, stalled and following.
+        for (peer, method, path, expected) in [
+            (&admin, Method::GET, pods, [true, false, false]),
+            (&admin, Method::POST, pods, [true, false, false]),
+            (&admin, Method::POST, "/kactor/v1/cluster", [false, false, false]),
+            (&user, Method::GET, pods, [true, false, false]),
+            (&user, Method::DELETE, pods, [true, true, false]),
+            (&token, Method::GET, pods, [true, false, false]),
+            (&token, Method::POST, pods, [true, true, false]),
+            (&token, Method::POST, "/kactor/v1/cluster", [true, true, false]),
+            (&token, Method::POST, "/kactor/v1/join", [false, false, false]),
+        ] {
+            let route = parse_route(path);
+            let is_closed =
+                [(false, false), (true, true), (true, false)].map(|(has_caught_up, is_stalled)| {
+                    is_closed_for(has_caught_up, || is_stalled, peer, &method, &route)
+                });
+            assert_eq!(is_closed, expected, "{method} {path}");
+        }
+    }
 
     #[test]
     fn only_public_endpoints_and_diagnosis_by_an_administrator_bypass_the_gate() {
