@@ -150,6 +150,35 @@ fn restart_fails_asks_to_killed_process_and_does_not_wait_for_its_streams() {
     });
 }
 
+/// After a short outage, one side may give up the connection and dial again while the other still considers it live. A
+/// second host with the same boot ID stands for that side.
+#[test]
+fn ask_fails_when_its_replaced_connection_times_out() {
+    let surviving_runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let silent_runtime = Runtime::new().unwrap();
+    let ca = Ca::new();
+    let a = surviving_runtime.block_on(async { new_host("a", &ca) });
+    let _b = silent_runtime.block_on(async {
+        let b = new_host("b", &ca);
+        b.dial("a", a.address);
+        b
+    });
+    surviving_runtime.block_on(a.wait_for_live("b", true));
+    let manager = a.manager.clone();
+    let unanswered = surviving_runtime.spawn(async move {
+        manager.ask(&host("b"), Priority::Bulk, frame(FrameKind::Ask, 2, b"never")).await
+    });
+    surviving_runtime.block_on(a.ask("b", Priority::Bulk, 3, b"there"));
+    silent_runtime.shutdown_background();
+    let result = surviving_runtime.block_on(async {
+        let redialer = new_host("b", &ca);
+        redialer.dial("a", a.address);
+        tokio::time::timeout(TIMEOUT, unanswered).await
+    });
+    let result = result.expect("the pending ask fails").unwrap();
+    assert!(matches!(result, Err(PeerSendError::Lost { .. })), "{result:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reconnects_to_host_at_new_address() {
     let ca = Ca::new();
