@@ -18,7 +18,7 @@ use kactor_protocol::HostId;
 use kactor_protocol::frame::{Frame, FrameKind, FramePeek, Rejection};
 use kactor_protocol::ids::EnvelopeId;
 use kactor_protocol::message::Priority;
-use quinn::{Connection, Endpoint, EndpointConfig, RecvStream, Runtime};
+use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, Runtime};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{oneshot, watch};
 
@@ -343,7 +343,9 @@ impl ConnectionManager {
                 }
             };
             match takes_over {
-                true => self.take_over(state, connection, &half_close, (dialer, &identity)),
+                true => {
+                    self.take_over(state, connection, &half_close, (dialer, &identity), priority)
+                }
                 false => self.retire(connection, &half_close),
             }
             takes_over && !std::mem::replace(&mut peer.is_connected, true)
@@ -363,6 +365,7 @@ impl ConnectionManager {
         connection: &Connection,
         half_close: &Arc<HalfCloseState>,
         (dialer, identity): (HostId, &CertifiedIdentity),
+        priority: Priority,
     ) {
         if state.current.is_some() {
             state.predecessor = Predecessor::Finished; // The old writer flushes its queue, then finishes its stream.
@@ -381,11 +384,34 @@ impl ConnectionManager {
         state.notify_dialer();
         let (manager, connection, half_close) =
             (self.clone(), connection.clone(), half_close.clone());
+        let (peer, generation) = (identity.host.clone(), state.generation);
         self.spawn(async move {
             if write_frames(outgoing).await {
                 manager.retire(&connection, &half_close);
+            } else if let Some(reason @ (ConnectionError::TimedOut | ConnectionError::Reset)) =
+                connection.close_reason()
+            {
+                manager.fail_asks(&peer, priority, generation, &reason.to_string());
             }
         });
+    }
+
+    /// Fails the asks that were sent on a broken connection. If another one has taken over, nothing else ends them
+    /// before their deadline.
+    fn fail_asks(&self, peer: &HostId, priority: Priority, generation: u64, reason: &str) {
+        let lost: BTreeMap<EnvelopeId, PendingAsk> = {
+            let mut peers = self.peers();
+            let Some(entry) = peers.get_mut(peer) else { return };
+            let state = &mut entry.connections[index(priority)];
+            let pending = std::mem::take(&mut state.pending);
+            let (lost, remaining) =
+                pending.into_iter().partition(|(_, it)| it.generation == generation);
+            state.pending = remaining;
+            lost
+        };
+        for it in lost.into_values() {
+            let _ = it.reply.send(Err(reason.to_owned()));
+        }
     }
 
     /// Stops sending on the connection. It is closed once the peer has finished too, or after a timeout if the peer
