@@ -229,6 +229,33 @@ fn leader_detects_rollback_within_one_boot() {
     });
 }
 
+/// The only voter needs no peer to catch up, so it may do so before a learner reports the rollback.
+#[test]
+fn only_voter_stops_serving_its_store_once_a_learner_reports_its_rollback() {
+    run(7, |cluster| async move {
+        cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+        cluster.wait_for_leader(&[1]).await;
+        cluster.bootstrap(2, BootstrapMode::Joining).await;
+        cluster.replica(1).members().add_learner(ReplicaId(2), &host_of(2)).await.unwrap();
+        cluster.write(1, "a", b"1").await.unwrap();
+        cluster.assert_converged(&[1, 2]).await;
+        let copy = cluster.copy_disk(1);
+        cluster.crash(1).await;
+        cluster.restart(1).await;
+        cluster.write(1, "a", b"2").await.unwrap();
+        cluster.assert_converged(&[1, 2]).await;
+        cluster.net.isolate(&host_of(2));
+        cluster.roll_back(1, &copy).await;
+        cluster.restart(1).await;
+        cluster.store(1).read_index(cluster.deadline(1, 30)).await.unwrap();
+        assert!(cluster.store(1).has_caught_up());
+        cluster.net.heal();
+        cluster.wait_until("the rollback is detected", || is_retired(&cluster, 1)).await;
+        assert!(!cluster.store(1).has_caught_up());
+        assert!(cluster.store(1).read_index(cluster.deadline(1, 30)).await.is_err());
+    });
+}
+
 /// The boot check must not require all hosts to be up.
 #[test]
 fn full_restart_needs_only_a_majority() {
