@@ -459,6 +459,10 @@ impl Log for RaftLog {
         self.disk_space.is_low() || self.stall_reason().is_some()
     }
 
+    fn is_retired(&self) -> bool {
+        self.rollback_detector.retirement_reason().is_some()
+    }
+
     fn transfers(&self) -> Vec<SnapshotTransfer> {
         self.transfers.list()
     }

@@ -137,6 +137,11 @@ pub trait Log: Send + Sync {
         false
     }
 
+    /// Whether this replica was found to have lost data. Its state may then be older than what it served before.
+    fn is_retired(&self) -> bool {
+        false
+    }
+
     /// Returns the snapshot transfers in progress to or from this replica.
     fn transfers(&self) -> Vec<SnapshotTransfer> {
         Vec::new()

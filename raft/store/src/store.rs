@@ -88,9 +88,10 @@ impl Store {
     }
 
     /// Whether a `read_index` has succeeded since this process started. Until then the state is the last checkpoint,
-    /// which may be older than what this host served before.
+    /// which may be older than what this host served before. The only voter confirms its own reads, so a success no
+    /// longer counts once a peer reports that its disk was rolled back.
     pub fn has_caught_up(&self) -> bool {
-        self.shared_state.has_caught_up()
+        self.shared_state.has_caught_up() && !self.log.is_retired()
     }
 
     /// Waits until `revision` is applied locally.
