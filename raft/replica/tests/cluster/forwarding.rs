@@ -6,11 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::{FutureExt, poll};
+use kactor_protocol::raft::AppendEntries;
 use kactor_protocol::store::{
     CommitResult, Precondition, Propose, ProposeError, Write, WriteEffect,
 };
 
 use crate::cluster::harness::{host_of, key, put, run};
+use crate::cluster::interceptor::Interception;
 
 #[test]
 fn follower_reads_its_own_writes() {
@@ -290,4 +292,22 @@ fn resent_delete_has_unknown_outcome_after_leader_crash() {
             assert_eq!(cluster.body(2, "a"), None);
         });
     }
+}
+
+/// A disk that hangs reports no error, so only the leader's read index shows that the follower is behind.
+#[test]
+fn follower_that_does_not_reach_a_read_index_is_stalled_until_it_does() {
+    run(10, |cluster| async move {
+        cluster.start_three().await;
+        cluster.interceptor.on(|to, _: &AppendEntries| match *to == host_of(3) {
+            true => Interception::Delay(Duration::from_secs(3600)),
+            false => Interception::Pass,
+        });
+        cluster.write(1, "a", b"1").await.unwrap();
+        assert!(cluster.store(3).read_index(cluster.deadline(3, 1)).await.is_err());
+        assert!(cluster.store(3).is_stalled());
+        cluster.interceptor.clear();
+        cluster.assert_converged(&[1, 2, 3]).await;
+        assert!(!cluster.store(3).is_stalled());
+    });
 }
