@@ -244,7 +244,8 @@ impl RaftLog {
         if self.shared_state.read().revision() >= revision {
             return;
         }
-        let applied = self.wait_unless_stalled(self.shared_state.wait_for_revision(revision));
+        let applied =
+            self.wait_unless_stalled(self.shared_state.wait_for_revision(revision), || {});
         let timeout = self.env.clock.sleep_until(deadline.at().saturating_sub(DEADLINE_MARGIN));
         select(std::pin::pin!(applied), timeout).await;
     }
@@ -274,12 +275,7 @@ impl RaftLog {
                 _ => Ok(Err(ReadIndexError::NotLeader { leader: None })),
             };
             match result {
-                Ok(Ok(index)) => {
-                    return self
-                        .wait_unless_stalled(self.shared_state.wait_for_index(index))
-                        .await
-                        .map(|()| index);
-                }
+                Ok(Ok(index)) => return self.wait_for_read_index(index).await.map(|()| index),
                 Ok(Err(ReadIndexError::Stopped)) if self.is_local_leader(&leader) => {
                     return Err(ReadError::Stopped);
                 }

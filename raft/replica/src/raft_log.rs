@@ -80,6 +80,8 @@ pub(crate) struct RaftLog {
     pub forwarding_hosts: Arc<ForwardingHosts>,
     /// The monotonic time of the last message from a leader.
     pub leader_contact_ms: AtomicU64,
+    /// The highest read index that this replica did not apply in time.
+    pub overdue_index: AtomicU64,
     pub env: Env,
     pub disk_space: DiskSpace,
     pub raft: Raft,
@@ -456,7 +458,7 @@ impl Log for RaftLog {
 
     fn is_stalled(&self) -> bool {
         // Within its reserve, a follower may refuse a large append and then receives nothing behind it.
-        self.disk_space.is_low() || self.stall_reason().is_some()
+        self.disk_space.is_low() || self.has_overdue_entry() || self.stall_reason().is_some()
     }
 
     fn is_retired(&self) -> bool {

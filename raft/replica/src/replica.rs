@@ -241,6 +241,7 @@ impl Replica {
             acks,
             forwarding_hosts,
             leader_contact_ms: AtomicU64::new(now_ms),
+            overdue_index: AtomicU64::new(0),
             env: env.clone(),
             disk_space,
             raft,

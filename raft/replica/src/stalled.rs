@@ -52,16 +52,32 @@ impl RaftLog {
             || self.writer.stats.is_full.load(Ordering::Relaxed)
     }
 
-    /// Waits for `applied`, but fails early if this replica is stalled.
+    /// Returns whether this replica still lacks a committed entry that it has waited for too long. This covers the
+    /// causes that report no error, such as a disk that hangs. A control host asks for a read index every second.
+    pub(crate) fn has_overdue_entry(&self) -> bool {
+        self.shared_state.read().applied_index() < self.overdue_index.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the leader's read index is applied.
+    pub(crate) async fn wait_for_read_index(&self, index: u64) -> Result<(), ReadError> {
+        let on_overdue = || {
+            self.overdue_index.fetch_max(index, Ordering::Relaxed);
+        };
+        self.wait_unless_stalled(self.shared_state.wait_for_index(index), on_overdue).await
+    }
+
+    /// Waits for `applied`, but fails early if this replica is stalled. Calls `on_overdue` while it takes too long.
     pub(crate) async fn wait_unless_stalled(
         &self,
         applied: impl Future<Output = Result<(), ReadError>>,
+        on_overdue: impl Fn(),
     ) -> Result<(), ReadError> {
         let mut applied = pin!(applied);
         loop {
             match select(applied.as_mut(), self.env.sleep(EXPECTED_APPLY_DELAY)).await {
                 Either::Left((reached, _)) => return reached,
                 Either::Right(_) => {
+                    on_overdue();
                     if let Some(reason) = self.stall_reason() {
                         return Err(ReadError::Behind { reason });
                     }

@@ -131,8 +131,8 @@ pub trait Log: Send + Sync {
         false
     }
 
-    /// Whether this replica has a reason not to follow the leader, such as a full disk. Its state may then be far behind
-    /// although it can still forward writes.
+    /// Whether this replica may have stopped following the leader, as on a full or hung disk. Its state may then be far
+    /// behind although it can still forward writes.
     fn is_stalled(&self) -> bool {
         false
     }
