@@ -90,7 +90,9 @@ impl Api {
                     if has_caught_up || !depends_on_state(&status) {
                         return Err(status);
                     }
-                    match self.is_behind(planned_at, request.deadline).await {
+                    // Writes that arrived while a webhook timed out are no reason to wait for it again.
+                    let seen = if status.code < 500 { planned_at } else { self.store().revision() };
+                    match self.is_behind(seen, request.deadline).await {
                         Ok(true) => has_caught_up = true,
                         Err(unconfirmed) if status.code < 500 => return Err(unconfirmed),
                         // A failure says nothing about the object. It keeps its cause, such as a webhook that has
