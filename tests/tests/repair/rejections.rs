@@ -66,7 +66,7 @@ fn single_host_with_unusable_store_starts_by_following_the_advice() {
 
     // If there is no snapshot, the advice is to purge the host.
     cluster.kill();
-    std::fs::write(store.join("applied/current"), "damaged").unwrap();
+    std::fs::write(store.join("identity"), "damaged").unwrap();
     let error = failed_up(&cluster, &[]);
     follow_advice(&mut cluster, suggested_command(&error, "kactor down --purge"));
     cluster.restart();

@@ -145,3 +145,31 @@ fn new_database_has_the_settings_that_older_versions_expect() {
     );
     assert_eq!(fs::read(temp.path().join("current")).unwrap(), b"1\n");
 }
+
+#[test]
+fn damaged_current_file_matters_only_with_several_generations() {
+    for contents in [None, Some(&b""[..]), Some(&b"\xff\n"[..]), Some(&b"7\n"[..])] {
+        let temp = tempfile::tempdir().unwrap();
+        let [dir, one, two] = ["store", "one", "two"].map(|it| temp.path().join(it));
+        let (mut store, mut workload) =
+            (SledStateDb::open(&dir).unwrap(), Workload::with_format(8, 3));
+        checkpoint(&mut store, &mut workload, 20);
+        match contents {
+            Some(contents) => fs::write(dir.join("current"), contents).unwrap(),
+            None => fs::remove_file(dir.join("current")).unwrap(),
+        }
+        let (_, loaded) = open_crash_copy(&dir, &one);
+        assert!(loaded.unwrap().state == *workload.state(), "{contents:?}");
+        assert_eq!(fs::read(one.join("current")).unwrap(), b"1\n");
+
+        copy_dir(&dir, &two);
+        fs::create_dir(two.join("generation-2")).unwrap();
+        for _ in 0..2 {
+            assert!(SledStateDb::open(&two).is_err_and(|it| it.is_corruption()), "{contents:?}");
+        }
+        assert!(two.join("generation-1").exists());
+
+        store.replace(workload.state(), &workload.meta()).unwrap();
+        assert_eq!(fs::read(dir.join("current")).unwrap(), b"2\n");
+    }
+}
