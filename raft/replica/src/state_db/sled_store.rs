@@ -4,6 +4,7 @@
 //! complete. That reclaims garbage, recovers from an error, and rebuilds sled's files: a generation that an earlier
 //! process wrote is loaded without sled, and is replaced at the first checkpoint.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use kactor_protocol::ErrorChain;
@@ -40,19 +41,28 @@ impl SledStateDb {
     pub fn open(dir: &Path) -> Result<Self, StateDbError> {
         durable::create_dir_all(dir).map_err(io_error("creating", dir))?;
         let existing = list_generations(dir)?;
-        let current = read_current(dir)?;
-        let number = match current {
-            Some(number) if !existing.contains(&number) => {
-                return Err(StateDbError::MissingGeneration {
-                    path: dir.join(CURRENT_FILE),
-                    generation: number,
-                });
+        let path = dir.join(CURRENT_FILE);
+        let (number, is_recorded) = match (read_current(dir), existing.as_slice()) {
+            (Ok(Some(number)), _) if existing.contains(&number) => (number, true),
+            (Err(error), _) if !error.is_corruption() => return Err(error),
+            (Ok(None), []) => (1, false),
+            // If this is the wrong generation, the journal does not continue from it (`open.rs`).
+            (_, [only]) => {
+                tracing::warn!(path = %path.display(), "the file is missing or damaged; using the only generation");
+                (*only, false)
             }
-            Some(number) => number,
-            // A new directory, or one whose first start was interrupted.
-            None => existing.last().copied().unwrap_or(1),
+            (Err(error), _) => return Err(error),
+            (Ok(Some(generation)), _) => {
+                return Err(StateDbError::MissingGeneration { path, generation });
+            }
+            // A guess could select a partial generation, and the next start would remove the complete one.
+            (Ok(None), _) => {
+                let reason = "the file is missing, and there are several generations";
+                let error = io::Error::new(io::ErrorKind::InvalidData, reason);
+                return Err(io_error("reading", &path)(error));
+            }
         };
-        if current.is_some() {
+        if is_recorded {
             // The last process may have been killed between replacing `current` and syncing it.
             sync_dir(dir)?;
             for other in existing.iter().filter(|it| **it != number) {
@@ -63,7 +73,7 @@ impl SledStateDb {
             true => Generation::create(dir, number, DamageFlag::default())?,
             false => Generation::open(dir, number, DamageFlag::default())?,
         };
-        if current.is_none() {
+        if !is_recorded {
             sync_dir(dir)?;
             write_current(dir, number)?;
         }
@@ -192,8 +202,9 @@ impl SledStateDb {
         meta: &CheckpointMeta,
     ) -> Result<Generation, StateDbError> {
         self.prepared = None;
-        if read_current(&self.dir)? != Some(self.generation.number) {
-            write_current(&self.dir, self.generation.number)?; // `current` pointed to a generation that was never activated.
+        // `current` may be damaged, or point to a generation that was never activated.
+        if read_current(&self.dir).ok().flatten() != Some(self.generation.number) {
+            write_current(&self.dir, self.generation.number)?;
         }
         let others =
             list_generations(&self.dir)?.into_iter().filter(|it| *it != self.generation.number);
