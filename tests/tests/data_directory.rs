@@ -61,6 +61,8 @@ fn rejects_newer_store_format_without_modifying_it() {
     let original = fs::read(&identity).unwrap();
     let mut newer = original.clone();
     newer[8..12].copy_from_slice(&999_u32.to_le_bytes());
+    // With its old checksum in place, the file would count as damaged.
+    newer.extend_from_slice(b"more fields");
     fs::write(&identity, newer).unwrap();
     let stderr = failed_start(&cluster);
     for part in ["format 999", "nothing was changed", "newer kactor"] {

@@ -176,3 +176,26 @@ impl DirLock {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kactor_runtime::env::HostRuntime;
+
+    use super::*;
+
+    #[test]
+    fn flipped_bit_is_never_taken_for_a_newer_format() {
+        let runtime = HostRuntime::with_http_executors(1);
+        let (disk, temp) = (runtime.env().disk.clone(), tempfile::tempdir().unwrap());
+        let path = temp.path().join("record");
+        runtime.block_on(write_record(&disk, &path, MAGIC, &7_u64)).unwrap().unwrap();
+        let intact = std::fs::read(&path).unwrap();
+        for offset in 0..intact.len() {
+            let mut damaged = intact.clone();
+            damaged[offset] ^= 2;
+            std::fs::write(&path, damaged).unwrap();
+            let error = read_record::<u64>(disk.as_ref(), &path, MAGIC).unwrap_err();
+            assert!(error.is_corruption(), "byte {offset}: {error}");
+        }
+    }
+}
