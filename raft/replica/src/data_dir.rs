@@ -101,10 +101,14 @@ pub(crate) fn read_record<T: DeserializeOwned>(
     let read_u32 = |offset: usize| {
         u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
     };
-    if read_u32(8) > DATA_FORMAT {
+    let checksum_offset = bytes.len() - 4;
+    // A newer format may have its checksum elsewhere. If the checksum fits this format, only the number is damaged.
+    let in_this_format =
+        [&bytes[..8], &DATA_FORMAT.to_le_bytes()[..], &bytes[HEADER_BYTES..checksum_offset]]
+            .concat();
+    if read_u32(8) > DATA_FORMAT && crc32c::crc32c(&in_this_format) != read_u32(checksum_offset) {
         return Err(DataDirError::UnsupportedFormat { path: path.into(), found: read_u32(8) });
     }
-    let checksum_offset = bytes.len() - 4;
     if crc32c::crc32c(&bytes[..checksum_offset]) != read_u32(checksum_offset) {
         return Err(corrupt("checksum mismatch"));
     }
