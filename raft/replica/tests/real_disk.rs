@@ -223,6 +223,37 @@ fn background_check_reports_damage_and_repairs_the_database() {
     runtime.block_on(test).unwrap();
 }
 
+#[test]
+fn checkpoint_that_finds_a_damaged_file_rewrites_the_database_from_memory() {
+    let runtime = HostRuntime::with_http_executors(1);
+    let env = runtime.env().clone();
+    for (file, is_removed) in
+        [("db", true), ("checkpoints", true), ("checkpoints", false), ("versions", false)]
+    {
+        let temp = tempfile::tempdir().unwrap();
+        let test = async {
+            let replica = start(&env, temp.path(), "c1").await;
+            write(&env, replica.store(), "a", b"first".to_vec()).await;
+            replica.checkpoint().await.unwrap();
+            let path = temp.path().join("state-db/generation-1").join(file);
+            match is_removed {
+                true => std::fs::remove_file(path).unwrap(),
+                false => std::fs::write(path, "").unwrap(),
+            }
+            write(&env, replica.store(), "b", b"second".to_vec()).await;
+            replica.checkpoint().await.unwrap();
+            let problem = replica.store().status().problem.unwrap_or_default();
+            assert!(problem.contains("has been repaired"), "{file}: {problem}");
+            let before = replica.store().shared_state().read().checksum();
+            replica.stop().await;
+            let replica = start(&env, temp.path(), "c1").await;
+            assert_eq!(replica.store().shared_state().read().checksum(), before, "{file}");
+            replica.stop().await;
+        };
+        runtime.block_on(test).unwrap();
+    }
+}
+
 /// Small, so that the journal's limits are reached after a few writes.
 const SEGMENT_BYTES: u64 = 2 << 20;
 /// The journal's limit (eight sealed segments, the active one and one spare), one being allocated, and one of margin.
