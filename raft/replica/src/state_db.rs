@@ -102,6 +102,11 @@ impl StateDbError {
         }
     }
 
+    /// Returns whether a file or directory of the database is gone.
+    pub(crate) fn is_missing_file(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == std::io::ErrorKind::NotFound)
+    }
+
     /// Returns whether the only problem is a lack of disk space.
     pub fn is_disk_full(&self) -> bool {
         match self {

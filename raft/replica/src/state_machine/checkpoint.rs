@@ -112,8 +112,8 @@ impl PendingCheckpoint {
         }
     }
 
-    /// After the disk filled up, switches to a full rewrite of the current state. Changes collected since the
-    /// checkpoint started stay pending and are at worst written twice.
+    /// After a failed write, switches to a full rewrite of the current state. Changes collected since the checkpoint
+    /// started stay pending and are at worst written twice.
     fn restart_as_rewrite(&mut self) {
         let mut position = self.state_machine.position();
         let state = self.state_machine.shared_state.read().clone();
@@ -143,6 +143,7 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingCheckpoint {
                 Some(_) => |state| install_bytes(state).max(rewrite_bytes(state)),
                 None => rewrite_bytes,
             };
+            let is_rewrite = self.full_state.is_some();
             match self.write().await {
                 Ok(()) => break,
                 Err(error) if error.is_disk_full() => {
@@ -154,6 +155,13 @@ impl RaftSnapshotBuilder<TypeConfig> for PendingCheckpoint {
                 // The rewrite found a damaged body. The current generation is unchanged and still takes changes.
                 Err(error) if error.is_corruption() && self.has_all_rows => {
                     self.state_machine.progress.damage.record_in_database(&error);
+                }
+                // The current generation takes no more changes. Exiting would discard the only complete copy of the
+                // state, which is in memory.
+                Err(error) if !is_rewrite && (error.is_corruption() || error.is_missing_file()) => {
+                    self.state_machine.progress.damage.record_in_database(&error);
+                    self.restart_as_rewrite();
+                    self.state_machine.writer.flushed().await.map_err(io::Error::other)?;
                 }
                 Err(error) => return Err(self.state_machine.fail(error)),
             }
