@@ -227,9 +227,13 @@ fn background_check_reports_damage_and_repairs_the_database() {
 fn checkpoint_that_finds_a_damaged_file_rewrites_the_database_from_memory() {
     let runtime = HostRuntime::with_http_executors(1);
     let env = runtime.env().clone();
-    for (file, is_removed) in
-        [("db", true), ("checkpoints", true), ("checkpoints", false), ("versions", false)]
-    {
+    for (file, is_removed) in [
+        ("db", true),
+        ("checkpoints", true),
+        ("checkpoints", false),
+        ("versions", false),
+        ("versions", true),
+    ] {
         let temp = tempfile::tempdir().unwrap();
         let test = async {
             let replica = start(&env, temp.path(), "c1").await;
