@@ -44,6 +44,7 @@ impl VersionLocation {
 
 pub(super) struct VersionFile {
     file: File,
+    path: PathBuf,
     /// The directory of all generations.
     database_dir: PathBuf,
     damage: DamageFlag,
@@ -58,12 +59,19 @@ impl VersionFile {
     /// Opens or creates the file in a generation's directory.
     pub fn open(dir: &Path, damage: DamageFlag) -> io::Result<Self> {
         let path = dir.join(VERSION_FILE);
-        let file = File::options().read(true).append(true).create(true).mode(0o600).open(path)?;
+        let file = File::options().read(true).append(true).create(true).mode(0o600).open(&path)?;
         File::open(dir)?.sync_all()?;
         let len = file.metadata()?.len();
         let database_dir = dir.parent().unwrap_or(dir).to_owned();
-        let mut versions =
-            Self { file, database_dir, damage, len, mappings: Vec::new(), contents: Bytes::new() };
+        let mut versions = Self {
+            file,
+            path,
+            database_dir,
+            damage,
+            len,
+            mappings: Vec::new(),
+            contents: Bytes::new(),
+        };
         versions.map_contents();
         Ok(versions)
     }
@@ -81,8 +89,10 @@ impl VersionFile {
         source: Option<(&Self, &ClusterState)>,
     ) -> io::Result<Vec<VersionLocation>> {
         let mut offset = self.file.metadata()?.len();
-        if offset < self.len {
-            return Err(corruption_error(offset));
+        // The open file takes writes even if it was removed or replaced, but the next start opens it by name.
+        let named_len = std::fs::metadata(&self.path)?.len();
+        if offset < self.len || named_len != offset {
+            return Err(corruption_error(offset.min(named_len)));
         }
         let mut writer = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &self.file);
         let mut locations = Vec::new();
