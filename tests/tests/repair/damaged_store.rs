@@ -214,17 +214,43 @@ fn single_host_needs_none_of_sleds_files() {
     wait_healthy([&host], 1);
 }
 
-#[test]
-fn damaged_event_is_neither_served_nor_saved() {
-    const EVENTS: &str = "/api/v1/namespaces/default/events";
-    let mut host = TestCluster::start(NodeRuntime::None);
+const EVENTS: &str = "/api/v1/namespaces/default/events";
+
+/// Creates the Event `ev` and damages it in the version file, whose path is returned.
+fn create_damaged_event(host: &TestCluster) -> PathBuf {
     let involved = json!({ "kind": "Pod", "namespace": "default", "name": "x" });
     let event = json!({ "metadata": { "name": "ev" }, "involvedObject": involved, "message": "ORIGINALTEXT" });
-    create(&host, EVENTS, &event);
-    force_checkpoint(&host, "large");
-    let versions = generation(&host).join("versions");
+    create(host, EVENTS, &event);
+    force_checkpoint(host, "large");
+    let versions = generation(host).join("versions");
     let offset = fs::read(&versions).unwrap().windows(12).position(|it| it == b"ORIGINALTEXT");
     open_for_writing(&versions).write_all_at(b"DAMAGED!", offset.unwrap() as u64).unwrap();
+    versions
+}
+
+#[test]
+fn leader_with_a_damaged_event_steps_down() {
+    let hosts = start_three_hosts(NodeRuntime::None);
+    let leader = || {
+        wait_until("a leader is known", || {
+            let status = status(&hosts[0])?;
+            let is_leader = |it: &TestCluster| status["leader"] == it.node();
+            hosts.iter().position(is_leader).ok_or_else(|| status.to_string())
+        })
+    };
+    let damaged = leader();
+    create_damaged_event(&hosts[damaged]);
+    send(&hosts[damaged], &RestRequest::get(&format!("{EVENTS}/ev"))).unwrap_err();
+    wait_until("another host leads", || match leader() == damaged {
+        true => Err("the damaged host is the leader".to_owned()),
+        false => Ok(()),
+    });
+}
+
+#[test]
+fn damaged_event_is_neither_served_nor_saved() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    let versions = create_damaged_event(&host);
     for path in [
         format!("{EVENTS}/ev"),
         EVENTS.to_owned(),
