@@ -35,22 +35,24 @@ const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
 /// Interval between leader checks during a transfer.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Transfers leadership away if this leader's disk is slow, which would slow down every write, or almost full, which
-/// would reject writes that other replicas could accept.
+/// Transfers leadership away if this leader's disk is slow, which would slow down every write; almost full, which
+/// would reject writes that other replicas could accept; or damaged, which can make every snapshot that it sends fail.
 pub(crate) async fn step_down_on_unhealthy_disk(log: Arc<RaftLog>) {
     loop {
         log.env.sleep(DISK_CHECK_INTERVAL).await;
         log.sample_last_index(log.is_leader().then(|| log.state().last_index));
         let sync_time = log.writer.stats.sync_time(log.env.monotonic());
         let is_full = matches!(log.write_state(), WriteState::Full { .. });
-        let is_healthy = sync_time < SLOW_SYNC_THRESHOLD && !is_full;
+        let is_damaged = log.progress.damage.blocks_rewrite();
+        let is_healthy = sync_time < SLOW_SYNC_THRESHOLD && !is_full && !is_damaged;
         if is_healthy || !log.is_leader() || log.transfer_candidates().is_empty() {
             continue;
         }
         tracing::warn!(
             ?sync_time,
             is_full,
-            "the leader's disk is slow or full; transferring leadership"
+            is_damaged,
+            "the leader's disk is slow, full or damaged; transferring leadership"
         );
         if let Err(error) = log.step_down().await {
             tracing::warn!(error = %kactor_protocol::ErrorChain(&error), "failed to transfer leadership");
