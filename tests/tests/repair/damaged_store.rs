@@ -251,6 +251,10 @@ fn leader_with_a_damaged_event_steps_down() {
 fn damaged_event_is_neither_served_nor_saved() {
     let mut host = TestCluster::start(NodeRuntime::None);
     let versions = create_damaged_event(&host);
+    send(&host, &RestRequest::get(&format!("{EVENTS}/ev"))).unwrap_err();
+    host.kill();
+    host.restart();
+    assert!(is_stored(&host, "large-0"), "the host starts in spite of the damage");
     for path in [
         format!("{EVENTS}/ev"),
         EVENTS.to_owned(),

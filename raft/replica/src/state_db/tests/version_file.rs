@@ -119,6 +119,61 @@ fn rewrite_detects_damage_to_mapped_bodies() {
 }
 
 #[test]
+fn only_a_sole_member_loads_damaged_cold_bodies() {
+    let temp = tempfile::tempdir().unwrap();
+    let key = |name: &str| Key::new("", "events", "default", name).unwrap();
+    let records = [
+        ("a", 1, "replaced body", None),
+        ("a", 2, "current body", None),
+        ("b", 3, "expiring body", Some(Timestamp(70_000))),
+    ]
+    .map(|(name, revision, body, expires_at)| {
+        let body = Bytes::from_static(body.as_bytes());
+        let object = StoredObject {
+            key: key(name),
+            value: StoreValue { storage_version: 1, flags: 0, uid: "u".into(), body },
+            created: Revision(1),
+            modified: Revision(revision),
+            expires_at,
+            derived: DerivedData::default(),
+        };
+        VersionRecord::new(key(name), Revision(revision), Some(&object))
+    });
+    let mut meta = Workload::with_format(1, 3).meta();
+    meta.state.revision = Revision(3);
+    let state = ClusterState::from_records(meta.state.clone(), records).unwrap();
+    for (text, n_members, damaged_revision) in [
+        ("replaced body", 1, Some(1)),
+        ("expiring body", 1, Some(3)),
+        ("current body", 1, None),
+        ("//events/default/b", 1, None),
+        ("expiring body", 3, None),
+    ] {
+        let dir = tempfile::tempdir_in(temp.path()).unwrap();
+        meta.membership.addresses = (1..=n_members).map(|id| (id, format!("h{id}"))).collect();
+        SledStateDb::open(dir.path()).unwrap().replace(&state, &meta).unwrap();
+        let path = dir.path().join("generation-2").join(VERSION_FILE);
+        let mut contents = fs::read(&path).unwrap();
+        let offset = contents.windows(text.len()).position(|it| it == text.as_bytes()).unwrap();
+        contents[offset + text.len() - 1] ^= 1;
+        fs::write(&path, contents).unwrap();
+        let mut store = SledStateDb::open(dir.path()).unwrap();
+        let Some(revision) = damaged_revision else {
+            assert!(store.load().unwrap_err().is_corruption(), "{text}");
+            continue;
+        };
+        let loaded = store.load().unwrap().unwrap().state;
+        assert!(store.damage_flag().load(std::sync::atomic::Ordering::Relaxed), "{text}");
+        assert_eq!(loaded.checksum(), state.checksum(), "{text}");
+        assert_eq!(loaded.verify_bodies().unwrap_err().revision, Revision(revision));
+        let mut other = SledStateDb::open(&dir.path().join("other")).unwrap();
+        for target in [&mut store, &mut other] {
+            assert!(target.replace(&loaded, &meta).unwrap_err().is_corruption(), "{text}");
+        }
+    }
+}
+
+#[test]
 fn encoding_is_stable() {
     let key = Key::new("", "events", "default", "a").unwrap();
     let body = Bytes::from_static(b"{}");
