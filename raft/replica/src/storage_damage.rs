@@ -106,8 +106,8 @@ impl StorageDamage {
                 )
             };
             let remedy = "keep kactor running, because it repairs the file once the damaged Events and old versions \
-                          have expired. If kactor stops before that, restore a snapshot with `kactor snapshot restore \
-                          FILE --force`";
+                          have expired. If kactor stops before that and does not start, restore a snapshot with \
+                          `kactor snapshot restore FILE --force`";
             (findings.database.clone().unwrap_or_else(found_by_reader), remedy)
         } else {
             return None;

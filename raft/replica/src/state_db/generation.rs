@@ -3,6 +3,7 @@
 //! A checkpoint appends and syncs its versions, updates sled, and then appends to and syncs the checkpoint file, which
 //! commits it. A crash at any earlier point leaves only bytes that no committed checkpoint refers to.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use kactor_protocol::ids::Revision;
@@ -104,12 +105,34 @@ impl Generation {
         }
         let mut cold = ColdBodySelector::default();
         let mut records = Vec::with_capacity(locations.len());
-        for location in locations.into_values() {
-            let record = self.versions.read(location).map_err(&read_error)?;
+        // Any other replica gets an intact copy from its peers.
+        let is_sole_member = meta.membership.addresses.len() == 1;
+        let mut damaged = Vec::new();
+        let mut rows = locations.into_iter().peekable();
+        while let Some(((key, revision), location)) = rows.next() {
+            let record = match self.versions.read(location) {
+                Ok(record) => record,
+                // Readers verify cold bodies, so the rest of the state is usable until this version is compacted.
+                Err(error) if is_sole_member && error.kind() == ErrorKind::InvalidData => {
+                    let is_replaced = rows.peek().is_some_and(|((next, _), _)| *next == key);
+                    let found = self.versions.read_damaged(location).filter(|(it, _)| {
+                        let expires = it.object.as_ref().is_some_and(|it| it.expires_at.is_some());
+                        it.key == key && it.revision == revision && (is_replaced || expires)
+                    });
+                    let Some((record, body_crc)) = found else { return Err(read_error(error)) };
+                    damaged.push((key, revision, body_crc));
+                    record
+                }
+                Err(error) => return Err(read_error(error)),
+            };
             cold.push(&record, location);
             records.push(record);
         }
         let mut state = ClusterState::from_records(meta.state.clone(), records)?;
+        for (key, revision, body_crc) in damaged {
+            tracing::error!(%key, %revision, "an object version is damaged and cannot be read");
+            state.mark_body_damaged(&key, revision, body_crc, self.versions.damage_flag().clone());
+        }
         verify_checksum(&self.path, &state, RangeChecksum { n_objects, hash_sum })?;
         cold.finish(&self.versions).for_each(|it| state.use_body_copy(it));
         self.revision = meta.state.revision;

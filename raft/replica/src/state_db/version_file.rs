@@ -81,8 +81,8 @@ impl VersionFile {
     }
 
     /// Durably appends the records. In a rewrite, `source` is the old file and the state that the records are from.
-    /// Bodies that are mapped from that file are copied with `pread`, so that they do not become resident, and are
-    /// verified, so that damaged bytes do not get a valid CRC.
+    /// Bodies that are mapped from that file are copied with `pread`, so that they do not become resident. All
+    /// are verified, because some may be mapped from another file, and damaged bytes must not get a valid CRC.
     pub fn append(
         &mut self,
         records: &mut dyn Iterator<Item = VersionRecord>,
@@ -99,12 +99,13 @@ impl VersionFile {
         for mut record in records {
             let body = record.object.as_mut().map(|it| std::mem::take(&mut it.value.body));
             let mut body = body.unwrap_or_default();
-            if let Some((source, state)) = source
-                && let Some(body_offset) = source.offset_of(&body)
-            {
-                body = read_bytes(&source.file, body_offset as u64, body.len())?.into();
+            if let Some((source, state)) = source {
+                let body_offset = source.offset_of(&body).map(|it| it as u64);
+                if let Some(body_offset) = body_offset {
+                    body = read_bytes(&source.file, body_offset, body.len())?.into();
+                }
                 if !state.is_body_intact(&record.key, record.revision, &body) {
-                    return Err(corruption_error(body_offset as u64));
+                    return Err(corruption_error(body_offset.unwrap_or(0)));
                 }
             }
             let header = codec::encode(&record).map_err(io::Error::other)?;
@@ -140,6 +141,19 @@ impl VersionFile {
             object.value.body = Bytes::copy_from_slice(body);
         }
         Ok(record)
+    }
+
+    /// Reads a version that failed verification. Returns it with the CRC that its body was written with, provided that
+    /// the header is intact. Otherwise the CRC is wrong, so the body never passes as intact either way.
+    pub fn read_damaged(&self, location: VersionLocation) -> Option<(VersionRecord, u32)> {
+        let len = (location.end() - location.offset) as usize;
+        let bytes = read_bytes(&self.file, location.offset, len).ok()?;
+        let (header, body) = bytes.split_at(location.header_len as usize);
+        let mut record: VersionRecord = codec::decode(header).ok()?;
+        record.object.as_mut()?.value.body = Bytes::copy_from_slice(body);
+        // A CRC is linear: that of header and body is the XOR of the body's CRC and a term from the header.
+        let body_crc = location.crc ^ crc32c::crc32c_combine(crc32c::crc32c(header), 0, body.len());
+        Some((record, body_crc))
     }
 
     /// Returns a body without reading it, or `None` if it is not mapped.
