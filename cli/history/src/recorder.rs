@@ -92,12 +92,16 @@ impl Recorder {
         if change.revision <= self.processed.revision {
             return;
         }
-        self.processed = Position { revision: change.revision, time };
-        let Some(kind) = filter.classify(&self.api, change, author) else { return };
-        // The store reports the damage. In the history, such a body would get a valid checksum.
-        if change.previous.iter().chain(&change.current).any(|it| it.verify_body().is_err()) {
+        let position = Position { revision: change.revision, time };
+        // In the history, a damaged body would get a valid checksum. Leave a gap, so that readers are warned.
+        let mut versions = change.previous.iter().chain(&change.current);
+        if is_recorded(&change.key) && versions.any(|it| it.verify_body().is_err()) {
+            self.write_frame();
+            (self.written, self.processed) = (position, position);
             return;
         }
+        self.processed = position;
+        let Some(kind) = filter.classify(&self.api, change, author) else { return };
         let [before, after] = [&change.previous, &change.current]
             .map(|it| it.as_ref().map(|it| self.frame.add_body(&it.value)));
         let (revision, key, author) = (change.revision, change.key.clone(), author.to_owned());
