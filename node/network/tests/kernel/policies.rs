@@ -168,3 +168,34 @@ fn rewrites_flushed_and_deleted_tables() {
         purge(NODE_ID).unwrap();
     });
 }
+
+#[test]
+fn new_pod_is_not_connected_until_its_policies_are_known() {
+    if !is_root() {
+        return;
+    }
+    in_new_namespace(|| {
+        let data_dir = tempfile::tempdir().unwrap();
+        let runtime = HostRuntime::start();
+        let network = NodeNetwork::new(runtime.env().clone(), config(data_dir.path())).unwrap();
+        network.configure("10.244.0.0/24").unwrap();
+        let (a, b) = (new_namespace(), new_namespace());
+        let (net, netns_a, netns_b) = (network.clone(), a.netns.clone(), b.netns.clone());
+        let attached = runtime.block_on(async move {
+            net.attach("uid-a", &netns_a, &[]).await.unwrap();
+            net.begin_relist(NodeWatchKind::Policies);
+            let (running, new) =
+                (net.attach("uid-a", &netns_a, &[]), net.attach("uid-b", &netns_b, &[]));
+            futures::future::join(running, new).await
+        });
+        let (running, new) = attached.unwrap();
+        assert!(running.is_ok(), "a connected pod keeps its address");
+        assert!(new.unwrap_err().message.contains("NetworkPolicies"));
+
+        send_policy(&runtime, &network, Some(json!({"ingress": [], "egress": null})));
+        let (net, netns) = (network.clone(), b.netns.clone());
+        runtime.block_on(async move { net.attach("uid-b", &netns, &[]).await }).unwrap().unwrap();
+        runtime.stop();
+        purge(NODE_ID).unwrap();
+    });
+}
