@@ -389,7 +389,7 @@ impl NodeNetwork {
     ) -> Result<Vec<IpAddr>, NodeNetworkError> {
         let ports: Result<Vec<HostPortMapping>, _> = ports.iter().map(cni::port_mapping).collect();
         let ports = ports.map_err(|reason| NodeNetworkError::InvalidHostPort { reason })?;
-        self.wait_for_policy_data(pod_uid).await;
+        self.wait_for_policy_data(pod_uid).await?;
         let guard = self.attach_lock.lock().await;
         let (addresses, is_new) = {
             let mut ipam = self.ipam();

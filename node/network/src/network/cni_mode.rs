@@ -65,7 +65,7 @@ impl NodeNetwork {
     ) -> Result<Vec<IpAddr>, NodeNetworkError> {
         let cni_enforces = matches!(self.policy_limitation(), Some(PolicyLimitation::Delegated(_)));
         if !cni_enforces {
-            self.wait_for_policy_data(pod_uid).await;
+            self.wait_for_policy_data(pod_uid).await?;
         }
         let (cni, uid, netns) = (cni.clone(), pod_uid.to_owned(), netns.to_owned());
         let work = async move {

@@ -18,6 +18,10 @@ pub(super) enum NodeNetworkError {
     Stopping,
     #[error("the node has no pod CIDR yet")]
     NoPodCidr,
+    #[error(
+        "the pod's NetworkPolicies have not arrived from the control plane; the pod starts once they have"
+    )]
+    PoliciesUnknown,
     #[error("invalid pod CIDR")]
     InvalidPodCidr(#[source] CidrError),
     #[error("the pod CIDR {pod_cidr} overlaps the Service CIDR {service_cidr}")]

@@ -15,6 +15,7 @@ use kactor_protocol::policies as wire;
 use kactor_runtime::watch;
 use tokio::sync::Notify;
 
+use super::error::NodeNetworkError;
 use super::table_monitor::TableMonitor;
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
@@ -27,8 +28,8 @@ use crate::nft::{self, TableId};
 use crate::policies::dns::{DnsAddresses, DnsFilter};
 use crate::policies::{self, PolicyCache, PolicyRules};
 
-/// How long a pod waits for its policies before it starts without them. A timeout means either that the host cannot
-/// enforce them, which is reported, or that the control plane is busy.
+/// How long a pod waits for its policies before the attempt to connect it fails, and for its rules before it starts
+/// on a host that cannot enforce them.
 const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of NetworkPolicy syncing.
@@ -75,6 +76,10 @@ impl PolicySync {
 
     pub(super) fn unenforced(&self) -> watch::Receiver<Option<UnenforcedPolicies>> {
         self.unenforced.subscribe()
+    }
+
+    fn is_unenforced(&self) -> bool {
+        self.unenforced.borrow().is_some()
     }
 
     /// Publishes why policies are not enforced. Subscribers are notified only if the reason or the set of policies
@@ -266,36 +271,46 @@ impl NodeNetwork {
         cache.is_complete().then(plan)
     }
 
-    /// Waits until the policies that select the pod are known.
-    pub(super) async fn wait_for_policy_data(&self, pod_uid: &str) {
+    /// Waits until the policies that select the pod are known. A pod that already has an address does not fail, because
+    /// it keeps running under the rules of an earlier run.
+    pub(super) async fn wait_for_policy_data(&self, pod_uid: &str) -> Result<(), NodeNetworkError> {
         let mut changed = self.policy_sync.cache_changed.subscribe();
         let policies_known = async {
             // The sender is part of `self`, so it cannot have been dropped.
             let _ = changed.wait_for(|_| self.policy_sync.cache().knows_pod(pod_uid)).await;
         };
-        if !self.completes_in_time(policies_known).await {
-            tracing::warn!(
-                pod_uid,
-                "timed out waiting for the pod's NetworkPolicies; starting it anyway"
-            );
+        if self.completes_in_time(policies_known).await || self.has_address(pod_uid) {
+            return Ok(());
         }
+        Err(NodeNetworkError::PoliciesUnknown)
     }
 
-    /// Waits until the kernel enforces the policies of a pod that already has its address.
+    fn has_address(&self, pod_uid: &str) -> bool {
+        self.ipam().as_ref().is_some_and(|it| !it.addresses(pod_uid).is_empty())
+    }
+
+    /// Waits until the kernel enforces the policies of a pod that already has its address, or until the node has
+    /// reported that it cannot enforce them.
     pub(super) async fn wait_for_policy_rules(&self, pod_uid: &str) {
         if !self.is_anti_spoofing_enabled() && !self.policy_sync.cache().isolates(pod_uid) {
             return;
         }
         let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
         let mut applied = self.policy_sync.applied.subscribe();
-        let enforced = async {
-            let _ = applied.wait_for(|it| *it >= generation).await;
-        };
-        if !self.completes_in_time(enforced).await {
-            tracing::warn!(
-                pod_uid,
-                "timed out waiting for the pod's NetworkPolicy rules; starting it anyway"
-            );
+        loop {
+            let enforced = async {
+                let _ = applied.wait_for(|it| *it >= generation).await;
+            };
+            if self.completes_in_time(enforced).await {
+                return;
+            }
+            if self.policy_sync.is_unenforced() {
+                tracing::warn!(
+                    pod_uid,
+                    "starting a pod although this host does not enforce its NetworkPolicies"
+                );
+                return;
+            }
         }
     }
 
