@@ -236,3 +236,32 @@ fn image_with_damaged_blob_is_absent_until_it_is_stored_again() {
     build_image(&store, "a", "content", "x");
     assert!(store.image("a").unwrap().is_some() && store.layer_dirs(&image).is_ok());
 }
+
+#[test]
+fn damaged_manifest_or_config_affects_only_its_image() {
+    type Damage = fn(&Path) -> io::Result<()>;
+    let damages: [Damage; 3] = [
+        |it| fs::write(it, ""),
+        |it| fs::write(it, fs::read_to_string(it)? + " "),
+        |it| fs::remove_file(it),
+    ];
+    for (damage, is_config) in damages.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        let (a, b) = (build_image(&store, "a", "a", "x"), build_image(&store, "b", "b", "x"));
+        let image = store.find("a").unwrap().unwrap();
+        let layer = store.layer_dirs(&image).unwrap().remove(0);
+        let blob = store.blob_path(if is_config { image.id() } else { &image.manifest_digest });
+        damage(&blob).unwrap();
+        assert_eq!(store.image("a").unwrap(), None);
+        assert!(!blob.exists(), "a pull would reuse the blob");
+        assert_eq!(store.image(&b.id).unwrap().as_ref(), Some(&b));
+        assert_eq!(store.images().unwrap(), std::slice::from_ref(&b));
+
+        store.forget_damaged(&[a.id]).unwrap();
+        assert!(store.prune(&|_| 0).is_err() && layer.exists(), "a container runs on the layer");
+        store.forget_damaged(&[b.id]).unwrap();
+        store.prune(&|_| 0).unwrap();
+        assert!(!layer.exists());
+    }
+}
