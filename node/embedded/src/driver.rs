@@ -459,6 +459,7 @@ impl Driver for EmbeddedDriver {
     async fn remove_image(&self, reference: &str) -> Result<(), DriverError> {
         let reference = reference.to_owned();
         self.blocking(move |inner| {
+            inner.forget_damaged_images()?;
             let used_image_ids = inner.used_image_ids()?;
             let count_containers = |id: &str| used_image_ids.iter().filter(|it| *it == id).count();
             let removed = inner.images.remove(&reference, &count_containers);

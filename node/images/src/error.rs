@@ -25,7 +25,7 @@ pub enum ImageError {
     #[error("digest mismatch for {name}: got {actual}, expected {expected}")]
     DigestMismatch { name: String, expected: Digest, actual: Digest },
     #[error(
-        "the stored layer {digest} was damaged and has been removed; pull or import the image again"
+        "the stored blob {digest} was damaged and has been removed; pull or import the image again"
     )]
     DamagedBlob { digest: Digest },
     #[error("{name} is larger than {bytes_max} bytes")]

@@ -25,6 +25,7 @@ use crate::layer::LayerLimits;
 use crate::manifest::{self, ConfigBlob, ImageManifest, JSON_BLOB_BYTES_MAX, validate};
 use crate::reference::ImageReference;
 
+mod damage;
 mod downloads;
 mod layers;
 
@@ -225,6 +226,7 @@ impl ImageStore {
                 name: digest.to_string(),
                 bytes_max: JSON_BLOB_BYTES_MAX,
             }),
+            false if Digest::of(&bytes) != *digest => Err(self.discard_damaged_blob(digest)),
             false => Ok(bytes),
         }
     }
@@ -284,14 +286,14 @@ impl ImageStore {
     pub fn find(&self, reference: &str) -> Result<Option<ResolvedImage>, ImageError> {
         let manifest = find_in(&self.lock(), reference);
         if let Some(manifest) = manifest {
-            return self.resolve(&manifest).map(Some);
+            return self.resolve_if_intact(&manifest);
         }
         let Ok(id) = reference.parse::<Digest>() else {
             return Ok(None);
         };
         let manifests = self.lock().manifests.clone();
         for manifest in manifests {
-            let resolved = self.resolve(&manifest)?;
+            let Some(resolved) = self.resolve_if_intact(&manifest)? else { continue };
             if *resolved.id() == id {
                 return Ok(Some(resolved));
             }
@@ -332,10 +334,11 @@ impl ImageStore {
         Ok(reported_image_id(&described).to_owned())
     }
 
-    /// Returns all images, sorted by ID.
+    /// Returns all intact images, sorted by ID.
     pub fn images(&self) -> Result<Vec<Image>, ImageError> {
         let index = self.lock().clone();
         let described = index.manifests.iter().map(|it| self.describe(&index, it));
+        let described = described.filter(|it| !it.as_ref().is_err_and(damage::is_lost_blob));
         let mut images: Vec<Image> = described.collect::<Result<_, _>>()?;
         images.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(images)

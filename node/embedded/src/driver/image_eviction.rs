@@ -79,8 +79,16 @@ impl EmbeddedDriverInner {
         self.record_image_use(image.id().as_str(), kind);
     }
 
+    /// Must precede the removal of images, which fails while a damaged one is in the store.
+    pub(super) fn forget_damaged_images(&self) -> Result<(), DriverError> {
+        // If the containers cannot be listed, any image may be in use.
+        let Ok(used_image_ids) = self.used_image_ids() else { return Ok(()) };
+        self.images.forget_damaged(&used_image_ids).map_err(|it| driver_error("damaged images", it))
+    }
+
     /// Returns `None` if images cannot be removed at the moment, and otherwise whether any space was freed.
     fn evict_images(&self, n: usize) -> Result<Option<bool>, DriverError> {
+        self.forget_damaged_images()?;
         let select = |images: &[Image]| {
             // If the containers cannot be listed, any image may be in use.
             let Ok(mounted) = self.used_image_ids() else { return BTreeSet::new() };

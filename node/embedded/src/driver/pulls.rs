@@ -62,6 +62,7 @@ impl EmbeddedDriver {
     /// Removes untagged images that no container uses, and the leftovers of failed pulls.
     pub(super) async fn prune_images(&self) {
         let pruned = self.blocking(|inner| {
+            inner.forget_damaged_images()?;
             // If the containers that use the image cannot be listed, assume that the image is in use.
             let count_containers = |id: &str| match inner.used_image_ids() {
                 Ok(used_image_ids) => used_image_ids.iter().filter(|it| *it == id).count(),

@@ -1,0 +1,69 @@
+//! Keeps a damaged file of the store from affecting more than its own image.
+//!
+//! An image whose manifest or config is lost counts as absent, so that it is pulled again. Its layers are unknown, so
+//! garbage collection fails until the image is stored again or forgotten.
+
+use std::collections::BTreeSet;
+use std::{fs, io};
+
+use super::{ImageStore, ResolvedImage};
+use crate::digest::Digest;
+use crate::error::ImageError;
+
+/// Whether an error from reading a blob means that the blob is damaged or missing.
+pub(super) fn is_lost_blob(error: &ImageError) -> bool {
+    match error {
+        ImageError::DamagedBlob { .. } => true,
+        ImageError::Io { source, .. } => source.kind() == io::ErrorKind::NotFound,
+        _ => false,
+    }
+}
+
+impl ImageStore {
+    /// Removes a blob that does not match its digest, so that a pull fetches it again. Returns the error to report.
+    pub(super) fn discard_damaged_blob(&self, digest: &Digest) -> ImageError {
+        let path = self.blob_path(digest);
+        tracing::warn!(blob = %path.display(), "an image's blob is damaged; removing it");
+        match fs::remove_file(&path) {
+            Ok(()) => ImageError::DamagedBlob { digest: digest.clone() },
+            Err(error) => ImageError::io(format!("removing {}", path.display()), error),
+        }
+    }
+
+    pub(super) fn resolve_if_intact(
+        &self,
+        manifest: &Digest,
+    ) -> Result<Option<ResolvedImage>, ImageError> {
+        match self.resolve(manifest) {
+            Err(error) if is_lost_blob(&error) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Removes the images whose manifest or config is lost from the index, unless a container may run on their layers.
+    /// `used_image_ids` has the image ID of every container.
+    pub fn forget_damaged(&self, used_image_ids: &[String]) -> Result<(), ImageError> {
+        let mut index = self.lock();
+        let mut next = index.clone();
+        let mut intact_ids = BTreeSet::new();
+        for manifest in &index.manifests {
+            if let Some(image) = self.resolve_if_intact(manifest)? {
+                intact_ids.insert(image.id().to_string());
+                continue;
+            }
+            next.manifests.remove(manifest);
+            next.tags.retain(|_, target| target != manifest);
+            next.digests.retain(|_, target| target != manifest);
+        }
+        if !used_image_ids.iter().all(|it| intact_ids.contains(it)) {
+            return Ok(());
+        }
+        for name in index.tags.keys().filter(|it| !next.tags.contains_key(*it)) {
+            tracing::warn!(
+                image = name.as_str(),
+                "removing a damaged image; pull or import it again"
+            );
+        }
+        self.save(&mut index, next)
+    }
+}
