@@ -265,3 +265,22 @@ fn damaged_manifest_or_config_affects_only_its_image() {
         assert!(!layer.exists());
     }
 }
+
+#[test]
+fn damaged_index_is_restored_from_its_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let (index, copy) = (dir.path().join("index.json"), dir.path().join("index.copy.json"));
+    let image = build_image(&open(dir.path()), "a", "a", "x");
+    let intact = fs::read(&index).unwrap();
+    for path in [&index, &copy] {
+        for contents in [Some(&intact[..0]), Some(&intact[..20]), None] {
+            contents.map_or_else(|| fs::remove_file(path), |it| fs::write(path, it)).unwrap();
+            assert_eq!(open(dir.path()).image("a").unwrap().as_ref(), Some(&image));
+            assert_eq!(fs::read(path).unwrap(), intact);
+        }
+    }
+    fs::write(&index, "").unwrap();
+    fs::remove_file(&copy).unwrap();
+    let error = ImageStore::open(dir.path(), ImageStoreLimits::default()).err().unwrap();
+    assert!(error.to_string().contains("move the file away"), "{error}");
+}
