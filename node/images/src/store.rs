@@ -15,8 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::Image;
-use kactor_runtime::env::durable::{self, FileAccess};
-use kactor_runtime::env::tree;
+use kactor_runtime::env::{durable, tree};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{Digest, HashingStream};
@@ -27,6 +26,7 @@ use crate::reference::ImageReference;
 
 mod damage;
 mod downloads;
+mod index_file;
 mod layers;
 
 pub(crate) use downloads::Download;
@@ -116,16 +116,7 @@ impl ImageStore {
             let dir = root.join(dir);
             durable::create_dir_all(&dir).io_context(|| format!("creating {}", dir.display()))?;
         }
-        let index = match fs::read(root.join("index.json")) {
-            Ok(bytes) => manifest::parse("the image store's index.json", &bytes)?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => StoreIndex::default(),
-            Err(error) => return Err(ImageError::io("reading index.json", error)),
-        };
-        if index.version > 1 {
-            let reason =
-                format!("version {} is newer than this kactor supports (1)", index.version);
-            return Err(ImageError::malformed("the image store's index.json", reason));
-        }
+        let index = index_file::load(root)?;
         Ok(Self {
             root: root.to_owned(),
             limits,
@@ -543,9 +534,7 @@ impl ImageStore {
         if *index == next {
             return Ok(());
         }
-        let path = self.root.join("index.json");
-        durable::replace(&path, &manifest::serialize(&next), FileAccess::Everyone)
-            .io_context(|| format!("writing {}", path.display()))?;
+        index_file::save(&self.root, &next)?;
         *index = next;
         Ok(())
     }
