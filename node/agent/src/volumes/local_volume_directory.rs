@@ -133,4 +133,27 @@ mod tests {
             assert_eq!(action, expected, "{annotation:?} {exists} {now_s} {uptime_s}");
         }
     }
+
+    #[test]
+    fn recognizes_the_pod_that_a_volume_still_waits_for() {
+        let object = |created_s: u64| {
+            let created = Timestamp(created_s * 1000).to_string();
+            json!({ "metadata": { "creationTimestamp": created } })
+        };
+        let running = AttemptState::Running { id: "c".to_owned(), started: Timestamp::EPOCH };
+        for (pod_created_s, attempt, restarts, expected) in [
+            (99, AttemptState::NotStarted, 0, true),
+            (100, AttemptState::NotStarted, 0, true),
+            (101, AttemptState::NotStarted, 0, false), // An earlier pod may have used the volume.
+            (99, running, 0, false),
+            (99, AttemptState::NotStarted, 1, false),
+        ] {
+            let mut observed = ObservedPod::default();
+            let container = observed.containers.get_or_insert_default("c");
+            (container.attempt, container.restarts) = (attempt, restarts);
+            let is_waiting =
+                has_never_run(&observed) && predates(&object(pod_created_s), &object(100));
+            assert_eq!(is_waiting, expected, "{pod_created_s} {restarts}");
+        }
+    }
 }
