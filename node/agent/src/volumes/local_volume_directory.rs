@@ -8,11 +8,13 @@ use std::time::Duration;
 use kactor_json::{Value, json};
 use kactor_model::meta;
 use kactor_model::well_known::{DIRECTORY_ANNOTATION, DIRECTORY_CREATED, DIRECTORY_PENDING};
-use kactor_protocol::node::{ApiVerb, CallApi};
+use kactor_pod::spec::Pod;
+use kactor_pod::state_machine::{AttemptState, ObservedPod};
+use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_volumes::local_dir;
 
-use crate::api::ApiCallError;
+use crate::api::{ApiCallError, get_object};
 use crate::volumes::VolumeContext;
 use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::error::PodVolumeError;
@@ -51,10 +53,19 @@ fn directory_action(
 }
 
 /// Makes sure that a pod can mount the PV's directory.
-pub(crate) async fn ensure(ctx: &VolumeContext, volume: &Value) -> Result<(), PodVolumeError> {
+pub(crate) async fn ensure(
+    ctx: &VolumeContext,
+    volume: &Value,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> Result<(), PodVolumeError> {
     let name = meta::name(volume);
     let Some(exists) = ctx.volumes.has_local_volume(name).await? else { return Ok(()) };
-    match directory_action(volume, exists, ctx.env.wall(), ctx.env.monotonic()) {
+    let mut action = directory_action(volume, exists, ctx.env.wall(), ctx.env.monotonic());
+    if action == DirectoryAction::ReportLoss && is_unused(ctx, volume, pod, observed).await? {
+        action = DirectoryAction::CreateUnmarked;
+    }
+    match action {
         DirectoryAction::Use => Ok(()),
         DirectoryAction::Create => create_and_mark(ctx, volume).await,
         DirectoryAction::CreateUnmarked => {
@@ -67,6 +78,38 @@ pub(crate) async fn ensure(ctx: &VolumeContext, volume: &Value) -> Result<(), Po
             Err(VolumeBackendError { message: local_dir::describe_missing(&dir) }.into())
         }
     }
+}
+
+/// Whether an earlier version provisioned the PV for this pod, which has been waiting ever since. That version created
+/// the directory only at the first mount. For a later pod, an unused volume looks the same as a lost one.
+async fn is_unused(
+    ctx: &VolumeContext,
+    volume: &Value,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> Result<bool, ApiCallError> {
+    if meta::annotation(volume, DIRECTORY_ANNOTATION).is_some() || !has_never_run(observed) {
+        return Ok(false);
+    }
+    let target = ApiTarget {
+        resource: "pods".to_owned(),
+        namespace: Some(pod.metadata.namespace.clone()),
+        ..volume_target(&pod.metadata.name)
+    };
+    let object = get_object(ctx.control_plane.as_ref(), target).await?;
+    Ok(object.is_some_and(|it| predates(&it, volume)))
+}
+
+/// `observed` includes what the pod's status says, so this also holds on a machine that has replaced the pod's host.
+fn has_never_run(observed: &ObservedPod) -> bool {
+    observed.containers.values().all(|it| {
+        it.attempt == AttemptState::NotStarted && it.restarts == 0 && it.last_termination.is_none()
+    })
+}
+
+fn predates(pod: &Value, volume: &Value) -> bool {
+    let created = meta::creation_timestamp(pod).zip(meta::creation_timestamp(volume));
+    created.is_some_and(|(pod, volume)| pod <= volume)
 }
 
 /// Marks a pending PV whose directory exists. A node of an earlier version creates directories without marking them.
