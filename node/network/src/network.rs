@@ -407,7 +407,7 @@ impl NodeNetwork {
         let work = async move { links::connect_pod(&names, &uid, &netns, &addresses) };
         self.run_blocking(work).await??;
         drop(guard);
-        self.wait_for_policy_rules(pod_uid).await;
+        self.wait_for_policy_rules(pod_uid).await?;
         Ok(pod_addresses)
     }
 

@@ -81,7 +81,7 @@ impl NodeNetwork {
             self.request_sync();
         }
         if !cni_enforces {
-            self.wait_for_policy_rules(pod_uid).await;
+            self.wait_for_policy_rules(pod_uid).await?;
         }
         Ok(record.result.as_ref().map(plugin_result::pod_addresses).unwrap_or_default())
     }

@@ -291,9 +291,12 @@ impl NodeNetwork {
 
     /// Waits until the kernel enforces the policies of a pod that already has its address, or until the node has
     /// reported that it cannot enforce them.
-    pub(super) async fn wait_for_policy_rules(&self, pod_uid: &str) {
+    pub(super) async fn wait_for_policy_rules(
+        &self,
+        pod_uid: &str,
+    ) -> Result<(), NodeNetworkError> {
         if !self.is_anti_spoofing_enabled() && !self.policy_sync.cache().isolates(pod_uid) {
-            return;
+            return Ok(());
         }
         let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
         let mut applied = self.policy_sync.applied.subscribe();
@@ -302,14 +305,17 @@ impl NodeNetwork {
                 let _ = applied.wait_for(|it| *it >= generation).await;
             };
             if self.completes_in_time(enforced).await {
-                return;
+                return Ok(());
+            }
+            if !self.started.load(Ordering::SeqCst) {
+                return Err(NodeNetworkError::NoPodCidr); // Nothing writes rules before then.
             }
             if self.policy_sync.is_unenforced() {
                 tracing::warn!(
                     pod_uid,
                     "starting a pod although this host does not enforce its NetworkPolicies"
                 );
-                return;
+                return Ok(());
             }
         }
     }
