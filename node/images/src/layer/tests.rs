@@ -360,3 +360,17 @@ fn empty_numeric_fields_are_zero_and_invalid_ones_rejected() {
     let error = unpacked(&layer_with(b"nobody")).unwrap_err();
     assert!(error.to_string().contains("malformed"), "{error}");
 }
+
+#[test]
+fn hard_link_to_a_lower_layer_never_counts_as_unpacked() {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("a"), "text").unwrap();
+    std::fs::hard_link(dir.path().join("a"), dir.path().join("b")).unwrap();
+    for (lines, expected) in [("file a text\nhard b ./a", true), ("hard b a", false)] {
+        assert_eq!(
+            is_unpacked(&layer(lines)[..], dir.path(), LIMITS).unwrap(),
+            expected,
+            "{lines}"
+        );
+    }
+}
