@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tar::EntryType;
 
@@ -21,7 +21,7 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// as one that replaces its own directories, may be reported as different although it is intact.
 pub fn is_unpacked(stream: impl Read, dir: &Path, limits: LayerLimits) -> Result<bool, ImageError> {
     let root = RootedDir::open(dir).io_context(|| format!("opening {}", dir.display()))?;
-    let mut different = BTreeSet::new();
+    let (mut different, mut seen) = (BTreeSet::new(), BTreeSet::<PathBuf>::new());
     let mut buffers = [vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]];
     let mut tar_stream = decompress(stream)?;
     for_each_entry(&mut tar_stream, "the layer", limits, |header, size, extension, content| {
@@ -37,9 +37,18 @@ pub fn is_unpacked(stream: impl Read, dir: &Path, limits: LayerLimits) -> Result
             (None, EntryType::Regular | EntryType::Continuous) => {
                 has_content(&root, &path, size, content, &mut buffers).unwrap_or(false)
             }
+            (None, EntryType::Link) => {
+                // A target in a lower layer was copied up, and the stream has no content to compare that copy with.
+                let target = extension
+                    .link_target
+                    .or_else(|| header.link_name_bytes().map(|it| it.into_owned()));
+                let target = target.and_then(|it| normalize_path(&it).ok());
+                target.is_some_and(|it| seen.contains(&it)) && extract::exists(&root, &path)
+            }
             (None, EntryType::Char | EntryType::Block) => true, // They are not unpacked.
             (None, _) => extract::exists(&root, &path),
         };
+        seen.insert(path.clone());
         // The last entry for a path counts.
         if is_equal {
             different.remove(&path);
