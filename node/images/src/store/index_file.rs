@@ -1,6 +1,6 @@
 //! Reads and writes `index.json` and its copy, which has the same format.
 //!
-//! The names of imported images exist nowhere else, and garbage collection removes whatever the index lacks. The copy is
+//! The names of imported images exist nowhere else, and garbage collection removes what the index lacks. The copy is
 //! used only if the index is missing or damaged, because earlier versions do not update it.
 
 use std::path::Path;
