@@ -213,7 +213,8 @@ impl Api {
         }
     }
 
-    /// Returns one page of the selected objects in the current state, and the key to continue after.
+    /// Returns one page of the selected objects in the current state, and the key to continue after. Like a list, it
+    /// fails if an object cannot be read.
     pub(crate) async fn selected_page(
         &self,
         kind: &Kind,
@@ -228,14 +229,13 @@ impl Api {
             }
         };
         self.converter().convert(kind, &mut page.items).await?;
-        let is_selected = |stored: &StoredObject| {
-            selection.matches_key(&stored.key)
-                && self
-                    .codec()
-                    .decode_object(kind, stored, stored.modified)
-                    .is_ok_and(|it| selection.matches(&it))
-        };
-        Ok((page.items.into_iter().filter(is_selected).collect(), page.resume_after))
+        let mut selected = Vec::new();
+        for stored in page.items.into_iter().filter(|it| selection.matches_key(&it.key)) {
+            if selection.matches(&self.codec().decode_object(kind, &stored, stored.modified)?) {
+                selected.push(stored);
+            }
+        }
+        Ok((selected, page.resume_after))
     }
 }
 

@@ -264,6 +264,8 @@ fn damaged_event_is_neither_served_nor_saved() {
         let error = send(&host, &RestRequest::get(&path)).unwrap_err();
         assert!(error.starts_with("500") && error.contains("is damaged"), "{path}: {error}");
     }
+    let error = send(&host, &RestRequest::delete(EVENTS)).unwrap_err();
+    assert!(error.starts_with("500") && error.contains("is damaged"), "{error}");
     assert!(wait_problem(&host, "the store is damaged").contains("versions"));
     let file = host.dir().join("saved");
     let saved = host.kactor(&["snapshot", "save", file.to_str().unwrap()]);
