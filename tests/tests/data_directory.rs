@@ -99,6 +99,22 @@ fn missing_store_does_not_bootstrap_a_new_cluster() {
 }
 
 #[test]
+fn damaged_or_missing_identity_is_restored_from_its_copy() {
+    let mut cluster = stopped_cluster();
+    let identity = cluster.data_dir().join("store/identity");
+    let original = fs::read(&identity).unwrap();
+    for is_removed in [false, true] {
+        match is_removed {
+            true => fs::remove_file(&identity).unwrap(),
+            false => fs::write(&identity, "damaged").unwrap(),
+        }
+        cluster.restart();
+        cluster.kill();
+        assert_eq!(fs::read(&identity).unwrap(), original);
+    }
+}
+
+#[test]
 fn rejects_corrupt_identity_without_modifying_it() {
     let cluster = stopped_cluster();
     let identity = cluster.data_dir().join("store/identity");
@@ -106,6 +122,7 @@ fn rejects_corrupt_identity_without_modifying_it() {
     let last = bytes.len() - 6;
     bytes[last] ^= 1;
     fs::write(&identity, bytes).unwrap();
+    fs::remove_file(cluster.data_dir().join("store/identity-copy")).unwrap();
     let stderr = failed_start(&cluster);
     for part in ["is corrupt", "nothing was changed", "Restore a snapshot"] {
         assert!(stderr.contains(part), "{part:?} is not in {stderr}");

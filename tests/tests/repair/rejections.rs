@@ -46,11 +46,15 @@ fn single_host_with_unusable_store_starts_by_following_the_advice() {
     follow_advice(&mut cluster, &format!("kactor snapshot save {file}"));
     let store = cluster.data_dir().join("store");
     let staging = cluster.data_dir().join("restore.new");
-    let faults: [&dyn Fn(); 3] = [
-        &|| std::fs::remove_dir_all(&store).unwrap(),
-        &|| std::fs::write(store.join("identity"), "damaged").unwrap(),
-        &|| std::fs::create_dir(&staging).unwrap(),
-    ];
+    let damage_identity = || {
+        for name in ["identity", "identity-copy"] {
+            std::fs::write(store.join(name), "damaged").unwrap();
+        }
+    };
+    let faults: [&dyn Fn(); 3] =
+        [&|| std::fs::remove_dir_all(&store).unwrap(), &damage_identity, &|| {
+            std::fs::create_dir(&staging).unwrap()
+        }];
     for fault in faults {
         cluster.kill();
         fault();
@@ -66,7 +70,7 @@ fn single_host_with_unusable_store_starts_by_following_the_advice() {
 
     // If there is no snapshot, the advice is to purge the host.
     cluster.kill();
-    std::fs::write(store.join("identity"), "damaged").unwrap();
+    damage_identity();
     let error = failed_up(&cluster, &[]);
     follow_advice(&mut cluster, suggested_command(&error, "kactor down --purge"));
     cluster.restart();
