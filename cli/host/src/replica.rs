@@ -10,7 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use kactor_cluster::host::FIRST_REPLICA;
 use kactor_protocol::ids::ReplicaId;
-use kactor_replica::data_dir::{DirLock, ReplicaIdentity, read_identity};
+use kactor_replica::data_dir::{DirLock, ReplicaIdentity, read_identity, repair_identity};
 use kactor_replica::state_db::{InMemoryStateDb, SledStateDb, StateDb};
 use kactor_replica::{
     BootstrapMode, MessageTransport, NoPeers, RaftTransport, Replica, ReplicaConfig, raft_actor,
@@ -169,6 +169,11 @@ impl RunningStore {
                 open(placeholder).await?
             }
         };
+        // The host must start on a full disk too. The background check tries again.
+        if let Err(error) = repair_identity(&env.disk, &dir.store()).await {
+            let error = kactor_protocol::ErrorChain(&error);
+            tracing::warn!(%error, "failed to write the store's identity or its copy");
+        }
         running.start_actors(system)?;
         let replica = running.replica();
         let check = async move { replica.check_storage_periodically().await };

@@ -1,7 +1,7 @@
 //! The data directory: its identity, its format version, and the lock that restricts it to one process.
 //!
-//! Nothing is written until all three are checked. Layout: `identity`, `boots` (counts process starts), `lock`,
-//! `journal/` (the WAL), `journal-end`, `applied/` (the state machine database).
+//! Nothing is written until all three are checked. Layout: `identity`, `identity-copy`, `boots` (counts process
+//! starts), `lock`, `journal/` (the WAL), `journal-end`, `applied/` (the state machine database).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 /// The directory's format version. Newer versions are rejected.
 pub const DATA_FORMAT: u32 = 1;
 const MAGIC: &[u8; 8] = b"KACTDATA";
+const IDENTITY_FILE: &str = "identity";
+/// A sole replica cannot be rebuilt, so it must not depend on a single copy of its identity.
+const IDENTITY_COPY_FILE: &str = "identity-copy";
 const HEADER_BYTES: usize = 12;
 /// Maximum size of a single-record file.
 const RECORD_BYTES_MAX: usize = 4096;
@@ -70,9 +73,44 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> D
     move |source| DataDirError::Io { operation, path: path.to_owned(), source }
 }
 
-/// Reads the directory's identity. Returns `None` for a new directory.
+/// Reads the directory's identity, from its copy if necessary. Returns `None` for a new directory.
 pub fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaIdentity>, DataDirError> {
-    read_record(disk, &dir.join("identity"), MAGIC)
+    let identity = read_record(disk, &dir.join(IDENTITY_FILE), MAGIC);
+    let is_lost = match &identity {
+        Ok(found) => found.is_none(),
+        Err(error) => error.is_corruption(),
+    };
+    // Without `boots`, a directory that has also lost its journal would start as an empty replica.
+    if is_lost
+        && was_started(disk, dir)
+        && let Ok(Some(copy)) = read_record(disk, &dir.join(IDENTITY_COPY_FILE), MAGIC)
+    {
+        return Ok(Some(copy));
+    }
+    identity
+}
+
+/// Writes the identity file and its copy where they are missing or damaged. Returns a description of the identity
+/// file's damage, if it had any.
+pub async fn repair_identity(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+) -> Result<Option<String>, DataDirError> {
+    let Some(identity) = read_identity(disk.as_ref(), dir)? else { return Ok(None) };
+    let mut damage = None;
+    for name in [IDENTITY_FILE, IDENTITY_COPY_FILE] {
+        let path = dir.join(name);
+        let found = read_record::<ReplicaIdentity>(disk.as_ref(), &path, MAGIC).ok().flatten();
+        if found.as_ref() == Some(&identity) {
+            continue;
+        }
+        write_record(disk, &path, MAGIC, &identity).await?;
+        if name == IDENTITY_FILE {
+            tracing::warn!(path = %path.display(), "restored a missing or damaged file from its copy");
+            damage = Some(format!("{} was missing or damaged", path.display()));
+        }
+    }
+    Ok(damage)
 }
 
 /// Returns whether a replica has started from the directory, which it records after it has opened the journal.
@@ -153,7 +191,7 @@ async fn write_identity(
     dir: &Path,
     identity: &ReplicaIdentity,
 ) -> Result<(), DataDirError> {
-    write_record(disk, &dir.join("identity"), MAGIC, identity).await
+    write_record(disk, &dir.join(IDENTITY_FILE), MAGIC, identity).await
 }
 
 /// An exclusive lock on the directory. The kernel releases it when the process exits for any reason.

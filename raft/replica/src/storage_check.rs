@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::data_dir::repair_identity;
 use crate::journal::SegmentExtent;
 use crate::page_cache;
 use crate::raft_log::RaftLog;
@@ -30,6 +31,7 @@ impl Replica {
             log.env.sleep(FIRST_PASS_DELAY).await;
             loop {
                 let start = log.env.monotonic();
+                log.verify_identity().await;
                 log.verify_storage(STEP_INTERVAL).await;
                 let elapsed = log.env.monotonic().saturating_sub(start);
                 log.env.sleep(PAUSE_MIN + elapsed * PAUSE_FACTOR).await;
@@ -61,6 +63,18 @@ impl Replica {
 }
 
 impl RaftLog {
+    async fn verify_identity(&self) {
+        let (disk, dir) = (self.env.disk.clone(), self.disk_space.dir.clone());
+        match self.env.blocking(async move { repair_identity(&disk, &dir).await }).await {
+            Some(Ok(Some(damage))) => self.progress.damage.record_repaired(damage),
+            Some(Err(error)) => {
+                let error = kactor_protocol::ErrorChain(&error);
+                tracing::warn!(%error, "failed to check the store's identity");
+            }
+            Some(Ok(None)) | None => {}
+        }
+    }
+
     async fn verify_storage(&self, step_interval: Duration) {
         loop {
             match self.state_machine.scrub(STEP_BYTES).await {

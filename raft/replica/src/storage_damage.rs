@@ -83,6 +83,10 @@ impl StorageDamage {
         }
     }
 
+    pub fn record_repaired(&self, damage: String) {
+        self.findings().repaired = Some(damage);
+    }
+
     pub fn has_repaired(&self) -> bool {
         self.findings().repaired.is_some()
     }
