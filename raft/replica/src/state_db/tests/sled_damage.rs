@@ -173,3 +173,20 @@ fn damaged_current_file_matters_only_with_several_generations() {
         assert_eq!(fs::read(dir.join("current")).unwrap(), b"2\n");
     }
 }
+
+#[test]
+fn rewrite_creates_a_removed_database_directory_but_not_its_parent() {
+    let temp = tempfile::tempdir().unwrap();
+    let (parent, copy) = (temp.path().join("store"), temp.path().join("copy"));
+    let dir = parent.join("applied");
+    let (mut store, mut workload) = (SledStateDb::open(&dir).unwrap(), Workload::with_format(8, 3));
+    checkpoint(&mut store, &mut workload, 20);
+    fs::remove_dir_all(&dir).unwrap();
+    store.replace(workload.state(), &workload.meta()).unwrap();
+    let (_, loaded) = open_crash_copy(&dir, &copy);
+    assert!(loaded.unwrap().state == *workload.state());
+
+    fs::remove_dir_all(&parent).unwrap();
+    assert!(store.replace(workload.state(), &workload.meta()).is_err());
+    assert!(!parent.exists());
+}
