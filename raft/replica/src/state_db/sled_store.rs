@@ -202,6 +202,10 @@ impl SledStateDb {
         meta: &CheckpointMeta,
     ) -> Result<Generation, StateDbError> {
         self.prepared = None;
+        // The state in memory may be the only copy. A store that was removed as a whole is not created again.
+        if self.dir.parent().is_some_and(Path::exists) {
+            durable::create_dir_all(&self.dir).map_err(io_error("creating", &self.dir))?;
+        }
         // `current` may be damaged, or point to a generation that was never activated.
         if read_current(&self.dir).ok().flatten() != Some(self.generation.number) {
             write_current(&self.dir, self.generation.number)?;
