@@ -119,7 +119,7 @@ fn rewrite_detects_damage_to_mapped_bodies() {
 }
 
 #[test]
-fn only_a_sole_member_loads_damaged_cold_bodies() {
+fn damaged_cold_bodies_are_loaded_only_with_a_single_voter() {
     let temp = tempfile::tempdir().unwrap();
     let key = |name: &str| Key::new("", "events", "default", name).unwrap();
     let records = [
@@ -142,7 +142,7 @@ fn only_a_sole_member_loads_damaged_cold_bodies() {
     let mut meta = Workload::with_format(1, 3).meta();
     meta.state.revision = Revision(3);
     let state = ClusterState::from_records(meta.state.clone(), records).unwrap();
-    for (text, n_members, damaged_revision) in [
+    for (text, n_voters, damaged_revision) in [
         ("replaced body", 1, Some(1)),
         ("expiring body", 1, Some(3)),
         ("current body", 1, None),
@@ -150,7 +150,9 @@ fn only_a_sole_member_loads_damaged_cold_bodies() {
         ("expiring body", 3, None),
     ] {
         let dir = tempfile::tempdir_in(temp.path()).unwrap();
-        meta.membership.addresses = (1..=n_members).map(|id| (id, format!("h{id}"))).collect();
+        // Any other member is a learner.
+        meta.membership.voters = vec![(1..=n_voters).collect()];
+        meta.membership.addresses = (1..=3).map(|id| (id, format!("h{id}"))).collect();
         SledStateDb::open(dir.path()).unwrap().replace(&state, &meta).unwrap();
         let path = dir.path().join("generation-2").join(VERSION_FILE);
         let mut contents = fs::read(&path).unwrap();
