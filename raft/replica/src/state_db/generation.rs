@@ -3,6 +3,7 @@
 //! A checkpoint appends and syncs its versions, updates sled, and then appends to and syncs the checkpoint file, which
 //! commits it. A crash at any earlier point leaves only bytes that no committed checkpoint refers to.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -105,15 +106,16 @@ impl Generation {
         }
         let mut cold = ColdBodySelector::default();
         let mut records = Vec::with_capacity(locations.len());
-        // Any other replica gets an intact copy from its peers.
-        let is_sole_member = meta.membership.addresses.len() == 1;
+        // With several voters, the others have an intact copy. A learner may lack acknowledged writes.
+        let voters: BTreeSet<_> = meta.membership.voters.iter().flatten().collect();
+        let has_single_voter = voters.len() == 1;
         let mut damaged = Vec::new();
         let mut rows = locations.into_iter().peekable();
         while let Some(((key, revision), location)) = rows.next() {
             let record = match self.versions.read(location) {
                 Ok(record) => record,
                 // Readers verify cold bodies, so the rest of the state is usable until this version is compacted.
-                Err(error) if is_sole_member && error.kind() == ErrorKind::InvalidData => {
+                Err(error) if has_single_voter && error.kind() == ErrorKind::InvalidData => {
                     let is_replaced = rows.peek().is_some_and(|((next, _), _)| *next == key);
                     let found = self.versions.read_damaged(location).filter(|(it, _)| {
                         let expires = it.object.as_ref().is_some_and(|it| it.expires_at.is_some());
