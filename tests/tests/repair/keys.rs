@@ -101,3 +101,19 @@ fn host_with_a_wrong_key_saves_no_scheduled_snapshot() {
     let key = host.data_dir().join("pki/secrets.key");
     wait_problem(&host, &format!("(none has succeeded yet): {} decrypts none", key.display()));
 }
+
+#[test]
+fn keys_from_a_snapshot_do_not_replace_the_copy_of_newer_cas() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    let file = host.dir().join("saved").display().to_string();
+    run_cluster_command(&host, &["rotate", "ca"]);
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    run_cluster_command(&host, &["rotate", "ca", "--revoke-old"]);
+    host.kill();
+    let path = host.data_dir().join("pki/ca-rotation.json");
+    let newer = fs::read(&path).unwrap();
+    fs::remove_dir_all(host.data_dir().join("pki")).unwrap();
+    follow_advice(&mut host, &format!("kactor recover --keys-from {file}"));
+    host.restart();
+    assert!(fs::read(&path).unwrap() == newer);
+}

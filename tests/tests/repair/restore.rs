@@ -65,3 +65,20 @@ fn purge_removes_only_kactors_backups() {
     follow_advice(&mut cluster, "kactor down --purge");
     assert_eq!(data_dir_entries(&cluster, ""), ["before-restore-mine"]);
 }
+
+#[test]
+fn restore_takes_missing_files_from_their_copies_first() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    let file = host.dir().join("saved").display().to_string();
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    run_cluster_command(&host, &["rotate", "ca"]);
+    host.kill();
+    let paths = ["hosts.json", "pki/ca-rotation.json"].map(|it| host.data_dir().join(it));
+    paths.iter().for_each(|it| fs::remove_file(it).unwrap());
+    let output =
+        follow_advice(&mut host, &format!("kactor snapshot restore {file} --force")).stdout;
+    assert!(output.contains("keeping the newer CA"), "{output}");
+    // Otherwise the next start would bring back the host's place in the replaced cluster.
+    assert!(paths.iter().all(|it| it.exists()));
+    host.restart();
+}
