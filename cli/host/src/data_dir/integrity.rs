@@ -439,6 +439,17 @@ pub fn repair_stopped(env: &Env, dir: &DataDir, can_join: bool) -> anyhow::Resul
     Ok(())
 }
 
+/// Restores the files that have an intact copy, and ignores other damage. The caller holds the directory's lock.
+pub fn restore_from_copies(env: &Env, dir: &DataDir) -> anyhow::Result<()> {
+    let inspection = Inspection::run(env, dir)?;
+    for damage in &inspection.damages {
+        if let Some(content) = &damage.replacement {
+            inspection.restore(damage, content)?;
+        }
+    }
+    Ok(())
+}
+
 /// The result of checking a running host's files.
 #[derive(Debug, Default)]
 pub struct CheckReport {

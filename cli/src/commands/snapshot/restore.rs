@@ -22,7 +22,7 @@ use kactor_host::data_dir::store_swap::{
     unused_backup_dir,
 };
 use kactor_host::data_dir::stored_file::{self, write_private};
-use kactor_host::data_dir::{DataDir, HOST_KEY};
+use kactor_host::data_dir::{DataDir, HOST_KEY, integrity};
 use kactor_host::replica::snapshot::{
     CLUSTER_DOMAIN_SETTING, SHARED_FLAG_PREFIX, TLS_SAN_SETTING, check_keys,
 };
@@ -110,6 +110,10 @@ async fn restore(
     state: ClusterState,
 ) -> anyhow::Result<RestoreOutcome> {
     let _lock = dir.lock_for_command("snapshot restore")?;
+    // The restore keeps the host's newer CAs and adapts its identity, so it must see the files that `up` would use.
+    if let Err(error) = integrity::restore_from_copies(env, dir) {
+        eprintln!("kactor: failed to repair this host's files; continuing: {error:#}");
+    }
     let staging_dir = dir.restore_staging_dir();
     if staging_dir.exists() {
         std::fs::remove_dir_all(&staging_dir).with_context(|| {
