@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use kactor_gateway::pki::{CaSet, private_key_hash};
 use serde::{Deserialize, Serialize};
 
+use super::copies::{Copies, ProtectedFile};
 use super::{DataDir, stored_file};
 
 pub const CA_FILE: &str = "ca-rotation.json";
@@ -34,6 +35,12 @@ impl CaFile {
     pub fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         let advice = "`kactor up` repairs the file or says what to do";
         stored_file::read(path, advice)
+    }
+
+    /// Returns the intact copy of a control host's file, if it belongs to `cluster`.
+    pub fn read_copy(dir: &DataDir, cluster: &str) -> Option<Self> {
+        let content = Copies::lock(dir).read(ProtectedFile::RotatedCas, Some(cluster))?;
+        stored_file::decode(&content)
     }
 
     /// Whether a control host's file is from another cluster than `first_key`, the content of `pki/ca.key`. Every

@@ -39,9 +39,11 @@ pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result
     let is_wanted = |file: ProtectedFile, content: &[u8]| match file {
         ProtectedFile::HostKey => private_key_hash(&String::from_utf8_lossy(content))
             .is_some_and(|it| registered_key == Some(it)),
-        // An intact file may have newer CAs than the snapshot.
+        // An intact file or copy may have newer CAs than the snapshot.
         ProtectedFile::RotatedCas => {
-            !matches!(CaFile::read(&file.path(dir)), Ok(Some(it)) if !it.is_foreign_to(&first_key))
+            let own = CaFile::read(&file.path(dir)).ok().flatten();
+            let copy = CaFile::read_copy(dir, &header.cluster);
+            own.iter().chain(&copy).all(|it| it.is_foreign_to(&first_key))
         }
         _ => true,
     };
