@@ -291,3 +291,18 @@ fn well_formed_files_of_another_cluster_do_not_replace_the_copies() {
         }
     }
 }
+
+#[test]
+fn new_control_host_without_its_hosts_file_reports_the_remedy() {
+    let a = TestCluster::start(NodeRuntime::None);
+    let mut b = join(&a, "host-b", "control", NodeRuntime::None);
+    // Before its first checkpoint, the store names no hosts until a leader confirms its log.
+    b.kill();
+    remove_copies(&b);
+    Damage::Missing.apply(&b.data_dir().join("hosts.json"));
+    b.spawn();
+    let problem = wait_problem(&b, "hosts.json is missing");
+    follow_advice(&mut b, suggested_command(&problem, "kactor down"));
+    join_with(&mut b, &create_token(&a, "control"));
+    wait_healthy([&a, &b], 1);
+}
