@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kactor_cluster::host::{HostRecord, Hosts};
+use kactor_cluster::host::{FIRST_REPLICA, HostRecord, Hosts};
 use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
@@ -53,6 +53,7 @@ impl ControlAdminBackend {
             Some(format!("{reason}{}", quorum_advice(&self.connections)))
         });
         if no_quorum.is_some() {
+            problems.push(ProblemKind::DamagedFile, self.describe_missing_hosts_file());
             // Without a quorum, this host's information about other hosts and nodes is out of date.
             problems.push(ProblemKind::NoQuorum, no_quorum);
             return problems;
@@ -78,6 +79,18 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::Keys, super::ca_rotation::problem(&self.store, &self.pki));
         problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));
         problems
+    }
+
+    /// The file is written again as soon as the store names the hosts. A new cluster's first host has none yet.
+    fn describe_missing_hosts_file(&self) -> Option<String> {
+        let path = self.dir.hosts_file();
+        (self.replica_id != FIRST_REPLICA && !path.exists()).then(|| {
+            format!(
+                "{} is missing, and this host's store does not name the other hosts; if this persists, run \
+                 `kactor down && kactor recover --join-again`, which keeps the volumes",
+                path.display()
+            )
+        })
     }
 
     fn push_node_problems(&self, problems: &mut Problems, hosts: &Hosts) {
