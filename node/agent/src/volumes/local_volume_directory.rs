@@ -199,4 +199,28 @@ mod tests {
             assert_eq!(is_waiting, expected, "{pod_created_s} {restarts}");
         }
     }
+
+    #[test]
+    fn volume_is_unused_only_if_all_its_pods_still_wait() {
+        let metadata = |created_s: u64| json!({ "creationTimestamp": Timestamp(created_s * 1000).to_string() });
+        let pod = |claim: &str, created_s: u64, status: &Value| {
+            let volumes = json!([{ "name": "v", "persistentVolumeClaim": { "claimName": claim } }]);
+            json!({ "metadata": metadata(created_s), "spec": { "volumes": volumes }, "status": status.clone() })
+        };
+        let volume = json!({ "metadata": metadata(100), "spec": { "claimRef": { "name": "c" } } });
+        let waiting = json!({ "containerStatuses": [{ "name": "a" }] });
+        let started = json!({ "containerStatuses": [{ "containerID": "kactor://1" }] });
+        let restarting =
+            json!({ "initContainerStatuses": [{ "lastState": { "terminated": {} } }] });
+        for (other, expected) in [
+            (pod("c", 99, &waiting), true),
+            (pod("c", 99, &started), false),
+            (pod("c", 99, &restarting), false),
+            (pod("c", 101, &waiting), false), // It may have replaced a pod that ran.
+            (pod("another", 101, &started), true),
+        ] {
+            let pods = [pod("c", 99, &waiting), other];
+            assert_eq!(all_users_still_wait(&pods, &volume), expected, "{}", pods[1]);
+        }
+    }
 }
