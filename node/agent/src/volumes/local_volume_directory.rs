@@ -14,7 +14,7 @@ use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_volumes::local_dir;
 
-use crate::api::{ApiCallError, get_object};
+use crate::api::{ApiCallError, core_target};
 use crate::volumes::VolumeContext;
 use crate::volumes::backend::VolumeBackendError;
 use crate::volumes::error::PodVolumeError;
@@ -91,13 +91,38 @@ async fn is_unused(
     if meta::annotation(volume, DIRECTORY_ANNOTATION).is_some() || !has_never_run(observed) {
         return Ok(false);
     }
-    let target = ApiTarget {
-        resource: "pods".to_owned(),
-        namespace: Some(pod.metadata.namespace.clone()),
-        ..volume_target(&pod.metadata.name)
-    };
-    let object = get_object(ctx.control_plane.as_ref(), target).await?;
-    Ok(object.is_some_and(|it| predates(&it, volume)))
+    let pods = list_node_pods(ctx, &pod.metadata.namespace).await?;
+    let is_old = pods.iter().any(|it| meta::uid(it) == pod.metadata.uid && predates(it, volume));
+    Ok(is_old && all_users_still_wait(&pods, volume))
+}
+
+async fn list_node_pods(ctx: &VolumeContext, namespace: &str) -> Result<Vec<Value>, ApiCallError> {
+    let target = ApiTarget { name: None, ..core_target("pods", namespace, "") };
+    let selector = format!("spec.nodeName={}", ctx.config.node_name);
+    let options = vec![("fieldSelector".to_owned(), selector)];
+    let call = CallApi { verb: ApiVerb::List, target, options, body: bytes::Bytes::new() };
+    let reply = ctx.control_plane.call(call).await?;
+    if reply.code != 200 {
+        return Err(ApiCallError::rejected(reply.code, &reply.body));
+    }
+    let list = kactor_json::parse(&reply.body).unwrap_or_default();
+    Ok(list["items"].as_array().cloned().unwrap_or_default())
+}
+
+/// Pods can share a PVC, so one that has never run does not show that the others have written nothing.
+fn all_users_still_wait(pods: &[Value], volume: &Value) -> bool {
+    let claim = volume["spec"]["claimRef"]["name"].as_str();
+    let mut users = pods.iter().filter(|pod| {
+        let mut volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+        volumes.any(|it| it["persistentVolumeClaim"]["claimName"].as_str() == claim)
+    });
+    users.all(|it| predates(it, volume) && !has_started_a_container(it))
+}
+
+fn has_started_a_container(pod: &Value) -> bool {
+    let fields = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
+    let mut statuses = fields.into_iter().filter_map(|it| pod["status"][it].as_array()).flatten();
+    statuses.any(|it| it["containerID"].is_string() || it["lastState"]["terminated"].is_object())
 }
 
 /// `observed` includes what the pod's status says, so this also holds on a machine that has replaced the pod's host.
