@@ -130,6 +130,8 @@ impl AgentActor {
     ) -> Self {
         let n_reserved_cpus = deps.kubelet_config.n_reserved_cpus();
         let options = deps.kubelet_config.node.clone();
+        // Pods can arrive before the first batch of policies, and wait only for a list that has begun.
+        network.begin_relist(NodeWatchKind::Policies);
         Self {
             deps: Arc::new(deps),
             system,
