@@ -93,6 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn error_names_the_remedy_only_for_a_damaged_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("state.json");
+        for (text, is_damaged) in [("", true), (r#"{"n":"#, true), (r#"{"version":2}"#, false)] {
+            fs::write(&file, text).unwrap();
+            let error = read::<BTreeMap<String, u32>>(&file).unwrap_err().to_string();
+            assert_eq!(error.contains("move the file away"), is_damaged, "{error}");
+        }
+    }
+
+    #[test]
     fn update_waits_for_canceled_previous_write() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state.json");
