@@ -71,10 +71,21 @@ pub async fn blocking<T: Send + 'static>(
 /// Reads the state from a file.
 pub fn read<L: Default + DeserializeOwned>(file: &Path) -> io::Result<L> {
     match fs::read(file) {
-        Ok(text) => versioned::parse(file, &text),
+        Ok(text) => versioned::parse(file, &text).map_err(add_remedy),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(L::default()),
         Err(error) => Err(error),
     }
+}
+
+/// A damaged file is not discarded, because running pods may still use the mounts and devices that it recorded.
+fn add_remedy(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error;
+    }
+    let message = format!(
+        "{error}; move the file away and reboot the machine, so that its pods get their volumes and devices again"
+    );
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 fn write(file: &Path, text: &[u8]) -> io::Result<()> {
