@@ -175,6 +175,20 @@ async fn custom_resource_is_not_created_after_the_deletion_of_its_crd() {
 }
 
 #[tokio::test]
+async fn custom_resource_is_not_created_in_the_scope_of_a_replaced_crd() {
+    let Hosts { leader, follower, .. } = hosts().await;
+    let mut crd = widget_crd();
+    store_crd(&leader, &crd).await;
+    follower.api.catch_up(follower.deadline()).await.unwrap();
+    remove_crd(&leader, &crd).await;
+    crd["spec"]["scope"] = json!("Cluster");
+    store_crd(&leader, &crd).await;
+    let body = json!({"metadata": {"name": "a"}});
+    let create = api_request(&follower, Operation::Create, widgets_resource("v1"), body);
+    assert_eq!(follower.send(create).await.unwrap_err().code, 404);
+}
+
+#[tokio::test]
 async fn subresource_that_a_crd_has_just_gained_is_found() {
     let Hosts { leader, follower, .. } = hosts().await;
     let mut crd = widget_crd();
