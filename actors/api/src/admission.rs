@@ -134,8 +134,11 @@ impl AdmissionContext<'_> {
         // Read the CRD before the kinds, so that the guard fails if it changes in between.
         let crd = kinds::crd_key(group, resource).and_then(|it| self.deps.store.get(&it));
         let served = self.deps.kinds.current();
-        let kind =
-            served.by_resource(group, version, resource).ok_or_else(Status::path_not_found)?;
+        // The CRD may have been replaced since the request was routed. No path could name an object of the old scope.
+        let kind = served
+            .by_resource(group, version, resource)
+            .filter(|it| it.is_namespaced() == self.kind.is_namespaced())
+            .ok_or_else(Status::path_not_found)?;
         if !kind.allows(Verb::Create) {
             return Err(kinds::not_allowed(kind, Verb::Create));
         }
