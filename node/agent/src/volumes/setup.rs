@@ -30,7 +30,7 @@ pub(crate) async fn mount_all(
     ctx.metrics.volumes.set_desired(uid, plugins.clone());
     let mount = async {
         for it in &local_volumes {
-            let result = local_volume_directory::ensure(ctx, &it.volume, pod, observed).await;
+            let result = local_volume_directory::ensure(ctx, &it.volume).await;
             result.map_err(|error| PodVolumeError::set_up(&it.volume_name, error))?;
         }
         pvc_sources.extend(csi::mount(ctx, pod, &mut volumes).await?);
