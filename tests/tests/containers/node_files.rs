@@ -49,13 +49,6 @@ fn pods_wait_for_a_lost_volume_until_it_is_restored() {
     let (_, mut volume) = host.send(&RestRequest::get(&path));
     volume["metadata"]["annotations"].as_object_mut().unwrap().remove("kactor.dev/directory");
     assert_eq!(host.send(&RestRequest::put(&path, &volume)).0, 200);
-    // A pod from the same second as such a PV counts as the one that it was provisioned for.
-    wait_until("new objects are younger than the PV", || {
-        let path = "/api/v1/namespaces?dryRun=All";
-        let (_, new) = host.send(&RestRequest::post(path, &json!({"metadata": {"name": "new"}})));
-        let created = |it: &Value| it["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
-        if created(&new) > created(&volume) { Ok(()) } else { Err(new.to_string()) }
-    });
 
     host.cluster.kill();
     let (dir, moved) =
