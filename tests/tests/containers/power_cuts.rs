@@ -397,6 +397,22 @@ fn exit_that_was_not_reported_before_a_cut_is_final() {
     assert_eq!(fs::read_to_string(host.out().join("runs")).unwrap(), "run\n");
 }
 
+/// Unpacking an image syncs the whole file system, including the record of the pod that is being handled. If every boot
+/// found that record, a few power cuts would count as a crash loop and quarantine the pod.
+#[test]
+fn record_of_work_in_progress_counts_for_only_one_cut() {
+    let Some(mut host) = DiskHost::start() else { return };
+    let file = host.cluster.data_dir().join("crashes/in-progress");
+    host.cluster.kill();
+    fs::write(&file, "1\nuid\n//pods/default/innocent\0").unwrap();
+    fs::File::open(&file).unwrap().sync_all().unwrap();
+    host.cluster.restart();
+    host.disk.cut();
+    host.power_off();
+    assert!(!String::from_utf8_lossy(&fs::read(&file).unwrap()).contains("innocent"));
+    host.cluster.restart();
+}
+
 /// Empties every file below `dir`, as a power cut did when earlier versions had just written them.
 fn empty_files(dir: &Path) {
     for entry in fs::read_dir(dir).unwrap().flatten() {
