@@ -1,6 +1,9 @@
 //! Opens this host's crash quarantine (the objects that it skips because handling them crashed kactor), and describes
 //! quarantined objects for `kactor status`.
 
+use std::path::Path;
+use std::{fs, io};
+
 use kactor_json::Value;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
@@ -13,7 +16,17 @@ use super::DataDir;
 pub const DIR_NAME: &str = "crashes";
 
 pub fn open(env: &Env, dir: &DataDir) -> Quarantine {
-    Quarantine::open(env.disk.clone(), &dir.root().join(DIR_NAME), env.wall())
+    let dir = dir.root().join(DIR_NAME);
+    let quarantine = Quarantine::open(env.disk.clone(), &dir, env.wall());
+    // Otherwise a record that happened to reach the disk would return, and count as a crash, after every power cut.
+    if let Err(error) = sync_files(&dir) {
+        tracing::warn!(%error, dir = %dir.display(), "failed to sync the crash history");
+    }
+    quarantine
+}
+
+fn sync_files(dir: &Path) -> io::Result<()> {
+    fs::read_dir(dir)?.try_for_each(|entry| fs::File::open(entry?.path())?.sync_data())
 }
 
 /// One message for each quarantined object that has been neither changed nor deleted.
