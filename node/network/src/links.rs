@@ -246,6 +246,11 @@ fn set_up_pod(addresses: &[(IpAddr, IpAddr)], bridge_mac: &[u8]) -> Result<(), L
     Ok(())
 }
 
+/// Whether the pod's veth pair exists.
+pub fn is_pod_connected(names: &NetworkNames, pod_uid: &str) -> Result<bool, LinkError> {
+    Ok(RouteSocket::open()?.link_index(&names.pod_link(pod_uid))?.is_some())
+}
+
 /// Removes the pod's veth pair. Succeeds if it does not exist.
 pub fn disconnect_pod(names: &NetworkNames, pod_uid: &str) -> Result<(), LinkError> {
     RouteSocket::open()?.remove_link(&names.pod_link(pod_uid))

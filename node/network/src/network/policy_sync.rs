@@ -21,6 +21,7 @@ use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::IpFamily;
 use crate::cni::config::PolicyLimitation;
 use crate::ipam::IpLease;
+use crate::links;
 use crate::nft::message::NftFamily;
 use crate::nft::table::source_filter::AllowedSources;
 use crate::nft::table::tunnel::VxlanPortFilter;
@@ -271,7 +272,7 @@ impl NodeNetwork {
         cache.is_complete().then(plan)
     }
 
-    /// Waits until the policies that select the pod are known. A pod that already has an address does not fail, because
+    /// Waits until the policies that select the pod are known. A pod that is already connected does not fail, because
     /// it keeps running under the rules of an earlier run.
     pub(super) async fn wait_for_policy_data(&self, pod_uid: &str) -> Result<(), NodeNetworkError> {
         let mut changed = self.policy_sync.cache_changed.subscribe();
@@ -279,14 +280,18 @@ impl NodeNetwork {
             // The sender is part of `self`, so it cannot have been dropped.
             let _ = changed.wait_for(|_| self.policy_sync.cache().knows_pod(pod_uid)).await;
         };
-        if self.completes_in_time(policies_known).await || self.has_address(pod_uid) {
+        if self.completes_in_time(policies_known).await || self.is_connected(pod_uid) {
             return Ok(());
         }
         Err(NodeNetworkError::PoliciesUnknown)
     }
 
-    fn has_address(&self, pod_uid: &str) -> bool {
-        self.ipam().as_ref().is_some_and(|it| !it.addresses(pod_uid).is_empty())
+    /// An address alone proves nothing: it survives a reboot, and the rules do not.
+    fn is_connected(&self, pod_uid: &str) -> bool {
+        let has_address = self.ipam().as_ref().is_some_and(|it| !it.addresses(pod_uid).is_empty());
+        has_address
+            && (self.cni.is_some()
+                || links::is_pod_connected(&self.names, pod_uid).unwrap_or(false))
     }
 
     /// Waits until the kernel enforces the policies of a pod that already has its address, or until the node has

@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
 use kactor_json::{Value, json};
+use kactor_network::links;
+use kactor_network::names::NetworkNames;
 use kactor_network::netns;
 use kactor_network::network::{NodeNetwork, purge};
 use kactor_network::nft;
@@ -179,16 +181,20 @@ fn new_pod_is_not_connected_until_its_policies_are_known() {
         let runtime = HostRuntime::start();
         let network = NodeNetwork::new(runtime.env().clone(), config(data_dir.path())).unwrap();
         network.configure("10.244.0.0/24").unwrap();
-        let (a, b) = (new_namespace(), new_namespace());
+        let (a, b, c) = (new_namespace(), new_namespace(), new_namespace());
         let (net, netns_a, netns_b) = (network.clone(), a.netns.clone(), b.netns.clone());
+        let netns_c = c.netns.clone();
         let attached = runtime.block_on(async move {
             net.attach("uid-a", &netns_a, &[]).await.unwrap();
+            net.attach("uid-c", &netns_c, &[]).await.unwrap();
+            links::disconnect_pod(&NetworkNames::for_node(NODE_ID), "uid-c").unwrap();
             net.begin_relist(NodeWatchKind::Policies);
             let (running, new) =
                 (net.attach("uid-a", &netns_a, &[]), net.attach("uid-b", &netns_b, &[]));
-            futures::future::join(running, new).await
+            futures::future::join3(running, new, net.attach("uid-c", &netns_c, &[])).await
         });
-        let (running, new) = attached.unwrap();
+        let (running, new, rebooted) = attached.unwrap();
+        assert!(rebooted.is_err(), "an address without a link is left over from before a reboot");
         assert!(running.is_ok(), "a connected pod keeps its address");
         assert!(new.unwrap_err().message.contains("NetworkPolicies"));
 
