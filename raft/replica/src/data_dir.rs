@@ -240,4 +240,35 @@ mod tests {
             assert!(error.is_corruption(), "byte {offset}: {error}");
         }
     }
+
+    #[test]
+    fn running_replica_repairs_only_its_own_directory() {
+        let runtime = HostRuntime::with_http_executors(1);
+        let disk = runtime.env().disk.clone();
+        let own = ReplicaIdentity { cluster: "own".to_owned(), replica: 1 };
+        let other = ReplicaIdentity { cluster: "other".to_owned(), replica: 1 };
+        for (stored, has_boots, expected) in [
+            ([None, None], true, Some(&own)),
+            ([Some(&other), Some(&own)], true, Some(&own)),
+            ([Some(&own), None], false, Some(&own)),
+            ([None, None], false, None),
+            ([Some(&other), Some(&other)], true, Some(&other)),
+        ] {
+            let temp = tempfile::tempdir().unwrap();
+            let paths = [IDENTITY_FILE, IDENTITY_COPY_FILE].map(|it| temp.path().join(it));
+            for (path, identity) in paths.iter().zip(stored) {
+                if let Some(identity) = identity {
+                    runtime.block_on(write_record(&disk, path, MAGIC, identity)).unwrap().unwrap();
+                }
+            }
+            if has_boots {
+                std::fs::write(temp.path().join("boots"), "").unwrap();
+            }
+            runtime.block_on(repair_identity(&disk, temp.path(), &own)).unwrap().unwrap();
+            for path in &paths {
+                let found = read_record::<ReplicaIdentity>(disk.as_ref(), path, MAGIC).unwrap();
+                assert_eq!(found.as_ref(), expected, "{stored:?} {has_boots}");
+            }
+        }
+    }
 }
