@@ -170,7 +170,8 @@ impl RunningStore {
             }
         };
         // The host must start on a full disk too. The background check tries again.
-        if let Err(error) = repair_identity(&env.disk, &dir.store()).await {
+        let own = ReplicaIdentity { cluster: running.cluster.clone(), replica: running.id().0 };
+        if let Err(error) = repair_identity(&env.disk, &dir.store(), &own).await {
             let error = kactor_protocol::ErrorChain(&error);
             tracing::warn!(%error, "failed to write the store's identity or its copy");
         }

@@ -90,23 +90,31 @@ pub fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaIdenti
     identity
 }
 
-/// Writes the identity file and its copy where they are missing or damaged. Returns a description of the identity
-/// file's damage, if it had any.
+/// Writes a running replica's `identity` to the identity file and its copy where they are missing or damaged. Returns
+/// a description of the identity file's damage, if it had any.
 pub async fn repair_identity(
     disk: &Arc<dyn Disk>,
     dir: &Path,
+    identity: &ReplicaIdentity,
 ) -> Result<Option<String>, DataDirError> {
-    let Some(identity) = read_identity(disk.as_ref(), dir)? else { return Ok(None) };
+    let names = [IDENTITY_FILE, IDENTITY_COPY_FILE];
+    let found: [Option<ReplicaIdentity>; 2] =
+        names.map(|it| read_record(disk.as_ref(), &dir.join(it), MAGIC).ok().flatten());
+    // A directory that was emptied, or replaced by another store, must not start as this replica.
+    let is_own_dir = found.iter().flatten().any(|it| it == identity)
+        || (found.iter().all(Option::is_none) && was_started(disk.as_ref(), dir));
+    if !is_own_dir {
+        return Ok(None);
+    }
     let mut damage = None;
-    for name in [IDENTITY_FILE, IDENTITY_COPY_FILE] {
-        let path = dir.join(name);
-        let found = read_record::<ReplicaIdentity>(disk.as_ref(), &path, MAGIC).ok().flatten();
-        if found.as_ref() == Some(&identity) {
+    for (name, stored) in names.into_iter().zip(found) {
+        if stored.as_ref() == Some(identity) {
             continue;
         }
-        write_record(disk, &path, MAGIC, &identity).await?;
+        let path = dir.join(name);
+        write_record(disk, &path, MAGIC, identity).await?;
         if name == IDENTITY_FILE {
-            tracing::warn!(path = %path.display(), "restored a missing or damaged file from its copy");
+            tracing::warn!(path = %path.display(), "restored a missing or damaged file");
             damage = Some(format!("{} was missing or damaged", path.display()));
         }
     }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::data_dir::repair_identity;
+use crate::data_dir::{ReplicaIdentity, repair_identity};
 use crate::journal::SegmentExtent;
 use crate::page_cache;
 use crate::raft_log::RaftLog;
@@ -65,7 +65,9 @@ impl Replica {
 impl RaftLog {
     async fn verify_identity(&self) {
         let (disk, dir) = (self.env.disk.clone(), self.disk_space.dir.clone());
-        match self.env.blocking(async move { repair_identity(&disk, &dir).await }).await {
+        let identity = ReplicaIdentity { cluster: self.cluster.to_string(), replica: self.id.0 };
+        let repair = async move { repair_identity(&disk, &dir, &identity).await };
+        match self.env.blocking(repair).await {
             Some(Ok(Some(damage))) => self.progress.damage.record_repaired(damage),
             Some(Err(error)) => {
                 let error = kactor_protocol::ErrorChain(&error);
