@@ -1,4 +1,4 @@
-//! Tests of the command printed for starting a restored host.
+//! Tests of the steps of a restore, and of the command printed for starting a restored host.
 
 use bytes::Bytes;
 use kactor_cluster::host::KnownHost;
@@ -86,4 +86,15 @@ fn empty_data_dir_takes_saved_identity_with_local_address() {
         with_foreign_address.contains(" --listen 0.0.0.0:6443 --runtime hollow "),
         "{with_foreign_address}"
     );
+}
+
+#[test]
+fn store_is_never_in_place_without_its_keys() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = DataDir::find(Some(temp.path())).unwrap();
+    let staging_dir = dir.restore_staging_dir();
+    // The missing `pki` interrupts the move.
+    std::fs::create_dir_all(staging_dir.join("store")).unwrap();
+    assert!(move_into_place(&dir, &staging_dir).is_err());
+    assert!(!dir.store().exists());
 }
