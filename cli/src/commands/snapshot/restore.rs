@@ -136,9 +136,7 @@ async fn restore(
         }
     };
     let backup = move_aside(env, dir)?;
-    for name in ["store", "pki"] {
-        move_durably(&staging_dir.join(name), &dir.root().join(name))?;
-    }
+    move_into_place(dir, &staging_dir)?;
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;
     restore_settings(dir, snapshot)?;
@@ -235,6 +233,15 @@ fn move_aside(env: &Env, dir: &DataDir) -> anyhow::Result<Option<PathBuf>> {
         move_durably(&dir.root().join(name), &backup.join(name))?;
     }
     Ok(Some(backup))
+}
+
+/// The keys go first. Next to the new store, the copies of the old keys no longer count, so a restore that is repeated
+/// after an interruption would not find this host's newer CAs.
+fn move_into_place(dir: &DataDir, staging_dir: &Path) -> anyhow::Result<()> {
+    for name in ["pki", "store"] {
+        move_durably(&staging_dir.join(name), &dir.root().join(name))?;
+    }
+    Ok(())
 }
 
 /// Makes this host, whatever its previous role, the first control host of the saved cluster, with that cluster's CA and
