@@ -97,3 +97,22 @@ fn status_reports_a_sandbox_that_keeps_failing() {
     kubectl.ok(&["delete", "pod", "victim"]);
     wait_for_problem(&hosts, "PodRuntimeProblem", false);
 }
+
+#[test]
+fn pod_without_a_network_still_waits_after_a_restart() {
+    let Some((mut hosts, kubectl)) = start_with_chained_plugin() else { return };
+    shell(&hosts, "touch /opt/cni/bin/broken");
+    kubectl.set_up(&pod_manifest("victim", "exec sleep 100000", "", ""));
+    kubectl.wait_for(&["get", "events"], |it| it.contains("the plugin is broken"));
+
+    hosts.host(0).kill();
+    shell(&hosts, "sed -i 's/is broken/is still broken/' /opt/cni/bin/pass-through");
+    hosts.host(0).spawn_with(&["--network", "cni"]);
+    hosts.host(0).wait_ready();
+    kubectl.wait_for(&["get", "events"], |it| it.contains("the plugin is still broken"));
+    assert_eq!(kubectl.field("pod/victim", ".status.phase"), "Pending");
+
+    shell(&hosts, "rm /opt/cni/bin/broken");
+    wait_pod_ready(&kubectl, "victim");
+    assert_ne!(kubectl.field("pod/victim", ".status.podIP"), "");
+}
