@@ -309,6 +309,10 @@ impl PodActor {
         {
             *addresses = recovered;
         }
+        if let Some(message) = runtime.attach_error {
+            let outcome = ActionOutcome::SandboxFailed { message };
+            apply(&mut self.observed, &outcome, self.deps.env.wall());
+        }
         for (name, message) in runtime.termination_messages {
             if let Some(AttemptState::Terminated(terminated)) =
                 self.observed.containers.get_mut(&name).map(|it| &mut it.attempt)

@@ -7,6 +7,7 @@ use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, Sand
 use kactor_pod::observe::{self, TERMINATION_MESSAGE_BYTES_MAX};
 use kactor_pod::spec::{Container, Pod};
 use kactor_pod::state_machine::{ActionTarget, AttemptState, ObservedPod, ObservedSandbox};
+use kactor_protocol::ErrorChain;
 
 use crate::dependencies::AgentDependencies;
 use crate::logs::pod_logs::link_name;
@@ -17,6 +18,9 @@ pub struct PodRuntimeStatus {
     pub sandbox: Option<SandboxStatus>,
     /// The addresses of a recovered sandbox whose addresses were not known yet.
     pub addresses: Option<Vec<String>>,
+    /// Why a recovered sandbox without containers could not be attached to the network. The earlier run may never have
+    /// attached it, so it is not ready for containers.
+    pub attach_error: Option<String>,
     /// Termination messages of the containers that exited since the previous read.
     pub termination_messages: Vec<(String, String)>,
 }
@@ -32,12 +36,14 @@ pub async fn read_runtime_status(
         Err(DriverError::SandboxNotFound(_)) => None,
         Err(error) => return Err(error),
     };
-    let addresses = match &sandbox {
-        Some(it) if needs_network_attach(pod, observed, it) => {
-            attach_network(deps, pod, it).await.ok()
+    let (mut addresses, mut attach_error) = (None, None);
+    if let Some(it) = sandbox.as_ref().filter(|it| needs_network_attach(pod, observed, it)) {
+        let is_unused = observed.sandbox == ObservedSandbox::Absent && it.containers.is_empty();
+        match attach_network(deps, pod, it).await {
+            Ok(recovered) => addresses = Some(recovered),
+            Err(error) => attach_error = is_unused.then(|| ErrorChain(&error).to_string()),
         }
-        _ => None,
-    };
+    }
     let mut termination_messages = Vec::new();
     for container in pod.spec.all_containers() {
         let current = sandbox.as_ref().and_then(|it| observe::latest_attempt(it, &container.name));
@@ -58,7 +64,7 @@ pub async fn read_runtime_status(
             termination_messages.extend(message.map(|it| (container.name.clone(), it)));
         }
     }
-    Ok(PodRuntimeStatus { sandbox, addresses, termination_messages })
+    Ok(PodRuntimeStatus { sandbox, addresses, attach_error, termination_messages })
 }
 
 /// Creates the log symlink when an attempt is first observed rather than when it starts, so that containers started
