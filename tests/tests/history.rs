@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -254,6 +255,27 @@ fn check_deleted_namespace(kubectl: &Kubectl, admin: &Client, reader: &Client) {
     // RBAC permissions in a recreated namespace give no access to the history from before its deletion.
     assert_eq!(reader.column("cm/settings", "operation"), ["create"]);
     assert_eq!(admin.column("cm/settings", "operation")[..2], ["create", "delete"]);
+}
+
+#[test]
+fn status_reports_a_damaged_file_until_it_is_removed() {
+    let cluster = TestCluster::start(NodeRuntime::None);
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    kubectl.ok(&words("create configmap settings --from-literal mode=ORIGINAL"));
+    Client::admin(&cluster).prints("history cm/settings", &["ORIGINAL"]);
+    let find = |file: PathBuf| {
+        let offset = fs::read(&file).unwrap().windows(8).position(|it| it == b"ORIGINAL")?;
+        Some((file, offset as u64))
+    };
+    let (file, offset) = segment_files(&cluster).into_iter().find_map(find).unwrap();
+    fs::File::options().write(true).open(&file).unwrap().write_all_at(b"DAMAGED!", offset).unwrap();
+    Client::admin(&cluster).prints("history cm/settings", &["is damaged"]);
+
+    let problem = format!("{} is damaged", file.display());
+    let is_reported = || cluster.kactor(&["status"]).stdout.contains(&problem);
+    assert!(is_reported());
+    fs::remove_file(&file).unwrap();
+    assert!(!is_reported());
 }
 
 #[test]
