@@ -33,6 +33,8 @@ pub struct History {
     start: Position,
     /// Opened on first use, so that the host's start does not wait for the files.
     recorder: Mutex<Option<Recorder>>,
+    /// The last file in which a read has found damage.
+    damaged_file: Mutex<Option<PathBuf>>,
 }
 
 impl History {
@@ -53,6 +55,7 @@ impl History {
             cluster: cluster.to_owned(),
             limits,
             recorder: Mutex::default(),
+            damaged_file: Mutex::default(),
         });
         let (env, feed, weak) = (api.env().clone(), history.feed.clone(), Arc::downgrade(&history));
         api.env().spawn(Executor::Blocking, async move {
@@ -77,6 +80,17 @@ impl History {
     /// Writes what is still queued. Call it after the store has stopped.
     pub fn close(&self) {
         self.flush(true);
+    }
+
+    /// Describes the damage that a read has found, until its file expires or is removed.
+    pub fn problem(&self) -> Option<String> {
+        let file = self.damaged_file.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        file.filter(|it| it.exists()).map(|it| {
+            format!(
+                "{} is damaged; check the disk, and remove the file, which leaves a gap in this host's history",
+                it.display()
+            )
+        })
     }
 
     /// Returns a reader for every change that the store has applied. Blocks.
@@ -105,6 +119,10 @@ impl History {
     ) -> Result<Option<Value>, Status> {
         let Some(body) = body else { return Ok(None) };
         let bytes = File::open(&entry.path).ok().and_then(|it| body.read(&it, entry.bodies_offset));
+        if bytes.is_none() {
+            *self.damaged_file.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(entry.path.to_path_buf());
+        }
         let stored = bytes.map(|bytes| StoredObject {
             key: entry.change.key.clone(),
             value: StoreValue {

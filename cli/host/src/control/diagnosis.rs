@@ -77,6 +77,7 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::UnreadableObject, undecryptable);
         problems.push(ProblemKind::Keys, super::key_rotation::problems(&self.api));
         problems.push(ProblemKind::Keys, super::ca_rotation::problem(&self.store, &self.pki));
+        problems.push(ProblemKind::DamagedFile, self.history.as_ref().and_then(|it| it.problem()));
         problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));
         problems
     }
