@@ -6,7 +6,7 @@
 //! the object.
 //!
 //! After an unclean exit, each piece of work on an object writes the object's identity into a slot of the file
-//! `in-progress` and clears the slot when it returns. The file is never synced: the page cache outlives the process.
+//! `in-progress` and clears the slot when it returns. The slots are not synced: the page cache outlives the process.
 //! The next start counts a crash for each object still in a slot. A host that was stopped cleanly writes nothing, so
 //! normal operation costs no system calls.
 
@@ -64,6 +64,8 @@ struct Slots {
 impl Quarantine {
     /// Reads the files that the previous run left in `dir` and marks this run as started. Call [`Self::close`] on a
     /// clean stop.
+    ///
+    /// The caller must sync the files, or a slot that reached the disk counts again after every power cut.
     ///
     /// Never fails, because a host must start on a full disk: errors are logged and leave this run unprotected.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, now: Timestamp) -> Self {
