@@ -259,11 +259,31 @@ fn damaged_manifest_or_config_affects_only_its_image() {
         assert_eq!(store.images().unwrap(), std::slice::from_ref(&b));
 
         store.forget_damaged(&[a.id]).unwrap();
-        assert!(store.prune(&|_| 0).is_err() && layer.exists(), "a container runs on the layer");
-        store.forget_damaged(&[b.id]).unwrap();
+        store.prune(&|_| 0).unwrap();
+        store.remove("b", &|_| 0).unwrap();
+        assert!(layer.exists(), "a container runs on the layer");
+        store.forget_damaged(&[]).unwrap();
         store.prune(&|_| 0).unwrap();
         assert!(!layer.exists());
     }
+}
+
+#[test]
+fn layers_of_a_container_outlive_a_lost_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    let image = build_image(&store, "a", "a", "x");
+    let layer = store.layer_dirs(&store.find("a").unwrap().unwrap()).unwrap().remove(0);
+    drop(store);
+    for name in ["index.json", "index.copy.json"] {
+        fs::remove_file(dir.path().join(name)).unwrap();
+    }
+    let store = open(dir.path());
+    store.forget_damaged(&[image.id]).unwrap();
+    store.prune(&|_| 0).unwrap();
+    assert!(layer.exists(), "a container runs on the layer");
+    store.clear().unwrap();
+    assert!(!layer.exists());
 }
 
 #[test]
