@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::Image;
@@ -62,6 +62,9 @@ pub struct ImageStore {
     next_partial_id: AtomicU64,
     /// The number of live `ImageGcGuard`s. Garbage collection holds this lock.
     n_gc_guards: Mutex<u32>,
+    /// Whether a container uses an image that the index lacks, so that any unpacked layer may be in use. It is accessed
+    /// with the index locked.
+    is_lost_image_in_use: AtomicBool,
     downloads: Downloads,
     unpack_locks: DigestLocks<Mutex<()>>,
 }
@@ -123,6 +126,7 @@ impl ImageStore {
             index: Mutex::new(index),
             next_partial_id: AtomicU64::new(0),
             n_gc_guards: Mutex::new(0),
+            is_lost_image_in_use: AtomicBool::new(false),
             downloads: Downloads::default(),
             unpack_locks: DigestLocks::default(),
         })
@@ -460,6 +464,7 @@ impl ImageStore {
     pub fn clear(&self) -> Result<(), ImageError> {
         let mut index = self.lock();
         self.save(&mut index, StoreIndex { version: 1, ..StoreIndex::default() })?;
+        self.is_lost_image_in_use.store(false, Ordering::Relaxed);
         drop(index);
         self.collect_garbage()
     }
@@ -494,6 +499,9 @@ impl ImageStore {
             layers.extend(rootfs.diff_ids.iter().map(|it| it.hex().to_owned()));
         }
         self.remove_unreferenced("blobs/sha256", &blobs)?;
+        if self.is_lost_image_in_use.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         self.remove_unreferenced(layers::DIR, &layers)
     }
 

@@ -81,8 +81,8 @@ impl EmbeddedDriverInner {
 
     /// Must precede the removal of images, which fails while a damaged one is in the store.
     pub(super) fn forget_damaged_images(&self) -> Result<(), DriverError> {
-        // If the containers cannot be listed, any image may be in use.
-        let Ok(used_image_ids) = self.used_image_ids() else { return Ok(()) };
+        // If the containers cannot be listed, any layer may be in use, so nothing may be removed.
+        let used_image_ids = self.used_image_ids()?;
         self.images.forget_damaged(&used_image_ids).map_err(|it| driver_error("damaged images", it))
     }
 

@@ -1,9 +1,10 @@
 //! Keeps a damaged file of the store from affecting more than its own image.
 //!
-//! An image whose manifest or config is lost counts as absent, so that it is pulled again. Its layers are unknown, so
-//! garbage collection fails until the image is stored again or forgotten.
+//! An image whose manifest or config is lost counts as absent, so that it is pulled again. The layers of a lost image
+//! are unknown, so garbage collection keeps all unpacked layers while a container uses one.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 use super::{ImageStore, ResolvedImage};
@@ -40,8 +41,8 @@ impl ImageStore {
         }
     }
 
-    /// Removes the images whose manifest or config is lost from the index, unless a container may run on their layers.
-    /// `used_image_ids` has the image ID of every container.
+    /// Removes the images whose manifest or config is lost from the index, and decides whether garbage collection may
+    /// remove unpacked layers. Must precede it. `used_image_ids` has the image ID of every container.
     pub fn forget_damaged(&self, used_image_ids: &[String]) -> Result<(), ImageError> {
         let mut index = self.lock();
         let mut next = index.clone();
@@ -55,8 +56,13 @@ impl ImageStore {
             next.tags.retain(|_, target| target != manifest);
             next.digests.retain(|_, target| target != manifest);
         }
-        if !used_image_ids.iter().all(|it| intact_ids.contains(it)) {
-            return Ok(());
+        let lost_id = used_image_ids.iter().find(|it| !intact_ids.contains(*it));
+        self.is_lost_image_in_use.store(lost_id.is_some(), Ordering::Relaxed);
+        if let Some(id) = lost_id {
+            tracing::warn!(
+                image = id.as_str(),
+                "a container's image is lost; keeping all unpacked layers until it is back or the pod is deleted"
+            );
         }
         for name in index.tags.keys().filter(|it| !next.tags.contains_key(*it)) {
             tracing::warn!(
