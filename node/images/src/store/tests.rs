@@ -292,8 +292,10 @@ fn damaged_index_is_restored_from_its_copy() {
     let (index, copy) = (dir.path().join("index.json"), dir.path().join("index.copy.json"));
     let image = build_image(&open(dir.path()), "a", "a", "x");
     let intact = fs::read(&index).unwrap();
+    let manifest = open(dir.path()).find("a").unwrap().unwrap().manifest_digest;
+    let altered = String::from_utf8_lossy(&intact).replacen(manifest.hex(), &"0".repeat(64), 1);
     for path in [&index, &copy] {
-        for contents in [Some(&intact[..0]), Some(&intact[..20]), None] {
+        for contents in [Some(&intact[..0]), Some(&intact[..20]), Some(altered.as_bytes()), None] {
             contents.map_or_else(|| fs::remove_file(path), |it| fs::write(path, it)).unwrap();
             assert_eq!(open(dir.path()).image("a").unwrap().as_ref(), Some(&image));
             assert_eq!(fs::read(path).unwrap(), intact);
