@@ -20,6 +20,11 @@ const DESCRIPTION: &str = "the image store's index.json";
 pub(super) fn load(root: &Path) -> Result<StoreIndex, ImageError> {
     let copy = read(&root.join(COPY)).ok().flatten();
     let (index, is_restored) = match (read(&root.join(FILE)), &copy) {
+        (Ok(Some(index)), Some(copy))
+            if index.version <= 1 && !is_consistent(&index) && is_consistent(copy) =>
+        {
+            (copy.clone(), true)
+        }
         (Ok(Some(index)), _) => (index, false),
         (Ok(None), None) => return Ok(StoreIndex::default()),
         (Ok(None) | Err(ImageError::Malformed { .. }), Some(copy)) => (copy.clone(), true),
@@ -36,6 +41,11 @@ pub(super) fn load(root: &Path) -> Result<StoreIndex, ImageError> {
         let _ = save(root, &index); // A full disk must not prevent the start. The next change writes both files.
     }
     Ok(index)
+}
+
+/// Whether every name refers to a listed manifest. The file has no checksum, but this reveals an altered digest.
+fn is_consistent(index: &StoreIndex) -> bool {
+    index.tags.values().chain(index.digests.values()).all(|it| index.manifests.contains(it))
 }
 
 pub(super) fn save(root: &Path, index: &StoreIndex) -> Result<(), ImageError> {
