@@ -187,3 +187,16 @@ fn pull_removes_unused_images_until_it_fits() {
     let listed = host.run(&["image", "list"]);
     assert!(!listed.contains("old4") && listed.contains("busybox"), "{listed}");
 }
+
+#[test]
+fn status_reports_damage_in_the_image_store() {
+    let Some(mut host) = DiskHost::start() else { return };
+    host.cluster.kill();
+    std::fs::write(host.cluster.data_dir().join("images/index.json"), "").unwrap();
+    host.cluster.restart();
+    wait_until("the damage is reported", || {
+        let status = host.cluster.kactor(&["status"]).stdout;
+        if status.contains("index.json was missing or damaged") { Ok(()) } else { Err(status) }
+    });
+    assert!(host.run(&["image", "list"]).contains("busybox"));
+}
