@@ -68,6 +68,11 @@ pub trait Driver: Send + Sync {
         false
     }
 
+    /// Describes the damage that the driver has last found in its image store, once.
+    fn take_image_damage(&self) -> Option<String> {
+        None
+    }
+
     /// Looks up a local image by reference or ID.
     async fn image(&self, reference: &str) -> Result<Option<Image>, DriverError>;
     /// Pulls an image. Always contacts the registry, because only that proves that these credentials grant access to

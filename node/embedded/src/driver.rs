@@ -421,6 +421,10 @@ impl Driver for EmbeddedDriver {
         true
     }
 
+    fn take_image_damage(&self) -> Option<String> {
+        self.inner.images.take_damage()
+    }
+
     async fn image(&self, reference: &str) -> Result<Option<Image>, DriverError> {
         let reference = reference.to_owned();
         self.blocking(move |inner| {

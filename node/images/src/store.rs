@@ -65,6 +65,8 @@ pub struct ImageStore {
     /// Whether a container uses an image that the index lacks, so that any unpacked layer may be in use. It is accessed
     /// with the index locked.
     is_lost_image_in_use: AtomicBool,
+    /// The last damage that was found and has not been reported.
+    damage: Mutex<Option<String>>,
     downloads: Downloads,
     unpack_locks: DigestLocks<Mutex<()>>,
 }
@@ -119,7 +121,7 @@ impl ImageStore {
             let dir = root.join(dir);
             durable::create_dir_all(&dir).io_context(|| format!("creating {}", dir.display()))?;
         }
-        let index = index_file::load(root)?;
+        let (index, damage) = index_file::load(root)?;
         Ok(Self {
             root: root.to_owned(),
             limits,
@@ -127,6 +129,7 @@ impl ImageStore {
             next_partial_id: AtomicU64::new(0),
             n_gc_guards: Mutex::new(0),
             is_lost_image_in_use: AtomicBool::new(false),
+            damage: Mutex::new(damage),
             downloads: Downloads::default(),
             unpack_locks: DigestLocks::default(),
         })

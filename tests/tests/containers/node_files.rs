@@ -192,7 +192,7 @@ fn pull_removes_unused_images_until_it_fits() {
 fn status_reports_damage_in_the_image_store() {
     let Some(mut host) = DiskHost::start() else { return };
     host.cluster.kill();
-    std::fs::write(host.cluster.data_dir().join("images/index.json"), "").unwrap();
+    fs::write(host.cluster.data_dir().join("images/index.json"), "").unwrap();
     host.cluster.restart();
     wait_until("the damage is reported", || {
         let status = host.cluster.kactor(&["status"]).stdout;

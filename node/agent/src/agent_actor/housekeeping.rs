@@ -15,6 +15,8 @@ pub struct Housekeeping {
     pub network_setup: Option<Result<(), String>>,
     /// Since when a protection has been missing.
     pub unprotected_since: Option<Duration>,
+    /// The last damage in the image store, and when it was found.
+    pub image_damage: Option<(String, Duration)>,
     /// Whether the host is shutting down. Never reset, because this process exits when the host shuts down.
     pub is_shutting_down: bool,
 }

@@ -8,12 +8,22 @@ use super::AgentActor;
 
 /// The network retries rules that the kernel rejected, so a gap is reported only once it has lasted this long.
 const PROTECTION_GAP_DELAY: Duration = Duration::from_secs(5);
+/// How long damage in the image store is reported. It may be repaired, but whatever caused it needs attention.
+const DAMAGE_REPORT_DURATION: Duration = Duration::from_secs(3600);
 
 impl AgentActor {
     pub(super) fn check_problems(&mut self, ctx: &mut Context<Self>) {
         let (problems, now) = (&self.deps.pod_problems, self.deps.env.monotonic());
         problems.retain_pods(|uid| self.pods.contains_key(uid));
-        let pod_failures = problems.lasting_failures();
+        let damage = &mut self.housekeeping.image_damage;
+        let new_damage = self.deps.driver.take_image_damage().map(|it| (it, now));
+        *damage = new_damage.or(damage.take()).filter(|it| now < it.1 + DAMAGE_REPORT_DURATION);
+        let damage = damage.as_ref().map(|it| format!("{}; check the disk", it.0));
+        let pod_failures = problems
+            .lasting_failures()
+            .into_iter()
+            .chain(damage)
+            .reduce(|a, b| format!("{a}; {b}"));
         let mut gaps =
             self.deps.host_network.as_ref().map(|it| it.protection_gaps()).unwrap_or_default();
         gaps.extend(problems.protection_gap());

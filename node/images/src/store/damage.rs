@@ -4,6 +4,7 @@
 //! are unknown, so garbage collection keeps all unpacked layers while a container uses one.
 
 use std::collections::BTreeSet;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
@@ -21,10 +22,23 @@ pub(super) fn is_lost_blob(error: &ImageError) -> bool {
 }
 
 impl ImageStore {
+    /// Describes the damage that was last found, once.
+    pub fn take_damage(&self) -> Option<String> {
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    fn record_damage(&self, damage: String) {
+        tracing::warn!("{damage}");
+        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(damage);
+    }
+
     /// Removes a blob that does not match its digest, so that a pull fetches it again. Returns the error to report.
     pub(super) fn discard_damaged_blob(&self, digest: &Digest) -> ImageError {
         let path = self.blob_path(digest);
-        tracing::warn!(blob = %path.display(), "an image's blob is damaged; removing it");
+        self.record_damage(format!(
+            "{} was damaged, so its image must be pulled or imported again",
+            path.display()
+        ));
         match fs::remove_file(&path) {
             Ok(()) => ImageError::DamagedBlob { digest: digest.clone() },
             Err(error) => ImageError::io(format!("removing {}", path.display()), error),
@@ -65,10 +79,9 @@ impl ImageStore {
             );
         }
         for name in index.tags.keys().filter(|it| !next.tags.contains_key(*it)) {
-            tracing::warn!(
-                image = name.as_str(),
-                "removing a damaged image; pull or import it again"
-            );
+            self.record_damage(format!(
+                "the image {name} was damaged, and must be pulled or imported again"
+            ));
         }
         self.save(&mut index, next)
     }

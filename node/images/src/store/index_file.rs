@@ -16,8 +16,8 @@ const FILE: &str = "index.json";
 const COPY: &str = "index.copy.json";
 const DESCRIPTION: &str = "the image store's index.json";
 
-/// Returns the index, and repairs whichever of the two files is damaged.
-pub(super) fn load(root: &Path) -> Result<StoreIndex, ImageError> {
+/// Returns the index and a description of its damage, and repairs whichever of the two files is damaged.
+pub(super) fn load(root: &Path) -> Result<(StoreIndex, Option<String>), ImageError> {
     let copy = read(&root.join(COPY)).ok().flatten();
     let (index, is_restored) = match (read(&root.join(FILE)), &copy) {
         (Ok(Some(index)), Some(copy))
@@ -26,7 +26,7 @@ pub(super) fn load(root: &Path) -> Result<StoreIndex, ImageError> {
             (copy.clone(), true)
         }
         (Ok(Some(index)), _) => (index, false),
-        (Ok(None), None) => return Ok(StoreIndex::default()),
+        (Ok(None), None) => return Ok((StoreIndex::default(), None)),
         (Ok(None) | Err(ImageError::Malformed { .. }), Some(copy)) => (copy.clone(), true),
         (Err(error), _) => return Err(error),
     };
@@ -34,13 +34,15 @@ pub(super) fn load(root: &Path) -> Result<StoreIndex, ImageError> {
         let reason = format!("version {} is newer than this kactor supports (1)", index.version);
         return Err(ImageError::malformed(DESCRIPTION, reason));
     }
-    if is_restored {
-        tracing::warn!("{DESCRIPTION} is missing or damaged; restoring it from its copy");
+    let damage = is_restored
+        .then(|| format!("{DESCRIPTION} was missing or damaged, and was restored from its copy"));
+    if let Some(damage) = &damage {
+        tracing::warn!("{damage}");
     }
     if is_restored || copy.as_ref() != Some(&index) {
         let _ = save(root, &index); // A full disk must not prevent the start. The next change writes both files.
     }
-    Ok(index)
+    Ok((index, damage))
 }
 
 /// Whether every name refers to a listed manifest. The file has no checksum, but this reveals an altered digest.

@@ -116,8 +116,7 @@ impl ImageStore {
                 Err(self.disk_full(available + self.limits.free_bytes_min))
             }
             Err(_) if file_digest(&path).is_ok_and(|it| it != *blob) => {
-                fs::remove_file(&path).io_context(|| format!("removing {}", path.display()))?;
-                Err(ImageError::DamagedBlob { digest: blob.clone() })
+                Err(self.discard_damaged_blob(blob))
             }
             Err(error) => Err(error),
         }
