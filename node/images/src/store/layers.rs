@@ -5,7 +5,7 @@
 //! is replaced, and kept as `<hex>.damaged` for the containers that may still run on it. An earlier version removes
 //! these two entries as garbage, so they never describe a layer that it has unpacked.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
