@@ -98,3 +98,20 @@ fn store_is_never_in_place_without_its_keys() {
     assert!(move_into_place(&dir, &staging_dir).is_err());
     assert!(!dir.store().exists());
 }
+
+#[test]
+fn earlier_operations_do_not_apply_to_the_restored_cluster() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = DataDir::find(Some(temp.path())).unwrap();
+    std::fs::create_dir(dir.recovery_staging_dir()).unwrap();
+    let markers =
+        [dir.joining_marker(), dir.rejoining_marker(), dir.left_marker(), dir.recovery_plan()];
+    for marker in &markers {
+        std::fs::write(marker, "").unwrap();
+    }
+    let backup = move_aside(&Env::host(), &dir).unwrap().unwrap();
+    for marker in &markers {
+        assert!(!marker.exists(), "{marker:?}");
+        assert!(backup.join(marker.strip_prefix(dir.root()).unwrap()).exists(), "{marker:?}");
+    }
+}
