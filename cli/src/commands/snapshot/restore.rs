@@ -38,7 +38,9 @@ use crate::flags::{SnapshotRestoreArgs, UpArgs};
 use crate::prompt::confirm;
 
 /// The entries of the data directory that make up a cluster. Everything else in it belongs to the node and is kept.
-const CLUSTER_DIR_ENTRIES: [&str; 3] = ["store", "pki", "admin.kubeconfig"];
+/// The last four record an operation on the old cluster, and would stop the restored one or replace its store.
+const CLUSTER_DIR_ENTRIES: [&str; 7] =
+    ["store", "pki", "admin.kubeconfig", "recover.new", "joining", "rejoining", "left"];
 
 pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
