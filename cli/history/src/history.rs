@@ -118,8 +118,9 @@ impl History {
         body: Option<BodyRef>,
     ) -> Result<Option<Value>, Status> {
         let Some(body) = body else { return Ok(None) };
-        let bytes = File::open(&entry.path).ok().and_then(|it| body.read(&it, entry.bodies_offset));
-        if bytes.is_none() {
+        let file = File::open(&entry.path).ok();
+        let bytes = file.as_ref().and_then(|it| body.read(it, entry.bodies_offset));
+        if file.is_some() && bytes.is_none() {
             *self.damaged_file.lock().unwrap_or_else(PoisonError::into_inner) =
                 Some(entry.path.to_path_buf());
         }
