@@ -364,6 +364,17 @@ mod tests {
     }
 
     #[test]
+    fn forgets_objects_without_recent_events() {
+        let mut correlator = EventCorrelator::default();
+        for minute in 0..300 {
+            let key = Key::new("", "pods", "default", &format!("p{minute}")).unwrap();
+            let event = ObjectEvent::new(&key, EventSeverity::Normal, "Reason", "message");
+            correlator.record("me", &event, &involved_object(), Timestamp(minute * 60_000));
+            assert!(correlator.groups.len().max(correlator.buckets.len()) <= 21, "{minute}");
+        }
+    }
+
+    #[test]
     fn trace_events_are_not_written() {
         let event = ObjectEvent::new(&key_of("pod/a"), EventSeverity::Trace, "TestReason", "x");
         assert_eq!(
