@@ -89,6 +89,13 @@ struct TokenBucket {
     refilled_at: Timestamp,
 }
 
+impl TokenBucket {
+    fn tokens_at(&self, now: Timestamp) -> f64 {
+        let refill = now.since(self.refilled_at).as_secs_f64() / REFILL_INTERVAL.as_secs_f64();
+        (self.tokens + refill).min(RATE_LIMIT_BURST)
+    }
+}
+
 /// The API request that records an event.
 #[derive(Debug, Clone, PartialEq)]
 pub enum EventWrite {
@@ -116,6 +123,7 @@ pub struct InvolvedObject {
 pub struct EventCorrelator {
     groups: BTreeMap<AggregateKey, SimilarEvents>,
     buckets: BTreeMap<Key, TokenBucket>,
+    expired_at: Timestamp,
     n_dropped: u64,
     sequence: u64,
 }
@@ -136,7 +144,7 @@ impl EventCorrelator {
             self.n_dropped += 1;
             return None;
         }
-        self.evict_old_entries();
+        self.evict_old_entries(now);
         self.sequence += 1;
         let sequence = self.sequence;
         let group =
@@ -201,8 +209,7 @@ impl EventCorrelator {
     fn take_token(&mut self, object: &Key, now: Timestamp) -> bool {
         let full = TokenBucket { tokens: RATE_LIMIT_BURST, refilled_at: now };
         let bucket = self.buckets.entry(object.clone()).or_insert(full);
-        let refill = now.since(bucket.refilled_at).as_secs_f64() / REFILL_INTERVAL.as_secs_f64();
-        bucket.tokens = (bucket.tokens + refill).min(RATE_LIMIT_BURST);
+        bucket.tokens = bucket.tokens_at(now);
         bucket.refilled_at = now;
         let has_token = bucket.tokens >= 1.0;
         if has_token {
@@ -211,7 +218,13 @@ impl EventCorrelator {
         has_token
     }
 
-    fn evict_old_entries(&mut self) {
+    fn evict_old_entries(&mut self, now: Timestamp) {
+        // An expired group and a full bucket act like missing ones. Keeping them would grow the caches for hours.
+        if now.since(self.expired_at) >= AGGREGATION_WINDOW {
+            self.expired_at = now;
+            self.groups.retain(|_, it| now.since(it.last_seen) <= AGGREGATION_WINDOW);
+            self.buckets.retain(|_, it| it.tokens_at(now) < RATE_LIMIT_BURST);
+        }
         evict_if_full(&mut self.groups, |it| it.last_seen);
         evict_if_full(&mut self.buckets, |it| it.refilled_at);
     }
