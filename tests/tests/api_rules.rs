@@ -223,18 +223,21 @@ fn cron_job_uses_the_time_zone_of_the_host_only_in_a_new_cluster() {
     cluster.restart();
     let Some(kubectl) = kubectl::newest_kubectl(&cluster) else { return };
     let scheduled_time = |name: &str| {
-        kubectl.ok(&["create", "cronjob", name, "--image=a", "--schedule=@every 1s"]);
+        kubectl.ok(&["create", "cronjob", name, "--image=a", "--schedule=0 9 1 1 *"]);
+        // The run of a past New Year's Day is then overdue, and starts at once.
+        let status = r#"--patch={"status":{"lastScheduleTime":"2020-06-01T00:00:00Z"}}"#;
+        kubectl.ok(&["patch", "cronjob", name, "--subresource=status", "--type=merge", status]);
         let path =
             r#"jsonpath={range .items[*]}{.metadata.name} {.metadata.annotations.*}{"\n"}{end}"#;
         let jobs = kubectl.wait_for(&["get", "jobs", "-o", path], |it| it.contains(name));
         jobs.lines().find(|it| it.starts_with(name)).unwrap().to_owned()
     };
     let time = scheduled_time("new");
-    assert!(time.ends_with("+09:00"), "{time}");
+    assert!(time.ends_with("-01-01T00:00:00Z"), "{time}");
     // A cluster of an earlier release differs only in this annotation.
     kubectl.ok(&["annotate", "namespace", "kube-system", "kactor.dev/cron-time-zone-"]);
     cluster.kill();
     cluster.restart();
     let time = scheduled_time("existing");
-    assert!(time.ends_with('Z'), "{time}");
+    assert!(time.ends_with("-01-01T09:00:00Z"), "{time}");
 }

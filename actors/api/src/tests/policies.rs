@@ -457,24 +457,26 @@ async fn status_reports_type_check_warnings() {
 
 #[tokio::test]
 async fn expressions_and_patches_see_the_unset_fields() {
-    const SERVICE: &str = "object.spec.template.spec.containers[0].livenessProbe.grpc.service";
+    const CLAIMS: &str = "persistentvolumeclaims";
     let fixture = ApiFixture::new().await;
-    let probed = |name: &str| {
-        let container = json!({"name": "c", "image": "i", "livenessProbe": {"grpc": {"port": 80}}});
-        let mut object = deployment(name);
-        object["spec"]["template"]["spec"]["containers"] = json!([container]);
-        object
+    let claim = |name: &str| {
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"],
+            "resources": {"requests": {"storage": "1Mi"}},
+            "dataSource": {"kind": "PersistentVolumeClaim", "name": "source"},
+        });
+        json!({"metadata": {"name": name}, "spec": spec})
     };
-    let deployments = match_resources("apps", "deployments");
-    let expression = format!("{SERVICE} == null || {SERVICE} == 'health'");
-    let spec = json!({"matchConstraints": deployments.clone(), "validations": [{"expression": expression}]});
+    let claims = match_resources("", CLAIMS);
+    let expression = "object.spec.dataSource.apiGroup == null";
+    let spec =
+        json!({"matchConstraints": claims.clone(), "validations": [{"expression": expression}]});
     add_validating_policy(&fixture, "p", spec, json!({})).await;
-    assert_eq!(denial_message(&fixture, "deployments", probed("a")).await, "");
+    assert_eq!(denial_message(&fixture, CLAIMS, claim("a")).await, "");
 
-    let path = "/spec/template/spec/containers/0/livenessProbe/grpc/service";
-    let patch = format!("[JSONPatch{{op: 'replace', path: '{path}', value: 'health'}}]");
-    let spec = json!({"matchConstraints": deployments});
-    add_mutating_policy(&fixture, "p", ("JSONPatch", patch.as_str()), spec).await;
-    let created = fixture.create("deployments", probed("b")).await.unwrap();
-    assert_eq!(created.pointer(path), Some(&json!("health")));
+    let patch = "[JSONPatch{op: 'remove', path: '/spec/dataSource/apiGroup'}, \
+                  JSONPatch{op: 'add', path: '/spec/volumeName', value: 'v'}]";
+    let spec = json!({"matchConstraints": claims});
+    add_mutating_policy(&fixture, "p", ("JSONPatch", patch), spec).await;
+    assert_eq!(fixture.create(CLAIMS, claim("b")).await.unwrap()["spec"]["volumeName"], "v");
 }
