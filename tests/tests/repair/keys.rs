@@ -114,6 +114,7 @@ fn keys_from_a_snapshot_do_not_replace_the_copy_of_newer_cas() {
     let newer = fs::read(&path).unwrap();
     fs::remove_dir_all(host.data_dir().join("pki")).unwrap();
     follow_advice(&mut host, &format!("kactor recover --keys-from {file}"));
+    assert!(!fs::read(&path).is_ok_and(|it| it != newer), "the older CAs were taken");
     host.restart();
     assert!(fs::read(&path).unwrap() == newer);
 }
