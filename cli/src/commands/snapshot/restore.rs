@@ -237,8 +237,8 @@ fn move_aside(env: &Env, dir: &DataDir) -> anyhow::Result<Option<PathBuf>> {
     Ok(Some(backup))
 }
 
-/// The keys go first. Next to the new store, the copies of the old keys no longer count, so a restore that is repeated
-/// after an interruption would not find this host's newer CAs.
+/// Moves `pki` before `store`. The new store has a new cluster ID, which invalidates the files in `copies`. A restore
+/// that was interrupted with only the store in place would, when repeated, not find this host's newer CAs.
 fn move_into_place(dir: &DataDir, staging_dir: &Path) -> anyhow::Result<()> {
     for name in ["pki", "store"] {
         move_durably(&staging_dir.join(name), &dir.root().join(name))?;
