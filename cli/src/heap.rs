@@ -33,7 +33,7 @@ async fn trim_all_heaps(env: &Env) {
         Executor::Node,
     ];
     let http_executors =
-        (0..env.http_executors).map(Executor::Gateway).chain(kactor_gateway::bulk_executors(env));
+        (0..env.http_executors).map(Executor::Http).chain(kactor_apiserver::bulk_executors(env));
     let executors: Vec<Executor> =
         executors.into_iter().chain(BLOCKING_EXECUTORS).chain(http_executors).collect();
     // Each thread has its own heap. Only a forced collection releases the empty pages that a heap keeps for reuse, but

@@ -304,7 +304,7 @@ fn is_empty_config(kubeconfig: &Value) -> bool {
 
 /// Writes a kubeconfig atomically. Follows symlinks and preserves the file's owner.
 pub fn write(file: &Path, kubeconfig: &Value) -> anyhow::Result<()> {
-    replace_file(file, kactor_gateway::kubeconfig::to_yaml(kubeconfig).as_bytes())
+    replace_file(file, kactor_apiserver::kubeconfig::to_yaml(kubeconfig).as_bytes())
 }
 
 fn replace_file(file: &Path, content: &[u8]) -> anyhow::Result<()> {

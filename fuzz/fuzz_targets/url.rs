@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|text: &str| kactor_gateway::fuzz::check_url(text));
+fuzz_target!(|text: &str| kactor_apiserver::fuzz::check_url(text));

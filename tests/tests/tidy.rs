@@ -16,16 +16,17 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/quic", &["wire/protocol"]),
     ("actors/runtime", &["wire"]),
     ("raft", &["actors/runtime", "wire", "raft"]),
-    ("actors/view", &["actors/runtime", "raft/store", "wire"]),
+    ("actors/cache", &["actors/runtime", "raft/store", "wire"]),
     ("actors/api", &["actors/runtime", "raft/store", "wire"]),
-    ("actors/gateway", &["actors/api", "actors/runtime", "wire"]),
-    ("actors/controllers", &["actors/api", "actors/view", "actors/runtime", "raft/store", "wire"]),
-    ("actors/scheduler", &["actors/api", "actors/view", "actors/runtime", "raft/store", "wire"]),
-    ("actors/scheduler/gpu", &["actors/scheduler", "actors/view"]),
+    ("actors/apiserver", &["actors/api", "actors/runtime", "wire"]),
+    ("actors/controllers", &["actors/api", "actors/cache", "actors/runtime", "raft/store", "wire"]),
+    ("actors/scheduler", &["actors/api", "actors/cache", "actors/runtime", "raft/store", "wire"]),
+    ("actors/scheduler/gpu", &["actors/scheduler", "actors/cache"]),
+    ("actors/scheduler/view", &["actors/scheduler", "actors/cache"]),
     ("actors/cluster", &["actors/transport", "actors/runtime", "raft/store", "wire"]),
-    ("actors/sessions", &["actors/api", "actors/view", "actors/runtime", "raft/store", "wire"]),
+    ("actors/sessions", &["actors/api", "actors/cache", "actors/runtime", "raft/store", "wire"]),
     ("actors/transport", &["actors/runtime", "wire"]),
-    ("actors/ingress", &["actors/api", "actors/view", "actors/runtime", "wire"]),
+    ("actors/ingress", &["actors/api", "actors/cache", "actors/runtime", "wire"]),
     (
         "actors/control",
         &[
@@ -35,43 +36,33 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "actors/runtime",
             "actors/scheduler",
             "actors/sessions",
-            "actors/view",
+            "actors/cache",
             "raft/store",
             "wire",
         ],
     ),
     ("node", &["actors/runtime", "wire", "node"]),
     ("node/pod", &["wire", "node/drivers", "node/volumes"]),
-    ("node/ports", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
+    ("node/interfaces", &["actors/runtime", "wire", "node/csi", "node/drivers", "node/pod"]),
     (
         "node/kubelet",
-        &["actors/runtime", "wire", "node/drivers", "node/pod", "node/ports", "node/volumes"],
+        &["actors/runtime", "wire", "node/drivers", "node/pod", "node/interfaces", "node/volumes"],
     ),
     ("simulations", &["simulations/world", "node", "actors", "raft", "wire"]),
     ("simulations/world", &["actors/runtime", "wire/protocol"]),
-    ("cli/history", &["actors/api", "actors/runtime", "raft/state", "raft/store", "wire"]),
-    ("cli/fork", &["cli/host", "cli/ui", "simulations", "node", "actors", "raft", "wire"]),
+    ("actors/history", &["actors/api", "actors/runtime", "raft/state", "raft/store", "wire"]),
+    ("simulations/fork", &["simulations", "node", "actors", "raft", "wire"]),
     ("cli/allocator", &[]),
-    ("cli/why", &["wire/json", "wire/model", "wire/protocol"]),
-    ("cli/ui", &["cli/why", "actors/gateway", "wire"]),
-    ("cli/host", &["cli/history", "cli/ui", "cli/why", "node", "actors", "raft", "wire"]),
-    (
-        "cli",
-        &[
-            "cli/allocator",
-            "cli/fork",
-            "cli/history",
-            "cli/host",
-            "cli/why",
-            "simulations",
-            "node",
-            "actors",
-            "raft",
-            "wire",
-        ],
-    ),
+    ("actors/why", &["wire/json", "wire/model", "wire/protocol"]),
+    ("actors/ui", &["actors/why", "actors/apiserver", "wire"]),
+    ("actors/host", &["node", "actors", "raft", "wire"]),
+    ("cli", &["cli/allocator", "simulations", "node", "actors", "raft", "wire"]),
     ("tests", &["simulations", "node", "actors", "raft", "wire", "tests/skip"]),
 ];
+
+/// These use real files and sockets, so the simulator and the tests must not reach them through `actors`.
+const HOST_CRATES: &[&str] = &["actors/history", "actors/host", "simulations/fork"];
+const HOST_USERS: &[&str] = &["actors/host", "cli", "simulations/fork"];
 
 fn allowed_dependencies(dir: &str) -> &'static [&'static str] {
     let mut rules: Vec<_> =
@@ -94,7 +85,9 @@ fn crate_dependencies_are_allowed() {
             let Some(target) = dir_of(used) else {
                 continue;
             };
-            if !allowed_dependencies(dir).iter().any(|it| is_within(target, it)) {
+            let is_allowed = allowed_dependencies(dir).iter().any(|it| is_within(target, it))
+                && (!HOST_CRATES.contains(&target.as_str()) || HOST_USERS.contains(&dir.as_str()));
+            if !is_allowed {
                 violations.push(format!("{name} ({dir}) must not use {used} ({target})"));
             }
         }
@@ -103,7 +96,7 @@ fn crate_dependencies_are_allowed() {
 }
 
 #[test]
-fn node_does_not_depend_on_raft_or_gateway() {
+fn node_does_not_depend_on_raft_or_the_control_plane() {
     let members = tidy::members(tidy::metadata());
     for start in members.iter().filter(|it| is_within(&it.dir, "node")) {
         let mut reachable: Vec<&str> = vec![&start.name];
@@ -131,8 +124,8 @@ fn node_does_not_depend_on_raft_or_gateway() {
 fn fault_injection_is_absent_from_release_builds() {
     const GATE: &str = "#[cfg(debug_assertions)]";
     let mut uses = 0;
-    for SourceFile { path, text } in tidy::sources().iter().filter(|it| is_within(&it.path, "cli"))
-    {
+    let is_in_binary = |path: &str| is_within(path, "cli") || is_within(path, "actors/host");
+    for SourceFile { path, text } in tidy::sources().iter().filter(|it| is_in_binary(&it.path)) {
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         for (index, line) in lines.iter().enumerate() {
             if line.contains("mod test_hooks;") || line.contains("test_hooks::") {
@@ -159,7 +152,7 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
     // Fault injection for tests; see `fault_injection_is_absent_from_release_builds`.
     RestrictedNames {
         names: &["KACTOR_TEST_"],
-        allowed_in: &["cli/host/src/test_hooks.rs", "tests"],
+        allowed_in: &["actors/host/src/test_hooks.rs", "tests"],
     },
     RestrictedNames {
         names: &["actix::", "use actix", "actix_rt::"],
@@ -170,12 +163,12 @@ const RESTRICTED_NAMES: &[RestrictedNames] = &[
         names: &["rustls::", "use rustls", "tokio_rustls::"],
         allowed_in: &[
             "wire/quic",
-            "actors/gateway/src/listener",
-            "actors/gateway/src/rotation",
-            "actors/gateway/src/tls",
+            "actors/apiserver/src/listener",
+            "actors/apiserver/src/rotation",
+            "actors/apiserver/src/tls",
             "actors/ingress/src/listener",
             "actors/ingress/src/tls",
-            "cli/host/src",
+            "actors/host/src",
             "node/images/src/registry",
             "node/network/src/prober/insecure_tls",
         ],

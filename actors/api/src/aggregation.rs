@@ -1,6 +1,6 @@
 //! In-process requests to extension API servers: for controllers, availability checks and discovery.
 //!
-//! The HTTP layer (kactor-gateway) proxies client requests as streams, whereas the functions here buffer the response
+//! The HTTP layer (kactor-apiserver) proxies client requests as streams, whereas the functions here buffer the response
 //! as a single object. The extension server is given the requesting user and does its own authorization.
 
 use std::time::Duration;

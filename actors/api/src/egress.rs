@@ -1,6 +1,6 @@
 //! Egress: the API's only way to call external servers, such as admission webhooks.
 //!
-//! The API is configured with an implementation of [`Egress`]. The implementation in kactor-gateway uses the network,
+//! The API is configured with an implementation of [`Egress`]. The implementation in kactor-apiserver uses the network,
 //! and [`MockEgress`] returns canned responses for simulations and tests. An implementation transports JSON without
 //! interpreting it.
 

@@ -18,8 +18,8 @@ use kactor_protocol::Deadline;
 use kactor_protocol::store::Key;
 use kactor_scheduler::metrics::SchedulerMetrics;
 use kactor_scheduler::{Profile, Scheduler, SchedulerConfiguration};
-use kactor_view::reflector::SharedCache;
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::reflector::SharedCache;
+use kactor_cache::{ClusterCache, ObjectChange};
 use tokio::sync::Mutex;
 
 pub use self::query::{

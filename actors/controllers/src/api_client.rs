@@ -14,9 +14,9 @@ use kactor_api::request::{
 use kactor_api::{Api, Status};
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
-use kactor_view::events::EventWrite;
-use kactor_view::events::writer::EventWriteResult;
-use kactor_view::kinds;
+use kactor_cache::events::EventWrite;
+use kactor_cache::events::writer::EventWriteResult;
+use kactor_cache::kinds;
 use serde_json::{Value, json};
 
 use crate::certificate_requests::{SignFn, SigningRequest};

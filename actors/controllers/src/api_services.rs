@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use kactor_objects::kinds::api_service::{self, AUTOMANAGED_LABEL, AVAILABLE};
 use kactor_protocol::store::Key;
-use kactor_view::api_services::ServiceReference;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ApiService, ClusterCache, Condition, EndpointSlice, Object, ObjectChange, json};
+use kactor_cache::api_services::ServiceReference;
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ApiService, ClusterCache, Condition, EndpointSlice, Object, ObjectChange, json};
 use serde_json::{Value, json};
 
 use crate::conditions;

@@ -14,9 +14,9 @@ use std::time::Duration;
 use kactor_objects::csi_names;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::persistent_volumes::{CsiVolumeSource, ISCSI_ATTACHER};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::persistent_volumes::{CsiVolumeSource, ISCSI_ATTACHER};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, Node, Object, ObjectChange, PersistentVolume, Pod, VolumeAttachment,
 };
 use serde_json::{Value, json};
@@ -322,10 +322,10 @@ fn attach(plan: &mut Plan, cache: &ClusterCache, volume: &PersistentVolume) {
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::testing::{FakeCluster, plan};

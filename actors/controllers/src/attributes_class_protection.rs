@@ -4,8 +4,8 @@
 
 use kactor_model::well_known::VAC_PROTECTION_FINALIZER;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Object, ObjectChange, PersistentVolumeClaim};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Object, ObjectChange, PersistentVolumeClaim};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;
@@ -63,10 +63,10 @@ fn is_used(class: &str, cache: &ClusterCache) -> bool {
             .any(|it| referenced_classes(it).any(|it| it == class))
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     use super::*;
     use crate::testing::plan;

@@ -3,7 +3,7 @@
 
 use kactor_api::JsonCursor;
 use kactor_protocol::store::Key;
-use kactor_view::Object;
+use kactor_cache::Object;
 use serde_json::Value;
 
 /// Selects fields of an object, or of each object in a list.
@@ -114,8 +114,8 @@ pub(crate) fn parse(key: &Key, body: &[u8]) -> Option<Value> {
 mod tests {
     use std::sync::Arc;
 
-    use kactor_view::fixture::key_of;
-    use kactor_view::{Meta, Revision};
+    use kactor_cache::fixture::key_of;
+    use kactor_cache::{Meta, Revision};
     use serde_json::json;
 
     use super::*;

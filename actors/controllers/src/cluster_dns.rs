@@ -11,8 +11,8 @@ use std::net::Ipv4Addr;
 use kactor_model::well_known::ENDPOINT_SLICE_MANAGED_BY_LABEL;
 use kactor_protocol::node::SERVES_DNS_LABEL;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Meta, Node, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, Node, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -233,7 +233,7 @@ fn is_same(actual: &Value, desired: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::testing::FakeCluster;
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     const DNS: ClusterDnsController =
         ClusterDnsController { address: Ipv4Addr::new(10, 96, 0, 10) };

@@ -6,8 +6,8 @@
 //! controller. The result is for users and tools that read the role.
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, ClusterRole, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, ClusterRole, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -61,7 +61,7 @@ fn aggregated_rules(role: &ClusterRole, cache: &ClusterCache) -> Option<Vec<Valu
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::testing::FakeCluster;

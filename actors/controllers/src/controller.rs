@@ -5,8 +5,8 @@ use std::fmt::Debug;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::Watches;
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::watches::Watches;
+use kactor_cache::{ClusterCache, ObjectChange};
 
 use crate::plan::{Observations, Plan};
 

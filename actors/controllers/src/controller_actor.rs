@@ -19,13 +19,13 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
 use kactor_runtime::with_trace;
-use kactor_view::events::writer::EventWriter;
-use kactor_view::leader::{
+use kactor_cache::events::writer::EventWriter;
+use kactor_cache::leader::{
     Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
 };
-use kactor_view::reflector::{SharedCache, WakeFilter};
-use kactor_view::watches::Watches;
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::reflector::{SharedCache, WakeFilter};
+use kactor_cache::watches::Watches;
+use kactor_cache::{ClusterCache, ObjectChange};
 
 use crate::certificate_requests::SignFn;
 use crate::controller::{Controller, ReconcileContext};

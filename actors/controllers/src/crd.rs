@@ -12,9 +12,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::definitions::{self, CrdNames};
-use kactor_view::watches::Watches;
-use kactor_view::{ClusterCache, Condition, Definition, Meta, Object, ObjectChange, kinds};
+use kactor_cache::definitions::{self, CrdNames};
+use kactor_cache::watches::Watches;
+use kactor_cache::{ClusterCache, Condition, Definition, Meta, Object, ObjectChange, kinds};
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};
@@ -262,11 +262,11 @@ fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Condition
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     use super::*;
     use crate::testing::{self, FakeCluster};

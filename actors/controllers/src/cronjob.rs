@@ -15,9 +15,9 @@ use kactor_model::well_known::{
 use kactor_objects::cron;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::cron_jobs::{ActiveJob, Concurrency, CronJobStatus};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, CronJob, Job, Object, ObjectChange};
+use kactor_cache::cron_jobs::{ActiveJob, Concurrency, CronJobStatus};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, CronJob, Job, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::conditions::WholeSeconds;

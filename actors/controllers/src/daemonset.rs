@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, ControllerRevision, DaemonSet, Meta, Node, Object, ObjectChange, Phase, Pod,
     TaintEffect,
 };

@@ -13,9 +13,9 @@ mod status;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::workloads::DeploymentStrategy;
-use kactor_view::{ClusterCache, Deployment, Object, ObjectChange, ReplicaSet};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::workloads::DeploymentStrategy;
+use kactor_cache::{ClusterCache, Deployment, Object, ObjectChange, ReplicaSet};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner::{self, ClaimResult, ControllerRefManager};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Timestamp, Uid};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, Object, ObjectChange, Pod, ResourceClaim, ResourceSlice, devices, json,
 };
 use serde_json::Value;
@@ -144,10 +144,10 @@ fn tolerated_until(
     Some(added.plus(Duration::from_secs(seconds)))
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     use super::*;
     use crate::plan::Observations;

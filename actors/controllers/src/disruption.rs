@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_view::policies::DisruptionBudgetStatus;
-use kactor_view::watches::Watches;
-use kactor_view::{
+use kactor_cache::policies::DisruptionBudgetStatus;
+use kactor_cache::watches::Watches;
+use kactor_cache::{
     ClusterCache, Condition, DisruptionBudget, Meta, Object, ObjectChange, Pod, json, kinds,
 };
 use serde_json::json;
@@ -114,7 +114,7 @@ fn scale_queries(
     pods: &[&Arc<Pod>],
     cache: &ClusterCache,
 ) -> BTreeSet<PlanQuery> {
-    use kactor_view::workloads::IntOrPercent::Int;
+    use kactor_cache::workloads::IntOrPercent::Int;
     if pdb.max_unavailable.is_none() && matches!(pdb.min_available, None | Some(Int(_))) {
         return BTreeSet::new();
     }
@@ -169,7 +169,7 @@ fn expected_and_desired(
     pods: &[&Arc<Pod>],
     ctx: &ReconcileContext<'_>,
 ) -> (i64, i64) {
-    use kactor_view::workloads::IntOrPercent::Int;
+    use kactor_cache::workloads::IntOrPercent::Int;
     if let Some(max_unavailable) = pdb.max_unavailable {
         let expected = expected_pods(pods, ctx);
         return (expected, (expected - max_unavailable.round_up(expected)).max(0));
@@ -234,10 +234,10 @@ fn status_to_json(status: &DisruptionBudgetStatus) -> serde_json::Value {
     })
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::plan::{Observations, PlanOperation, RequestFailure};
@@ -255,7 +255,7 @@ pod/d       owner=rs/web-1 app=web ready deleting=5
     #[track_caller]
     fn assert_counts(spec: &str, expected: [i64; 4]) {
         let cluster = format!("{PODS}\npdb/web {spec} <- subject");
-        let fixture = kactor_view::fixture::parse(&cluster);
+        let fixture = kactor_cache::fixture::parse(&cluster);
         let observations = Observations::default();
         let now = kactor_protocol::Timestamp::from_seconds(9);
         let ctx = ReconcileContext {
@@ -298,7 +298,7 @@ widget/db
 pod/a   owner=widget/db app=db ready
 pdb/db  .spec.maxUnavailable=1 <- subject
 ";
-        let fixture = kactor_view::fixture::parse(cluster);
+        let fixture = kactor_cache::fixture::parse(cluster);
         let plan = |results| {
             let observations = Observations { query_results: results, ..Observations::default() };
             let now = kactor_protocol::Timestamp::from_seconds(9);

@@ -13,8 +13,8 @@ use kactor_model::well_known::{
     ENDPOINT_SLICE_MANAGED_BY_LABEL, LAST_APPLIED_ANNOTATION, SERVICE_NAME_LABEL,
 };
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, EndpointSlice, Endpoints, Labels, Object, ObjectChange, json};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, EndpointSlice, Endpoints, Labels, Object, ObjectChange, json};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -252,7 +252,7 @@ fn create_slice(
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::testing::FakeCluster;

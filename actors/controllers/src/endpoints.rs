@@ -11,8 +11,8 @@ use std::time::Duration;
 use kactor_model::well_known::HEADLESS_LABEL;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Labels, Meta, Object, ObjectChange, Pod, Selector, Service};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Labels, Meta, Object, ObjectChange, Pod, Selector, Service};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};
@@ -256,7 +256,7 @@ fn subset(ports: Vec<Value>, mut pods: Vec<(&Key, &PodAddress)>) -> Value {
 }
 
 fn ports(service: &Service, numbers: &[Option<i64>]) -> Vec<Value> {
-    let port = |(port, number): (&kactor_view::ServicePort, &Option<i64>)| {
+    let port = |(port, number): (&kactor_cache::ServicePort, &Option<i64>)| {
         let mut value = json!({"port": (*number)?, "protocol": port.protocol});
         if !port.name.is_empty() {
             value["name"] = port.name.as_str().into();
@@ -274,7 +274,7 @@ mod tests {
     use super::*;
     use crate::endpointslice::EndpointSliceController;
     use crate::testing::FakeCluster;
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     #[test]
     fn splits_ready_and_not_ready_addresses() {

@@ -18,8 +18,8 @@ use kactor_model::well_known::{
     ENDPOINT_SLICE_MANAGED_BY_LABEL, HEADLESS_LABEL, SERVICE_NAME_LABEL,
 };
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, EndpointSlice, Object, ObjectChange, Service};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, EndpointSlice, Object, ObjectChange, Service};
 use serde_json::{Value, json};
 
 use self::synced::{SyncedSlices, pod_uid};
@@ -273,7 +273,7 @@ fn warn_on_failure(request: &mut crate::plan::PlannedRequest, service: &Service)
 }
 
 /// The Service's labels, plus those that identify its slices.
-fn slice_labels(service: &Service) -> kactor_view::Labels {
+fn slice_labels(service: &Service) -> kactor_cache::Labels {
     let mut labels = service.meta.labels.clone();
     labels.remove(HEADLESS_LABEL);
     if service.is_headless() {

@@ -3,9 +3,9 @@
 //! Follows Kubernetes' pkg/controller/volume/ephemeral. The garbage collector deletes the PVC with its pod.
 
 use kactor_protocol::store::Key;
-use kactor_view::stateful_sets::ClaimTemplate;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Meta, Object, ObjectChange};
+use kactor_cache::stateful_sets::ClaimTemplate;
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -87,12 +87,12 @@ fn new_claim(pod: &Meta, template: &ClaimTemplate) -> Value {
     claim
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{FakeCluster, plan};
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     #[test]
     fn creates_pvc_from_template() {

@@ -1,6 +1,6 @@
 //! Adds or removes one finalizer. The patch replaces the whole list, so it requires the observed revision.
 
-use kactor_view::Meta;
+use kactor_cache::Meta;
 use serde_json::json;
 
 use crate::plan::Plan;

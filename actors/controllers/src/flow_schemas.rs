@@ -6,8 +6,8 @@
 
 use kactor_objects::kinds::flow_schema::{DANGLING, GROUP, dangling_condition};
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Condition, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Condition, Object, ObjectChange};
 use serde_json::json;
 
 use crate::conditions;
@@ -58,7 +58,7 @@ impl Controller for FlowSchemaController {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::testing::FakeCluster;

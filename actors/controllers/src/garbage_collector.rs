@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::Watches;
-use kactor_view::{ClusterCache, Meta, Object, ObjectChange, OwnerRef};
+use kactor_cache::watches::Watches;
+use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, OwnerRef};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, Condition, HorizontalPodAutoscaler, Object, ObjectChange, Pod, json, kinds,
 };
 use serde_json::{Value, json};

@@ -14,8 +14,8 @@ use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
 pub use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION as POOL_ANNOTATION;
 use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, Condition, EndpointSlice, Meta, Node, Object, ObjectChange, Service,
 };
 use serde_json::{Value, json};

@@ -13,10 +13,10 @@ use kactor_model::well_known::{
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
 use kactor_protocol::store::Key;
-use kactor_view::persistent_volume_claims::SELECTED_NODE;
-use kactor_view::persistent_volumes::{PROVISIONED_BY, ReclaimPolicy};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::persistent_volume_claims::SELECTED_NODE;
+use kactor_cache::persistent_volumes::{PROVISIONED_BY, ReclaimPolicy};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, Node, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
 use serde_json::{Value, json};
@@ -290,7 +290,7 @@ fn reclaim(
     finalizers::remove(plan, meta, LOCAL_PV_PROVISIONER);
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -298,7 +298,7 @@ mod tests {
     use crate::plan::{Observations, PlanOperation};
     use crate::pv_protection::PvProtectionController;
     use crate::testing::{FakeCluster, plan};
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     const PROVISIONER_ANNOTATIONS: &str = r#".metadata.annotations={"volume.kubernetes.io/storage-provisioner":"kactor.dev/folder","volume.kubernetes.io/selected-node":"n1"}"#;
     const NODE: &str = r#"node/n1 .metadata.annotations={"kactor.dev/folders":"/data"}"#;

@@ -1,6 +1,6 @@
 //! JSON merge patch (RFC 7386), the only patch type that a controller's `Plan` uses.
 
-use kactor_view::Labels;
+use kactor_cache::Labels;
 use serde_json::{Map, Value};
 
 /// Applies a merge patch: objects are merged, `null` removes a field, and any other value replaces it.

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::Watches;
-use kactor_view::{ClusterCache, Condition, Meta, Namespace, Object, ObjectChange};
+use kactor_cache::watches::Watches;
+use kactor_cache::{ClusterCache, Condition, Meta, Namespace, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};
@@ -241,7 +241,7 @@ pub(crate) fn metadata(namespace: &Namespace, name: &str) -> Value {
     json!({"name": name, "namespace": namespace.meta.name()})
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -312,7 +312,7 @@ alloc/shop/x   .apiVersion=null
 
     #[test]
     fn contents_requeue_only_terminating_namespace() {
-        let mut fixture = kactor_view::fixture::parse("ns/shop deleting=1\nns/open");
+        let mut fixture = kactor_cache::fixture::parse("ns/shop deleting=1\nns/open");
         let change = fixture.apply_line("pod/shop/a");
         assert_eq!(
             crate::testing::affected_keys(&NamespaceController, &change, fixture.cache()),

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Labels, Node, Object, ObjectChange, Taint, TaintEffect};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Labels, Node, Object, ObjectChange, Taint, TaintEffect};
 use serde_json::Value;
 
 use crate::controller::{Controller, ReconcileContext};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use kactor_model::well_known::UNSCHEDULABLE_TAINT;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Condition, Node, Object, ObjectChange, Pod, TaintEffect};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Condition, Node, Object, ObjectChange, Pod, TaintEffect};
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};
@@ -210,13 +210,13 @@ fn mark_not_ready(plan: &mut Plan, pod: &Pod, now: Timestamp) {
     plan.record_event(&pod.meta.key, EventSeverity::Warning, "NodeNotReady", "Node is not ready");
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::plan::Observations;
     use expect_test::{Expect, expect};
-    use kactor_view::fixture::{self, ClusterFixture};
+    use kactor_cache::fixture::{self, ClusterFixture};
 
     struct Monitor {
         observed: ObservedHeartbeat,

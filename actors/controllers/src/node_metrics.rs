@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kactor_metrics::{MetricType, MetricsPage};
-use kactor_view::reflector::{ChangeBatch, SharedCache};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Object, ObjectChange};
+use kactor_cache::reflector::{ChangeBatch, SharedCache};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Object, ObjectChange};
 
 use crate::node_taints;
 use crate::node_zones::{ZoneHealth, zone_of, zones};
@@ -80,7 +80,7 @@ impl NodeLifecycleMetrics {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kactor_view::fixture;
+    use kactor_cache::fixture;
 
     #[test]
     fn renders_zone_health_and_evictions() {

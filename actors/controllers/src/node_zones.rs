@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_view::{ClusterCache, Node};
+use kactor_cache::{ClusterCache, Node};
 
 /// The time between two evictions in a zone (kube-controller-manager's `--node-eviction-rate=0.1`).
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
@@ -101,7 +101,7 @@ pub fn eviction_intervals(
 mod tests {
     use super::ZoneState::{FullDisruption, Normal, PartialDisruption};
     use super::*;
-    use kactor_view::fixture;
+    use kactor_cache::fixture;
 
     #[test]
     fn state_and_rate_depend_on_unhealthy_nodes() {

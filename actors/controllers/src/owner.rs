@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::{
+use kactor_cache::{
     ClusterCache, Meta, Object, ObjectChange, OwnerRef, Pod, PodTemplate, Projected, Selector,
     Table, json,
 };

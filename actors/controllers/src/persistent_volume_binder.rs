@@ -7,8 +7,8 @@ mod claims;
 mod volumes;
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, Meta, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim,
 };
 

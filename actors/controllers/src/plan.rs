@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Timestamp, Uid};
-use kactor_view::Meta;
-pub use kactor_view::events::{EventSeverity, ObjectEvent};
+use kactor_cache::Meta;
+pub use kactor_cache::events::{EventSeverity, ObjectEvent};
 use serde_json::{Value, json};
 
 use crate::query::PlanQuery;
@@ -347,7 +347,7 @@ impl fmt::Display for Plan {
 
 impl fmt::Display for PlannedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = kactor_view::fixture::format_key(&self.key);
+        let key = kactor_cache::fixture::format_key(&self.key);
         match &self.operation {
             PlanOperation::Get => write!(f, "get {key}"),
             PlanOperation::Query(query) => write!(f, "query {query}"),
@@ -400,7 +400,7 @@ fn without_preconditions(patch: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     use super::*;
     use crate::controller::{Controller, ReconcileContext};

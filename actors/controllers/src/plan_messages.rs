@@ -9,8 +9,8 @@ use futures::future::LocalBoxFuture;
 use kactor_api::Api;
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, TraceId};
-use kactor_view::leader::{BatchItem, LeaderRequest};
-use kactor_view::reflector::SharedCache;
+use kactor_cache::leader::{BatchItem, LeaderRequest};
+use kactor_cache::reflector::SharedCache;
 
 use crate::api_client::{ControllerClient, PlanResults};
 use crate::certificate_requests::SignFn;

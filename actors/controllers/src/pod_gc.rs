@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Node, Object, ObjectChange, Pod};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Node, Object, ObjectChange, Pod};
 use serde_json::json;
 
 use crate::conditions;
@@ -157,14 +157,14 @@ fn fail_and_delete(plan: &mut Plan, pod: &Pod, now: Timestamp, message: Option<&
     debug_assert!(plan.requests.iter().all(|it| it.operation.verb() != RequestVerb::Create));
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::plan::{Observations, PlannedRequestOutcome, RequestFailure};
     use crate::testing::FakeCluster;
     use expect_test::expect;
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     #[test]
     fn deletes_orphaned_pod_after_grace_period_and_live_read() {

@@ -4,8 +4,8 @@
 
 pub(crate) use kactor_model::well_known::PV_PROTECTION_FINALIZER as FINALIZER;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Object, ObjectChange};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;
@@ -43,7 +43,7 @@ impl Controller for PvProtectionController {
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,8 +5,8 @@
 
 use kactor_model::well_known::PVC_PROTECTION_FINALIZER;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Meta, Object, ObjectChange, Pod};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, Pod};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;
@@ -77,12 +77,12 @@ fn uses_pvc(pod: &Pod, claim: &Meta) -> bool {
     pod.node.is_some() && claims.any(|it| !it.is_ephemeral || is_owner)
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{FakeCluster, plan};
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     #[test]
     fn releases_pvc_without_scheduled_pods() {

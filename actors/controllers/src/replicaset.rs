@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Object, ObjectChange, Pod, ReplicaSet, Table};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Object, ObjectChange, Pod, ReplicaSet, Table};
 
 use self::counts::{PodCounter, PodCounts};
 use crate::controller::{Controller, ReconcileContext};

@@ -1,8 +1,8 @@
 //! ReplicationController controller, which shares the ReplicaSet controller's logic.
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, ObjectChange};
 
 use crate::controller::{Controller, ReconcileContext};
 use crate::plan::Plan;
@@ -35,7 +35,7 @@ impl Controller for ReplicationManager {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::replicaset::ReplicaSetController;

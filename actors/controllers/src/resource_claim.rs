@@ -5,9 +5,9 @@
 //! A `DeviceClaim` is an entry of a pod's `spec.resourceClaims`, and its `alias` is the entry's `name`.
 
 use kactor_protocol::store::Key;
-use kactor_view::devices::{CLAIM_FINALIZER, DeviceClaim, POD_CLAIM_NAME};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Meta, Object, ObjectChange, Pod, ResourceClaim, Uid, json};
+use kactor_cache::devices::{CLAIM_FINALIZER, DeviceClaim, POD_CLAIM_NAME};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, Pod, ResourceClaim, Uid, json};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -189,10 +189,10 @@ fn release_claim(ctx: &ReconcileContext<'_>, claim: &ResourceClaim, plan: &mut P
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::testing::{FakeCluster, plan};

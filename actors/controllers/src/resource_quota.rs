@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Object, ObjectChange};
 use serde_json::json;
 
 use crate::controller::{Controller, ReconcileContext};
@@ -58,10 +58,10 @@ impl Controller for ResourceQuotaController {
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture;
+    use kactor_cache::fixture;
 
     use super::*;
     use crate::plan::Observations;

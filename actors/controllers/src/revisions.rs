@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kactor_view::{ClusterCache, ControllerRevision, PodTemplate};
+use kactor_cache::{ClusterCache, ControllerRevision, PodTemplate};
 use serde_json::json;
 
 use crate::owner::{self, ClaimResult, ControllerRefManager};

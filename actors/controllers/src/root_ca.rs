@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Meta, Object, ObjectChange, json};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, json};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -119,7 +119,7 @@ fn with_data(map: &Meta, data: &Value) -> Value {
 mod tests {
     use super::*;
     use crate::testing::FakeCluster;
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     #[test]
     fn publishes_and_restores_bundle() {

@@ -1,8 +1,8 @@
 //! ServiceAccount controller: maintains the `default` ServiceAccount in every active Namespace.
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Object, ObjectChange};
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -47,13 +47,13 @@ impl Controller for ServiceAccountController {
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{self, FakeCluster};
     use expect_test::expect;
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     #[test]
     fn creates_and_recreates_default_account() {

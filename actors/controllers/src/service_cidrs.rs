@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kactor_model::well_known::IP_ADDRESS_MANAGED_BY_LABEL;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Condition, ObjectChange, ServiceCidr};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Condition, ObjectChange, ServiceCidr};
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -88,7 +88,7 @@ fn is_needed(range: &ServiceCidr, cache: &ClusterCache) -> bool {
         .any(|address| range.contains(address) && !remaining().any(|it| it.contains(address)))
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,9 +8,9 @@ use kactor_protocol::TraceId;
 use kactor_runtime::env::{BoxFuture, Executor};
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_store::StoredObject;
-use kactor_view::events::EventWrite;
-use kactor_view::events::writer::{EventWriteResult, EventWriter};
-use kactor_view::reflector::{DecodeFn, SharedCache};
+use kactor_cache::events::EventWrite;
+use kactor_cache::events::writer::{EventWriteResult, EventWriter};
+use kactor_cache::reflector::{DecodeFn, SharedCache};
 use serde_json::Value;
 
 use crate::api_client::ControllerClient;
@@ -138,7 +138,7 @@ fn start_entry(context: &ControllerContext, entry: ControllerEntry) -> Result<()
 fn write_events(
     api: &Api,
     accounts: ReporterAccounts,
-) -> kactor_view::events::writer::EventWriteFn {
+) -> kactor_cache::events::writer::EventWriteFn {
     let api = api.clone();
     Arc::new(move |reporter: Arc<str>, event: EventWrite| -> BoxFuture<EventWriteResult> {
         let name = accounts.get(&reporter);

@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{
     ClusterCache, ControllerRevision, Meta, Object, ObjectChange, Phase, Pod, StatefulSet,
 };
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kactor_api::Api;
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::{ClusterCache, ObjectChange};
 
 use crate::api_client::{ControllerClient, PlanResults};
 use crate::controller::ReconcileContext;

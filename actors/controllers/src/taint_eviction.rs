@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Node, Object, ObjectChange, Pod, Taint, TaintEffect};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Node, Object, ObjectChange, Pod, Taint, TaintEffect};
 use serde_json::json;
 
 use crate::conditions;
@@ -145,7 +145,7 @@ pub(crate) fn evict<'a>(
     plan.delete(&pod.meta)
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,8 +5,8 @@
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Timestamp, Uid};
-use kactor_view::fixture::{self, ClusterFixture};
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::fixture::{self, ClusterFixture};
+use kactor_cache::{ClusterCache, ObjectChange};
 use serde_json::Value;
 
 use crate::controller::{Controller, ReconcileContext};

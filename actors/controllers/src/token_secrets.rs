@@ -8,8 +8,8 @@
 pub(crate) use kactor_model::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION as ACCOUNT_NAME;
 pub(crate) use kactor_model::well_known::SERVICE_ACCOUNT_UID_ANNOTATION as ACCOUNT_UID;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Meta, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, ObjectChange};
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -86,12 +86,12 @@ fn delete_if_gone(plan: &mut Plan, secret: &Meta, account: Key, observations: &O
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
     use kactor_protocol::Timestamp;
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     use super::*;
     use crate::plan::{PlannedRequestOutcome, RequestFailure, RequestVerb};

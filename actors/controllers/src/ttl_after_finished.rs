@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, Job, Object, ObjectChange};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Job, Object, ObjectChange};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::{Plan, PropagationPolicy};
@@ -48,7 +48,7 @@ fn expires_at(job: &Job) -> Option<Timestamp> {
     Some(finished.last_transition?.plus(Duration::from_secs(ttl)))
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
     use expect_test::expect;

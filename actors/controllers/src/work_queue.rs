@@ -182,7 +182,7 @@ fn backoff_delay(failures: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use kactor_protocol::store::Key;
-use kactor_view::{ClusterCache, json};
+use kactor_cache::{ClusterCache, json};
 use serde_json::{Value, json};
 
 use crate::shared_address::{self, ServingNodes};

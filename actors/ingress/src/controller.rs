@@ -14,10 +14,10 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{EnvelopeId, Revision, TraceId};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
-use kactor_view::events::writer::EventWriter;
-use kactor_view::events::{EventSeverity, ObjectEvent};
-use kactor_view::reflector::SharedCache;
-use kactor_view::{Condition, EndpointSlice, Node, Object, ObjectChange};
+use kactor_cache::events::writer::EventWriter;
+use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_cache::reflector::SharedCache;
+use kactor_cache::{Condition, EndpointSlice, Node, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::addresses::{NodeAddresses, StatusAddresses};

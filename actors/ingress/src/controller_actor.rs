@@ -13,11 +13,11 @@ use kactor_protocol::{ActorName, Deadline, TraceId};
 use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
-use kactor_view::ObjectChange;
-use kactor_view::events::writer::EventWriter;
-use kactor_view::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
-use kactor_view::reflector::{ChangeBatch, WakeFilter};
-use kactor_view::watches::Watches;
+use kactor_cache::ObjectChange;
+use kactor_cache::events::writer::EventWriter;
+use kactor_cache::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
+use kactor_cache::reflector::{ChangeBatch, WakeFilter};
+use kactor_cache::watches::Watches;
 
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
 use crate::requests;

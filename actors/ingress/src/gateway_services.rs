@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kactor_api::{Operation, PatchType};
 use kactor_model::well_known::{GATEWAY_ANNOTATION, METALLB_IPS_ANNOTATION};
 use kactor_protocol::store::Key;
-use kactor_view::ClusterCache;
+use kactor_cache::ClusterCache;
 use serde_json::{Value, json};
 
 use crate::gateway_api::{AddressRequest, SERVICE_PREFIX};

@@ -94,7 +94,7 @@ impl ProxyListener {
             draining: drained,
             is_closing: is_closing.clone(),
         };
-        env.spawn(Executor::Gateway(0), Arc::new(accept).run(socket));
+        env.spawn(Executor::Http(0), Arc::new(accept).run(socket));
         Ok(Self { env: env.clone(), address, draining, is_closing, connections })
     }
 
@@ -159,7 +159,7 @@ impl AcceptLoop {
                 }
             };
             let connection = self.clone().serve(stream, address, next_executor, permit);
-            self.env.spawn(Executor::Gateway(next_executor), connection);
+            self.env.spawn(Executor::Http(next_executor), connection);
             next_executor = (next_executor + 1) % self.env.http_executors.max(1);
         }
     }
@@ -254,7 +254,7 @@ impl AcceptLoop {
     async fn serve_http(&self, stream: ClientStream, client: &Arc<ClientConnection>) {
         let builder = http_builder(HyperExecutor {
             env: self.env.clone(),
-            executor: Executor::Gateway(client.executor),
+            executor: Executor::Http(client.executor),
         });
         let service = service_fn(|request: Request<Incoming>| {
             let replacements = if request.version() == Version::HTTP_2 {

@@ -131,7 +131,7 @@ impl IngressServer {
         let desired = spec.as_deref().map(listen_addresses).unwrap_or_default();
         let unused = state.open.extract_if(.., |key, _| !desired.contains(key));
         for listener in unused.map(|(_, it)| it.listener) {
-            self.env.spawn(Executor::Gateway(0), async move { listener.drain(CLOSE_GRACE).await });
+            self.env.spawn(Executor::Http(0), async move { listener.drain(CLOSE_GRACE).await });
         }
         let mut status = ListenerStatus::default();
         let Some(spec) = spec else {

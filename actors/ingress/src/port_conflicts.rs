@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use kactor_protocol::store::Key;
-use kactor_view::events::{EventSeverity, ObjectEvent};
-use kactor_view::{ClusterCache, Service};
+use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_cache::{ClusterCache, Service};
 
 /// Whether this is the Service that gives the Ingress proxy itself a load balancer address.
 pub(crate) fn is_ingress_service(service: &Service) -> bool {
@@ -51,7 +51,7 @@ pub(crate) fn warnings(
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture;
+    use kactor_cache::fixture;
 
     use super::*;
 

@@ -98,7 +98,7 @@ impl IngressProxy {
         let config = Arc::new(compiler.compile(ProxyConfig::default(), 0));
         let shard = |index| Shard {
             config: Mutex::new(config.clone()),
-            upstreams: Upstreams::new(env, Executor::Gateway(index)),
+            upstreams: Upstreams::new(env, Executor::Http(index)),
             id_prefix: env.random_u64(),
             id_counter: AtomicU64::new(env.random_u64()),
         };

@@ -10,10 +10,10 @@ use kactor_api::{
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_runtime::env::BoxFuture;
-use kactor_view::events::EventWrite;
-use kactor_view::events::writer::{EventWriteFn, EventWriteResult};
-use kactor_view::json;
-use kactor_view::reflector::SharedCache;
+use kactor_cache::events::EventWrite;
+use kactor_cache::events::writer::{EventWriteFn, EventWriteResult};
+use kactor_cache::json;
+use kactor_cache::reflector::SharedCache;
 use serde_json::{Value, json};
 
 /// The name of the actor and of its service account in kube-system, and the reporting component of Events.

@@ -11,8 +11,8 @@ use http::StatusCode;
 pub use kactor_model::well_known::INGRESS_CONTROLLER as CONTROLLER;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::events::{EventSeverity, ObjectEvent};
-use kactor_view::{ClusterCache, json};
+use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_cache::{ClusterCache, json};
 use serde_json::Value;
 
 use self::backends::{BackendPort, NamespaceSlices};

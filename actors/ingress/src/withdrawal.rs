@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kactor_api::Api;
 use kactor_protocol::TraceId;
 use kactor_runtime::env::Executor;
-use kactor_view::reflector::SharedCache;
+use kactor_cache::reflector::SharedCache;
 
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::controller::RESYNC_INTERVAL;

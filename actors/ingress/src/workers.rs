@@ -12,8 +12,8 @@ use std::time::Duration;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
-use kactor_view::reflector::SharedCache;
-use kactor_view::{ClusterCache, Node};
+use kactor_cache::reflector::SharedCache;
+use kactor_cache::{ClusterCache, Node};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 

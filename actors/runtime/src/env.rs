@@ -48,8 +48,8 @@ pub enum Executor {
     /// Peer connections to other hosts: QUIC packets, encryption and timers. Nothing that may block runs here, because
     /// it shares Raft's thread on a host with few cores.
     Links,
-    /// The API server's HTTP layer (unrelated to the Gateway API). The index is less than `Env::http_executors`.
-    Gateway(u8),
+    /// HTTP connections of the API server and the Ingress proxy. The index is less than `Env::http_executors`.
+    Http(u8),
     /// The node agent and its pod actors.
     Node,
     /// Blocking work of a node, such as mounting and unpacking.

@@ -9,9 +9,9 @@ use kactor_api::{
 };
 use kactor_protocol::store::{Guard, Key};
 use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
-use kactor_view::events::EventWrite;
-use kactor_view::events::writer::EventWriteResult;
-use kactor_view::json::text;
+use kactor_cache::events::EventWrite;
+use kactor_cache::events::writer::EventWriteResult;
+use kactor_cache::json::text;
 use serde_json::{Value, json};
 
 use crate::scheduler::{BindOutcome, BindRequest, PreBindRequest, PreemptRequest};

@@ -8,7 +8,7 @@
 
 use std::cmp::Reverse;
 
-use kactor_view::json::{extend_fingerprint, fingerprint};
+use kactor_cache::json::{extend_fingerprint, fingerprint};
 
 use crate::dry_run::{NodeDryRun, first_rejection};
 use crate::fit_error::{FitError, NodeRejection};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_cel::Value as Cel;
-use kactor_view::devices::DeviceId;
-use kactor_view::{
+use kactor_cache::devices::DeviceId;
+use kactor_cache::{
     ClusterCache, Key, Labels, ObjectChange, PersistentVolumeClaim, ResourceClaim, Revision,
     StorageClass, Uid,
 };

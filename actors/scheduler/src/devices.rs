@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::devices::{DeviceAvailability, DeviceId, POD_CLAIM_NAME};
-use kactor_view::{
+use kactor_cache::devices::{DeviceAvailability, DeviceId, POD_CLAIM_NAME};
+use kactor_cache::{
     DeviceClass, Labels, Object, ObjectChange, ResourceClaim, ResourceSlice, Table, Uid,
 };
 use serde_json::Value;

@@ -8,7 +8,7 @@ use kactor_api::egress::{EgressAddress, EgressTarget};
 use kactor_api::{Operation, Options, Request, Resource, Status};
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, Uid};
-use kactor_view::json::text;
+use kactor_cache::json::text;
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;

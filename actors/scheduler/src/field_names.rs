@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use kactor_protocol::Uid;
-use kactor_view::devices::{DeviceAvailability, DeviceId};
-use kactor_view::{Key, Selector};
+use kactor_cache::devices::{DeviceAvailability, DeviceId};
+use kactor_cache::{Key, Selector};
 
 use crate::cycle::EvaluationState;
 use crate::devices::SliceDevice;

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::devices::DeviceId;
-use kactor_view::scheduling::{HOSTNAME, ZONE};
-use kactor_view::{ClusterCache, Labels, Meta, Pod, PodSpec, Selector};
+use kactor_cache::devices::DeviceId;
+use kactor_cache::scheduling::{HOSTNAME, ZONE};
+use kactor_cache::{ClusterCache, Labels, Meta, Pod, PodSpec, Selector};
 use serde_json::Value;
 
 use crate::arguments::ConfigFieldError;

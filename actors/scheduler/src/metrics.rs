@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
-use kactor_view::ClusterCache;
+use kactor_cache::ClusterCache;
 
 // Deprecated scheduler plugin names: `Figures` is now `SchedulerMetrics`, `Tried` is now `AttemptResult`.
 #[allow(deprecated)]
@@ -152,7 +152,7 @@ impl SchedulerMetrics {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
-    use kactor_view::fixture;
+    use kactor_cache::fixture;
 
     use super::*;
 

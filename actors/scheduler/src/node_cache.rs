@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_view::{Labels, Node, Object, ObjectChange, Pod, PodSpec, Resources, Taint};
+use kactor_cache::{Labels, Node, Object, ObjectChange, Pod, PodSpec, Resources, Taint};
 
 use crate::node_classes::{NodeClasses, NodeLoad, NodeProperties};
 use crate::nominated::NominatedPods;
@@ -415,7 +415,7 @@ pub(crate) fn to_placed_pod(pod: &Pod) -> PlacedPod {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::{ClusterFixture, key_of};
+    use kactor_cache::fixture::{ClusterFixture, key_of};
     use proptest::prelude::*;
 
     use super::*;
@@ -435,7 +435,7 @@ mod tests {
                 nodes.nodes().map(|it| (it, count_on_node(it))).filter(|it| it.1 > 0).collect();
             assert_eq!(nodes.count_matching_pods("default", has_label), expected);
             let selector =
-                kactor_view::Selector::default().and_equal(&[("app".into(), label.into())].into());
+                kactor_cache::Selector::default().and_equal(&[("app".into(), label.into())].into());
             let groups = nodes.pod_groups();
             assert_eq!(
                 groups.selected("default", &[&selector]).len(),

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_view::json::fingerprint;
-use kactor_view::scheduling::HOSTNAME;
-use kactor_view::{Labels, Resources, Taint};
+use kactor_cache::json::fingerprint;
+use kactor_cache::scheduling::HOSTNAME;
+use kactor_cache::{Labels, Resources, Taint};
 
 // Deprecated scheduler plugin names: `Crowd` is now `NodeClass`, `Looks` is now `NodeClasses`.
 #[allow(deprecated)]

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_view::json::extend_fingerprint;
-use kactor_view::scheduling::{HOSTNAME, ZONE};
-use kactor_view::{Labels, Pod, Selector};
+use kactor_cache::json::extend_fingerprint;
+use kactor_cache::scheduling::{HOSTNAME, ZONE};
+use kactor_cache::{Labels, Pod, Selector};
 
 use crate::node_cache::{PlacedPod, decrement};
 

@@ -298,7 +298,7 @@ impl QueuedPod {
 mod tests {
     use super::*;
     use crate::profile::Profile;
-    use kactor_view::fixture;
+    use kactor_cache::fixture;
 
     fn secs(seconds: u64) -> Duration {
         Duration::from_secs(seconds)

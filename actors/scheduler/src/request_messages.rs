@@ -7,8 +7,8 @@ use futures::future::LocalBoxFuture;
 use kactor_api::{Api, Status};
 use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
-use kactor_view::events::ObjectEvent;
-use kactor_view::leader::{BatchItem, LeaderRequest};
+use kactor_cache::events::ObjectEvent;
+use kactor_cache::leader::{BatchItem, LeaderRequest};
 use serde_json::Value;
 
 use crate::api_client::SchedulerClient;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
-use kactor_view::{ClusterCache, Labels, Object, ObjectChange, Pod, Selector};
+use kactor_cache::{ClusterCache, Labels, Object, ObjectChange, Pod, Selector};
 use serde_json::Value;
 
 use crate::config::SchedulerConfiguration;

@@ -17,14 +17,14 @@ use kactor_runtime::env::{BoxFuture, Executor};
 use kactor_runtime::prelude::*;
 use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
 use kactor_runtime::{ActorStartError, current_trace, with_trace};
-use kactor_view::events::writer::{EventWriteResult, EventWriter};
-use kactor_view::events::{EventSeverity, EventWrite, ObjectEvent};
-use kactor_view::leader::{
+use kactor_cache::events::writer::{EventWriteResult, EventWriter};
+use kactor_cache::events::{EventSeverity, EventWrite, ObjectEvent};
+use kactor_cache::leader::{
     Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
 };
-use kactor_view::reflector::SharedCache;
-use kactor_view::watches::{self, Watches};
-use kactor_view::{Condition, Object, ObjectChange};
+use kactor_cache::reflector::SharedCache;
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{Condition, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;
@@ -88,7 +88,7 @@ pub fn start(
     Ok(metrics)
 }
 
-fn write_events(api: &Api) -> kactor_view::events::writer::EventWriteFn {
+fn write_events(api: &Api) -> kactor_cache::events::writer::EventWriteFn {
     let client = SchedulerClient { api: api.clone(), leader_epoch: None, trace: TraceId::NONE };
     Arc::new(move |_: Arc<str>, event: EventWrite| -> BoxFuture<EventWriteResult> {
         let client = client.clone();
@@ -599,7 +599,7 @@ impl Inspect for SchedulerActor {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_view::{
+use kactor_cache::{
     CsiNode, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
     VolumeAttachment,
 };
@@ -175,7 +175,7 @@ impl StorageCache {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::{self, key_of};
+    use kactor_cache::fixture::{self, key_of};
 
     use super::*;
 

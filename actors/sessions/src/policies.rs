@@ -17,9 +17,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kactor_protocol::policies::{CLUSTER_DNS_UID, NamedPort, PolicyChunk, PolicySubject};
 use kactor_protocol::store::Key;
-use kactor_view::network_policies::{AddressGroup, NamespaceScope, NetworkPolicy};
-use kactor_view::pods::{ContainerPort, Pod};
-use kactor_view::{ClusterCache, Object, ObjectChange};
+use kactor_cache::network_policies::{AddressGroup, NamespaceScope, NetworkPolicy};
+use kactor_cache::pods::{ContainerPort, Pod};
+use kactor_cache::{ClusterCache, Object, ObjectChange};
 
 mod cluster_dns;
 mod resolver;

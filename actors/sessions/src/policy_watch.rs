@@ -17,7 +17,7 @@ use kactor_protocol::node::{
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
-use kactor_view::reflector::{ChangeBatch, SharedCache};
+use kactor_cache::reflector::{ChangeBatch, SharedCache};
 
 use crate::node_watch::{deliver, restore_epoch};
 use crate::policies::{EncodedChunks, PolicyResolver, PolicySnapshot, affects_policies};

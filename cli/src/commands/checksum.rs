@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use kactor_gateway::ClusterRequest;
+use kactor_apiserver::ClusterRequest;
 use kactor_host::admin_api::checksum::{ChecksumReport, ResourceChecksum};
 use kactor_host::admin_api::parse;
 use kactor_host::client::{ApiClient, send_cluster_request};

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kactor_fork::{CONTEXT_NAME, Fork, SourceCluster, forbid_connections};
-use kactor_gateway::kubeconfig::to_yaml;
+use kactor_apiserver::kubeconfig::to_yaml;
 use kactor_host::blocking::block_on;
 use kactor_host::terminal::escape;
 use kactor_runtime::env::{Env, HostRuntime};

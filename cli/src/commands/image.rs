@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use kactor_drivers::Image;
-use kactor_gateway::ImageRequest;
+use kactor_apiserver::ImageRequest;
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use kactor_cluster::host::HostRole;
-use kactor_gateway::ClusterRequest;
+use kactor_apiserver::ClusterRequest;
 use kactor_host::admin_api::status::{MemberRole, MemberStatus};
 use kactor_host::blocking::block_on;
 use kactor_host::client::{ApiClient, send_cluster_request};

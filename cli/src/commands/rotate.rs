@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use kactor_api::{RotatedKey, RotationPhase, RotationProgress, RotationStep};
-use kactor_gateway::ClusterRequest;
+use kactor_apiserver::ClusterRequest;
 use kactor_host::admin_api::parse;
 use kactor_host::admin_api::problems::ProblemKind;
 use kactor_host::admin_api::status::MemberRole;

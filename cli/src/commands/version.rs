@@ -8,7 +8,7 @@ use crate::flags::OutputFormat;
 
 pub fn run(output: OutputFormat) -> anyhow::Result<ExitCode> {
     let kactor_version = env!("CARGO_PKG_VERSION");
-    let kubernetes = kactor_gateway::version::GIT_VERSION;
+    let kubernetes = kactor_apiserver::version::GIT_VERSION;
     match output {
         OutputFormat::Json => {
             println!("{}", json!({ "kactor": kactor_version, "kubernetes": kubernetes }))

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_gateway::pki::{is_admin_certificate, validity};
+use kactor_apiserver::pki::{is_admin_certificate, validity};
 use kactor_host::data_dir::DataDir;
 use kactor_host::format::error_chain;
 use kactor_json::Value;
@@ -160,7 +160,7 @@ impl Drop for KubeconfigLock {
 mod tests {
     use std::time::Duration;
 
-    use kactor_gateway::{CertificateSubject, Pki, kubeconfig};
+    use kactor_apiserver::{CertificateSubject, Pki, kubeconfig};
     use kactor_json::json;
     use kactor_runtime::env::Env;
 

@@ -17,7 +17,7 @@ use kactor_pod::admission::admit;
 use kactor_pod::admission::placement::NodeConstraints;
 use kactor_pod::spec::{Metadata, Pod};
 use kactor_pod::termination::{TerminationReason, shutdown_rejection};
-use kactor_ports::{NetworkWatchSink, NoResponseError, SessionClient};
+use kactor_interfaces::{NetworkWatchSink, NoResponseError, SessionClient};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
     ApiReply, ApiTarget, ApiVerb, CallApi, Heartbeat, NodeWatchChange, NodeWatchKind,

@@ -2,7 +2,7 @@
 
 use kactor_json::Value;
 use kactor_pod::spec::Pod;
-use kactor_ports::{ControlPlaneClient, NoResponseError};
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 
 /// Why a request to the API server failed.

@@ -9,7 +9,7 @@ use kactor_devices::NodeDevices;
 use kactor_drivers::driver::Driver;
 use kactor_images::PullRecords;
 use kactor_images::node_credentials::NodeCredentials;
-use kactor_ports::{
+use kactor_interfaces::{
     ControlPlaneClient, HostNetwork, HostStatsProvider, KubeletBackends, KubeletSettings,
     PodDialer, PodMetrics, PodNetworkBackend, PodStreams, ProbeCounts, Prober, RuntimeOperation,
     ServiceLinkProvider, StaticPodSource, TerminationCounts,

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use kactor_model::json;
 use kactor_pod::spec::Pod;
-use kactor_ports::{
+use kactor_interfaces::{
     DiskUsageProvider, DiskUsageScope, PodDiskUsage, PodVolumeStats, UsageCounts, VolumeStats,
     VolumeStatsProvider,
 };

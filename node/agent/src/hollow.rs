@@ -15,7 +15,7 @@ use kactor_json::Value;
 use kactor_pod::environment::LinkedService;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, Pod, Probe};
-use kactor_ports::{
+use kactor_interfaces::{
     Duplex, NetworkWatchSink, PodDialer, PodNetworkBackend, PodNetworkError, PortMapping, Prober,
     ServiceLinkProvider,
 };

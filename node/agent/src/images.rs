@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kactor_drivers::driver::Driver;
 use kactor_images::PullRecords;
 use kactor_images::node_credentials::NodeCredentials;
-use kactor_ports::{ControlPlaneClient, PodMetrics};
+use kactor_interfaces::{ControlPlaneClient, PodMetrics};
 use kactor_runtime::env::Env;
 
 pub(crate) mod access;

@@ -1,7 +1,7 @@
 //! The node agent, kactor's kubelet: it registers the node and runs one actor per pod.
 //!
 //! The decisions about a pod are in `kactor-pod`, and the traits through which the agent reaches the control plane and
-//! the network are in `kactor-ports`. The README shows how the modules depend on each other.
+//! the network are in `kactor-interfaces`. The README shows how the modules depend on each other.
 
 pub mod action;
 pub mod agent_actor;
@@ -32,7 +32,7 @@ mod volumes;
 
 // The items that a binary or the simulator needs to configure and start a node.
 pub use kactor_pod::{downward, pod_files};
-pub use kactor_ports as ports;
+pub use kactor_interfaces as ports;
 
 pub use self::dependencies::AgentDependencies;
 pub use self::eviction::{eviction_resource, thresholds};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kactor_drivers::driver::Driver;
-use kactor_ports::{PodMetrics, Prober};
+use kactor_interfaces::{PodMetrics, Prober};
 use kactor_runtime::env::Env;
 
 use crate::node::host_addresses::HostAddresses;

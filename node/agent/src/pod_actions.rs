@@ -24,7 +24,7 @@ use kactor_pod::spec::{Container, ContainerPort, Pod};
 use kactor_pod::state_machine::restart_all::RESTART_GENERATION_ANNOTATION;
 use kactor_pod::state_machine::{LifecycleStage, ObservedSandbox, PodSyncAction, lifecycle_stage};
 use kactor_pod::{observe, recursive_read_only};
-use kactor_ports::{PodNetworkError, PodNetworkRequest, PortMapping, RuntimeOperation};
+use kactor_interfaces::{PodNetworkError, PodNetworkRequest, PortMapping, RuntimeOperation};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiVerb, CallApi};
 

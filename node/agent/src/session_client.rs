@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_ports::{ControlPlaneClient, NoResponseError, SessionClient};
+use kactor_interfaces::{ControlPlaneClient, NoResponseError, SessionClient};
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::node::{
     ApiReply, ApiVerb, CallApi, Heartbeat, StartNodeWatch, StartNodeWatchReply,

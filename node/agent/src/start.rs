@@ -11,7 +11,7 @@ use kactor_devices::NodeDevices;
 use kactor_drivers::driver::Driver;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_images::PullRecords;
-use kactor_ports::{
+use kactor_interfaces::{
     ControlPlaneClient, HostNetwork, KubeletConnector, NetworkWatchSink, PodDialer,
     PodNetworkBackend, Prober, ServiceLinkProvider, SessionClient,
 };

@@ -21,7 +21,7 @@ pub(crate) mod sub_paths;
 use std::sync::Arc;
 
 use kactor_csi::PodVolumeStats;
-use kactor_ports::{ControlPlaneClient, PodMetrics, VolumeStatsProvider};
+use kactor_interfaces::{ControlPlaneClient, PodMetrics, VolumeStatsProvider};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 

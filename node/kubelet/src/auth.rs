@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use kactor_json::{Value, json};
-use kactor_ports::ControlPlaneClient;
+use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Env;
 use ring::digest::{SHA256, digest};

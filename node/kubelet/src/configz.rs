@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
-use kactor_ports::KubeletSettings;
+use kactor_interfaces::KubeletSettings;
 
 pub fn configz(listen: SocketAddr, dns: Option<&str>, settings: &KubeletSettings) -> Value {
     let seconds = |it: Duration| format!("{}s", it.as_secs());

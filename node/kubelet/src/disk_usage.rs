@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select;
-use kactor_ports::{DiskUsageProvider, DiskUsageScope, PodDiskUsage};
+use kactor_interfaces::{DiskUsageProvider, DiskUsageScope, PodDiskUsage};
 use kactor_runtime::env::{Env, Executor};
 use tokio::sync::oneshot;
 

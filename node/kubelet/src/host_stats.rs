@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kactor_ports::{HostStats, HostStatsProvider, ResourceStats};
+use kactor_interfaces::{HostStats, HostStatsProvider, ResourceStats};
 use kactor_protocol::Timestamp;
 use nix::unistd::{SysconfVar, sysconf};
 

@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::Read;
 
 use bytes::Bytes;
-use kactor_ports::KubeletBackends;
+use kactor_interfaces::KubeletBackends;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use kactor_streams::query::Query;

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kactor_ports::{DiskUsageScope, Duplex, KubeletBackends, KubeletConnector};
+use kactor_interfaces::{DiskUsageScope, Duplex, KubeletBackends, KubeletConnector};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
 use kactor_streams::query::Query;

@@ -12,7 +12,7 @@ use futures::channel::mpsc;
 use futures::future::{Either, join, select};
 use futures::{SinkExt, StreamExt};
 use kactor_drivers::session::{ExecSession, WindowSize};
-use kactor_ports::{Duplex, LogStream, PodStreams, StreamSource};
+use kactor_interfaces::{Duplex, LogStream, PodStreams, StreamSource};
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
     Channels, LogOptions, OpenStream, OpenStreamError, StreamId, StreamPurpose,

@@ -10,7 +10,7 @@ use kactor_drivers::spec::QosCgroup;
 use kactor_drivers::usage_counters::DiskIo;
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_pod::probes::ProbeKind;
-use kactor_ports::{ProbeCount, TerminationLabels};
+use kactor_interfaces::{ProbeCount, TerminationLabels};
 
 use crate::host_stats::{InterfaceStats, block_device_path};
 use crate::sample::{ContainerSample, PodSample, StatsSample};

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{CgroupLimits, ContainerId, NetworkMode, QosCgroup};
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus, SandboxStatus};
-use kactor_ports::{KubeletBackends, PodVolumeStats, ResourceStats};
+use kactor_interfaces::{KubeletBackends, PodVolumeStats, ResourceStats};
 use kactor_protocol::{ErrorChain, Timestamp};
 use tokio::sync::Mutex;
 

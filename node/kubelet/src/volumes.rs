@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use kactor_json::{Value, json};
 use kactor_metrics::{MetricType, MetricsPage};
-use kactor_ports::{PodDiskUsage, PodVolumeStats, VolumeStats};
+use kactor_interfaces::{PodDiskUsage, PodVolumeStats, VolumeStats};
 use kactor_protocol::Timestamp;
 
 /// A volume statistic: its metric name, its help text, its field in the summary, and its getter.
@@ -92,7 +92,7 @@ pub fn summary_json(namespace: &str, it: &PodVolumeStats) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use kactor_ports::UsageCounts;
+    use kactor_interfaces::UsageCounts;
 
     use super::*;
     use crate::sample::fixture;

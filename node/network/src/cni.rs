@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_json::{Map, Value};
-use kactor_ports::{PodNetworkRequest, PortMapping};
+use kactor_interfaces::{PodNetworkRequest, PortMapping};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
 

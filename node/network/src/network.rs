@@ -18,7 +18,7 @@ use kactor_json::Value;
 use kactor_plugins::versioned;
 use kactor_pod::environment::{LinkedPort, LinkedService};
 use kactor_pod::pod_files::ResolvConf;
-use kactor_ports::{
+use kactor_interfaces::{
     Duplex, HostNetwork, NetworkNodeClient, NetworkWatchSink, PodDialer, PodNetworkBackend,
     PodNetworkError, PodNetworkRequest, PortMapping, ProtectionGap, ServiceLinkProvider,
     UnenforcedPolicies,

@@ -17,7 +17,7 @@ use kactor_drivers::driver::{Driver, exec_sync};
 use kactor_drivers::spec::ContainerId;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, PortRef, Probe};
-use kactor_ports::Prober;
+use kactor_interfaces::Prober;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use tokio::net::TcpStream;

@@ -13,7 +13,7 @@ use crate::file_system::{self, FileSystemMount, MountOrigin};
 use crate::volume_spec::{HostPathKind, VolumeSource};
 
 /// The attacher name of the VolumeAttachments that assign iSCSI volumes to nodes. It must equal `ISCSI_ATTACHER` in
-/// `kactor-view`.
+/// `kactor-cache`.
 pub const ATTACHER: &str = "iscsi.kactor.dev";
 const DEFAULT_PORT: u16 = 3260;
 

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
-use kactor_gateway::tls::ClientIdentity;
-use kactor_gateway::{ApiServer, CertificateSubject, ConnectionInfo, serve_stream};
+use kactor_apiserver::tls::ClientIdentity;
+use kactor_apiserver::{ApiServer, CertificateSubject, ConnectionInfo, serve_stream};
 use kactor_json::Value;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{Env, Executor};
@@ -98,10 +98,10 @@ impl SimApiClient {
                 not_after: Timestamp(u64::MAX),
             },
             address: SocketAddr::from(([198, 18, 255, 1], 40000)),
-            executor: Executor::Gateway(0),
+            executor: Executor::Http(0),
         });
         let server_env = host_env.clone();
-        host_env.spawn(Executor::Gateway(0), async move {
+        host_env.spawn(Executor::Http(0), async move {
             serve_stream(&server_env, server_stream, connection, api_server).await;
         });
         let request = Request::builder()
@@ -129,7 +129,7 @@ async fn send_request(
 ) -> Result<SimApiResponse, hyper::Error> {
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    env.spawn(Executor::Gateway(0), async move {
+    env.spawn(Executor::Http(0), async move {
         let _ = connection.await; // Connection errors are reported through the pending request.
     });
     let response = sender.send_request(request).await?;

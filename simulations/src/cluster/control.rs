@@ -22,7 +22,7 @@ use kactor_control::{
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::start::ReconcileHook;
-use kactor_gateway::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
+use kactor_apiserver::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
 use kactor_json::Value;
 use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kactor_api::{Status, StatusReason};
-use kactor_gateway::{
+use kactor_apiserver::{
     AdminBackend, ByteStream, ClusterHandler, ClusterRequest, HostMembership, ImageRequest,
 };
 use kactor_json::{Value, json};

@@ -248,7 +248,7 @@ fn machine_info(name: &str, runtime_version: &str) -> MachineInfo {
         os_image: "Simulated".to_owned(),
         architecture: "amd64".to_owned(),
         runtime_version: runtime_version.to_owned(),
-        kubelet_version: kactor_gateway::version::GIT_VERSION.to_owned(),
+        kubelet_version: kactor_apiserver::version::GIT_VERSION.to_owned(),
         kubelet_port: 10250,
         serves_dns: false,
         eviction_memory_bytes: None,

@@ -44,7 +44,7 @@ pub async fn create_objects(
         clients.push(done_receiver);
         let (target, resource) = (target.clone(), resource.clone());
         let (progress, build_body) = (progress.clone(), build_body.clone());
-        let executor = Executor::Gateway(client % target.env.http_executors);
+        let executor = Executor::Http(client % target.env.http_executors);
         let env = target.env.clone();
         env.spawn(executor, async move {
             loop {

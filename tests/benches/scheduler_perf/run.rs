@@ -269,7 +269,7 @@ impl WorkloadRun {
             }
         };
         if op["skipWaitToCompletion"] == true {
-            self.background.push(self.target.env.spawn(Executor::Gateway(0), work));
+            self.background.push(self.target.env.spawn(Executor::Http(0), work));
         } else {
             work.await;
         }
@@ -318,7 +318,7 @@ impl WorkloadRun {
                 }
             }
         };
-        self.background.push(self.target.env.spawn(Executor::Gateway(0), work));
+        self.background.push(self.target.env.spawn(Executor::Http(0), work));
         Ok(())
     }
 

@@ -48,7 +48,7 @@ pub async fn measure() -> f64 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let server = serve_puts(listener, follower.system.clone(), follower.replica.store().clone());
-    follower.runtime.env().spawn(Executor::Gateway(0), server);
+    follower.runtime.env().spawn(Executor::Http(0), server);
     let rate = measure_puts(&address).await;
     for member in &members {
         member.replica.shutdown().await;

@@ -220,7 +220,7 @@ impl<T: ReviewStatus> ReviewClient<T> {
         state.in_flight_bytes += review.body.len();
         let (inner, EgressContext { env, egress }) = (self.0.clone(), client.clone());
         let started_at = env.monotonic();
-        client.env.spawn(Executor::Gateway(0), async move {
+        client.env.spawn(Executor::Http(0), async move {
             let wait_deadline = Deadline::after(started_at, inner.config.timeout);
             let result = inner.call((&env, &*egress), &review.body, wait_deadline).await;
             let _ = sender.send(inner.finish_call(&review, result, started_at, env.monotonic()));

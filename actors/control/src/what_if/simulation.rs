@@ -16,8 +16,8 @@ use kactor_json::Value;
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
 use kactor_scheduler::Scheduler;
-use kactor_view::reflector::DecodeFn;
-use kactor_view::{ClusterCache, CurrentValue, ObjectChange};
+use kactor_cache::reflector::DecodeFn;
+use kactor_cache::{ClusterCache, CurrentValue, ObjectChange};
 
 use super::apply::{Applier, Client};
 use super::query::{

@@ -1,12 +1,12 @@
 //! Tests of APIService registration and availability.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
-use kactor_view::fixture::{self, key_of as fixture_key};
+use kactor_cache::fixture::{self, key_of as fixture_key};
 
 use super::*;
 use crate::plan::{Observations, RequestFailure};

@@ -1,6 +1,6 @@
 //! Auto-approves kubelet client CSRs whose requester has the `nodeclient` or `selfnodeclient` permission.
 
-use kactor_view::{CertificateRequest, json};
+use kactor_cache::{CertificateRequest, json};
 use serde_json::{Value, json};
 
 use super::parsed_csr::ParsedCsr;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kactor_view::{CertificateRequest, json};
+use kactor_cache::{CertificateRequest, json};
 use serde_json::json;
 
 use super::parsed_csr::ParsedCsr;

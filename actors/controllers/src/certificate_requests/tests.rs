@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kactor_protocol::Timestamp;
-use kactor_view::fixture;
+use kactor_cache::fixture;
 
 use super::*;
 use crate::plan::{Observations, PlanOperation, RequestFailure};

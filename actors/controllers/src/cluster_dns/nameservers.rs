@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use kactor_objects::names::dns1123_subdomain;
-use kactor_view::Meta;
+use kactor_cache::Meta;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, PORT, SERVICE, key, records};

@@ -1,10 +1,10 @@
 //! Table tests of Job creation, history limits and status.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::Timestamp;
-use kactor_view::fixture::{self, key_of};
+use kactor_cache::fixture::{self, key_of};
 
 use super::{CronJobController, HostTimeZone};
 use crate::controller::{Controller, ReconcileContext};

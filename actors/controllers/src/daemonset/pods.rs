@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kactor_view::daemon_sets::add_tolerations;
-use kactor_view::{DaemonSet, Pod};
+use kactor_cache::daemon_sets::add_tolerations;
+use kactor_cache::{DaemonSet, Pod};
 use serde_json::{Value, json};
 
 use super::{DaemonSetSync, ref_manager};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kactor_view::Pod;
-use kactor_view::daemon_sets::DaemonUpdate;
+use kactor_cache::Pod;
+use kactor_cache::daemon_sets::DaemonUpdate;
 
 use super::{DaemonPlacement, DaemonSetSync};
 

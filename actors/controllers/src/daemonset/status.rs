@@ -1,6 +1,6 @@
 //! Computes a DaemonSet's status.
 
-use kactor_view::daemon_sets::DaemonSetStatus;
+use kactor_cache::daemon_sets::DaemonSetStatus;
 use serde_json::{Value, json};
 
 use super::{DaemonPlacement, DaemonSetSync};

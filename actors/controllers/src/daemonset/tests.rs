@@ -1,9 +1,9 @@
 //! Table tests of DaemonSet placement, pod management and rollout.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
-use kactor_view::fixture::{self, key_of};
-use kactor_view::{Labels, PodSpec};
+use kactor_cache::fixture::{self, key_of};
+use kactor_cache::{Labels, PodSpec};
 use serde_json::json;
 
 use super::*;

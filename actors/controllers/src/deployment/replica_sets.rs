@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_model::well_known::LAST_APPLIED_ANNOTATION;
-use kactor_view::workloads::POD_TEMPLATE_HASH;
-use kactor_view::{Deployment, Labels, ReplicaSet};
+use kactor_cache::workloads::POD_TEMPLATE_HASH;
+use kactor_cache::{Deployment, Labels, ReplicaSet};
 use serde_json::{Value, json};
 
 use super::{DeploymentSync, max_surge};

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use kactor_view::ReplicaSet;
-use kactor_view::workloads::DeploymentStrategy;
+use kactor_cache::ReplicaSet;
+use kactor_cache::workloads::DeploymentStrategy;
 
 use super::{DeploymentSync, StepResult, max_surge, max_unavailable};
 

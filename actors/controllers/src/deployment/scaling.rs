@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use kactor_view::ReplicaSet;
-use kactor_view::workloads::DeploymentStrategy;
+use kactor_cache::ReplicaSet;
+use kactor_cache::workloads::DeploymentStrategy;
 
 use super::replica_sets::{desired_replicas_annotation, max_replicas_annotation};
 use super::{DeploymentSync, StepResult, max_surge};

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::workloads::DeploymentStatus;
-use kactor_view::{Condition, Deployment};
+use kactor_cache::workloads::DeploymentStatus;
+use kactor_cache::{Condition, Deployment};
 use serde_json::{Value, json};
 
 use super::{DeploymentSync, max_unavailable};
@@ -62,7 +62,7 @@ impl DeploymentSync<'_> {
     /// Computes the counts and the Available condition. Other fields keep their current values.
     pub(super) fn compute_status(&self) -> DeploymentStatus {
         let deployment = self.deployment;
-        let sum = |count: &dyn Fn(&kactor_view::ReplicaSet) -> i64| {
+        let sum = |count: &dyn Fn(&kactor_cache::ReplicaSet) -> i64| {
             self.all_replica_sets().map(|it| count(it)).sum()
         };
         let available: i64 = sum(&|it| it.status.available);

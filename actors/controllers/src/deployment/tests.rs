@@ -1,9 +1,9 @@
 //! Table tests of single steps, and complete rollouts together with the ReplicaSet controller.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
-use kactor_view::fixture::key_of;
+use kactor_cache::fixture::key_of;
 use serde_json::{Value, json};
 
 use super::DeploymentController;

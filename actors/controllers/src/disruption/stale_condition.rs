@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::Pod;
+use kactor_cache::Pod;
 use serde_json::json;
 
 use crate::conditions::{self, DISRUPTION_TARGET};
@@ -40,10 +40,10 @@ pub(super) fn reset_if_stale(plan: &mut Plan, pod: &Pod, now: Timestamp) {
     }
 }
 
-// Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+// Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use crate::disruption::DisruptionController;
     use crate::taint_eviction::TaintEvictionController;

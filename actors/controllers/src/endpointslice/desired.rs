@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 pub(super) use kactor_model::well_known::ZONE_LABEL as ZONE;
 use kactor_protocol::store::Key;
-use kactor_view::services::TargetPort;
-use kactor_view::{ClusterCache, Object, ObjectChange, Pod, Service, ServicePort};
+use kactor_cache::services::TargetPort;
+use kactor_cache::{ClusterCache, Object, ObjectChange, Pod, Service, ServicePort};
 use serde_json::{Value, json};
 
 use super::synced::SyncedSlices;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_view::{ClusterCache, EndpointSlice, Pod, Selector, Service, json};
+use kactor_cache::{ClusterCache, EndpointSlice, Pod, Selector, Service, json};
 use serde_json::Value;
 
 use crate::{owner, pod_tracker};

@@ -1,8 +1,8 @@
 //! Table tests of a Service's endpoints and slice updates.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
-use kactor_view::fixture::key_of;
+use kactor_cache::fixture::key_of;
 use serde_json::{Value, json};
 
 use super::EndpointSliceController;
@@ -214,7 +214,7 @@ fn fills_slices_and_updates_only_one_per_change() {
 
 #[test]
 fn pod_change_requeues_selecting_services_if_it_affects_endpoints() {
-    let mut fixture = kactor_view::fixture::parse("svc/web\nsvc/db");
+    let mut fixture = kactor_cache::fixture::parse("svc/web\nsvc/db");
     let mut line = "pod/a app=web".to_owned();
     for (attribute, is_relevant) in [
         ("node=n1", false),

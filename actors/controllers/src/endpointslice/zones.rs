@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use kactor_view::{ClusterCache, Condition, Node, Object, ObjectChange, Service};
+use kactor_cache::{ClusterCache, Condition, Node, Object, ObjectChange, Service};
 use serde_json::{Value, json};
 
 use super::desired::ZONE;

@@ -1,11 +1,11 @@
 //! Table tests of owner classification and cascading deletion.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 //! In the expected output, a `note` line is an explanation recorded for `kactor why`.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::{Timestamp, Uid};
-use kactor_view::fixture::{self, key_of};
+use kactor_cache::fixture::{self, key_of};
 
 use super::GarbageCollector;
 use crate::controller::{Controller, ReconcileContext};
@@ -183,7 +183,7 @@ fn deletion_requeues_dependents_and_waiting_owner() {
 #[test]
 fn requeues_dependents_only_when_owner_starts_waiting() {
     let mut fixture =
-        kactor_view::fixture::parse("rs/web\npod/a owner=rs/web block-owner-deletion");
+        kactor_cache::fixture::parse("rs/web\npod/a owner=rs/web block-owner-deletion");
     for (attributes, requeues) in [
         ("status-replicas=1", false),
         ("deleting=5 finalizer=x", true),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::{HorizontalPodAutoscaler, json, quantity};
+use kactor_cache::{HorizontalPodAutoscaler, json, quantity};
 use serde_json::Value;
 
 use super::replicas::Tolerance;

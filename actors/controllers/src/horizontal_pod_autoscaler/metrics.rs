@@ -3,7 +3,7 @@
 //! The reasons and messages are those of Kubernetes, including some odd ones, because users search for them.
 
 use kactor_objects::quantity::{Format, Quantity};
-use kactor_view::{ClusterCache, json};
+use kactor_cache::{ClusterCache, json};
 use serde_json::{Value, json};
 
 use super::replicas::{MetricTarget, ReplicaCalculator, ReplicaProposal};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::{Condition, Phase, Pod, Resources};
+use kactor_cache::{Condition, Phase, Pod, Resources};
 
 /// How long after a pod's start its CPU samples may be distorted
 /// (`--horizontal-pod-autoscaler-cpu-initialization-period`).

@@ -1,6 +1,6 @@
 //! An HPA's status, conditions and Events, in Kubernetes' wording.
 
-use kactor_view::{Condition, json};
+use kactor_cache::{Condition, json};
 use serde_json::{Value, json};
 
 use super::behavior::ScaleHistory;

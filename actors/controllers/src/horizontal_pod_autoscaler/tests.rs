@@ -1,13 +1,13 @@
 //! HPA tests with simulated metrics.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::Selector;
-use kactor_view::fixture::{self, ClusterFixture, key_of};
+use kactor_cache::Selector;
+use kactor_cache::fixture::{self, ClusterFixture, key_of};
 use serde_json::{Value, json};
 
 use super::behavior::{self, ScaleHistory};

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kactor_protocol::Uid;
-use kactor_view::jobs::JobStatus;
-use kactor_view::{Phase, Pod};
+use kactor_cache::jobs::JobStatus;
+use kactor_cache::{Phase, Pod};
 
 use super::has_tracking_finalizer;
 use super::indexes::IndexSet;

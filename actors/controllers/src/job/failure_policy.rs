@@ -1,7 +1,7 @@
 //! Evaluates `spec.podFailurePolicy` against a pod's exit codes and conditions. The first matching rule applies.
 
-use kactor_view::jobs::{FailureAction, FailureCause, FailureRule};
-use kactor_view::{Job, Pod};
+use kactor_cache::jobs::{FailureAction, FailureCause, FailureRule};
+use kactor_cache::{Job, Pod};
 
 /// Returns `None` if no rule matches, in which case the failure counts.
 pub(super) fn action_on(job: &Job, pod: &Pod) -> Option<FailureAction> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::jobs::SuccessRule;
-use kactor_view::{Job, Phase};
+use kactor_cache::jobs::SuccessRule;
+use kactor_cache::{Job, Phase};
 
 use super::indexes::IndexSet;
 use super::snapshot::JobSnapshot;

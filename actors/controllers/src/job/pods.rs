@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
-use kactor_view::Pod;
+use kactor_cache::Pod;
 
 use super::snapshot::{JobSnapshot, index_failures, to_count};
 use super::{has_tracking_finalizer, new_event, new_job_pod, remove_tracking_finalizer};

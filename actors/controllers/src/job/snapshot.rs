@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 pub(super) use kactor_model::well_known::JOB_COMPLETION_INDEX_KEY as COMPLETION_INDEX;
 use kactor_protocol::Timestamp;
-use kactor_view::jobs::FailureAction;
-use kactor_view::{ClusterCache, Condition, Job, Phase, Pod};
+use kactor_cache::jobs::FailureAction;
+use kactor_cache::{ClusterCache, Condition, Job, Phase, Pod};
 
 use super::indexes::IndexSet;
 use super::{failure_policy, has_tracking_finalizer};

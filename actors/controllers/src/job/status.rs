@@ -4,8 +4,8 @@
 //! follows once all pods have terminated and been counted.
 
 use kactor_protocol::Timestamp;
-use kactor_view::jobs::JobStatus;
-use kactor_view::{Condition, Job};
+use kactor_cache::jobs::JobStatus;
+use kactor_cache::{Condition, Job};
 use serde_json::{Value, json};
 
 use super::outcome::JobOutcome;

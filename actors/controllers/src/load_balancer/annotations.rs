@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use kactor_view::Service;
+use kactor_cache::Service;
 
 use super::pool::AddressFamily;
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kactor_view::Service;
+use kactor_cache::Service;
 
 use super::annotations::sharing_key;
 

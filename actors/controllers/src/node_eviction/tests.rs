@@ -1,11 +1,11 @@
 //! Tests of which unhealthy nodes are tainted, and when.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`. In a printed plan, `note` marks a trace event.
+//! Test clusters use the text format of `kactor_cache::fixture`. In a printed plan, `note` marks a trace event.
 
 use super::*;
 use crate::plan::{Observations, RequestVerb};
 use crate::testing;
-use kactor_view::fixture::{self, ClusterFixture};
+use kactor_cache::fixture::{self, ClusterFixture};
 
 /// The controller's state during one leader epoch.
 struct Leader {

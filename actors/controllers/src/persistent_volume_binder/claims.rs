@@ -1,9 +1,9 @@
 //! Reconciles a PVC: finds a volume, requests provisioning, or detects a lost volume.
 
-use kactor_view::persistent_volume_claims::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
-use kactor_view::persistent_volumes::{VolumeTopology, find_match};
-use kactor_view::storage_classes::default_class;
-use kactor_view::{ClusterCache, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
+use kactor_cache::persistent_volume_claims::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
+use kactor_cache::persistent_volumes::{VolumeTopology, find_match};
+use kactor_cache::storage_classes::default_class;
+use kactor_cache::{ClusterCache, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass};
 use serde_json::{Value, json};
 
 use super::volume_key;

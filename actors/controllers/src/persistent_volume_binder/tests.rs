@@ -1,8 +1,8 @@
 //! Tests of the plans and Events for PVCs and PVs, and of complete bindings.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
-use kactor_view::fixture::{self, key_of};
+use kactor_cache::fixture::{self, key_of};
 use serde_json::{Value, json};
 
 use super::*;

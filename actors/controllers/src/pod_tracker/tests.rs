@@ -1,10 +1,10 @@
 //! Tests of the controllers that follow pod changes: they must produce the same plans with and without their in-memory
 //! state, and they must rate-limit their writes for objects with many pods.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use kactor_protocol::Timestamp;
-use kactor_view::fixture::key_of;
+use kactor_cache::fixture::key_of;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use serde_json::json;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
-use kactor_view::{Pod, ReplicaSet};
+use kactor_cache::{Pod, ReplicaSet};
 
 use crate::controller::ReconcileContext;
 use crate::pod_tracker::PodTracker;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
-use kactor_view::{ClusterCache, Phase, Pod, ReplicaSet, Table};
+use kactor_cache::{ClusterCache, Phase, Pod, ReplicaSet, Table};
 
 /// `related_pods` is the number of related pods per node.
 pub(crate) fn deletion_order<'a>(

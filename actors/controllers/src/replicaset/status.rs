@@ -1,7 +1,7 @@
 //! Computes a ReplicaSet's status: pod counts and the `ReplicaFailure` condition.
 
-use kactor_view::workloads::ReplicaSetStatus;
-use kactor_view::{Condition, ReplicaSet};
+use kactor_cache::workloads::ReplicaSetStatus;
+use kactor_cache::{Condition, ReplicaSet};
 use serde_json::{Value, json};
 
 use super::counts::PodCounts;

@@ -1,10 +1,10 @@
 //! Table tests of the ReplicaSet controller.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
 use kactor_protocol::Timestamp;
-use kactor_view::fixture::{self, key_of};
+use kactor_cache::fixture::{self, key_of};
 
 use super::ReplicaSetController;
 use crate::controller::{Controller, ReconcileContext};
@@ -199,7 +199,7 @@ fn only_relevant_pod_changes_requeue_owner() {
         ("owner=rs/web uid=next", true),
         ("app=web", true),
     ] {
-        let mut fixture = kactor_view::fixture::parse("rs/web\npod/a owner=rs/web");
+        let mut fixture = kactor_cache::fixture::parse("rs/web\npod/a owner=rs/web");
         let change = fixture.apply_line(&format!("pod/a {attributes}"));
         let keys = crate::testing::affected_keys(&ReplicaSetController, &change, fixture.cache());
         assert_eq!(keys.len(), usize::from(requeues), "{attributes}");

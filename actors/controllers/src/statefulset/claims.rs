@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use kactor_view::stateful_sets::{ClaimTemplate, Retention};
-use kactor_view::{Meta, OwnerRef, PersistentVolumeClaim, Pod, StatefulSet};
+use kactor_cache::stateful_sets::{ClaimTemplate, Retention};
+use kactor_cache::{Meta, OwnerRef, PersistentVolumeClaim, Pod, StatefulSet};
 use serde_json::{Value, json};
 
 use super::{OrdinalProgress, StatefulSetSync};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kactor_view::stateful_sets::StatefulUpdate;
-use kactor_view::{ControllerRevision, Phase, Pod};
+use kactor_cache::stateful_sets::StatefulUpdate;
+use kactor_cache::{ControllerRevision, Phase, Pod};
 use serde_json::{Value, json};
 
 use super::{OrdinalProgress, StatefulSetSync, ref_manager};
@@ -140,7 +140,7 @@ impl StatefulSetSync<'_> {
         }
         let claimed: BTreeSet<&str> =
             set.claim_templates.iter().map(|it| it.name.as_str()).collect();
-        for volume in kactor_view::json::list(pod, "/spec/volumes") {
+        for volume in kactor_cache::json::list(pod, "/spec/volumes") {
             if !volume["name"].as_str().is_some_and(|it| claimed.contains(it)) {
                 volumes.push(volume.clone());
             }

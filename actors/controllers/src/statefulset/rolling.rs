@@ -1,7 +1,7 @@
 //! Rolling update of a StatefulSet: deletes outdated pods from the highest ordinal down, a few at a time.
 
-use kactor_view::Pod;
-use kactor_view::stateful_sets::StatefulUpdate;
+use kactor_cache::Pod;
+use kactor_cache::stateful_sets::StatefulUpdate;
 
 use super::{StatefulSetSync, revision_of};
 

@@ -1,7 +1,7 @@
 //! Computes a StatefulSet's status: pod counts and revisions.
 
-use kactor_view::stateful_sets::{StatefulSetStatus, StatefulUpdate};
-use kactor_view::{Phase, Pod};
+use kactor_cache::stateful_sets::{StatefulSetStatus, StatefulUpdate};
+use kactor_cache::{Phase, Pod};
 use serde_json::{Value, json};
 
 use super::{StatefulSetSync, revision_of};

@@ -1,8 +1,8 @@
 //! Table tests of the StatefulSet controller, and complete rollouts.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the object to reconcile.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
-use kactor_view::fixture::key_of;
+use kactor_cache::fixture::key_of;
 use serde_json::{Value, json};
 
 use super::StatefulSetController;

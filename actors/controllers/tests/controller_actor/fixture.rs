@@ -15,7 +15,7 @@ use kactor_protocol::{ActorName, Deadline, HostId, Incarnation, TraceId};
 use kactor_runtime::env::HostRuntime;
 use kactor_runtime::{ActorSystem, LocalDelivery};
 use kactor_store::{InMemoryLog, Store};
-use kactor_view::reflector::SharedCache;
+use kactor_cache::reflector::SharedCache;
 use serde_json::{Value, json};
 
 /// Far longer than any test needs; reaching it fails the test.

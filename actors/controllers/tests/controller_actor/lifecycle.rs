@@ -13,9 +13,9 @@ use kactor_controllers::start::{self, ControllerContext};
 use kactor_controllers::taint_eviction::TaintEvictionController;
 use kactor_protocol::store::Key;
 use kactor_store::LeadershipState;
-use kactor_view::reflector::{ChangeBatch, WakeFilter};
-use kactor_view::watches::{self, Watches};
-use kactor_view::{ClusterCache, ObjectChange};
+use kactor_cache::reflector::{ChangeBatch, WakeFilter};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::fixture::{block_on, deployment, items};
@@ -125,8 +125,8 @@ fn panic_retries_key_and_does_not_affect_others() {
 
 #[test]
 fn pod_with_healthy_node_and_owner_is_not_reconciled() {
-    let fixture = kactor_view::fixture::parse("node/n\nrs/web\npod/a owner=rs/web node=n");
-    let (cache, key) = (fixture.cache(), kactor_view::fixture::key_of("pod/a"));
+    let fixture = kactor_cache::fixture::parse("node/n\nrs/web\npod/a owner=rs/web node=n");
+    let (cache, key) = (fixture.cache(), kactor_cache::fixture::key_of("pod/a"));
     let change = ObjectChange::added(cache.object(&key).unwrap().clone());
     assert_eq!(GarbageCollector.affected_keys(&change, cache), []);
     assert_eq!(TaintEvictionController.affected_keys(&change, cache), []);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use http::StatusCode;
 use kactor_protocol::store::Key;
-use kactor_view::json;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::backend_tls::BackendTlsPolicies;

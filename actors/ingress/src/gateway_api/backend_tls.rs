@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_protocol::store::Key;
-use kactor_view::json;
+use kactor_cache::json;
 use serde_json::{Value, json};
 
 use super::fields;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use http::StatusCode;
 use kactor_protocol::store::Key;
-use kactor_view::json;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::backend_tls::BackendTlsPolicies;

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION;
 use kactor_protocol::store::Key;
-use kactor_view::{ClusterCache, json};
+use kactor_cache::{ClusterCache, json};
 use serde_json::Value;
 
 use super::translation::{ApiObject, Translation};

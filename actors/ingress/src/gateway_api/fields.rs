@@ -4,7 +4,7 @@
 //! implemented. Any other field is either ignored with a warning or, where it may restrict access, prevents the
 //! enclosing rule or object from being served.
 
-use kactor_view::json;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::translation::{ApiObject, Translation};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, StatusCode};
-use kactor_view::json;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::backends::BackendResolver;

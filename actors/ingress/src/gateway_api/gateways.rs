@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kactor_protocol::store::Key;
-use kactor_view::{ClusterCache, json};
+use kactor_cache::{ClusterCache, json};
 use serde_json::{Value, json};
 
 use super::listeners::GatewayListener;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use kactor_view::json;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::backends::{BackendResolver, error_status};

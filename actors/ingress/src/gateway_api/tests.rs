@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use http::{HeaderMap, HeaderName, Uri};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::{fixture, json};
+use kactor_cache::{fixture, json};
 use serde_json::{Value, json};
 
 use super::translation::GROUP;

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::events::{EventSeverity, ObjectEvent};
-use kactor_view::{ClusterCache, json};
+use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_cache::{ClusterCache, json};
 use serde_json::{Value, json};
 
 use super::dedicated::DedicatedOutput;

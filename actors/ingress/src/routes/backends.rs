@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kactor_protocol::store::Key;
-use kactor_view::events::EventSeverity;
-use kactor_view::{ClusterCache, EndpointSlice, ServicePort, json};
+use kactor_cache::events::EventSeverity;
+use kactor_cache::{ClusterCache, EndpointSlice, ServicePort, json};
 use serde_json::Value;
 
 use super::RoutingInputs;

@@ -1,7 +1,7 @@
 //! Decides which Ingresses belong to this controller, and explains why the others are not served.
 
-use kactor_view::events::EventSeverity;
-use kactor_view::json;
+use kactor_cache::events::EventSeverity;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::{CONTROLLER, RoutingObjects, name};

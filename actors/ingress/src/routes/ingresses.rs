@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
 use kactor_protocol::store::Key;
-use kactor_view::events::EventSeverity;
-use kactor_view::json;
+use kactor_cache::events::EventSeverity;
+use kactor_cache::json;
 use serde_json::Value;
 
 use super::backends::{self, BackendPort};

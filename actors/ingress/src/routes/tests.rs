@@ -1,7 +1,7 @@
 //! Tests of the routing that results from Ingress and Gateway API objects.
 
 use http::{HeaderMap, Method, Uri};
-use kactor_view::fixture;
+use kactor_cache::fixture;
 use serde_json::json;
 
 use super::*;

@@ -11,8 +11,8 @@ use futures::future::{Either, select};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::{Env, Executor, HostRuntime};
-use kactor_view::events::EventSeverity;
-use kactor_view::fixture;
+use kactor_cache::events::EventSeverity;
+use kactor_cache::fixture;
 use serde_json::{Value, json};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -22,7 +22,7 @@ use crate::annotations::NGINX_PREFIX;
 use crate::routes::{self, CONTROLLER, IngressPorts, Routing, RoutingInputs, RoutingObjects};
 use crate::{Entrypoint, IngressProxy, ProxyConfig, ProxyListener, ReferencedData};
 
-pub const EXECUTOR: Executor = Executor::Gateway(0);
+pub const EXECUTOR: Executor = Executor::Http(0);
 /// The address of every endpoint. Routes never lead to loopback, so `Cluster::config` replaces it with 127.0.0.1 after
 /// the routes are built.
 const POD_ADDRESS: &str = "198.51.100.9";
@@ -45,7 +45,7 @@ pub fn loopback(port: u16) -> SocketAddr {
 
 #[derive(Default)]
 pub struct Cluster {
-    /// In the format of `kactor_view::fixture`.
+    /// In the format of `kactor_cache::fixture`.
     pub fixture: String,
     ingresses: Vec<Value>,
     data: BTreeMap<Key, ReferencedData>,

@@ -2,7 +2,7 @@
 
 use kactor_scheduler::cycle::{EvaluationState, NoFeasibleNode, ScheduleResult, schedule_pod};
 use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
-use kactor_view::{ObjectChange, fixture};
+use kactor_cache::{ObjectChange, fixture};
 use serde_json::json;
 
 use super::*;

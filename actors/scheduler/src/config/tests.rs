@@ -1,6 +1,6 @@
 //! Tests of parsing and validating scheduler configuration files.
 
-use kactor_view::{ObjectChange, fixture};
+use kactor_cache::{ObjectChange, fixture};
 use serde_json::json;
 
 use super::*;

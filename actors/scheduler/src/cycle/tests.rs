@@ -1,11 +1,11 @@
 //! Table tests of node selection and unschedulable messages.
 //!
-//! Test clusters use the text format of `kactor_view::fixture`; `<- subject` marks the pod to schedule. A node class is
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the pod to schedule. A node class is
 //! a set of equivalent nodes, which the scheduler evaluates once.
 
 use expect_test::{Expect, expect};
-use kactor_view::ObjectChange;
-use kactor_view::fixture;
+use kactor_cache::ObjectChange;
+use kactor_cache::fixture;
 use proptest::prelude::*;
 
 use super::*;

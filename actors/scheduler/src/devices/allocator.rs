@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_view::devices::{DeviceAvailability, DeviceId};
-use kactor_view::{Labels, ResourceClaim, json};
+use kactor_cache::devices::{DeviceAvailability, DeviceId};
+use kactor_cache::{Labels, ResourceClaim, json};
 use serde_json::{Value, json};
 
 use super::matching::{self, DeviceSelectors};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kactor_cel::value::MapKey;
 use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type, Value as Cel};
-use kactor_view::{devices, json};
+use kactor_cache::{devices, json};
 use serde_json::Value;
 
 use super::SliceDevice;

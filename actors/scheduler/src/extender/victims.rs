@@ -83,7 +83,7 @@ impl Extender {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::fixture::key_of;
+    use kactor_cache::fixture::key_of;
 
     use super::*;
     use crate::extender::tests::extender;

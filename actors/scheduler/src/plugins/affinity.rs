@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_view::Labels;
-use kactor_view::scheduling::{HOSTNAME, PodTerm};
+use kactor_cache::Labels;
+use kactor_cache::scheduling::{HOSTNAME, PodTerm};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -5,8 +5,8 @@
 
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_view::devices::{CLAIM_FINALIZER, DeviceClaim};
-use kactor_view::{Meta, ResourceClaim};
+use kactor_cache::devices::{CLAIM_FINALIZER, DeviceClaim};
+use kactor_cache::{Meta, ResourceClaim};
 use serde_json::{Value, json};
 
 use crate::devices::allocator::{ClaimAllocation, DeviceAllocator};
@@ -215,9 +215,9 @@ fn reserved_for_with(claim: &ResourceClaim, pod: &PendingPod) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::ObjectChange;
-    use kactor_view::devices::POD_CLAIM_NAME;
-    use kactor_view::fixture::{self, ClusterFixture};
+    use kactor_cache::ObjectChange;
+    use kactor_cache::devices::POD_CLAIM_NAME;
+    use kactor_cache::fixture::{self, ClusterFixture};
 
     use super::*;
 

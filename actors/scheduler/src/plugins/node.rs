@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kactor_model::well_known::UNSCHEDULABLE_TAINT;
-use kactor_view::scheduling::NodeTerm;
-use kactor_view::{Labels, PodSpec, Taint, TaintEffect};
+use kactor_cache::scheduling::NodeTerm;
+use kactor_cache::{Labels, PodSpec, Taint, TaintEffect};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

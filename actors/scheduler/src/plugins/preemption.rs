@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_view::json::fingerprint;
-use kactor_view::{ClusterCache, Labels, Pod};
+use kactor_cache::json::fingerprint;
+use kactor_cache::{ClusterCache, Labels, Pod};
 use serde::Deserialize;
 use serde_json::Value;
 

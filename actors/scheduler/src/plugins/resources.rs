@@ -242,14 +242,14 @@ mod tests {
             ("cpu=2", "memory=4Gi", 87),
             ("", "cpu=4", 50),
         ] {
-            let fixture = kactor_view::fixture::parse(&format!(
+            let fixture = kactor_cache::fixture::parse(&format!(
                 "node/a\npod/x node=a {existing}\npod/p {pod} <- subject"
             ));
             let mut nodes = NodeInfoCache::default();
             fixture
                 .cache()
                 .objects()
-                .for_each(|it| nodes.apply(&kactor_view::ObjectChange::added(it.clone())));
+                .for_each(|it| nodes.apply(&kactor_cache::ObjectChange::added(it.clone())));
             let pending_pod =
                 PendingPod::new(fixture.cache().pods().get(fixture.subject()).unwrap(), Vec::new());
             let plugin = NodeResourcesBalancedAllocation::default();

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_view::scheduling::{HOSTNAME, SpreadConstraint, UnsatisfiableAction, ZONE};
-use kactor_view::{PodSpec, Selector};
+use kactor_cache::scheduling::{HOSTNAME, SpreadConstraint, UnsatisfiableAction, ZONE};
+use kactor_cache::{PodSpec, Selector};
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::ClusterCache;
+use kactor_cache::ClusterCache;
 
 use super::{Scheduler, TopScores};
 use crate::cycle::{self, NoFeasibleNode, ScheduleResult};

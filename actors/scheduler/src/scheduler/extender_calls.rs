@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_view::ClusterCache;
-use kactor_view::json::fingerprint;
+use kactor_cache::ClusterCache;
+use kactor_cache::json::fingerprint;
 
 use super::extender_preemption::PendingPreemptCall;
 use super::{Scheduler, SchedulerStep};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_view::ClusterCache;
+use kactor_cache::ClusterCache;
 
 use crate::dry_run::{CandidateFound, NodeDryRun, PreemptionCandidate, PreemptionResult};
 use crate::extender::{Extender, PodsByNode};

@@ -162,8 +162,8 @@ impl Scheduler {
 
 #[cfg(test)]
 mod tests {
-    use kactor_view::ObjectChange;
-    use kactor_view::fixture::{self, ClusterFixture};
+    use kactor_cache::ObjectChange;
+    use kactor_cache::fixture::{self, ClusterFixture};
 
     use super::*;
     use crate::profile::Profile;

@@ -1,7 +1,7 @@
 //! Tests of the scheduler's steps, bindings and conflicts, and that no node is ever overcommitted.
 
-use kactor_view::ObjectChange;
-use kactor_view::fixture::{self, ClusterFixture, key_of};
+use kactor_cache::ObjectChange;
+use kactor_cache::fixture::{self, ClusterFixture, key_of};
 use proptest::prelude::*;
 
 use super::*;

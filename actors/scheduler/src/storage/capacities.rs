@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_protocol::store::Key;
-use kactor_view::json::{extend_fingerprint, fingerprint};
-use kactor_view::{
+use kactor_cache::json::{extend_fingerprint, fingerprint};
+use kactor_cache::{
     Labels, Object, ObjectChange, PersistentVolumeClaim, StorageCapacity, StorageClass,
 };
 

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use kactor_protocol::policies::{CLUSTER_DNS_ADDRESS, NamedPort, PolicyChunk, PolicySubject};
 use kactor_protocol::store::Key;
-use kactor_view::ClusterCache;
-use kactor_view::network_policies::{AddressGroup, NetworkPolicy};
+use kactor_cache::ClusterCache;
+use kactor_cache::network_policies::{AddressGroup, NetworkPolicy};
 
 use super::{PolicySnapshot, is_in_scope};
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use kactor_protocol::policies::{PolicyChunk, PolicySubject};
 use kactor_protocol::store::Key;
-use kactor_view::network_policies::{AddressGroup, NetworkPolicy};
-use kactor_view::pods::Pod;
-use kactor_view::{ClusterCache, Object, ObjectChange};
+use kactor_cache::network_policies::{AddressGroup, NetworkPolicy};
+use kactor_cache::pods::Pod;
+use kactor_cache::{ClusterCache, Object, ObjectChange};
 
 use super::{
     ChunkKey, EncodedGroup, EncodedPolicy, PolicySnapshot, PolicySubjects, Prefix24,

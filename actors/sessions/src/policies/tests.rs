@@ -1,7 +1,7 @@
 //! Tests of the NetworkPolicy data that each node receives. It is sent in chunks (`PolicyChunk`): a policy, a set of
 //! peer addresses, or the node's own pods ("subjects") with the policies that select them.
 
-use kactor_view::fixture;
+use kactor_cache::fixture;
 
 use super::*;
 

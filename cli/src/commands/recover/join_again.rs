@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use kactor_cluster::host::HostRole;
-use kactor_gateway::pki::private_key_hash;
+use kactor_apiserver::pki::private_key_hash;
 use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::store_swap::{create_private_dir, move_durably, unused_backup_dir};

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use kactor_gateway::pki::private_key_hash;
+use kactor_apiserver::pki::private_key_hash;
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::ca_file::CaFile;
 use kactor_host::data_dir::copies::ProtectedFile;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use kactor_gateway::ClusterRequest;
+use kactor_apiserver::ClusterRequest;
 use kactor_host::admin_api::ca_rotation::CaRotationProgress;
 use kactor_host::admin_api::parse;
 use kactor_host::terminal::escape;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_gateway::rotation::RenewalSchedule;
+use kactor_apiserver::rotation::RenewalSchedule;
 use kactor_host::control::AdminKubeconfigIssuer;
 use kactor_host::data_dir::DataDir;
 use kactor_protocol::ErrorChain;
@@ -130,8 +130,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use kactor_gateway::Pki;
-    use kactor_gateway::pki::CERTIFICATE_LIFETIME;
+    use kactor_apiserver::Pki;
+    use kactor_apiserver::pki::CERTIFICATE_LIFETIME;
     use kactor_protocol::Timestamp;
     use kactor_runtime::env::{BoxFuture, Clock, HostRuntime};
 

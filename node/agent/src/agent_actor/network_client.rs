@@ -1,6 +1,6 @@
 //! The API client and Event recorder that the node's network uses on the node's behalf.
 
-use kactor_ports::NetworkNodeClient;
+use kactor_interfaces::NetworkNodeClient;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::ActorSystem;

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{ContainerState, Driver, SandboxId};
 use kactor_pod::downward::NodeValues;
-use kactor_ports::{ControlPlaneClient, ProbeCounts, TerminationCounts};
+use kactor_interfaces::{ControlPlaneClient, ProbeCounts, TerminationCounts};
 use kactor_protocol::node::BatchKind;
 use kactor_protocol::{HostId, Incarnation, Revision};
 use kactor_runtime::LocalDelivery;

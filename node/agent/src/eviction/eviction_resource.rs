@@ -1,7 +1,7 @@
 //! The host resources that can trigger eviction, and their names.
 
 use kactor_model::quantity::{Format, Quantity};
-use kactor_ports::{HostStats, ResourceStats};
+use kactor_interfaces::{HostStats, ResourceStats};
 
 pub const MEMORY_PRESSURE: &str = "MemoryPressure";
 pub const DISK_PRESSURE: &str = "DiskPressure";
@@ -27,8 +27,8 @@ impl EvictionResource {
         }
     }
 
-    pub fn signal(self) -> kactor_ports::EvictionSignal {
-        use kactor_ports::EvictionSignal;
+    pub fn signal(self) -> kactor_interfaces::EvictionSignal {
+        use kactor_interfaces::EvictionSignal;
         match self {
             Self::Memory => EvictionSignal::Memory,
             Self::Storage => EvictionSignal::Storage,

@@ -15,7 +15,7 @@ use kactor_pod::requests::qos_class;
 use kactor_pod::spec::{Container, Pod};
 use kactor_pod::status::NODE_PRESSURE_PREFIX;
 use kactor_pod::termination::TerminationReason;
-use kactor_ports::HostStats;
+use kactor_interfaces::HostStats;
 
 use crate::eviction::eviction_resource::{EvictionResource, MEMORY_PRESSURE};
 use crate::eviction::storage_eviction::{EVICTED, GRACE_SECONDS, PodResourceUsage};

@@ -13,7 +13,7 @@ use kactor_images::pull_records::{ImageAccess, PullCredentials, PullIntent};
 use kactor_images::{ImageError, ImageReference, PullKeyring, PullRecords};
 use kactor_pod::event::warning;
 use kactor_pod::spec::Pod;
-use kactor_ports::RuntimeOperation;
+use kactor_interfaces::RuntimeOperation;
 use kactor_protocol::ErrorChain;
 
 use crate::action::ActionEventSender;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_drivers::image::Image;
-use kactor_ports::ResourceStats;
+use kactor_interfaces::ResourceStats;
 
 /// Interval between scans while the disk has space (kubelet ImageGCPeriod).
 const GC_PERIOD: Duration = Duration::from_secs(300);

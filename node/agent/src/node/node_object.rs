@@ -15,7 +15,7 @@ use kactor_json::{Value, json};
 use kactor_model::quantity::{Format, Quantity};
 use kactor_model::well_known::{ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL};
 use kactor_pod::huge_pages;
-use kactor_ports::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
+use kactor_interfaces::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
 use kactor_protocol::node::{LOCAL_PV_ROOT_ANNOTATION, SERVES_DNS_LABEL};
 use kactor_protocol::time::Timestamp;
 

@@ -10,7 +10,7 @@ use kactor_drivers::status::{ContainerState, SandboxStatus};
 use kactor_pod::failure::{PodStep, start_errors};
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::ObservedPod;
-use kactor_ports::{ProtectionGap, ProtectionGapKind};
+use kactor_interfaces::{ProtectionGap, ProtectionGapKind};
 
 /// A step is a problem once it has failed again this long after its first failure.
 const REPORT_AFTER: Duration = Duration::from_secs(20);

@@ -10,7 +10,7 @@ use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_pod::admission::placement::{NODE_AFFINITY_REASON, NodeConstraints};
 use kactor_pod::spec::Pod;
 use kactor_pod::termination::{NODE_SHUTDOWN_REASON, TERMINATED_REASON};
-use kactor_ports::ManifestFiles;
+use kactor_interfaces::ManifestFiles;
 
 const CONFIG_HASH_ANNOTATION: &str = "kubernetes.io/config.hash";
 const CONFIG_SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";

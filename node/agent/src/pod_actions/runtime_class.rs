@@ -6,7 +6,7 @@
 
 use kactor_drivers::driver::Driver;
 use kactor_pod::spec::Pod;
-use kactor_ports::ControlPlaneClient;
+use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::node::ApiTarget;
 
 use crate::api::{ApiCallError, get_object};

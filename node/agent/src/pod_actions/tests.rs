@@ -17,7 +17,7 @@ use kactor_json::Value;
 use kactor_pod::event::PodEvent;
 use kactor_pod::references::FetchedObjects;
 use kactor_pod::state_machine::{ActionTarget, ObservedPod};
-use kactor_ports::{ControlPlaneClient, NoResponseError};
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
 use kactor_volumes::volume_spec::VolumeSource;

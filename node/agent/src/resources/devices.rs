@@ -14,7 +14,7 @@ use kactor_json::Value;
 use kactor_model::quantity;
 use kactor_pod::spec::{Container, Pod, PodResourceClaim};
 use kactor_pod::termination::TerminationReason;
-use kactor_ports::ControlPlaneClient;
+use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::ApiTarget;
 use kactor_runtime::env::Env;

@@ -17,7 +17,7 @@ use kactor_drivers::session::{AttachSpec, ExecSession, ExecSpec, OnDrop};
 use kactor_drivers::spec::{ContainerId, Stdin, Terminal};
 use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
 use kactor_pod::spec::Metadata;
-use kactor_ports::{LogStream, PodDialer, PodStreams, StreamSource};
+use kactor_interfaces::{LogStream, PodDialer, PodStreams, StreamSource};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{Channels, LogOptions, OpenStream, OpenStreamError, StreamPurpose};
 use kactor_runtime::env::Env;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use futures::executor::block_on;
 use http::{HeaderValue, Method};
-use kactor_ports::NoResponseError;
+use kactor_interfaces::NoResponseError;
 use kactor_protocol::node::ApiReply;
 
 use super::*;

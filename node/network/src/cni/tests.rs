@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use kactor_json::json;
-use kactor_ports::PortMapping;
+use kactor_interfaces::PortMapping;
 use kactor_runtime::env::HostRuntime;
 use tempfile::TempDir;
 

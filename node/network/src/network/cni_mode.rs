@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-use kactor_ports::PodNetworkRequest;
+use kactor_interfaces::PodNetworkRequest;
 use kactor_protocol::ErrorChain;
 
 use super::NodeNetwork;

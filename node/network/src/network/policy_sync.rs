@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_json::Value;
-use kactor_ports::{PolicyName, ProtectionGap, ProtectionGapKind, UnenforcedPolicies};
+use kactor_interfaces::{PolicyName, ProtectionGap, ProtectionGapKind, UnenforcedPolicies};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
 use kactor_runtime::watch;

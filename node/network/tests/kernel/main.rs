@@ -19,7 +19,7 @@ use kactor_json::{Value, json};
 use kactor_network::cidr::IpFamily;
 use kactor_network::netns;
 use kactor_network::network::{NetworkConfig, NodeNetwork, purge};
-use kactor_ports::{
+use kactor_interfaces::{
     NetworkWatchSink, PodDialer, PodNetworkBackend, PortMapping, ServiceLinkProvider,
 };
 use kactor_protocol::node::NodeWatchKind;

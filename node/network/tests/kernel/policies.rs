@@ -13,7 +13,7 @@ use kactor_network::network::{NodeNetwork, purge};
 use kactor_network::nft;
 use kactor_network::nft::fingerprint;
 use kactor_network::nft::message::NftBatch;
-use kactor_ports::{NetworkWatchSink, PodNetworkBackend};
+use kactor_interfaces::{NetworkWatchSink, PodNetworkBackend};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
 

@@ -9,7 +9,7 @@ use kactor_api::{Operation, PatchType};
 use kactor_json::json;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_protocol::store::Key;
-use kactor_view::{Object, ObjectChange, Phase, Pod};
+use kactor_cache::{Object, ObjectChange, Phase, Pod};
 
 use super::{Interruption, Simulation, namespaced_name, resource_of};
 use crate::what_if::query::{PodPrediction, WhatIfError};

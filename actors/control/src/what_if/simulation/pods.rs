@@ -7,7 +7,7 @@ use kactor_json::json;
 use kactor_protocol::store::Key;
 use kactor_scheduler::SchedulingOutcome;
 use kactor_scheduler::scheduler::SchedulerStep;
-use kactor_view::{Object, ObjectChange};
+use kactor_cache::{Object, ObjectChange};
 
 use super::{Interruption, Simulation, namespaced_name, resource_of};
 

@@ -4,7 +4,7 @@ use kactor_api::{Operation, PatchType};
 use kactor_json::json;
 use kactor_model::json;
 use kactor_protocol::store::Key;
-use kactor_view::{Object, ObjectChange};
+use kactor_cache::{Object, ObjectChange};
 
 use super::{Simulation, namespaced_name, resource_of};
 use crate::what_if::query::WhatIfError;

@@ -1,7 +1,7 @@
 //! Tests of scheduling and preemption with extenders.
 
-use kactor_view::ObjectChange;
-use kactor_view::fixture::{self, ClusterFixture};
+use kactor_cache::ObjectChange;
+use kactor_cache::fixture::{self, ClusterFixture};
 
 use super::*;
 use crate::config::SchedulerConfiguration;

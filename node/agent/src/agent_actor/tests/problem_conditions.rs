@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use kactor_ports::{PodNetworkBackend, PodNetworkError, PortMapping};
+use kactor_interfaces::{PodNetworkBackend, PodNetworkError, PortMapping};
 
 use super::*;
 

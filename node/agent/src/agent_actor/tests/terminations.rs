@@ -2,7 +2,7 @@
 
 use kactor_drivers::ExitReason;
 use kactor_drivers::hollow::HollowExit;
-use kactor_ports::TerminationLabels;
+use kactor_interfaces::TerminationLabels;
 
 use super::*;
 

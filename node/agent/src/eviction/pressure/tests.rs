@@ -1,6 +1,6 @@
 //! Table tests of thresholds, pressure conditions and victim selection.
 
-use kactor_ports::ResourceStats;
+use kactor_interfaces::ResourceStats;
 
 use super::*;
 use crate::eviction::thresholds;

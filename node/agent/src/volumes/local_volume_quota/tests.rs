@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kactor_json::json;
 use kactor_pod::spec::Pod;
-use kactor_ports::{ControlPlaneClient, NoResponseError};
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
 use kactor_volumes::content::VolumePayload;

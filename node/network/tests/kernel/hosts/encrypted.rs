@@ -8,7 +8,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Mutex;
 
 use kactor_network::encryption::KEY_ANNOTATION;
-use kactor_ports::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
+use kactor_interfaces::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
 use kactor_protocol::node::{ApiReply, ApiVerb, CallApi};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
 

@@ -1,0 +1,102 @@
+//! The interface behind the admin endpoints (`/kactor/v1`): inspection queries, `kactor status`, images and snapshots.
+//!
+//! This crate only authorizes and forwards these requests; `actors/host` implements them on top of the actor runtime.
+
+use bytes::Bytes;
+use futures::Stream;
+use kactor_json::Value;
+use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_protocol::upgrade::UpgradeRequest;
+use kactor_protocol::{Deadline, HostId};
+use kactor_streams::BoxFuture;
+
+/// A request from `kactor image`.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ImageRequest {
+    /// Imports the images from a tarball on this host, given by its absolute path.
+    Import {
+        path: std::path::PathBuf,
+    },
+    List,
+    Remove {
+        reference: String,
+    },
+}
+
+/// Used in place of a host name to address all hosts.
+pub const ALL_HOSTS: &str = "*";
+
+/// A file that is streamed to the client.
+pub type ByteStream = std::pin::Pin<Box<dyn Stream<Item = Bytes> + Send>>;
+
+/// Serves an administrator's requests about this host.
+pub trait AdminBackend: Send + Sync {
+    fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply>;
+
+    /// Queries another host, or all of them (`*`), and merges their rows into one reply in which each row names its
+    /// host. The error message is shown to the user.
+    fn inspect_hosts(
+        &self,
+        host: String,
+        query: InspectionQuery,
+    ) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            if host != ALL_HOSTS {
+                return Err(format!(
+                    "cannot query {host}: this host has no connections to other hosts"
+                ));
+            }
+            kactor_json::to_value(self.inspect(query).await).map_err(|it| it.to_string())
+        })
+    }
+
+    /// Simulates the caller's change on a copy of the cluster. The error message is shown to the user.
+    fn what_if(&self, _: kactor_api::Caller, _: Value) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async { Err("this host has no cache of the cluster's objects".to_owned()) })
+    }
+
+    /// Forwards a step of `kactor upgrade` to a host. Returns `None` if this server has no hosts to upgrade.
+    fn upgrade(&self, _: HostId, _: UpgradeRequest, _: Deadline) -> BoxFuture<'_, Option<Value>> {
+        Box::pin(async { None })
+    }
+
+    /// Serves `/kactor/v1/history` or an endpoint below it. The implementation authorizes the caller.
+    fn history(
+        &self,
+        _endpoint: Option<String>,
+        _: kactor_api::Caller,
+        _: crate::query::Query,
+        _: kactor_protocol::time::Deadline,
+    ) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+        Box::pin(async { Err(kactor_api::Status::path_not_found()) })
+    }
+
+    /// Cluster-level metrics in the Prometheus text format.
+    fn metrics(&self) -> String {
+        String::new()
+    }
+
+    /// Adds the metrics of this host's replica, disk and connections.
+    fn write_host_metrics(&self, _: &mut kactor_metrics::MetricsPage) {}
+
+    /// The metrics of this host's ingress proxy, which may run in another process.
+    fn ingress_metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(async { String::new() })
+    }
+
+    /// The JSON object that `kactor status` prints.
+    fn status(&self) -> BoxFuture<'_, Value>;
+
+    /// The content of `kactor snapshot save`: the state and the cluster's keys. Anyone who obtains it controls the
+    /// cluster.
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>>;
+
+    /// The names, sizes and times of the snapshots in this host's snapshot directory.
+    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+        Box::pin(async { Err(kactor_api::Status::path_not_found()) })
+    }
+
+    /// Executes a `kactor image` request on this host's node. The error message is shown to the user.
+    fn images(&self, request: ImageRequest) -> BoxFuture<'_, Result<Value, String>>;
+}

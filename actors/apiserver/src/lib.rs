@@ -1,0 +1,76 @@
+//! The API server's HTTP layer: the Kubernetes REST API over HTTPS, with connections, authentication and routing, on
+//! top of kactor-api.
+//!
+//! `listener` owns the sockets and TLS, `pipeline` drives each request, and `resources` implements the verbs. `route`,
+//! `query`, `options` and `negotiate` are pure and have table-driven tests. Nothing here knows about specific kinds or
+//! writes state; that is up to kactor-api. rustls is used only in `listener`, `rotation` and `tls*`. `egress` makes the
+//! API server's own outgoing requests.
+
+mod actor_metrics;
+mod admin_backend;
+mod api_server;
+mod authn;
+mod bulk_executors;
+mod classify;
+mod cluster_handler;
+mod dependency_metrics;
+mod discovery;
+mod fairness;
+pub mod fuzz;
+pub mod health;
+mod host_upgrade;
+mod http_request;
+mod in_flight;
+pub mod kubeconfig;
+mod listener;
+mod logs;
+mod merged;
+mod metrics;
+pub mod negotiate;
+pub mod options;
+mod pipeline;
+pub mod pki;
+mod pretty;
+mod protobuf;
+mod proxy;
+mod read_body;
+mod remote_documents;
+mod request_audit;
+mod stale_state_gate;
+mod stream_target;
+mod system_endpoints;
+mod user_limiter;
+pub use kactor_streams::query;
+mod egress;
+mod embedded_registry;
+mod reply;
+mod request_body;
+mod resources;
+pub mod rotation;
+pub mod route;
+pub mod tls;
+mod tls_outgoing;
+mod tls_trust;
+mod ui;
+mod upgrade;
+mod usage;
+pub mod version;
+mod watch;
+
+pub use admin_backend::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
+pub use api_server::{ApiServer, ApiServerConfig};
+pub use bulk_executors::bulk_executors;
+pub use cluster_handler::{ClusterHandler, ClusterRequest, HostMembership};
+pub use egress::EgressClient;
+pub use fairness::ApiServerLimits;
+pub use health::{CheckScope, HealthCheck};
+pub use listener::{
+    ConnectionInfo, ConnectionTimeouts, HttpHandler, ListenError, Listener, serve_stream,
+};
+pub use pki::{CertificateSubject, FrontProxy, Pki, PkiError, ServingNames, TlsIdentity};
+pub use read_body::BODY_BYTES_MAX;
+pub use reply::ReplyBody;
+pub use tls_outgoing::{SkipVerification, client_config as tls_client_config, system_roots_pem};
+pub use ui::{UiFile, UiSessionClient, WebUi};
+pub use usage::KubeletScraper;
+pub use user_limiter::UserLimits;

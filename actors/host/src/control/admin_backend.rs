@@ -1,0 +1,241 @@
+//! Serves the admin endpoints (`/kactor/v1`) on a control host: inspection, status, images and snapshots.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kactor_api::{Api, UndecryptableSecrets};
+use kactor_cluster::records::ClusterRecords;
+use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
+use kactor_drivers::driver::Driver;
+use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
+use kactor_history::History;
+use kactor_json::{Value, json};
+use kactor_protocol::HostId;
+use kactor_protocol::ids::ReplicaId;
+use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_protocol::time::Deadline;
+use kactor_protocol::upgrade::UpgradeRequest;
+use kactor_runtime::ActorSystem;
+use kactor_runtime::env::Executor;
+use kactor_store::{MembershipControl, Store};
+use kactor_streams::BoxFuture;
+use kactor_transport::{HostTransport, InspectTarget};
+
+use super::host_metrics;
+use super::hosts_status::HostsSnapshot;
+use super::key_proof::KeyProof;
+use super::manifest_sync::ManifestProblems;
+use super::quorum::QuorumProbe;
+use super::serving::store_unready_reason;
+use crate::admin_api::images::run_image_command;
+use crate::admin_api::problems::ProblemKind;
+use crate::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
+use crate::backup::listing::SnapshotListing;
+use crate::backup::scheduler::SnapshotScheduler;
+use crate::data_dir::{DataDir, integrity};
+use crate::dataplane::Dataplane;
+use crate::file_monitor::FileMonitor;
+use crate::format::error_chain;
+use crate::peers::certificate_expiry;
+use crate::rejoin::RejoinFailure;
+use crate::replica::rebuild::PLACEHOLDER_REPLICA;
+use crate::replica::snapshot::{encode_snapshot, host_flags};
+use crate::shared_pki::SharedPki;
+use crate::upgrade::upgrade_actor::UpgradeActor;
+
+/// How long a snapshot request waits for the leader to confirm that the store is current. The snapshot is sent even
+/// without confirmation.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// The data sources behind the admin endpoints.
+pub(super) struct ControlAdminBackend {
+    pub system: ActorSystem,
+    pub store: Store,
+    pub dir: DataDir,
+    /// `None` if scheduled snapshots are disabled.
+    pub snapshots: Option<Arc<SnapshotScheduler>>,
+    pub config: HostSummary,
+    pub manifest_problems: ManifestProblems,
+    pub pki: SharedPki,
+    pub ready: Arc<AtomicBool>,
+    /// The container runtime, if this host has a node.
+    pub container_runtime: Option<Arc<dyn Driver>>,
+    pub records: ClusterRecords,
+    pub members: Arc<dyn MembershipControl>,
+    pub replica_id: ReplicaId,
+    pub store_bytes_max: Option<u64>,
+    pub connections: Arc<HostTransport>,
+    pub rejoin_failure: RejoinFailure,
+    pub quorum: QuorumProbe,
+    pub observer: ControlPlaneObserver,
+    pub dataplane: Dataplane,
+    pub api: Api,
+    /// `None` if history is disabled.
+    pub history: Option<Arc<History>>,
+    pub files: FileMonitor,
+    pub key_proof: Arc<KeyProof>,
+    pub undecryptable: Mutex<UndecryptableSecrets>,
+}
+
+impl AdminBackend for ControlAdminBackend {
+    fn images(&self, command: ImageRequest) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let runtime = self
+                .container_runtime
+                .as_ref()
+                .ok_or("this host has no node, so it has no images")?;
+            run_image_command(runtime, command).await
+        })
+    }
+
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>> {
+        Box::pin(async move {
+            if self.replica_id == PLACEHOLDER_REPLICA {
+                return Err(
+                    "this host's store is being rebuilt; save the snapshot on another control host"
+                        .into(),
+                );
+            }
+            integrity::ensure_intact(self.system.env(), &self.dir)
+                .map_err(|it| error_chain(&it))?;
+            let deadline = self.system.deadline(READ_INDEX_TIMEOUT);
+            let is_current = self.store.read_index(deadline).await.is_ok();
+            let chunks =
+                encode_snapshot(&self.store, &self.dir, host_flags(&self.config), is_current);
+            let chunks = chunks.map_err(|it| error_chain(&it))?;
+            Ok(Box::pin(futures::stream::iter(chunks)) as ByteStream)
+        })
+    }
+
+    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+        let dir = self.dir.clone();
+        let list = async move {
+            let listing = SnapshotListing::of_host(&dir);
+            listing
+                .map(|it| json!(it))
+                .map_err(|it| kactor_api::Status::internal(&error_chain(&it)))
+        };
+        Box::pin(self.system.env().run_on(Executor::Blocking, list))
+    }
+
+    fn write_host_metrics(&self, page: &mut kactor_metrics::MetricsPage) {
+        let env = self.system.env();
+        let has_quorum = store_unready_reason(&self.records, &self.quorum).is_none();
+        host_metrics::write_raft(page, &self.store, &self.members.state(), has_quorum);
+        let free_bytes = env.disk.free_bytes(&self.dir.store()).ok();
+        host_metrics::write_store(page, &self.store, self.store_bytes_max, free_bytes);
+        host_metrics::write_hosts(page, &self.records.hosts(), &self.connections, env.wall());
+    }
+
+    fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply> {
+        Box::pin(self.system.query(query))
+    }
+
+    fn inspect_hosts(
+        &self,
+        host: String,
+        query: InspectionQuery,
+    ) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let target = match host.as_str() {
+                ALL_HOSTS => InspectTarget::All,
+                name => {
+                    InspectTarget::One(HostId::new(name).map_err(|it| format!("{name:?}: {it}"))?)
+                }
+            };
+            Ok(self.connections.inspect_hosts(&self.system, target, query).await)
+        })
+    }
+
+    fn upgrade(
+        &self,
+        host: HostId,
+        request: UpgradeRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Option<Value>> {
+        let response = UpgradeActor::ask(&self.system, host, request, deadline);
+        Box::pin(async move { Some(json!(response.await)) })
+    }
+
+    fn what_if(
+        &self,
+        caller: kactor_api::Caller,
+        query: Value,
+    ) -> BoxFuture<'_, Result<Value, String>> {
+        Box::pin(async move {
+            let query: WhatIfQuery = kactor_json::from_value(query)
+                .map_err(|it| format!("invalid what-if request: {it}"))?;
+            let result = self
+                .observer
+                .simulate(&self.api, caller, query)
+                .await
+                .map_err(|it| it.to_string())?;
+            kactor_json::to_value(result).map_err(|it| it.to_string())
+        })
+    }
+
+    fn history(
+        &self,
+        endpoint: Option<String>,
+        caller: kactor_api::Caller,
+        query: kactor_apiserver::query::Query,
+        deadline: kactor_protocol::Deadline,
+    ) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+        Box::pin(kactor_history::serve(self.history.clone(), endpoint, caller, query, deadline))
+    }
+
+    /// Only the leader reports the controllers' metrics, because only its controllers are active. Otherwise sums over
+    /// all hosts would count them several times.
+    fn metrics(&self) -> String {
+        let is_leader = self.store.leadership().current().local_epoch.is_some();
+        let controllers = if is_leader { self.observer.metrics() } else { String::new() };
+        controllers + &self.snapshots.as_ref().map(|it| it.metrics()).unwrap_or_default()
+    }
+
+    fn ingress_metrics(&self) -> BoxFuture<'_, String> {
+        Box::pin(self.dataplane.metrics())
+    }
+
+    fn status(&self) -> BoxFuture<'_, Value> {
+        Box::pin(async move {
+            let leadership = self.store.leadership().current();
+            let is_bootstrapped = self.ready.load(Ordering::Acquire);
+            let is_serving =
+                is_bootstrapped && store_unready_reason(&self.records, &self.quorum).is_none();
+            let (hosts, members) = (self.records.hosts(), self.members.state());
+            let snapshot = HostsSnapshot {
+                hosts: &hosts,
+                members: &members,
+                leader: leadership.leader,
+                is_leader: leadership.local_epoch.is_some(),
+                own_replica: self.replica_id,
+                cluster: self.records.cluster(),
+                feature_level: self.store.shared_state().read().feature_level(),
+                certificates: certificate_expiry(&self.connections, self.system.env().wall()),
+            };
+            let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
+            let mut problems = self.problems(&snapshot, is_bootstrapped);
+            problems.push(ProblemKind::DamagedFile, self.files.problems());
+            problems.push(ProblemKind::Dataplane, self.dataplane.problem());
+            let control = ControlStatus {
+                cluster: self.records.cluster().to_owned(),
+                leader: leader.map(ToString::to_string),
+                feature_level: snapshot.feature_level(),
+                hosts: snapshot.member_statuses(),
+                snapshots: self.snapshots.as_ref().map(|it| it.status()),
+                store: kactor_replica::build_report(&self.store),
+            };
+            json!(HostStatus {
+                host: self.config.clone(),
+                is_serving,
+                summary: problems.summary(),
+                problems: Some(problems.into_vec()),
+                links: self.connections.report(),
+                uptime_seconds: self.system.env().monotonic().as_secs(),
+                dataplane_pid: self.dataplane.pid(),
+                role: RoleStatus::Control(Box::new(control)),
+            })
+        })
+    }
+}

@@ -1,0 +1,202 @@
+//! Starts the controllers, scheduler, ingress and node, once the cluster's default objects are stored.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::Context;
+use kactor_agent::start::NodeBackends;
+use kactor_agent::start_limiter::PodStartLimiter;
+use kactor_api::{Api, ServiceRange};
+use kactor_control::what_if::ControlPlaneObserver;
+use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
+use kactor_controllers::certificate_requests::SignFn;
+use kactor_controllers::cluster_dns::ClusterDnsController;
+use kactor_controllers::cronjob::HostTimeZone;
+use kactor_controllers::node_ipam::CidrRange;
+use kactor_controllers::root_ca::RootCaBundle;
+use kactor_ingress::IngressWorkers;
+use kactor_runtime::ActorSystem;
+use kactor_runtime::env::Executor;
+use kactor_sessions::streams::SessionStreams;
+use kactor_store::MembershipControl;
+
+use super::certificates::host_membership;
+use super::manifest_sync::{ManifestProblems, ManifestSync};
+use super::{ingress_polls, role_label, scheduler_config, shared_settings};
+use crate::config::HostConfig;
+use crate::dataplane::{self, Dataplane};
+use crate::host_facts::advertised_address;
+use crate::node::kubelet::KubeletServer;
+use crate::node::startup::{LocalControlPlane, NodeKind, NodeStartContext, start_local_node};
+
+/// The inputs for the components that start once the bootstrap objects (default namespaces, RBAC roles and so on) are
+/// durable.
+pub(super) struct PostBootstrap {
+    pub system: ActorSystem,
+    pub api: Api,
+    pub config: HostConfig,
+    pub manifest_problems: ManifestProblems,
+    pub addresses: Vec<IpAddr>,
+    pub pod_cidr: CidrRange,
+    pub pod_cidr6: Option<CidrRange>,
+    pub service_range: ServiceRange,
+    pub root_ca: RootCaBundle,
+    pub csr_signer: SignFn,
+    pub streams: SessionStreams,
+    pub endpoints: ApiEndpoints,
+    pub members: Arc<dyn MembershipControl>,
+    pub observer: ControlPlaneObserver,
+    pub dataplane: Dataplane,
+    /// The node's components and its kubelet API server.
+    pub node: Option<(NodeBackends, KubeletServer)>,
+}
+
+impl PostBootstrap {
+    pub fn start(mut self) -> anyhow::Result<()> {
+        let control_plane = ControlPlane {
+            system: self.system.clone(),
+            api: self.api.clone(),
+            members: self.members.clone(),
+            streams: self.streams.clone(),
+            endpoints: self.endpoints.clone(),
+            settings: self.settings()?,
+            observer: self.observer.clone(),
+        };
+        self.start_configuration_tasks();
+        let sessions = control_plane.start().context("failed to start the controllers")?;
+        let workers =
+            self.start_ingress().transpose().context("failed to start the ingress controller")?;
+        let ingress_polls = ingress_polls::handler(self.api.store().clone(), workers);
+        let _ = sessions.internal_calls.set(ingress_polls); // The control plane starts only once.
+        let Some((node_dependencies, kubelet_server)) = self.node.take() else { return Ok(()) };
+        let node = NodeStartContext {
+            system: &self.system,
+            config: &self.config,
+            addresses: &self.addresses,
+            kubelet: kubelet_server.endpoint.address(),
+            kind: NodeKind::Primary,
+        };
+        let control = LocalControlPlane { sessions: &sessions, streams: &self.streams };
+        let kubelet = start_local_node(&node, &control, node_dependencies)
+            .context("failed to start the node")?;
+        let start_limiter = PodStartLimiter::default();
+        for index in 2..=self.config.n_nodes {
+            let config = self.config.for_extra_node(index);
+            sessions.node_cache.omit_summaries_for(&config.node_name);
+            let extra_node = NodeStartContext { config: &config, kind: NodeKind::Extra, ..node };
+            let node_dependencies = NodeBackends {
+                start_limiter: Some(start_limiter.clone()),
+                ..NodeBackends::hollow(self.system.env())
+            };
+            start_local_node(&extra_node, &control, node_dependencies)
+                .with_context(|| format!("failed to start node {}", config.node_name))?;
+        }
+        let records = self.endpoints.records.clone();
+        let is_host_key = move |name: &str, key_hash: &[u8; 32]| {
+            host_membership((&records.hosts(), &records.unreadable_hosts()), name, key_hash)
+                == kactor_apiserver::HostMembership::Member
+        };
+        kubelet_server.serve(self.system.env(), kubelet, Box::new(is_host_key))
+    }
+
+    /// Starts the tasks that write this host's role, settings and manifests to the cluster.
+    fn start_configuration_tasks(&self) {
+        let (env, api, config) = (self.system.env(), &self.api, &self.config);
+        let (records, host) = (&self.endpoints.records, &self.endpoints.host);
+        if self.node.is_some() {
+            env.spawn(Executor::Control, role_label::keep_labeled(api.clone(), host.to_string()));
+        }
+        let settings = config.settings.clone();
+        env.spawn(
+            Executor::Control,
+            shared_settings::publish(api.clone(), records.clone(), host.clone(), settings),
+        );
+        if let Some(dir) = config.manifests_dir.clone() {
+            let sync = ManifestSync::new(api.clone(), records.clone(), host.to_string(), dir);
+            env.spawn(Executor::Control, sync.run(self.manifest_problems.clone()));
+        }
+    }
+
+    /// Returns `None` if the ingress controller is disabled.
+    fn start_ingress(&self) -> Option<Result<IngressWorkers, kactor_runtime::ActorStartError>> {
+        let cache = self.observer.cache()?;
+        let (listen, endpoints, own_endpoints) =
+            (self.config.listen, self.endpoints.clone(), self.endpoints.clone());
+        // Use the address in the host record, as the leader does; otherwise this host and the leader would overwrite
+        // each other's Ingress status forever.
+        let address = Arc::new(move || {
+            let record = own_endpoints.records.host(&own_endpoints.host);
+            record.map_or_else(|| advertised_address(listen, None), |it| it.address).ip()
+        });
+        let other_addresses = Arc::new(move || -> Vec<IpAddr> {
+            endpoints.endpoints().into_iter().skip(1).map(|it| it.address).collect()
+        });
+        let Some(ingress_listen) = dataplane::ingress_listen(&self.config) else {
+            let classes = self.config.ingress_classes.clone();
+            kactor_ingress::withdraw_address(
+                self.api.clone(),
+                cache,
+                classes,
+                address,
+                other_addresses,
+            );
+            return None;
+        };
+        let records = self.endpoints.records.clone();
+        let control_hosts = Arc::new(move || {
+            let hosts = records.hosts();
+            let control_hosts = hosts.iter().filter(|it| it.1.is_control() && !it.1.leaving);
+            control_hosts.map(|it| it.0.to_string()).collect()
+        });
+        Some(kactor_ingress::start(kactor_ingress::IngressConfig {
+            system: self.system.clone(),
+            adopted_classes: self.config.ingress_classes.clone(),
+            cluster_domain: self.config.saved.cluster_domain.clone(),
+            api: self.api.clone(),
+            cache,
+            listen: ingress_listen,
+            address,
+            peer_addresses: other_addresses,
+            control_hosts,
+            proxy: self.dataplane.proxy(),
+        }))
+    }
+
+    fn scheduler_config(&self) -> anyhow::Result<kactor_scheduler::SchedulerConfiguration> {
+        let Some(file) = &self.config.scheduler_config_file else { return Ok(Default::default()) };
+        let configuration = scheduler_config::read(file)?;
+        if !configuration.notes.is_empty() {
+            tracing::warn!("{}: {}", file.display(), configuration.notes.join("; "));
+        }
+        Ok(configuration)
+    }
+
+    /// The cluster settings for the controllers and the scheduler.
+    fn settings(&self) -> anyhow::Result<ControlPlaneSettings> {
+        Ok(ControlPlaneSettings {
+            pod_cidr: self.pod_cidr,
+            pod_cidr6: self.pod_cidr6,
+            root_ca: self.root_ca.clone(),
+            cluster_dns: ClusterDnsController { address: self.service_range.dns() },
+            sign: Some(self.csr_signer.clone()),
+            host_time_zone: host_time_zone(),
+            scheduler: self.scheduler_config()?,
+            #[cfg(debug_assertions)]
+            before_reconcile: crate::test_hooks::panic_hook()?,
+            #[cfg(not(debug_assertions))]
+            before_reconcile: None,
+        })
+    }
+}
+
+/// As in kube-controller-manager, an invalid setting means UTC.
+fn host_time_zone() -> HostTimeZone {
+    let variable = std::env::var("TZ").ok();
+    HostTimeZone::detect(variable.as_deref(), |path| std::fs::read(path)).unwrap_or_else(|error| {
+        tracing::warn!(
+            setting = error.setting,
+            "failed to load the host's time zone, so CronJobs without timeZone use UTC; correct TZ or /etc/localtime"
+        );
+        HostTimeZone::default()
+    })
+}

@@ -1,0 +1,59 @@
+//! The serving certificate of a control host's kubelet API, which includes the node's current address.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
+use kactor_apiserver::tls::ServingCertificate;
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Env, Executor};
+
+use crate::host_facts;
+use crate::shared_pki::SharedPki;
+
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Issues the certificate, and reissues it when it is due or the node's address or the CA changes. It always includes
+/// the `fixed` addresses.
+pub fn issue_and_renew(
+    env: &Env,
+    pki: &SharedPki,
+    node: &str,
+    listen: IpAddr,
+    fixed: Vec<IpAddr>,
+) -> Result<Arc<ServingCertificate>, ServingCertError> {
+    let (issue_env, issuer, node) = (env.clone(), pki.clone(), node.to_owned());
+    let issue: IssueServingCertFn = Arc::new(move || {
+        let addresses = fixed.iter().copied().chain(host_facts::addresses(listen));
+        issuer.current().issue_node_serving(
+            &issue_env,
+            &node,
+            &Vec::from_iter(BTreeSet::from_iter(addresses)),
+        )
+    });
+    let mut current_sans = host_facts::current_addresses(listen);
+    let first = issue()?;
+    let serving = Arc::new(ServingCertificate::new(&first)?);
+    rotation::spawn_renewal(env, serving.clone(), &first, issue.clone());
+    let (reissue, cert) = (issue.clone(), serving.clone());
+    pki.on_change(move |_| Ok(cert.set(&reissue()?)?));
+    let (sleep_env, cert) = (env.clone(), serving.clone());
+    env.spawn(Executor::Control, async move {
+        loop {
+            sleep_env.sleep(ADDRESS_CHECK_INTERVAL).await;
+            let current = host_facts::current_addresses(listen);
+            if current.is_empty() || current == current_sans {
+                continue;
+            }
+            match issue().map_err(ServingCertError::from).and_then(|it| Ok(cert.set(&it)?)) {
+                Ok(()) => current_sans = current,
+                Err(error) => {
+                    tracing::warn!(error = %ErrorChain(&error), "failed to reissue the kubelet's certificate; will retry");
+                }
+            }
+        }
+    });
+    Ok(serving)
+}

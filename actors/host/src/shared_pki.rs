@@ -1,0 +1,115 @@
+//! A control host's current CAs, which `kactor rotate ca` replaces while the host runs.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use anyhow::Context;
+use kactor_apiserver::Pki;
+use kactor_apiserver::pki::CaSet;
+use kactor_runtime::watch;
+
+use crate::data_dir::ca_file::{CaFile, KEYS_MAX};
+use crate::data_dir::copies::ProtectedFile;
+use crate::data_dir::{DataDir, stored_file};
+
+type ChangeCallback = Box<dyn Fn(&Pki) -> anyhow::Result<()> + Send>;
+
+/// Clones share one state.
+#[derive(Clone)]
+pub struct SharedPki(Arc<SharedPkiInner>);
+
+struct SharedPkiInner {
+    dir: DataDir,
+    current: watch::Sender<Arc<Pki>>,
+    /// Newest first. The lock also orders changes of `current`.
+    keys: Mutex<Vec<String>>,
+    callbacks: Mutex<Vec<ChangeCallback>>,
+    /// The last version for which all callbacks succeeded.
+    applied_version: AtomicU64,
+}
+
+impl SharedPki {
+    /// Uses the CAs of the last rotation, or else `initial`.
+    pub fn open(dir: &DataDir, initial: Pki) -> anyhow::Result<Self> {
+        let path = CaFile::control_path(dir);
+        let (keys, pki) = match CaFile::read(&path)? {
+            None => (vec![initial.ca_key_pem()], initial),
+            Some(CaFile { ca_set, keys }) => {
+                let pki = initial.with_ca_set(&ca_set, &keys).with_context(|| {
+                    format!("failed to load {}; copy it from another control host", path.display())
+                })?;
+                (keys, pki)
+            }
+        };
+        Ok(Self(Arc::new(SharedPkiInner {
+            dir: dir.clone(),
+            current: watch::Sender::new(Arc::new(pki)),
+            keys: Mutex::new(keys),
+            callbacks: Mutex::default(),
+            applied_version: AtomicU64::new(0),
+        })))
+    }
+
+    pub fn current(&self) -> Arc<Pki> {
+        self.0.current.borrow().clone()
+    }
+
+    pub fn ca_set(&self) -> CaSet {
+        self.current().ca_set()
+    }
+
+    /// Returns the CAs together with their private keys.
+    pub(crate) fn export(&self) -> CaFile {
+        let keys = lock(&self.0.keys);
+        CaFile { ca_set: self.ca_set(), keys: keys.clone() }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<Pki>> {
+        self.0.current.subscribe()
+    }
+
+    /// Registers a component that must reload the CAs when they change. The callback may be called again for the same
+    /// ones.
+    pub(crate) fn on_change(&self, callback: impl Fn(&Pki) -> anyhow::Result<()> + Send + 'static) {
+        lock(&self.0.callbacks).push(Box::new(callback));
+    }
+
+    /// Saves and uses these CAs if they are newer. Fails without a change if a private key is missing.
+    pub(crate) fn adopt(&self, mut file: CaFile) -> anyhow::Result<()> {
+        let mut keys = lock(&self.0.keys);
+        if file.ca_set.version > self.ca_set().version {
+            let others: Vec<_> =
+                keys.iter().filter(|it| !file.keys.contains(it)).cloned().collect();
+            file.keys.extend(others);
+            file.keys.truncate(KEYS_MAX);
+            let pki = self.current().with_ca_set(&file.ca_set, &file.keys)?;
+            ProtectedFile::RotatedCas.write(&self.0.dir, &stored_file::encode(&file)?)?;
+            tracing::info!(version = file.ca_set.version, "the cluster's CAs have changed");
+            *keys = file.keys;
+            self.0.current.send_replace(Arc::new(pki));
+        }
+        drop(keys);
+        self.apply()
+    }
+
+    /// Calls all callbacks, unless they have already succeeded for the current CAs.
+    pub(crate) fn apply(&self) -> anyhow::Result<()> {
+        let callbacks = lock(&self.0.callbacks);
+        let pki = self.current();
+        let version = pki.ca_set().version;
+        if version != self.applied_version() {
+            let results: Vec<_> = callbacks.iter().map(|it| it(&pki)).collect();
+            results.into_iter().collect::<anyhow::Result<()>>()?;
+            self.0.applied_version.store(version, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn applied_version(&self) -> u64 {
+        self.0.applied_version.load(Ordering::SeqCst)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

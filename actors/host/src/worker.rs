@@ -1,0 +1,561 @@
+//! A worker: a host without its own store or API, whose node holds a session with any available control host.
+//!
+//! Its API port proxies TCP connections to a live control host, so a kubeconfig or a pod can use any host's address.
+//! The control hosts report the current host list (`AnnounceActor`), which is used for connections, the session, the
+//! API proxy (`ApiProxy`) and the next start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use kactor_agent::ports::{ControlPlaneClient, SessionClient};
+use kactor_agent::session_client::RemoteSessionClient;
+use kactor_agent::start;
+use kactor_agent::streams_actor::StreamRoutes;
+use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
+use kactor_cluster::host::{HostRole, KnownHost};
+use kactor_cluster::hosts_actor::HostInfo;
+use kactor_apiserver::TlsIdentity;
+use kactor_apiserver::pki::{self, HostKey, RequestedUsage};
+use kactor_apiserver::tls::ServingCertificate;
+use kactor_protocol::ErrorChain;
+use kactor_protocol::certificates::RenewedCertificate;
+use kactor_protocol::message::PeerRole;
+use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_protocol::{HostId, Incarnation};
+use kactor_api_proxy::{ApiProxy, ProxyLimits};
+use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::{ActorSystem, ChildSpec, watch};
+use kactor_transport::{
+    ConnectionsActor, HostDirectory, HostEntry, HostTransport, HostTransportConfig, KubeletRenewal,
+    PeerDiscoveryActor, PemCredentials, RenewalActor, RenewalConfig,
+};
+
+use self::admin::WorkerAdminHandler;
+use self::ca_files::WorkerCas;
+use self::ingress::IngressPoller;
+use crate::ca_sync::CaSync;
+use crate::ca_sync_actor::CaSyncActor;
+use crate::config::{HostConfig, LOCAL_DELIVERY, config_summary};
+use crate::data_dir::copies::ProtectedFile;
+use crate::data_dir::host_identity::HostIdentity;
+use crate::data_dir::{DataDir, HOST_KEY, KUBELET_CERTIFICATE};
+use crate::dataplane::{self, Dataplane};
+use crate::file_monitor::FileMonitor;
+use crate::format::error_chain;
+use crate::join::save_kubelet_certificate;
+use crate::logging::recent_log_actor::RecentLogActor;
+use crate::network::bind;
+use crate::node::create_node_dependencies;
+use crate::node::kubelet::{self, KubeletListener, KubeletServer};
+use crate::node::startup::{self, NodeKind, NodeStartContext};
+use crate::peers::directory_entries;
+use crate::runtime_kind::RuntimeKind;
+use crate::{host_facts, open_files, release};
+
+mod admin;
+mod ca_files;
+mod ingress;
+
+/// The running components of a worker.
+pub struct WorkerHost {
+    pub system: ActorSystem,
+    pub api_proxy: Arc<ApiProxy>,
+    pub kubelet: KubeletListener,
+    connections: Arc<HostTransport>,
+    session: Arc<RemoteSessionClient>,
+    membership: Arc<WorkerMembership>,
+    dataplane: Dataplane,
+}
+
+/// What this worker knows about the control hosts and its own membership.
+pub struct WorkerMembership {
+    dir: DataDir,
+    host: HostId,
+    connections: Arc<HostTransport>,
+    control_hosts: watch::Sender<Vec<HostId>>,
+    identity: Mutex<HostIdentity>,
+    /// Whether the cluster recognized this host when the host last announced itself to a control host.
+    is_member: AtomicBool,
+    /// Why the cluster rejects this host, for example because its kactor version is too old.
+    rejection: watch::Sender<Option<String>>,
+    /// Why the responding control hosts do not confirm this host's membership, for example because of a split brain.
+    unconfirmed_reason: watch::Sender<Option<String>>,
+}
+
+impl WorkerMembership {
+    fn update_hosts(&self, hosts: Vec<KnownHost>) {
+        self.connections.directory().set(directory_entries(hosts.iter(), &self.host));
+        self.control_hosts.send_if_modified(|it| {
+            let names = control_host_ids(&hosts);
+            let changed = *it != names;
+            *it = names;
+            changed
+        });
+        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        if identity.hosts == hosts {
+            return;
+        }
+        identity.hosts = hosts;
+        if let Err(error) = identity.write(&self.dir) {
+            // Not fatal: this matters only for a start at which none of the previously saved hosts is reachable.
+            tracing::warn!(error = %ErrorChain(&*error), "failed to save the list of control hosts");
+        }
+    }
+
+    /// Returns the control hosts, connected ones first.
+    pub fn control_hosts_by_preference(&self) -> Vec<HostId> {
+        let live = self.connections.connected_hosts().borrow().clone();
+        let mut hosts = self.control_hosts.borrow().clone();
+        hosts.sort_by_key(|it| !live.contains(it));
+        hosts
+    }
+
+    pub fn unconfirmed_reason(&self) -> Option<String> {
+        self.unconfirmed_reason.borrow().clone()
+    }
+
+    pub fn is_member(&self) -> bool {
+        self.is_member.load(Ordering::Relaxed)
+    }
+}
+
+fn control_host_ids(hosts: &[KnownHost]) -> Vec<HostId> {
+    let control = hosts.iter().filter(|it| it.role == HostRole::Control);
+    control.map(|it| it.host.clone()).collect()
+}
+
+impl WorkerHost {
+    pub async fn start(env: &Env, config: &HostConfig) -> anyhow::Result<Self> {
+        let identity = config
+            .identity
+            .clone()
+            .context("cannot start a worker that has not joined a cluster")?;
+        if let Some(reason) = unsupported_options(config.runtime, config.n_nodes) {
+            bail!("cannot start worker {}: {reason}", config.node_name);
+        }
+        let addresses = host_facts::addresses(config.preferred_ip());
+        let kubelet_socket = kubelet::bind(&config.dir, config.kubelet_listen, config.listen)?;
+        let socket = bind(config.listen)?;
+        let local_host =
+            LocalWorkerHost::open(env, config, &identity, socket.local_addr()?).await?;
+        let system = local_host.system.clone();
+        let kubelet_server = KubeletServer::with_certificate(
+            &local_host.kubelet_serving_cert,
+            &identity.ca,
+            kubelet_socket,
+        )?;
+        let kubelet = kubelet_server.endpoint.clone();
+        let membership = local_host.create_membership(config, identity, kubelet.address());
+        local_host.start_actors(config, &membership)?;
+        let cas = WorkerCas::open(
+            &membership,
+            &local_host.renewal,
+            kubelet_server.client_cert_checker(),
+        )?;
+        let ca_sync = CaSync::new(Box::new(cas), &config.dir, &local_host.connections);
+        CaSyncActor::start(&system, &ca_sync)?;
+
+        let session = start::start_session_client(
+            &system,
+            local_host.incarnation,
+            membership.control_hosts.subscribe(),
+        )?;
+        let dataplane = Dataplane::new(env, config);
+        let node_dependencies = create_node_dependencies(env, config, &dataplane)
+            .await?
+            .context("a worker requires a container runtime")?;
+        let runtime = node_dependencies.driver.clone();
+        let node = NodeStartContext {
+            system: &system,
+            config,
+            addresses: &addresses,
+            kubelet: kubelet.address(),
+            kind: NodeKind::Primary,
+        };
+        let routes = StreamRoutes { system: system.clone(), local: None };
+        let started = startup::start_node(&node, session.clone(), routes, node_dependencies)
+            .context("failed to start the node")?;
+        let ingress_listen = dataplane::ingress_listen(config);
+        let poller = IngressPoller::new(env, session.clone(), dataplane.proxy(), ingress_listen);
+        env.spawn(Executor::Node, poller.run());
+        let for_metrics = dataplane.clone();
+        started.kubelet.set_host_metrics(Box::new(move || {
+            let dataplane = for_metrics.clone();
+            Box::pin(async move { dataplane.metrics().await })
+        }));
+
+        let (targets_sender, targets) = watch::channel(Vec::new());
+        env.spawn(
+            Executor::Node,
+            sync_proxy_backends(local_host.connections.clone(), targets_sender),
+        );
+        let connections_max = u32::try_from(open_files::connections_max()).unwrap_or(u32::MAX) / 2;
+        let limits = ProxyLimits { connections_max: connections_max.max(1), ..Default::default() };
+        let proxy =
+            ApiProxy::start(env, socket, targets, limits).context("failed to start the API proxy")?;
+        let proxy = Arc::new(proxy);
+        let admin_handler = WorkerAdminHandler {
+            system: system.clone(),
+            config: config_summary(config),
+            connections: local_host.connections.clone(),
+            membership: membership.clone(),
+            session: session.clone(),
+            api_proxy: proxy.clone(),
+            dataplane: dataplane.clone(),
+            runtime,
+            files: FileMonitor::start(env, &config.dir),
+        };
+        kubelet_server.serve_with_admin(
+            env,
+            started.kubelet,
+            local_host.connections.clone(),
+            Arc::new(admin_handler),
+        )?;
+        Ok(Self {
+            system,
+            api_proxy: proxy,
+            kubelet,
+            connections: local_host.connections,
+            session,
+            membership,
+            dataplane,
+        })
+    }
+
+    /// Whether the node agent has registered with a control host since this start, and the Node is Ready.
+    pub async fn is_ready(&self) -> bool {
+        if !startup::is_registered(&self.system).await {
+            return false;
+        }
+        let response = self.session.call(get_node_request(self.system.host())).await;
+        let response = response.ok().filter(|it| it.code == 200);
+        response.is_some_and(|it| startup::is_node_ready(&it.body))
+    }
+
+    /// The control host that this node has its session with.
+    pub fn session_host(&self) -> Option<HostId> {
+        self.session.host()
+    }
+
+    /// Completes with the reason when this host has a fatal error.
+    pub async fn wait_for_failure(&self) -> String {
+        let mut rejection = self.membership.rejection.subscribe();
+        tokio::select! {
+            biased;
+            reason = self.system.wait_for_failure() => reason.to_string(),
+            Ok(reason) = rejection.wait_for(Option::is_some) => {
+                format!("the cluster rejected this host: {}", reason.as_deref().unwrap_or_default())
+            }
+        }
+    }
+
+    /// Drains in-flight requests, then stops the actors. Pods keep running.
+    pub async fn stop(self, grace: Duration) {
+        self.api_proxy.close();
+        futures::join!(self.kubelet.drain(grace), self.dataplane.drain(grace));
+        self.system.stop_all().await;
+        self.connections.close().await;
+    }
+}
+
+/// The request that reads a host's Node.
+pub(super) fn get_node_request(host: &HostId) -> CallApi {
+    CallApi {
+        verb: ApiVerb::Get,
+        target: ApiTarget {
+            group: String::new(),
+            version: "v1".to_owned(),
+            resource: "nodes".to_owned(),
+            subresource: None,
+            namespace: None,
+            name: Some(host.to_string()),
+        },
+        options: Vec::new(),
+        body: Default::default(),
+    }
+}
+
+/// Explains why a worker cannot run with these options, if it cannot.
+pub fn unsupported_options(runtime: RuntimeKind, n_nodes: u32) -> Option<&'static str> {
+    if runtime == RuntimeKind::None {
+        return Some(
+            "a worker needs a node, and --runtime none starts no node; use --runtime embedded (requires root), \
+             docker, cri or hollow (simulated pods)",
+        );
+    }
+    let reason = "--hollow-nodes is supported only on control hosts; a worker has exactly one node";
+    (n_nodes > 1).then_some(reason)
+}
+
+/// This worker's actor system, its connections and its kubelet serving certificate.
+struct LocalWorkerHost {
+    system: ActorSystem,
+    connections: Arc<HostTransport>,
+    kubelet_serving_cert: Arc<ServingCertificate>,
+    incarnation: Incarnation,
+    renewal: RenewalConfig,
+}
+
+impl LocalWorkerHost {
+    async fn open(
+        env: &Env,
+        config: &HostConfig,
+        identity: &HostIdentity,
+        listen: SocketAddr,
+    ) -> anyhow::Result<Self> {
+        let host = HostId::new(&config.node_name)?;
+        let key = HostKey::open(env, &config.dir.host_dir(), HOST_KEY)
+            .await
+            .context("failed to load the host key")?;
+        let file = config.dir.host_certificate();
+        let cert = std::fs::read_to_string(&file).with_context(|| {
+            format!(
+                "failed to read {}; restore the file, or join the cluster again",
+                file.display()
+            )
+        })?;
+        if let Some((_, not_after)) =
+            pki::validity(&cert).filter(|(_, not_after)| *not_after <= env.wall())
+        {
+            bail!(
+                "this host's certificate expired at {} while it was offline; restart it with the command \
+                     that `kactor token create --role worker` prints",
+                not_after.rfc3339()
+            );
+        }
+        // Certificates issued by kactor 0.1.0 are also valid for serving. Replace them, because clients connect to
+        // workers for the API.
+        // A renewal also brings a lost kubelet certificate back.
+        let is_outdated = pki::allows_server_auth(&cert)
+            || !ProtectedFile::KubeletCertificate.path(&config.dir).exists();
+        let pems = PemCredentials { cert, key: key.pem(), ca: identity.ca.clone() };
+        let serving = Arc::new(ServingCertificate::new(&kubelet_identity(&config.dir, &pems))?);
+        let directory = HostDirectory::new();
+        directory.set(directory_entries(identity.hosts.iter(), &host));
+        let incarnation = Incarnation(env.wall().0);
+        let connections_config =
+            HostTransportConfig { host: host.clone(), boot_id: incarnation, pems, listen };
+        let connections = HostTransport::start(env, connections_config, directory).await?;
+        let system = ActorSystem::with_transport(
+            env.clone(),
+            host,
+            incarnation,
+            LOCAL_DELIVERY,
+            connections.clone(),
+        );
+        connections.attach(&system);
+        let dir = config.dir.clone();
+        let save = move |pems: &PemCredentials| {
+            ProtectedFile::HostCertificate
+                .write(&dir, pems.cert.as_bytes())
+                .map_err(|it| error_chain(&it))
+        };
+        let renewal = RenewalConfig {
+            transport: connections.clone(),
+            key: key.pem(),
+            csr: key.csr(&config.node_name, RequestedUsage::Client)?,
+            save: Arc::new(save),
+            kubelet: Some(kubelet_renewal(
+                (&key, &config.node_name),
+                &config.dir,
+                &serving,
+                config.preferred_address(),
+            )?),
+            is_outdated,
+        };
+        Ok(Self { system, connections, kubelet_serving_cert: serving, incarnation, renewal })
+    }
+
+    fn create_membership(
+        &self,
+        config: &HostConfig,
+        identity: HostIdentity,
+        kubelet: SocketAddr,
+    ) -> Arc<WorkerMembership> {
+        let hosts = identity.hosts.clone();
+        let identity = HostIdentity {
+            listen: config.listen,
+            runtime: config.runtime,
+            kubelet: Some(kubelet),
+            ..identity
+        };
+        if let Err(error) = identity.write(&config.dir) {
+            tracing::warn!(error = %ErrorChain(&*error), "failed to save this host's settings");
+        }
+        Arc::new(WorkerMembership {
+            dir: config.dir.clone(),
+            host: self.system.host().clone(),
+            connections: self.connections.clone(),
+            control_hosts: watch::Sender::new(control_host_ids(&hosts)),
+            identity: Mutex::new(identity),
+            is_member: AtomicBool::new(true),
+            rejection: watch::Sender::new(None),
+            unconfirmed_reason: watch::Sender::new(None),
+        })
+    }
+
+    /// Starts the actors that maintain the certificate, the connections and the host list.
+    fn start_actors(
+        &self,
+        config: &HostConfig,
+        membership: &Arc<WorkerMembership>,
+    ) -> anyhow::Result<()> {
+        RenewalActor::start(&self.system, self.renewal.clone())?;
+        ConnectionsActor::start(&self.system, &self.connections)?;
+        RecentLogActor::start(&self.system)?;
+        PeerDiscoveryActor::start(&self.system, &self.connections, config.peers())?;
+        let (listen, started_at, for_host_info) =
+            (config.preferred_address(), self.incarnation.0, membership.clone());
+        let host_info = move || HostInfo {
+            address: host_facts::advertised_address(listen, for_host_info.source_address()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            feature_level: release::feature_level_max(),
+            started_at: kactor_protocol::Timestamp(started_at),
+        };
+        let (for_candidates, for_hosts, for_membership) =
+            (membership.clone(), membership.clone(), membership.clone());
+        let for_rejection = membership.clone();
+        let hooks = WorkerCallbacks {
+            info: Arc::new(host_info),
+            control_hosts: Arc::new(move || for_candidates.control_hosts_by_preference()),
+            on_hosts: Arc::new(move |hosts| for_hosts.update_hosts(hosts)),
+            on_membership: Arc::new(move |it| {
+                for_membership.is_member.store(it, Ordering::Relaxed)
+            }),
+            on_rejected: Arc::new(move |reason| {
+                drop(for_rejection.rejection.send_replace(Some(reason)))
+            }),
+        };
+        let (system, spec) = (self.system.clone(), ChildSpec::new(ANNOUNCE, Executor::Control));
+        let unconfirmed = membership.unconfirmed_reason.clone();
+        self.system.start(spec, move || {
+            AnnounceActor::new(system.clone(), hooks.clone())
+                .with_unconfirmed_reason_sender(unconfirmed.clone())
+        })?;
+        Ok(())
+    }
+}
+
+impl WorkerMembership {
+    /// The local address that is used to reach the control hosts.
+    fn source_address(&self) -> Option<std::net::IpAddr> {
+        let directory = self.connections.directory();
+        let first = self
+            .control_hosts_by_preference()
+            .into_iter()
+            .find_map(|it| directory.get(&it)?.address);
+        first.and_then(host_facts::source_address_for)
+    }
+}
+
+/// The kubelet server's identity: its own certificate, or the host certificate on hosts that joined before kubelets had
+/// their own.
+fn kubelet_identity(dir: &DataDir, pems: &PemCredentials) -> TlsIdentity {
+    let kubelet_cert = std::fs::read_to_string(dir.host_dir().join(KUBELET_CERTIFICATE)).ok();
+    let kubelet_cert = kubelet_cert.filter(|it| pki::key_hash(it) == pki::key_hash(&pems.cert));
+    TlsIdentity {
+        cert_pem: kubelet_cert.unwrap_or_else(|| pems.cert.clone()),
+        key_pem: pems.key.clone(),
+    }
+}
+
+/// Describes how the kubelet's serving certificate is renewed and installed.
+fn kubelet_renewal(
+    (key, node): (&HostKey, &str),
+    dir: &DataDir,
+    serving: &Arc<ServingCertificate>,
+    listen: SocketAddr,
+) -> anyhow::Result<KubeletRenewal> {
+    let file = dir.host_dir().join(KUBELET_CERTIFICATE);
+    let is_stale = move || {
+        let cert_addresses = pki::ip_addresses(&std::fs::read_to_string(&file).unwrap_or_default());
+        let is_no_longer_local =
+            |it: std::net::IpAddr| host_facts::advertised_address(listen, Some(it)).ip() != it;
+        cert_addresses.into_iter().any(|it| !it.is_loopback() && is_no_longer_local(it))
+    };
+    let (dir, serving, key_pem) = (dir.clone(), serving.clone(), key.pem());
+    let save = move |renewed: &RenewedCertificate| {
+        let (cert_pem, key_pem) = (renewed.certificate.clone(), key_pem.clone());
+        serving
+            .set(&TlsIdentity { cert_pem, key_pem })
+            .map_err(|it| ErrorChain(&it).to_string())?;
+        save_kubelet_certificate(&dir, &renewed.certificate, &renewed.ca)
+            .map_err(|it| error_chain(&it))
+    };
+    Ok(KubeletRenewal {
+        csr: key.csr(node, RequestedUsage::Kubelet)?,
+        save: Arc::new(save),
+        is_stale: Arc::new(is_stale),
+    })
+}
+
+/// Keeps the API proxy's backends in sync with the connected control hosts.
+async fn sync_proxy_backends(
+    connections: Arc<HostTransport>,
+    sender: watch::Sender<Vec<SocketAddr>>,
+) {
+    let (mut live, mut changes) =
+        (connections.connected_hosts(), connections.directory().subscribe());
+    loop {
+        let current =
+            proxy_backends(&connections.directory().snapshot(), &live.borrow_and_update());
+        sender.send_if_modified(|it| {
+            let changed = *it != current;
+            *it = current;
+            changed
+        });
+        let is_open = tokio::select! {
+            biased;
+            it = live.changed() => it.is_ok(),
+            it = changes.next() => it,
+        };
+        if !is_open {
+            return;
+        }
+    }
+}
+
+/// Returns the addresses of the connected control hosts, or of all of them if none is connected, because a dial may
+/// still succeed.
+fn proxy_backends(
+    directory: &BTreeMap<HostId, HostEntry>,
+    live: &BTreeSet<HostId>,
+) -> Vec<SocketAddr> {
+    let control = || directory.iter().filter(|(_, it)| it.roles.contains(&PeerRole::Control));
+    let connected: Vec<SocketAddr> =
+        control().filter(|(host, _)| live.contains(*host)).filter_map(|it| it.1.address).collect();
+    if connected.is_empty() { control().filter_map(|it| it.1.address).collect() } else { connected }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxy_prefers_connected_control_hosts_and_falls_back_to_all() {
+        let host = |name: &str| HostId::new(name).unwrap();
+        let entry = |last_octet: u8, role: PeerRole| HostEntry {
+            key_hash: None,
+            roles: vec![role],
+            address: Some(([192, 0, 2, last_octet], 6443).into()),
+            dial: role == PeerRole::Control,
+        };
+        let directory = BTreeMap::from([
+            (host("a"), entry(1, PeerRole::Control)),
+            (host("b"), entry(2, PeerRole::Control)),
+            (host("w"), entry(3, PeerRole::Worker)),
+        ]);
+        let targets_with = |live: &[&str]| {
+            let live = live.iter().map(|it| host(it)).collect();
+            let addresses =
+                proxy_backends(&directory, &live).into_iter().map(|it| it.ip().to_string());
+            addresses.collect::<Vec<_>>()
+        };
+        assert_eq!(targets_with(&["b", "w"]), ["192.0.2.2"]);
+        assert_eq!(targets_with(&["w"]), ["192.0.2.1", "192.0.2.2"]);
+    }
+}

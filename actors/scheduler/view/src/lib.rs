@@ -1,0 +1,3 @@
+//! kactor-cache under the name that released scheduler plugins use.
+
+pub use kactor_cache::*;

@@ -1,0 +1,93 @@
+//! The web UI: embeds the files of `web/`, and serves the root cause analysis of `kactor why` to the page.
+
+use kactor_apiserver::{UiFile, UiSessionClient, WebUi};
+use kactor_json::{Value, json};
+use kactor_streams::BoxFuture;
+use kactor_why::{ApiReadError, ApiReader, ObjectRef};
+
+macro_rules! embed {
+    ($($path:literal,)*) => {
+        &[$(($path, include_bytes!(concat!("../web/", $path))),)*]
+    };
+}
+
+const FILES: &[(&str, &[u8])] = embed![
+    "api.js",
+    "app.js",
+    "collection.js",
+    "components.js",
+    "format.js",
+    "health.js",
+    "icon.svg",
+    "index.html",
+    "kinds.js",
+    "libraries.js",
+    "pages/actors.js",
+    "pages/history.js",
+    "pages/logs.js",
+    "pages/object.js",
+    "pages/overview.js",
+    "pages/resources.js",
+    "pages/trace.js",
+    "style.css",
+    "table.js",
+    "usage.js",
+    "vendor/LICENSES.txt",
+    "vendor/hooks.umd.js",
+    "vendor/htm.umd.js",
+    "vendor/preact.umd.js",
+    "vendor/uPlot.iife.min.js",
+    "vendor/uPlot.min.css",
+];
+
+const _: () = {
+    let (mut index, mut n_bytes) = (0, 0);
+    while index < FILES.len() {
+        n_bytes += FILES[index].1.len();
+        index += 1;
+    }
+    assert!(n_bytes <= 1_000_000, "the web UI must not exceed 1 MB");
+};
+
+/// The page that is compiled into the binary.
+pub struct EmbeddedUi;
+
+impl WebUi for EmbeddedUi {
+    fn file(&self, path: &str) -> Option<UiFile> {
+        let (_, bytes) = FILES.iter().find(|(name, _)| *name == path)?;
+        let content_type = match path.rsplit_once('.')?.1 {
+            "css" => "text/css; charset=utf-8",
+            "html" => "text/html; charset=utf-8",
+            "js" => "text/javascript; charset=utf-8",
+            "svg" => "image/svg+xml",
+            _ => "text/plain; charset=utf-8",
+        };
+        Some(UiFile { content_type, bytes })
+    }
+
+    fn explain<'a>(&self, client: &'a UiSessionClient, key: &'a str) -> BoxFuture<'a, Value> {
+        Box::pin(async move {
+            let (reader, object) = (SessionReader(client), ObjectRef::from_key(key));
+            let explanation = kactor_why::explain(&reader, &object, None).await;
+            json!(explanation)
+        })
+    }
+}
+
+struct SessionReader<'a>(&'a UiSessionClient);
+
+#[async_trait::async_trait]
+impl ApiReader for SessionReader<'_> {
+    async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError> {
+        let message = match self.0.get(path).await {
+            Ok((200, body)) => return Ok(Some(body)),
+            Ok((404, _)) => return Ok(None),
+            Ok((code, body)) => match body["message"].as_str() {
+                Some(message) => message.to_owned(),
+                None => format!("GET {path} returned status {code}"),
+            },
+            Err(status) => format!("GET {path} failed: {}", status.message),
+        };
+        Err(ApiReadError { message })
+    }
+}
