@@ -22,7 +22,8 @@ pub fn filter(default: &str) -> EnvFilter {
 
 fn with_current_names(filter: &str) -> String {
     let translate = |directive: &str| {
-        let (name, rest) = directive.split_at(directive.find([':', '[', '=']).unwrap_or(directive.len()));
+        let (name, rest) =
+            directive.split_at(directive.find([':', '[', '=']).unwrap_or(directive.len()));
         match RENAMED_CRATES.iter().find(|(released, _)| *released == name) {
             Some((_, current)) => format!("{current}{rest}"),
             // A target is a prefix, so this one would also select kactor_apiserver and kactor_api_proxy.

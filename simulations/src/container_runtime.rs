@@ -7,7 +7,7 @@
 //! comes from the simulation's seed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_agent::hollow::HollowBackends;
@@ -18,6 +18,7 @@ use kactor_drivers::spec::{ContainerId, SandboxId, SandboxSpec};
 use kactor_drivers::status::ExitReason;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::events::{PodId, SimEvent};
 use crate::rng::SimRng;
@@ -211,7 +212,7 @@ struct RuntimeInner {
 
 impl RuntimeInner {
     fn lock(&self) -> MutexGuard<'_, RuntimeState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wake(&self) {

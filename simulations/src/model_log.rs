@@ -7,7 +7,7 @@
 //! the same errors as `raft/replica`: `NotLeader`, `NoQuorum`, and `Timeout` for an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::HostId;
@@ -15,6 +15,7 @@ use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
 use kactor_runtime::env::{Env, Executor};
 use kactor_state::{ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX};
 use kactor_store::{ApplyObserver, LeadershipState, SharedState};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::duration_range::DurationRange;
@@ -207,7 +208,7 @@ impl ModelLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, ModelState> {
-        self.model.lock().unwrap_or_else(PoisonError::into_inner)
+        self.model.lock()
     }
 
     async fn run(self) {

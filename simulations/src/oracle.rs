@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::events::{FinalState, ObservedEvent, SimEvent};
 use crate::trace::Trace;
@@ -193,7 +195,7 @@ impl OracleRunner {
     }
 
     fn lock(&self) -> MutexGuard<'_, RunnerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

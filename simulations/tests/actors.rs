@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
@@ -11,6 +11,7 @@ use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::prelude::*;
 use kactor_runtime::{ExhaustionPolicy, LocalDelivery};
 use kactor_simulations::SimWorld;
+use parking_lot::Mutex;
 
 struct Step {
     sender: u64,
@@ -47,7 +48,7 @@ impl Handler<Ask<Step>> for FlakyActor {
 
     fn handle(&mut self, ask: Ask<Step>, ctx: &mut Context<Self>) {
         let Step { sender, nth } = ask.body;
-        self.handled.lock().unwrap().push((sender, nth));
+        self.handled.lock().push((sender, nth));
         match self.env.random_u64() % 10 {
             0 => panic!("deliberate panic"),
             1 => drop(ask.reply),
@@ -107,7 +108,7 @@ fn run(seed: u64) -> (Vec<Outcomes>, Vec<(u64, u64)>, u32) {
             system.query(InspectionQuery::Inspect { actor: flaky.address().name.clone() }).await;
         let InspectionReply::Inspect { report } = report else { panic!("{report:?}") };
         system.stop_all().await;
-        let handled = handled.lock().unwrap().clone();
+        let handled = handled.lock().clone();
         (outcomes, handled, report.row.restarts)
     })
 }

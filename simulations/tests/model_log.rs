@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use kactor_protocol::time::Deadline;
 use kactor_simulations::model_log::{ModelLog, ModelReplica, ModelTimings};
 use kactor_simulations::{SimRng, SimWorld};
 use kactor_store::{MembershipControl, Store};
+use parking_lot::Mutex;
 
 type Partitions = Arc<Mutex<BTreeSet<(HostId, HostId)>>>;
 
@@ -42,7 +43,7 @@ where
         let is_reachable = {
             let partitions = partitions.clone();
             Arc::new(move |from: &HostId, to: &HostId| {
-                !partitions.lock().unwrap().contains(&(from.clone(), to.clone()))
+                !partitions.lock().contains(&(from.clone(), to.clone()))
             })
         };
         let voters = (1..=3).map(|id| (ReplicaId(id), host(id))).collect();
@@ -79,14 +80,14 @@ impl ModelFixture {
     }
 
     fn isolate(&self, id: u64) {
-        let mut partitions = self.partitions.lock().unwrap();
+        let mut partitions = self.partitions.lock();
         for other in (1..=3).filter(|it| *it != id) {
             partitions.extend([(host(id), host(other)), (host(other), host(id))]);
         }
     }
 
     fn heal(&self) {
-        self.partitions.lock().unwrap().clear();
+        self.partitions.lock().clear();
     }
 
     fn replica(&self, id: u64) -> ModelReplica {

@@ -8,7 +8,7 @@
 
 use std::future::Future;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_drivers::Driver;
@@ -22,6 +22,7 @@ use kactor_json::json;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::Container;
 use kactor_simulations::{BehaviorRules, SimContainerRuntime, SimHost, SimWorld};
+use parking_lot::Mutex;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -46,7 +47,7 @@ where
             let (events, env) = (events.clone(), simulator_host.env().clone());
             Arc::new(move |event| {
                 let at = env.monotonic().as_millis();
-                events.lock().unwrap().push(format!("{at} {event}"));
+                events.lock().push(format!("{at} {event}"));
             })
         };
         let config = (world.rng("runtime w1"), behaviors);
@@ -223,7 +224,7 @@ fn containers_survive_kactor_crash_but_not_power_loss() {
         assert_eq!(it.exit("job", 0).await, (0, ExitReason::Completed));
         assert!(matches!(it.state("web", 0).await, ContainerState::Running { .. }));
         {
-            let events = it.events.lock().unwrap();
+            let events = it.events.lock();
             let exited: Vec<_> = events.iter().filter(|it| it.contains(" exited on ")).collect();
             assert_eq!(exited, ["60000 a of pod default/job (job) exited on w1, attempt 0"]);
         }
@@ -232,7 +233,7 @@ fn containers_survive_kactor_crash_but_not_power_loss() {
         let sandboxes = new_driver.list().await.unwrap();
         assert!(sandboxes.iter().all(|it| it.state == SandboxState::Lost));
         assert!(new_driver.image("web").await.unwrap().is_some(), "images persist on disk");
-        assert_eq!(it.events.lock().unwrap().len(), 2 + 2 + 2, "{:?}", it.events);
+        assert_eq!(it.events.lock().len(), 2 + 2 + 2, "{:?}", it.events);
     });
 }
 
@@ -330,7 +331,7 @@ fn same_seed_produces_same_events() {
                 it.start_container(pod, pod, 0).await.unwrap();
             }
             it.world.sleep(60 * SECOND).await;
-            it.events.lock().unwrap().clone()
+            it.events.lock().clone()
         })
     };
     assert_eq!(run_seed(1), run_seed(1));

@@ -7,11 +7,12 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use kactor_tests::harness::rest::{RestConnection, RestRequest};
 use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, skip, wait_until};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -54,15 +55,15 @@ fn value_of(object: &Value) -> u64 {
 
 impl Ledger {
     fn highest_revision(&self) -> u64 {
-        self.acknowledged.lock().unwrap().keys().next_back().copied().unwrap_or(0)
+        self.acknowledged.lock().keys().next_back().copied().unwrap_or(0)
     }
 
     fn expected(&self, name: &str) -> ExpectedState {
-        self.objects.lock().unwrap().get(name).cloned().unwrap_or_default()
+        self.objects.lock().get(name).cloned().unwrap_or_default()
     }
 
     fn record(&self, name: &str, state: ExpectedState) {
-        self.objects.lock().unwrap().insert(name.to_owned(), state);
+        self.objects.lock().insert(name.to_owned(), state);
     }
 
     /// Writes until the connection fails or the server is overloaded.
@@ -92,7 +93,7 @@ impl Ledger {
             self.record(&name, ExpectedState { acknowledged: new_value, in_flight: None });
             if new_value.is_some() {
                 let write = (name, value);
-                let previous = self.acknowledged.lock().unwrap().insert(revision(&object), write);
+                let previous = self.acknowledged.lock().insert(revision(&object), write);
                 assert_eq!(previous, None, "two writes were given one revision");
             }
             self.count.fetch_add(1, Ordering::Relaxed);
@@ -101,7 +102,7 @@ impl Ledger {
 
     /// Checks the stored state after a restart, and resolves the outcome of in-flight writes from it.
     fn verify(&self, stored: &BTreeMap<String, u64>) {
-        let mut objects = self.objects.lock().unwrap();
+        let mut objects = self.objects.lock();
         for (name, state) in objects.iter_mut() {
             let actual = stored.get(name).copied();
             let allowed = [Some(state.acknowledged), state.in_flight];
@@ -173,7 +174,7 @@ impl WatchedState {
 
 /// Resumes the watch from its last revision and follows it until it is disconnected.
 async fn follow(access: ClientAccess, watched: Arc<Mutex<WatchedState>>) {
-    let last = watched.lock().unwrap().last_revision;
+    let last = watched.lock().last_revision;
     let Ok(connection) = RestConnection::open(&access).await else {
         return;
     };
@@ -182,7 +183,7 @@ async fn follow(access: ClientAccess, watched: Arc<Mutex<WatchedState>>) {
         return;
     };
     while let Some(event) = watch.next().await {
-        watched.lock().unwrap().apply(&event);
+        watched.lock().apply(&event);
     }
 }
 
@@ -260,16 +261,14 @@ async fn crashes_lose_no_acknowledged_write_or_watch_event() {
         revision(&connection.send(&RestRequest::post(CONFIGMAPS, &last)).await.unwrap().object());
     assert!(last > final_revision, "the next revision {last} comes after {final_revision}");
     let watch = spawn_task(follow(ClientAccess::admin(&cluster), watched.clone()));
-    wait_until("the watch reaches the final write", || {
-        match watched.lock().unwrap().last_revision {
-            watched_revision if watched_revision >= last => Ok(()),
-            watched_revision => Err(format!("at {watched_revision} of {last}")),
-        }
+    wait_until("the watch reaches the final write", || match watched.lock().last_revision {
+        watched_revision if watched_revision >= last => Ok(()),
+        watched_revision => Err(format!("at {watched_revision} of {last}")),
     });
     watch.abort();
-    let watched = watched.lock().unwrap();
+    let watched = watched.lock();
     assert_eq!(watched.state, stored, "the watch events reproduce the stored state");
-    for (revision_seen, write) in ledger.acknowledged.lock().unwrap().iter() {
+    for (revision_seen, write) in ledger.acknowledged.lock().iter() {
         assert_eq!(
             watched.writes.get(revision_seen),
             Some(write),

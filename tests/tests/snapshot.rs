@@ -8,12 +8,13 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kactor_tests::harness::process::{self, ProcessOutput};
 use kactor_tests::harness::rest::{RestConnection, RestRequest};
 use kactor_tests::harness::{ClientAccess, NodeRuntime, TestCluster, wait_until};
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -44,7 +45,7 @@ async fn write_until_failure(access: ClientAccess, writer: usize, ledger: Acknow
             return; // The host is stopping.
         }
         let write_revision = revision(&reply.object());
-        ledger.lock().unwrap().insert(name, write_revision);
+        ledger.lock().insert(name, write_revision);
     }
 }
 
@@ -141,11 +142,11 @@ async fn snapshot_taken_under_writes_restores_in_a_new_epoch() {
     let before = prepare(&cluster).await;
     let ledger = AcknowledgedWrites::default();
     let writers = start_writers(&ClientAccess::admin(&cluster), &ledger);
-    wait_until("writes are acknowledged", || match ledger.lock().unwrap().len() {
+    wait_until("writes are acknowledged", || match ledger.lock().len() {
         0..20 => Err("too few".to_owned()),
         _ => Ok(()),
     });
-    let acknowledged = ledger.lock().unwrap().clone();
+    let acknowledged = ledger.lock().clone();
     let file = cluster.dir().join("a.snapshot");
     let saved = save(&cluster, &file);
     assert_eq!(saved["current"], true);
@@ -155,7 +156,7 @@ async fn snapshot_taken_under_writes_restores_in_a_new_epoch() {
     for it in writers {
         it.await.unwrap();
     }
-    let last_acknowledged = ledger.lock().unwrap().values().copied().max().unwrap();
+    let last_acknowledged = ledger.lock().values().copied().max().unwrap();
 
     std::fs::rename(cluster.data_dir(), cluster.dir().join("lost")).unwrap();
     let result = cluster.kactor(&["snapshot", "restore", path_str(&file), "--yes"]);
@@ -180,7 +181,7 @@ async fn snapshot_taken_under_writes_restores_in_a_new_epoch() {
         );
     }
     let snapshot_revision = saved["revision"].as_u64().unwrap();
-    for (name, write_revision) in ledger.lock().unwrap().iter() {
+    for (name, write_revision) in ledger.lock().iter() {
         assert_eq!(
             stored.contains_key(name.as_str()),
             *write_revision <= snapshot_revision,

@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_runtime::env::Env;
 use kactor_store::{Store, StoredObject};
+use parking_lot::Mutex;
 
 use crate::activity::{ActivitySink, NullSink};
 use crate::admission::deps::AdmissionDeps;
@@ -295,13 +296,13 @@ impl Api {
     }
 
     pub(crate) fn client_cas(&self) -> Option<ClientCas> {
-        self.inner.client_cas.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.client_cas.lock().clone()
     }
 
     /// Replaces `ApiOptions::client_cas` and `ApiOptions::keyring_key` after the cluster's CA has changed. The first of
     /// `keyring_keys` encrypts, and all decrypt.
     pub fn set_ca(&self, client_cas: ClientCas, keyring_keys: Vec<[u8; 32]>) {
-        *self.inner.client_cas.lock().unwrap_or_else(PoisonError::into_inner) = Some(client_cas);
+        *self.inner.client_cas.lock() = Some(client_cas);
         self.keyring().set_wrapping_keys(keyring_keys);
     }
 

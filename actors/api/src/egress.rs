@@ -5,7 +5,7 @@
 //! interpreting it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,6 +15,7 @@ use kactor_json::Value;
 use kactor_objects::json;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{BoxFuture, Env};
+use parking_lot::Mutex;
 
 use crate::request::User;
 use crate::webhook_client::endpoint::WebhookEndpoint;
@@ -241,12 +242,12 @@ pub struct MockEgress {
 impl MockEgress {
     /// Registers the handler for `url`.
     pub fn register(&self, url: &str, handler: MockHandler) {
-        let mut handlers = self.handlers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = self.handlers.lock();
         handlers.insert(url.to_owned(), handler);
     }
 
     fn find(&self, url: &str) -> Option<MockHandler> {
-        self.handlers.lock().unwrap_or_else(PoisonError::into_inner).get(url).cloned()
+        self.handlers.lock().get(url).cloned()
     }
 }
 

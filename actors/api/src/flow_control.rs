@@ -5,10 +5,11 @@
 //! always have their upstream definitions, whatever is stored.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kactor_json::Value;
 use kactor_store::{MirrorEvent, MirrorWatch};
+use parking_lot::Mutex;
 
 use crate::store_reader::StoreReader;
 
@@ -127,7 +128,7 @@ impl FlowControlCache {
     }
 
     pub fn current(&self) -> Arc<FlowControlConfig> {
-        let mut guard = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.state.lock();
         let FlowControlCacheState { mirror, config, generation, snapshot } = &mut *guard;
         self.store.drain(mirror, |event| {
             *snapshot = None;

@@ -5,7 +5,7 @@
 //! before it has any object that needs it, and joins, snapshots and restores carry the keys automatically.
 //! `key_rotation.rs` changes the record.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_objects::status::Status;
@@ -16,6 +16,7 @@ use kactor_protocol::store::{
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_store::StoredObject;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::encrypt::{Cipher, CipherError, EncryptionKey, key_id};
@@ -161,11 +162,11 @@ impl Keyring {
     }
 
     pub fn trust(&self) -> KeyTrust {
-        *self.trust.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.trust.lock()
     }
 
     pub fn set_trust(&self, trust: KeyTrust) {
-        *self.trust.lock().unwrap_or_else(PoisonError::into_inner) = trust;
+        *self.trust.lock() = trust;
     }
 
     /// Like [`Self::current`], for a caller that stores something with the keys.
@@ -185,13 +186,13 @@ impl Keyring {
 
     pub fn set_wrapping_keys(&self, keys: Vec<[u8; 32]>) {
         if let Some(current) = &self.wrapping_keys {
-            *current.lock().unwrap_or_else(PoisonError::into_inner) = keys;
+            *current.lock() = keys;
         }
     }
 
     fn wrapping_ciphers(&self) -> Result<Vec<Cipher>, CipherError> {
         let Some(keys) = &self.wrapping_keys else { return Ok(Vec::new()) };
-        let keys = keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let keys = keys.lock();
         let cipher =
             |it: &[u8; 32]| Cipher::new(&[EncryptionKey { id: WRAPPING_KEY_ID, secret: *it }]);
         keys.iter().map(cipher).collect()
@@ -210,7 +211,7 @@ impl Keyring {
             return Ok(self.initial.clone());
         }
         let Some(stored) = self.store.get(&self.key) else { return Ok(self.initial.clone()) };
-        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = self.cached.lock();
         if cached.revision != Some(stored.modified) {
             let record = decode(&self.wrapping_ciphers()?, &stored)?;
             *cached = Arc::new(KeySet::load(Some(stored.modified), record)?);

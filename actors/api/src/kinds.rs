@@ -7,7 +7,7 @@
 //! A sandbox (`Api::sandbox`) is an API over a private copy of the store, for what-if queries. It has its own cache.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kactor_objects::custom::NameTable;
@@ -16,6 +16,7 @@ use kactor_objects::status::Status;
 use kactor_objects::{custom, json, meta};
 use kactor_protocol::store::Key;
 use kactor_store::{MirrorEvent, MirrorWatch, StoredObject};
+use parking_lot::Mutex;
 
 use crate::api_services::{ApiServiceCache, ApiServices};
 use crate::internal_keys::INTERNAL_GROUP;
@@ -134,7 +135,7 @@ impl KindCache {
 
     /// Adds kinds that are served until a CRD or an APIService provides their group.
     pub fn add_fallback_kinds(&self, kinds: Vec<Arc<Kind>>) {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         inner.fallback_kinds.extend(kinds);
         inner.snapshot = None;
     }
@@ -145,7 +146,7 @@ impl KindCache {
     }
 
     fn snapshot(&self) -> Arc<KindSnapshot> {
-        let mut guard = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.inner.lock();
         let KindCacheState {
             mirror,
             crds: crds_by_name,
@@ -186,7 +187,7 @@ impl KindCache {
 
     /// Returns the current APIServices.
     pub fn api_services(&self) -> Arc<ApiServices> {
-        let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut inner = self.inner.lock();
         inner.api_services.current(&self.store).clone()
     }
 }

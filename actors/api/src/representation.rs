@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_json::{Value, json};
@@ -20,6 +20,7 @@ use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_store::StoredObject;
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::body_layout::{BodyLayout, unset_fields_of};
@@ -352,11 +353,11 @@ struct CacheEntries {
 
 impl EncodingCache {
     fn get_decoded(&self, cache_key: &EncodingKey) -> Option<Arc<Value>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).decoded.get(cache_key).cloned()
+        self.inner.lock().decoded.get(cache_key).cloned()
     }
 
     fn put_decoded(&self, cache_key: EncodingKey, object: Arc<Value>) {
-        let mut cache = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.inner.lock();
         if cache.decoded.insert(cache_key.clone(), object).is_none() {
             cache.decoded_order.push_back(cache_key);
         }
@@ -367,11 +368,11 @@ impl EncodingCache {
     }
 
     pub fn get(&self, cache_key: &EncodingKey) -> Option<Bytes> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).bytes.get(cache_key).cloned()
+        self.inner.lock().bytes.get(cache_key).cloned()
     }
 
     pub fn put(&self, cache_key: EncodingKey, bytes: Bytes) {
-        let mut cache = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.inner.lock();
         let len = bytes.len();
         if len > CACHE_BYTES_MAX / 8 {
             return;
@@ -402,7 +403,7 @@ mod tests {
         let cache_key = EncodingKey::new(&Kind::DEFAULT, &key, Revision(7), ResponseFormat::Object);
         for text in ["long", "s", "longer"] {
             encodings.put(cache_key.clone(), Bytes::from_static(text.as_bytes()));
-            let cache = encodings.inner.lock().unwrap();
+            let cache = encodings.inner.lock();
             assert_eq!((cache.size, cache.order.len()), (text.len(), 1));
         }
     }

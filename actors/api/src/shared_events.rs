@@ -4,11 +4,12 @@
 //! A stalled watcher holds on to thousands of changes, so only the most recent events stay attached.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use kactor_objects::registry::Kind;
 use kactor_objects::status::Status;
 use kactor_store::Change;
+use parking_lot::Mutex;
 
 use crate::representation::EncodingKey;
 use crate::request::ResponseFormat;
@@ -42,7 +43,7 @@ impl SharedEvents {
     ) -> Result<Arc<WatchEvent>, Status> {
         let shared: &Arc<ChangeEvents> = &change.derived.get_or_init(Arc::default);
         // The lock is held while encoding, so that watchers on other threads wait instead of repeating the work.
-        let mut events = lock(shared);
+        let mut events = shared.lock();
         if let Some((_, event)) =
             events.iter().find(|it| it.1.event_type == event_type && it.0.is_for(kind, format))
         {
@@ -54,7 +55,7 @@ impl SharedEvents {
         events.push((EncodingKey::new(kind, &change.key, change.revision, format), event.clone()));
         drop(events);
         // A protobuf frame of about the same size may be added later.
-        lock(&self.recent).push(shared, 2 * event.object.len());
+        self.recent.lock().push(shared, 2 * event.object.len());
         Ok(event)
     }
 }
@@ -66,17 +67,13 @@ impl RecentEvents {
         while let Some((oldest, bytes)) = self.queue.front() {
             match oldest.upgrade() {
                 Some(_) if self.bytes <= ATTACHED_BYTES_MAX => return,
-                Some(events) => *lock(&events) = Vec::new(),
+                Some(events) => *events.lock() = Vec::new(),
                 None => {}
             }
             self.bytes -= bytes;
             self.queue.pop_front();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -113,7 +110,7 @@ mod tests {
         drop(change);
         assert!(object.is_unique());
         get(&shared, &new_change(), 10);
-        assert_eq!(lock(&shared.recent).queue.len(), 1);
+        assert_eq!(shared.recent.lock().queue.len(), 1);
     }
 
     #[test]

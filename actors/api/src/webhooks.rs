@@ -6,11 +6,12 @@
 //! never waits here.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kactor_objects::kinds::webhook_configuration::GROUP;
 use kactor_protocol::store::Key;
 use kactor_store::{MirrorEvent, MirrorWatch};
+use parking_lot::Mutex;
 
 use crate::store_reader::StoreReader;
 
@@ -75,12 +76,12 @@ impl AdmissionConfigCache {
     /// audited, so they must not be able to send objects to a new URL.
     pub fn freeze_webhooks(&self) {
         self.current();
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner).are_webhooks_frozen = true;
+        self.inner.lock().are_webhooks_frozen = true;
     }
 
     /// Returns the current webhooks and policies.
     pub fn current(&self) -> Arc<AdmissionConfig> {
-        let mut guard = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.inner.lock();
         let AdmissionCacheState { mirror, configurations, are_webhooks_frozen, policies, snapshot } =
             &mut *guard;
         let mut ignored = BTreeMap::new();

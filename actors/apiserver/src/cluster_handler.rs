@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use kactor_api::{RotationStep, Status};
 use kactor_json::Value;
 use kactor_protocol::time::Deadline;
 use kactor_streams::BoxFuture;
+use parking_lot::Mutex;
 
 /// Maximum size of a join request, which holds a token, a name and a CSR.
 pub(crate) const JOIN_BYTES_MAX: usize = 64 * 1024;
@@ -106,7 +106,7 @@ struct TokenBucket {
 impl JoinRateLimiter {
     /// Consumes one attempt for an address. `now` is monotonic time.
     pub fn acquire(&self, client_ip: IpAddr, now: Duration) -> Result<(), Status> {
-        let mut buckets = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = self.0.lock();
         let mut client_ip = client_key(client_ip);
         if buckets.len() >= ADDRESSES_MAX && !buckets.contains_key(&client_ip) {
             // A bucket that has had time to refill completely can be dropped.
@@ -184,9 +184,9 @@ mod tests {
         let other = |index: u32| IpAddr::from(Ipv4Addr::from_bits(0xc612_0000 + index));
         let n = (0..n_others).filter(|it| limiter.acquire(other(*it), NOW).is_ok()).count();
         assert!(n < ADDRESSES_MAX + JOIN_BURST as usize, "{n}");
-        assert!(limiter.0.lock().unwrap().len() <= ADDRESSES_MAX + 1);
+        assert!(limiter.0.lock().len() <= ADDRESSES_MAX + 1);
         let later = NOW + JOIN_REFILL_INTERVAL * JOIN_BURST;
         assert!(limiter.acquire(other(n_others + 1), later).is_ok(), "old buckets expire");
-        assert_eq!(limiter.0.lock().unwrap().len(), 1);
+        assert_eq!(limiter.0.lock().len(), 1);
     }
 }

@@ -7,7 +7,7 @@
 //! sending cached documents without decompressing them.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{
@@ -21,6 +21,7 @@ use kactor_objects::registry::{Kind, Registry, Subresource};
 use kactor_schema::documents::{
     self, DiscoveryRoot, OpenApiEncoding, ServedKind, ServedSubresource,
 };
+use parking_lot::Mutex;
 
 use crate::merged;
 use crate::merged::cache::{MergeCache, MergeInputs};
@@ -101,7 +102,7 @@ impl DiscoveryHandler {
     /// Returns the documents for the kinds that are currently served.
     fn current_documents(&self) -> Arc<DiscoverySnapshot> {
         let kinds = self.api.kinds();
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         if let Some(it) = latest.as_ref().filter(|it| Arc::ptr_eq(&it.kinds, &kinds)) {
             return it.clone();
         }
@@ -219,11 +220,11 @@ impl DiscoveryHandler {
     }
 
     pub fn advertise(&self, address: String) {
-        *self.advertised_address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        *self.advertised_address.lock() = address;
     }
 
     fn advertised_address(&self) -> String {
-        self.advertised_address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.advertised_address.lock().clone()
     }
 
     fn openid_configuration(&self) -> Value {
@@ -279,7 +280,7 @@ impl DiscoveryHandler {
 impl DiscoverySnapshot {
     fn aggregated(&self, root: DiscoveryRoot, version: &str) -> EncodedDocument {
         let key = format!("{root:?}/{version}");
-        let mut cache = self.aggregated.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.aggregated.lock();
         if let Some(encoded) = cache.get(&key) {
             return encoded.clone();
         }

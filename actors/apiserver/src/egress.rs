@@ -6,7 +6,7 @@
 //! connections with the front proxy certificate. A server configured by a kubeconfig gets that file's credentials.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +25,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use parking_lot::Mutex;
 
 use crate::api_server::ApiServer;
 use crate::pki::TlsIdentity;
@@ -366,7 +367,7 @@ impl EgressState {
 
     fn take_idle(&self, target: &PoolKey) -> Option<HttpConnection> {
         let now = self.env.monotonic();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         let pool = idle.get_mut(target)?;
         while let Some(it) = pool.pop() {
             if it.is_usable(now) {
@@ -378,7 +379,7 @@ impl EgressState {
 
     fn return_idle(&self, target: PoolKey, connection: HttpConnection) {
         let now = self.env.monotonic();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|_, it| {
             it.retain(|it| it.is_usable(now));
             !it.is_empty()

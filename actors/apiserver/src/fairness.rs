@@ -6,7 +6,7 @@
 //! HTTP, so they are not subject to these limits.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
@@ -16,6 +16,7 @@ use kactor_api::{Api, DigestTarget, FlowClassification, FlowControlConfig, Reque
 use kactor_metrics::MetricsPage;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::classify::RequestClass;
 use crate::http_request::HttpRequest;
@@ -69,7 +70,7 @@ struct FairnessState {
 
 impl FairnessState {
     fn levels(&self) -> MutexGuard<'_, PriorityLevels<SeatWaker>> {
-        self.levels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.levels.lock()
     }
 }
 

@@ -5,10 +5,10 @@
 //! read from `/proc/self` on each scrape.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
+use parking_lot::Mutex;
 
 /// Bucket upper bounds in seconds: a subset of upstream's `apiserver_request_duration_seconds`.
 const BUCKETS: &[f64] =
@@ -95,7 +95,7 @@ pub struct RequestMetrics {
 impl RequestMetrics {
     /// Records a completed request. `elapsed` is `None` for streams, whose duration is up to the client.
     pub fn record_request(&self, labels: &RequestLabels, code: u16, elapsed: Option<Duration>) {
-        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut requests = self.requests.lock();
         let series = labels.clone().entry(&mut requests);
         *series.by_code.entry(code).or_default() += 1;
         if let Some(elapsed) = elapsed {
@@ -108,7 +108,7 @@ impl RequestMetrics {
 
     /// Records the remaining validity of the certificate that a request presented.
     pub fn record_client_certificate(&self, time_left: Duration) {
-        let mut histogram = self.client_certificates.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut histogram = self.client_certificates.lock();
         let histogram = histogram.get_or_insert_with(|| Histogram::new(CERTIFICATE_BUCKETS));
         histogram.observe(time_left.as_secs_f64());
     }
@@ -122,21 +122,20 @@ impl RequestMetrics {
     }
 
     fn add_stream(&self, labels: &RequestLabels, delta: i64) {
-        let mut streams = self.long_running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut streams = self.long_running.lock();
         *labels.clone().entry(&mut streams) += delta;
     }
 
     /// Adds the metrics to a page. `in_flight` is (reads, writes).
     pub fn render(&self, in_flight: (usize, usize), connections: usize, page: &mut MetricsPage) {
         self.render_requests(page);
-        let histogram =
-            self.client_certificates.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let histogram = self.client_certificates.lock().clone();
         let help = "Remaining validity of the client certificates of requests.";
         page.histogram_family("apiserver_client_certificate_expiration_seconds", help)
             .series(&[], &histogram.unwrap_or_else(|| Histogram::new(CERTIFICATE_BUCKETS)));
         let help = "Number of open long-running requests.";
         let mut family = page.family("apiserver_longrunning_requests", MetricType::Gauge, help);
-        let streams = self.long_running.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let streams = self.long_running.lock().clone();
         for (labels, n) in streams {
             family.sample(&labels.pairs(), n as f64, None);
         }
@@ -157,7 +156,7 @@ impl RequestMetrics {
     }
 
     fn render_requests(&self, page: &mut MetricsPage) {
-        let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let requests = self.requests.lock();
         let help = "Requests by verb, resource and code.";
         let mut family = page.family("apiserver_request_total", MetricType::Counter, help);
         for (labels, series) in &*requests {
@@ -295,11 +294,11 @@ mod tests {
         }
         metrics.stream_ended(&labels_for(LABELS_LEN_MAX));
         metrics.record_request(&labels_for(0), 200, None);
-        let requests = metrics.requests.lock().unwrap();
+        let requests = metrics.requests.lock();
         assert_eq!(requests.len(), LABELS_LEN_MAX + 1);
         assert_eq!(requests[&labels_for(0)].by_code[&200], 2);
         assert_eq!(requests[&RequestLabels::other("LIST")].by_code[&200], 10);
-        assert_eq!(metrics.long_running.lock().unwrap()[&RequestLabels::other("LIST")], 9);
+        assert_eq!(metrics.long_running.lock()[&RequestLabels::other("LIST")], 9);
     }
 
     #[test]

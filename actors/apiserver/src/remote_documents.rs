@@ -4,7 +4,7 @@
 //! served as stale.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,6 +12,7 @@ use kactor_api::{AggregatedApi, Api, ApiServices};
 use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
+use parking_lot::Mutex;
 
 /// How long a document is cached, and how long to wait before retrying a failed fetch.
 const CACHE_TTL: Duration = Duration::from_secs(60);
@@ -60,7 +61,7 @@ impl RemoteDocumentCache {
     /// Drops the entries of servers that no longer serve anything.
     fn evict_unused(&self, api_services: &ApiServices) {
         let urls: Vec<String> = api_services.iter().map(|it| it.server.url()).collect();
-        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.entries.lock();
         entries.retain(|url, _| urls.iter().any(|it| url.starts_with(it)));
     }
 
@@ -72,7 +73,7 @@ impl RemoteDocumentCache {
     ) -> RemoteDocument {
         let url = format!("{}{path}", aggregated_api.server.url());
         let slot = {
-            let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut entries = self.entries.lock();
             entries.entry(url.clone()).or_default().clone()
         };
         let mut entry = slot.lock().await;

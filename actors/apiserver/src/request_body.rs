@@ -1,7 +1,7 @@
 //! Holds a request body until a handler takes it, and discards one that is not needed.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures::future::select;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::Mutex;
 
 /// How much of an unneeded body is discarded before the connection is closed.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
@@ -24,11 +25,11 @@ impl RequestBody {
     }
 
     pub fn take(&self) -> Option<Incoming> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 
     pub fn put_back(&self, body: Incoming) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(body);
+        *self.0.lock() = Some(body);
     }
 
     /// Discards the rest in the background, so that a client that is still sending gets the response and not a reset.

@@ -4,12 +4,13 @@
 //! with a Status (k8s.io/apiserver pkg/authentication/request/x509). So the handshake only checks that the client holds
 //! the key, and [`ClientCertChecker::verify`] checks the chain, usage and validity.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, ring as ring_provider};
@@ -176,20 +177,20 @@ impl ServingCertificate {
 
     /// The SHA-256 of its public key.
     pub fn key_hash(&self) -> Option<[u8; 32]> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let current = self.current.lock().clone();
         let (_, certificate) = X509Certificate::from_der(current.cert.first()?).ok()?;
         digest(&SHA256, certificate.public_key().raw).as_ref().try_into().ok()
     }
 
     pub fn set(&self, serving: &TlsIdentity) -> Result<(), TlsError> {
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = certified_key(serving)?;
+        *self.current.lock() = certified_key(serving)?;
         Ok(())
     }
 
     /// Sets the certificate for [`HOST_SERVER_NAME`].
     pub fn set_host_key(&self, serving: &TlsIdentity) -> Result<(), TlsError> {
         let certified = certified_key(serving)?;
-        *self.host_key.lock().unwrap_or_else(PoisonError::into_inner) = Some(certified);
+        *self.host_key.lock() = Some(certified);
         Ok(())
     }
 }
@@ -197,9 +198,9 @@ impl ServingCertificate {
 impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         if hello.server_name() == Some(HOST_SERVER_NAME) {
-            return self.host_key.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            return self.host_key.lock().clone();
         }
-        Some(self.current.lock().unwrap_or_else(PoisonError::into_inner).clone())
+        Some(self.current.lock().clone())
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use kactor_api::{MetricsSource, NodeUsage};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
 use kactor_streams::NodeStreams;
+use parking_lot::Mutex;
 
 use crate::proxy::stream::duplex;
 
@@ -70,7 +71,7 @@ impl KubeletScraper {
     }
 
     fn slot(&self, node: &str) -> SharedScrape {
-        let mut scrapes = self.scrapes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scrapes = self.scrapes.lock();
         scrapes.entry(node.to_owned()).or_default().clone()
     }
 
@@ -81,7 +82,7 @@ impl KubeletScraper {
             Ok(scrape) => scrape.started_at.is_some_and(|it| now.saturating_sub(it) < WINDOW_MAX),
             Err(_) => true, // A scrape is in progress.
         };
-        let mut scrapes = self.scrapes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut scrapes = self.scrapes.lock();
         scrapes.retain(|_, slot| is_recent(slot));
     }
 

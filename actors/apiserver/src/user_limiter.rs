@@ -5,8 +5,8 @@
 //! implements the waiting and the RAII guards.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use kactor_api::Status;
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
+use parking_lot::{Mutex, MutexGuard};
 
 mod accounting;
 
@@ -46,7 +47,7 @@ impl PerUserLimiter {
     }
 
     fn lock_accounts(&self) -> MutexGuard<'_, UsageAccounts> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.accounts.lock()
     }
 
     async fn back_off(&self, delay: &mut Duration) {

@@ -7,7 +7,7 @@
 //! Events outnumber all other objects and outlive their pods, so they are cached only if the garbage collector or the
 //! namespace controller has to see them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -15,6 +15,7 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{LeaderEpoch, Revision};
 use kactor_runtime::{watch, yield_now};
 use kactor_store::{Change, Store, StoredObject, Watch, WatchClosed, WatchItem};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
@@ -74,10 +75,6 @@ struct PendingChanges {
     needs_resync: bool,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Default for SharedCache {
     fn default() -> Self {
         let shared = SharedCacheState {
@@ -93,7 +90,7 @@ impl SharedCache {
     /// Returns the current cache. Do not hold it across an await: the next change would have to make a shallow copy
     /// of the cache.
     pub fn snapshot(&self) -> Arc<ClusterCache> {
-        lock(&self.shared.cache).clone()
+        self.shared.cache.lock().clone()
     }
 
     /// Completes when the cache is at `revision` or later.
@@ -143,9 +140,9 @@ impl SharedCache {
         filter: Option<WakeFilter>,
     ) -> CacheSubscription {
         let buffer = Arc::new(SubscriberBuffer { watches, filter, ..SubscriberBuffer::default() });
-        lock(&buffer.pending).needs_resync = true;
+        buffer.pending.lock().needs_resync = true;
         buffer.ready.notify_one();
-        lock(&self.shared.subscribers).push(buffer.clone());
+        self.shared.subscribers.lock().push(buffer.clone());
         CacheSubscription { shared: self.shared.clone(), buffer }
     }
 
@@ -208,7 +205,7 @@ impl SharedCache {
 
     /// Adds objects that were left out of the cache. They have not changed, so subscribers are not notified.
     fn add_silently(&self, objects: &[StoredObject], decode: &DecodeFn) {
-        let mut cache = lock(&self.shared.cache);
+        let mut cache = self.shared.cache.lock();
         let revision = cache.revision();
         for stored in objects {
             apply_stored(Arc::make_mut(&mut cache), revision, &stored.key, Some(stored), decode);
@@ -238,9 +235,9 @@ impl SharedCache {
         }
         cache.advance(revision);
         cache.clear_pod_changes();
-        *lock(&self.shared.cache) = Arc::new(cache);
-        for buffer in lock(&self.shared.subscribers).iter() {
-            let mut pending = lock(&buffer.pending);
+        *self.shared.cache.lock() = Arc::new(cache);
+        for buffer in self.shared.subscribers.lock().iter() {
+            let mut pending = buffer.pending.lock();
             pending.changes.clear();
             pending.needs_resync = true;
             buffer.ready.notify_one();
@@ -257,15 +254,15 @@ impl SharedCache {
         decode: &DecodeFn,
     ) {
         let change = {
-            let mut cache = lock(&self.shared.cache);
+            let mut cache = self.shared.cache.lock();
             apply_stored(Arc::make_mut(&mut cache), revision, key, current, decode)
         };
         let (group, resource, cache) = (key.group(), key.resource(), self.snapshot());
-        for buffer in lock(&self.shared.subscribers).iter() {
+        for buffer in self.shared.subscribers.lock().iter() {
             if !buffer.watches.includes_resource(group, resource) {
                 continue;
             }
-            let mut pending = lock(&buffer.pending);
+            let mut pending = buffer.pending.lock();
             if pending.needs_resync {
                 continue;
             }
@@ -285,7 +282,7 @@ impl SharedCache {
     }
 
     fn advance(&self, revision: Revision) {
-        Arc::make_mut(&mut lock(&self.shared.cache)).advance(revision);
+        Arc::make_mut(&mut self.shared.cache.lock()).advance(revision);
         self.shared.revision.send_replace(revision);
     }
 }
@@ -346,7 +343,7 @@ impl CacheSubscription {
     pub async fn next(&self) -> ChangeBatch {
         loop {
             {
-                let mut pending = lock(&self.buffer.pending);
+                let mut pending = self.buffer.pending.lock();
                 if std::mem::take(&mut pending.needs_resync) {
                     pending.changes.clear();
                     return ChangeBatch::Resync;
@@ -362,6 +359,6 @@ impl CacheSubscription {
 
 impl Drop for CacheSubscription {
     fn drop(&mut self) {
-        lock(&self.shared.subscribers).retain(|it| !Arc::ptr_eq(it, &self.buffer));
+        self.shared.subscribers.lock().retain(|it| !Arc::ptr_eq(it, &self.buffer));
     }
 }

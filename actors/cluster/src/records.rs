@@ -5,8 +5,8 @@
 //! newer format is never overwritten: operations on it fail with an error that names the required kactor version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use kactor_protocol::store::{
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{HostId, Timestamp};
 use kactor_store::{MirrorEvent, MirrorWatch, ReadError, Store, StoredObject};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -144,7 +145,7 @@ impl ClusterRecords {
     }
 
     fn refresh_cache(&self) -> (Arc<Hosts>, Arc<UnreadableHosts>) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         let HostCache { mirror, hosts, unreadable } = &mut *cache;
         mirror.drain(&self.store, |event| match event {
             MirrorEvent::Reset => (*hosts, *unreadable) = Default::default(),

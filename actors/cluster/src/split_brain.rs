@@ -7,12 +7,13 @@
 //! cluster ID.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::HostId;
 use kactor_protocol::cluster::{RejoinError, RejoinReply};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The other side polls every few seconds; after this long without a request it is considered gone.
 const FORGET_AFTER: Duration = Duration::from_secs(15);
@@ -40,7 +41,7 @@ impl SplitBrain {
     }
 
     fn state(&self) -> MutexGuard<'_, SplitBrainState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn is_fenced(&self) -> bool {

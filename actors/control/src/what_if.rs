@@ -12,14 +12,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kactor_api::{Api, Caller};
+use kactor_cache::reflector::SharedCache;
+use kactor_cache::{ClusterCache, ObjectChange};
 use kactor_controllers::node_metrics::NodeLifecycleMetrics;
 use kactor_controllers::queue_metrics::WorkQueueMetrics;
 use kactor_protocol::Deadline;
 use kactor_protocol::store::Key;
 use kactor_scheduler::metrics::SchedulerMetrics;
 use kactor_scheduler::{Profile, Scheduler, SchedulerConfiguration};
-use kactor_cache::reflector::SharedCache;
-use kactor_cache::{ClusterCache, ObjectChange};
 use tokio::sync::Mutex;
 
 pub use self::query::{

@@ -12,11 +12,11 @@ use kactor_api::request::{
     self as api, Body, Caller, Operation, Options, PatchType, Resource, User,
 };
 use kactor_api::{Api, Status};
-use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
 use kactor_cache::events::EventWrite;
 use kactor_cache::events::writer::EventWriteResult;
 use kactor_cache::kinds;
+use kactor_protocol::store::Key;
+use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
 use serde_json::{Value, json};
 
 use crate::certificate_requests::{SignFn, SigningRequest};

@@ -8,11 +8,13 @@
 
 use std::time::Duration;
 
-use kactor_objects::kinds::api_service::{self, AUTOMANAGED_LABEL, AVAILABLE};
-use kactor_protocol::store::Key;
 use kactor_cache::api_services::ServiceReference;
 use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ApiService, ClusterCache, Condition, EndpointSlice, Object, ObjectChange, json};
+use kactor_cache::{
+    ApiService, ClusterCache, Condition, EndpointSlice, Object, ObjectChange, json,
+};
+use kactor_objects::kinds::api_service::{self, AUTOMANAGED_LABEL, AVAILABLE};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::conditions;

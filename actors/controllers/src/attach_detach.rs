@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_objects::csi_names;
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::persistent_volumes::{CsiVolumeSource, ISCSI_ATTACHER};
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, Node, Object, ObjectChange, PersistentVolume, Pod, VolumeAttachment,
 };
+use kactor_objects::csi_names;
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};

@@ -2,10 +2,10 @@
 //!
 //! Follows Kubernetes' pkg/controller/volume/vacprotection.
 
-use kactor_model::well_known::VAC_PROTECTION_FINALIZER;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange, PersistentVolumeClaim};
+use kactor_model::well_known::VAC_PROTECTION_FINALIZER;
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;

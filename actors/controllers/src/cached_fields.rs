@@ -2,8 +2,8 @@
 //! much cheaper than building and freeing a tree for it.
 
 use kactor_api::JsonCursor;
-use kactor_protocol::store::Key;
 use kactor_cache::Object;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 /// Selects fields of an object, or of each object in a list.

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use kactor_model::well_known::KUBELET_CLIENT_SIGNER;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{CertificateRequest, ClusterCache, Condition, Object, ObjectChange};
+use kactor_model::well_known::KUBELET_CLIENT_SIGNER;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};

@@ -8,11 +8,11 @@
 
 use std::net::Ipv4Addr;
 
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, Node, Object, ObjectChange};
 use kactor_model::well_known::ENDPOINT_SLICE_MANAGED_BY_LABEL;
 use kactor_protocol::node::SERVES_DNS_LABEL;
 use kactor_protocol::store::Key;
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, Meta, Node, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -5,9 +5,9 @@
 //! role name; manually added rules are replaced. The authorizer aggregates on its own, so access never waits for this
 //! controller. The result is for users and tools that read the role.
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, ClusterRole, Object, ObjectChange};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -1,7 +1,7 @@
 //! Builds status conditions. Unset fields are omitted, and times are in whole seconds.
 
-use kactor_protocol::Timestamp;
 use kactor_cache::{Condition, Pod};
+use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
 /// The pod condition that marks a pod as being terminated by a disruption.

@@ -3,10 +3,10 @@
 
 use std::fmt::Debug;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, ObjectChange};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 
 use crate::plan::{Observations, Plan};
 

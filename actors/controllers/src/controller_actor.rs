@@ -8,17 +8,10 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::Api;
-use kactor_json::json;
-use kactor_protocol::store::Key;
-use kactor_protocol::{LeaderEpoch, Timestamp, TraceId};
-use kactor_runtime::env::Executor;
-use kactor_runtime::prelude::*;
-use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
-use kactor_runtime::with_trace;
 use kactor_cache::events::writer::EventWriter;
 use kactor_cache::leader::{
     Batch, LeadershipChanged, RequestActorHandle, Resync, Traced, subscribe_actor,
@@ -26,6 +19,14 @@ use kactor_cache::leader::{
 use kactor_cache::reflector::{SharedCache, WakeFilter};
 use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, ObjectChange};
+use kactor_json::json;
+use kactor_protocol::store::Key;
+use kactor_protocol::{LeaderEpoch, Timestamp, TraceId};
+use kactor_runtime::env::Executor;
+use kactor_runtime::prelude::*;
+use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
+use kactor_runtime::with_trace;
+use parking_lot::Mutex;
 
 use crate::certificate_requests::SignFn;
 use crate::controller::{Controller, ReconcileContext};
@@ -71,12 +72,12 @@ pub(crate) struct ReporterAccounts(Arc<Mutex<BTreeMap<&'static str, &'static str
 
 impl ReporterAccounts {
     pub(crate) fn register(&self, entry: &ControllerEntry) {
-        let mut accounts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut accounts = self.0.lock();
         accounts.insert(entry.reporter, entry.service_account);
     }
 
     pub(crate) fn get(&self, reporter: &str) -> &'static str {
-        let accounts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let accounts = self.0.lock();
         accounts.get(reporter).copied().unwrap_or("controller")
     }
 }

@@ -11,10 +11,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::definitions::{self, CrdNames};
 use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, Condition, Definition, Meta, Object, ObjectChange, kinds};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};

@@ -9,15 +9,15 @@ mod zoned_schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_cache::cron_jobs::{ActiveJob, Concurrency, CronJobStatus};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, CronJob, Job, Object, ObjectChange};
 use kactor_model::well_known::{
     CRON_JOB_SCHEDULED_ANNOTATION, CRON_TIME_ZONE_ANNOTATION, HOST_TIME_ZONE,
 };
 use kactor_objects::cron;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_cache::cron_jobs::{ActiveJob, Concurrency, CronJobStatus};
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, CronJob, Job, Object, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::conditions::WholeSeconds;

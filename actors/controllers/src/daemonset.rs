@@ -11,13 +11,13 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, ControllerRevision, DaemonSet, Meta, Node, Object, ObjectChange, Phase, Pod,
     TaintEffect,
 };
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, ReconcileContext};
 use crate::owner::{self, ControllerRefManager};

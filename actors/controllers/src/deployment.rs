@@ -12,10 +12,10 @@ mod status;
 
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::workloads::DeploymentStrategy;
 use kactor_cache::{ClusterCache, Deployment, Object, ObjectChange, ReplicaSet};
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner::{self, ClaimResult, ControllerRefManager};

@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-use kactor_protocol::store::Key;
-use kactor_protocol::{Timestamp, Uid};
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, Object, ObjectChange, Pod, ResourceClaim, ResourceSlice, devices, json,
 };
+use kactor_protocol::store::Key;
+use kactor_protocol::{Timestamp, Uid};
 use serde_json::Value;
 
 use crate::controller::{Controller, ReconcileContext};

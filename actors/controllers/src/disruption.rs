@@ -10,13 +10,13 @@ mod stale_condition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::Uid;
-use kactor_protocol::store::Key;
 use kactor_cache::policies::DisruptionBudgetStatus;
 use kactor_cache::watches::Watches;
 use kactor_cache::{
     ClusterCache, Condition, DisruptionBudget, Meta, Object, ObjectChange, Pod, json, kinds,
 };
+use kactor_protocol::Uid;
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::conditions;

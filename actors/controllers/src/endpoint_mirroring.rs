@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, EndpointSlice, Endpoints, Labels, Object, ObjectChange, json};
 use kactor_model::well_known::{
     ENDPOINT_SLICE_MANAGED_BY_LABEL, LAST_APPLIED_ANNOTATION, SERVICE_NAME_LABEL,
 };
 use kactor_protocol::store::Key;
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, EndpointSlice, Endpoints, Labels, Object, ObjectChange, json};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

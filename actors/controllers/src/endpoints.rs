@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Labels, Meta, Object, ObjectChange, Pod, Selector, Service};
 use kactor_model::well_known::HEADLESS_LABEL;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, Labels, Meta, Object, ObjectChange, Pod, Selector, Service};
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};

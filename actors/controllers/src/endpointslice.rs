@@ -14,12 +14,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, EndpointSlice, Object, ObjectChange, Service};
 use kactor_model::well_known::{
     ENDPOINT_SLICE_MANAGED_BY_LABEL, HEADLESS_LABEL, SERVICE_NAME_LABEL,
 };
 use kactor_protocol::store::Key;
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, EndpointSlice, Object, ObjectChange, Service};
 use serde_json::{Value, json};
 
 use self::synced::{SyncedSlices, pod_uid};

@@ -2,10 +2,10 @@
 //!
 //! Follows Kubernetes' pkg/controller/volume/ephemeral. The garbage collector deletes the PVC with its pod.
 
-use kactor_protocol::store::Key;
 use kactor_cache::stateful_sets::ClaimTemplate;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Meta, Object, ObjectChange};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -4,10 +4,10 @@
 //! Follows k8s.io/apiserver pkg/util/flowcontrol, where the API server writes the condition itself. The condition is
 //! informational; request handling does not read it.
 
-use kactor_objects::kinds::flow_schema::{DANGLING, GROUP, dangling_condition};
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Condition, Object, ObjectChange};
+use kactor_objects::kinds::flow_schema::{DANGLING, GROUP, dangling_condition};
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::conditions;

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, OwnerRef};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -16,12 +16,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, Condition, HorizontalPodAutoscaler, Object, ObjectChange, Pod, json, kinds,
 };
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};

@@ -18,10 +18,10 @@ mod status;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::jobs::TRACKING_FINALIZER;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Job, Object, ObjectChange, OwnerRef, Pod, kinds};
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -10,14 +10,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
-pub use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION as POOL_ANNOTATION;
-use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, Condition, EndpointSlice, Meta, Node, Object, ObjectChange, Service,
 };
+use kactor_model::well_known::LOAD_BALANCER_FINALIZER;
+pub use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION as POOL_ANNOTATION;
+use kactor_protocol::node::ANNOUNCED_BY_ANNOTATION;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use self::annotations::has_address_request;

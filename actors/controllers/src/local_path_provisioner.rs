@@ -7,18 +7,18 @@
 
 use std::time::Duration;
 
-use kactor_model::well_known::{
-    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, EXPANDED_ANNOTATION, HOSTNAME_LABEL,
-};
-use kactor_protocol::Timestamp;
-use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
-use kactor_protocol::store::Key;
 use kactor_cache::persistent_volume_claims::SELECTED_NODE;
 use kactor_cache::persistent_volumes::{PROVISIONED_BY, ReclaimPolicy};
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, Node, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
+use kactor_model::well_known::{
+    DIRECTORY_ANNOTATION, DIRECTORY_PENDING, EXPANDED_ANNOTATION, HOSTNAME_LABEL,
+};
+use kactor_protocol::Timestamp;
+use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, LOCAL_PV_ROOT_ANNOTATION};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, ReconcileContext};

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::Watches;
 use kactor_cache::{ClusterCache, Condition, Meta, Namespace, Object, ObjectChange};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Labels, Node, Object, ObjectChange, Taint, TaintEffect};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use crate::controller::{Controller, ReconcileContext};

@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};

@@ -8,11 +8,11 @@
 
 use std::time::Duration;
 
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Condition, Node, Object, ObjectChange, Pod, TaintEffect};
 use kactor_model::well_known::UNSCHEDULABLE_TAINT;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, Condition, Node, Object, ObjectChange, Pod, TaintEffect};
 use serde_json::{Value, json};
 
 use crate::conditions::{self, WholeSeconds};

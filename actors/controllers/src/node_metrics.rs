@@ -1,12 +1,13 @@
 //! Zone metrics, with the names of Kubernetes' node lifecycle controller.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use kactor_metrics::{MetricType, MetricsPage};
 use kactor_cache::reflector::{ChangeBatch, SharedCache};
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_metrics::{MetricType, MetricsPage};
+use parking_lot::Mutex;
 
 use crate::node_taints;
 use crate::node_zones::{ZoneHealth, zone_of, zones};
@@ -50,7 +51,7 @@ impl NodeLifecycleMetrics {
                 continue;
             };
             if !node_taints::has_eviction_taint(before) && node_taints::has_eviction_taint(after) {
-                let mut evictions = self.evictions.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut evictions = self.evictions.lock();
                 *evictions.entry(zone_of(after)).or_default() += 1;
             }
         }
@@ -68,7 +69,7 @@ impl NodeLifecycleMetrics {
         }
         let help = "Number of nodes in the zone that were tainted for eviction.";
         let mut family = page.family(EVICTIONS, MetricType::Counter, help);
-        let evictions = self.evictions.lock().unwrap_or_else(PoisonError::into_inner);
+        let evictions = self.evictions.lock();
         for zone in zones.keys() {
             let n = evictions.get(zone).copied().unwrap_or_default();
             family.sample(&[("zone", zone.as_str())], n as f64, None);

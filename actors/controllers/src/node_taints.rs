@@ -1,10 +1,10 @@
 //! Builds node taint patches, and identifies the taints of unhealthy nodes.
 
+use kactor_cache::{Node, Taint, TaintEffect};
 pub(crate) use kactor_model::well_known::NOT_READY_TAINT as NOT_READY;
 pub(crate) use kactor_model::well_known::OUT_OF_SERVICE_TAINT as OUT_OF_SERVICE;
 pub(crate) use kactor_model::well_known::UNREACHABLE_TAINT as UNREACHABLE;
 use kactor_protocol::Timestamp;
-use kactor_cache::{Node, Taint, TaintEffect};
 use serde_json::{Value, json};
 
 use crate::conditions::WholeSeconds;

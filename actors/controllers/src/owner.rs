@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::{
     ClusterCache, Meta, Object, ObjectChange, OwnerRef, Pod, PodTemplate, Projected, Selector,
     Table, json,
 };
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::plan::Plan;

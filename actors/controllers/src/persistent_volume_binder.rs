@@ -6,11 +6,11 @@
 mod claims;
 mod volumes;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, Meta, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim,
 };
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::Plan;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
-use kactor_protocol::{Revision, Timestamp, Uid};
 use kactor_cache::Meta;
 pub use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_protocol::store::Key;
+use kactor_protocol::{Revision, Timestamp, Uid};
 use serde_json::{Value, json};
 
 use crate::query::PlanQuery;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use kactor_api::Api;
-use kactor_protocol::store::Key;
-use kactor_protocol::{LeaderEpoch, TraceId};
 use kactor_cache::leader::{BatchItem, LeaderRequest};
 use kactor_cache::reflector::SharedCache;
+use kactor_protocol::store::Key;
+use kactor_protocol::{LeaderEpoch, TraceId};
 
 use crate::api_client::{ControllerClient, PlanResults};
 use crate::certificate_requests::SignFn;

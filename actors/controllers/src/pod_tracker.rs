@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_cache::{ClusterCache, Pod, PodChange};
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_cache::{ClusterCache, Pod, PodChange};
 
 /// If the cache's log of pod changes has more new entries per tracked pod than this, a full rescan is cheaper. Reading
 /// a change costs much less than visiting a pod, but the log has the changes of the whole cluster.

@@ -2,10 +2,10 @@
 //!
 //! Follows Kubernetes' pkg/controller/volume/pvprotection.
 
-pub(crate) use kactor_model::well_known::PV_PROTECTION_FINALIZER as FINALIZER;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+pub(crate) use kactor_model::well_known::PV_PROTECTION_FINALIZER as FINALIZER;
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;

@@ -3,10 +3,10 @@
 //! Follows Kubernetes' pkg/controller/volume/pvcprotection. A terminated pod still counts as using the PVC, because the
 //! pod can still be inspected.
 
-use kactor_model::well_known::PVC_PROTECTION_FINALIZER;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, Pod};
+use kactor_model::well_known::PVC_PROTECTION_FINALIZER;
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;

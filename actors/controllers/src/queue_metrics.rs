@@ -1,10 +1,11 @@
 //! Work queue metrics, with client-go's names.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
+use parking_lot::Mutex;
 
 /// In seconds. These are client-go's buckets, without those shorter than any reconcile.
 const BUCKET_BOUNDS: &[f64] = &[0.0001, 0.001, 0.01, 0.1, 1.0, 10.0];
@@ -53,10 +54,6 @@ struct QueueCounters {
     work_durations: Histogram,
 }
 
-fn lock<T>(it: &Mutex<T>) -> MutexGuard<'_, T> {
-    it.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl WorkQueueMetrics {
     pub(crate) fn recorder(&self, queue: &'static str) -> QueueRecorder {
         let (queue_durations, work_durations) =
@@ -67,22 +64,22 @@ impl WorkQueueMetrics {
             queue_durations,
             work_durations,
         })));
-        lock(&self.0).entry(queue).or_insert(new_recorder).clone()
+        self.0.lock().entry(queue).or_insert(new_recorder).clone()
     }
 
     /// Renders the Prometheus text format.
     pub fn render(&self) -> String {
-        let (mut page, queues) = (MetricsPage::default(), lock(&self.0).clone());
+        let (mut page, queues) = (MetricsPage::default(), self.0.lock().clone());
         for (name, kind, help, read) in SCALARS {
             let mut family = page.family(name, *kind, help);
             for (queue, it) in &queues {
-                family.sample(&[("name", *queue)], read(&lock(&it.0)) as f64, None);
+                family.sample(&[("name", *queue)], read(&it.0.lock()) as f64, None);
             }
         }
         for (name, help, read) in HISTOGRAMS {
             let mut family = page.histogram_family(name, help);
             for (queue, it) in &queues {
-                family.series(&[("name", *queue)], read(&lock(&it.0)));
+                family.series(&[("name", *queue)], read(&it.0.lock()));
             }
         }
         page.into_text()
@@ -91,15 +88,15 @@ impl WorkQueueMetrics {
 
 impl QueueRecorder {
     pub fn set_depth(&self, n_keys: usize) {
-        lock(&self.0).depth = n_keys;
+        self.0.lock().depth = n_keys;
     }
 
     pub fn record_start(&self, queue_time: Duration) {
-        lock(&self.0).queue_durations.observe(queue_time.as_secs_f64());
+        self.0.lock().queue_durations.observe(queue_time.as_secs_f64());
     }
 
     pub fn record_finish(&self, elapsed: Duration, has_failed: bool) {
-        let mut counts = lock(&self.0);
+        let mut counts = self.0.lock();
         counts.work_durations.observe(elapsed.as_secs_f64());
         counts.n_failed += u64::from(has_failed);
     }

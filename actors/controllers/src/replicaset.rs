@@ -11,9 +11,9 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange, Pod, ReplicaSet, Table};
+use kactor_protocol::store::Key;
 
 use self::counts::{PodCounter, PodCounts};
 use crate::controller::{Controller, ReconcileContext};

@@ -1,8 +1,8 @@
 //! ReplicationController controller, which shares the ReplicaSet controller's logic.
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, ObjectChange};
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, ReconcileContext};
 use crate::plan::Plan;

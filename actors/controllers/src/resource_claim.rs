@@ -4,10 +4,10 @@
 //!
 //! A `DeviceClaim` is an entry of a pod's `spec.resourceClaims`, and its `alias` is the entry's `name`.
 
-use kactor_protocol::store::Key;
 use kactor_cache::devices::{CLAIM_FINALIZER, DeviceClaim, POD_CLAIM_NAME};
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, Pod, ResourceClaim, Uid, json};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};

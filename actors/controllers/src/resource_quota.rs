@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::controller::{Controller, ReconcileContext};

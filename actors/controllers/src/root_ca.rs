@@ -1,11 +1,12 @@
 //! Root CA publisher: maintains the `kube-root-ca.crt` ConfigMap, with which pods verify the API server, in every
 //! active Namespace.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, json};
+use kactor_protocol::store::Key;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -25,11 +26,11 @@ pub struct RootCaBundle(Arc<Mutex<String>>);
 impl RootCaBundle {
     /// Replaces the bundle. It is published in all namespaces once the ConfigMap in kube-system changes.
     pub fn set(&self, pem: &str) {
-        pem.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        pem.clone_into(&mut self.0.lock());
     }
 
     fn get(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 

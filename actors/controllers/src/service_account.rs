@@ -1,8 +1,8 @@
 //! ServiceAccount controller: maintains the `default` ServiceAccount in every active Namespace.
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};

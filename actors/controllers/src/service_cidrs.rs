@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use kactor_model::well_known::IP_ADDRESS_MANAGED_BY_LABEL;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Condition, ObjectChange, ServiceCidr};
+use kactor_model::well_known::IP_ADDRESS_MANAGED_BY_LABEL;
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};

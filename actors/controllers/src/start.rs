@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use kactor_api::Api;
+use kactor_cache::events::EventWrite;
+use kactor_cache::events::writer::{EventWriteResult, EventWriter};
+use kactor_cache::reflector::{DecodeFn, SharedCache};
 use kactor_model::well_known::SERVICE_ACCOUNT_TOKEN_TYPE;
 use kactor_protocol::TraceId;
 use kactor_runtime::env::{BoxFuture, Executor};
 use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec};
 use kactor_store::StoredObject;
-use kactor_cache::events::EventWrite;
-use kactor_cache::events::writer::{EventWriteResult, EventWriter};
-use kactor_cache::reflector::{DecodeFn, SharedCache};
 use serde_json::Value;
 
 use crate::api_client::ControllerClient;

@@ -12,11 +12,11 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{
     ClusterCache, ControllerRevision, Meta, Object, ObjectChange, Phase, Pod, StatefulSet,
 };
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::owner::{self, ControllerRefManager};

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_api::Api;
+use kactor_cache::{ClusterCache, ObjectChange};
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
-use kactor_cache::{ClusterCache, ObjectChange};
 
 use crate::api_client::{ControllerClient, PlanResults};
 use crate::controller::ReconcileContext;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Node, Object, ObjectChange, Pod, Taint, TaintEffect};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::conditions;

@@ -3,10 +3,10 @@
 //! `FakeCluster` applies plans as the API would (create, merge patch, delete), so that a rollout can be followed to the
 //! end without a store. It honors finalizers. Tests simulate the kubelet's part of graceful deletion themselves.
 
-use kactor_protocol::store::Key;
-use kactor_protocol::{Timestamp, Uid};
 use kactor_cache::fixture::{self, ClusterFixture};
 use kactor_cache::{ClusterCache, ObjectChange};
+use kactor_protocol::store::Key;
+use kactor_protocol::{Timestamp, Uid};
 use serde_json::Value;
 
 use crate::controller::{Controller, ReconcileContext};

@@ -5,11 +5,11 @@
 //! plugin (in `kactor-api`) adds the missing data whenever this controller patches the Secret.
 
 // The cache keeps only these two annotations, and only for token Secrets (`start.rs`).
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, Meta, ObjectChange};
 pub(crate) use kactor_model::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION as ACCOUNT_NAME;
 pub(crate) use kactor_model::well_known::SERVICE_ACCOUNT_UID_ANNOTATION as ACCOUNT_UID;
 use kactor_protocol::store::Key;
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, Meta, ObjectChange};
 use serde_json::json;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
@@ -90,8 +90,8 @@ fn delete_if_gone(plan: &mut Plan, secret: &Meta, account: Key, observations: &O
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
-    use kactor_protocol::Timestamp;
     use kactor_cache::fixture::{self, key_of};
+    use kactor_protocol::Timestamp;
 
     use super::*;
     use crate::plan::{PlannedRequestOutcome, RequestFailure, RequestVerb};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Job, Object, ObjectChange};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::plan::{Plan, PropagationPolicy};

@@ -1,7 +1,7 @@
 //! The queue between the store's `apply` and the recorder of the object change history. It is the only part of this
 //! crate on the write path, and it never blocks: when it is full, it records only which revisions it missed.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kactor_api::AuthorTag;
 use kactor_protocol::Timestamp;
@@ -9,6 +9,7 @@ use kactor_protocol::ids::Revision;
 use kactor_protocol::store::Key;
 use kactor_state::{ApplyResult, ClusterState};
 use kactor_store::{ApplyObserver, Change, Command, CommandOutcome};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::frame::Position;
@@ -64,7 +65,7 @@ impl ChangeFeed {
     }
 
     fn lock(&self) -> MutexGuard<'_, FeedQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn push(&self, queue: &mut FeedQueue, item: FeedItem) {

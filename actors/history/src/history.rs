@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::{Api, Status};
@@ -11,6 +11,7 @@ use kactor_protocol::ids::Revision;
 use kactor_protocol::store::StoreValue;
 use kactor_runtime::env::Executor;
 use kactor_store::{DerivedData, StoredObject};
+use parking_lot::Mutex;
 
 use crate::feed::ChangeFeed;
 use crate::frame::{BodyRef, Position};
@@ -84,7 +85,7 @@ impl History {
 
     /// Describes the damage that a read has found, until its file expires or is removed.
     pub fn problem(&self) -> Option<String> {
-        let file = self.damaged_file.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let file = self.damaged_file.lock().clone();
         file.filter(|it| it.exists()).map(|it| {
             format!(
                 "{} is damaged; check the disk, and remove the file, which leaves a gap in this host's history",
@@ -99,7 +100,7 @@ impl History {
     }
 
     fn flush(&self, with_checkpoint: bool) -> SegmentReader {
-        let mut recorder = self.recorder.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorder = self.recorder.lock();
         let recorder = recorder.get_or_insert_with(|| {
             let (api, dir) = (self.api.clone(), self.dir.clone());
             Recorder::open(api, dir, &self.cluster, self.limits, self.start)
@@ -121,8 +122,7 @@ impl History {
         let file = File::open(&entry.path).ok();
         let bytes = file.as_ref().and_then(|it| body.read(it, entry.bodies_offset));
         if file.is_some() && bytes.is_none() {
-            *self.damaged_file.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(entry.path.to_path_buf());
+            *self.damaged_file.lock() = Some(entry.path.to_path_buf());
         }
         let stored = bytes.map(|bytes| StoredObject {
             key: entry.change.key.clone(),

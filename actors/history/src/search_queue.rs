@@ -2,11 +2,12 @@
 //! cause. Users are served round-robin.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kactor_api::{Caller, Status};
 use kactor_protocol::Deadline;
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ impl SearchQueue {
         deadline: Deadline,
     ) -> Result<SearchPermit, Status> {
         let user_lock = {
-            let mut users = self.users.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut users = self.users.lock();
             users.retain(|_, it| Arc::strong_count(it) > 1);
             let user = caller.impersonator.as_ref().unwrap_or(&caller.user);
             users.entry(user.name.clone()).or_default().clone()
@@ -65,11 +66,11 @@ mod tests {
         };
         let search = async |name: &'static str| {
             let _permit = acquire(name, 600).await.unwrap();
-            order.lock().unwrap().push(name);
+            order.lock().push(name);
         };
         let running = acquire("busy", 600).await.unwrap();
         assert_eq!(acquire("jane", 0).await.err().unwrap().reason, StatusReason::Timeout);
         tokio::join!(search("busy"), search("busy"), search("jane"), async { drop(running) });
-        assert_eq!(*order.lock().unwrap(), ["jane", "busy", "busy"]);
+        assert_eq!(*order.lock(), ["jane", "busy", "busy"]);
     }
 }

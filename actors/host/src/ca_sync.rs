@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -18,6 +18,7 @@ use kactor_protocol::certificates::{CaSyncStatus, RenewedCertificate};
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
 use kactor_transport::HostTransport;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::client::ApiClient;
@@ -107,7 +108,7 @@ impl CaSync {
     }
 
     pub fn status(&self) -> CaSyncStatus {
-        let last_error = self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last_error = self.last_error.lock().clone();
         match self.local.applied_version() {
             Ok(version) => CaSyncStatus { version, last_error },
             Err(error) => CaSyncStatus { version: 0, last_error: Some(format!("{error:#}")) },
@@ -141,8 +142,7 @@ impl CaSync {
                 }
                 errors.push(format!("{host}: {error:#}"));
             }
-            *self.last_error.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(errors.join("; ")).filter(|it| !it.is_empty());
+            *self.last_error.lock() = Some(errors.join("; ")).filter(|it| !it.is_empty());
             polled_hosts = connected;
             // Connections may change many times a second in a large cluster.
             let pause = async {

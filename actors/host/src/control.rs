@@ -13,15 +13,15 @@ use std::time::Duration;
 
 use anyhow::Context;
 use kactor_api::{Api, ApiConfig, ApiOptions, Endpoint, ServiceRange};
+use kactor_apiserver::pki::CERTIFICATE_LIFETIME;
+use kactor_apiserver::{
+    ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, Listener, Pki,
+};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, bootstrap};
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_drivers::driver::Driver;
-use kactor_apiserver::pki::CERTIFICATE_LIFETIME;
-use kactor_apiserver::{
-    ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, Listener, Pki,
-};
 use kactor_history::{ChangeFeed, History};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};

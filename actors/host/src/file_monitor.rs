@@ -2,10 +2,11 @@
 //! depends on them, and reports it for `kactor status`.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::Mutex;
 
 use crate::data_dir::DataDir;
 use crate::data_dir::copies::ProtectedFile;
@@ -51,7 +52,7 @@ impl FileMonitor {
         let report = integrity::repair_running(&self.env, &self.dir).unwrap_or_else(|error| {
             CheckReport { problems: vec![error_chain(&error)], ..CheckReport::default() }
         });
-        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut findings = self.findings.lock();
         for problem in report.problems.iter().filter(|it| !findings.problems.contains(it)) {
             tracing::error!("{problem}");
         }
@@ -62,7 +63,7 @@ impl FileMonitor {
     }
 
     pub fn problems(&self) -> Vec<String> {
-        let findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
+        let findings = self.findings.lock();
         let restored = findings.restored_at.keys().map(|file| {
             format!(
                 "{} was damaged or removed within the last hour and has been restored from its copy; check the \

@@ -12,12 +12,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_apiserver::pki::{self, HostKey, RequestedUsage};
 use kactor_cluster::join::{
     ControlCredentials, FORMAT_MAX, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
     UNPARSABLE_REQUEST_PREFIX,
 };
 use kactor_cluster::token::Token;
-use kactor_apiserver::pki::{self, HostKey, RequestedUsage};
 use kactor_protocol::HostId;
 use kactor_replica::data_dir::{ReplicaIdentity, claim};
 use kactor_runtime::env::Env;

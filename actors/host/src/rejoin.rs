@@ -10,7 +10,7 @@
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, ExitCode};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use kactor_cluster::host::{HostRole, KeyHash, KnownHost};
@@ -25,6 +25,7 @@ use kactor_replica::data_dir::{ReplicaIdentity, claim, read_identity};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
 use kactor_runtime::{ActorSystem, ChildSpec, watch};
 use kactor_transport::HostTransport;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::host_identity::HostIdentity;
@@ -94,11 +95,11 @@ pub struct RejoinFailure(Arc<Mutex<Option<String>>>);
 
 impl RejoinFailure {
     pub fn reason(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn set(&self, reason: Option<&str>) {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         if current.as_deref() != reason {
             if let Some(reason) = reason {
                 tracing::error!("this host cannot rejoin its cluster: {reason}");

@@ -1,12 +1,13 @@
 //! A control host's current CAs, which `kactor rotate ca` replaces while the host runs.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use kactor_apiserver::Pki;
 use kactor_apiserver::pki::CaSet;
 use kactor_runtime::watch;
+use parking_lot::Mutex;
 
 use crate::data_dir::ca_file::{CaFile, KEYS_MAX};
 use crate::data_dir::copies::ProtectedFile;
@@ -60,7 +61,7 @@ impl SharedPki {
 
     /// Returns the CAs together with their private keys.
     pub(crate) fn export(&self) -> CaFile {
-        let keys = lock(&self.0.keys);
+        let keys = self.0.keys.lock();
         CaFile { ca_set: self.ca_set(), keys: keys.clone() }
     }
 
@@ -71,12 +72,12 @@ impl SharedPki {
     /// Registers a component that must reload the CAs when they change. The callback may be called again for the same
     /// ones.
     pub(crate) fn on_change(&self, callback: impl Fn(&Pki) -> anyhow::Result<()> + Send + 'static) {
-        lock(&self.0.callbacks).push(Box::new(callback));
+        self.0.callbacks.lock().push(Box::new(callback));
     }
 
     /// Saves and uses these CAs if they are newer. Fails without a change if a private key is missing.
     pub(crate) fn adopt(&self, mut file: CaFile) -> anyhow::Result<()> {
-        let mut keys = lock(&self.0.keys);
+        let mut keys = self.0.keys.lock();
         if file.ca_set.version > self.ca_set().version {
             let others: Vec<_> =
                 keys.iter().filter(|it| !file.keys.contains(it)).cloned().collect();
@@ -94,7 +95,7 @@ impl SharedPki {
 
     /// Calls all callbacks, unless they have already succeeded for the current CAs.
     pub(crate) fn apply(&self) -> anyhow::Result<()> {
-        let callbacks = lock(&self.0.callbacks);
+        let callbacks = self.0.callbacks.lock();
         let pki = self.current();
         let version = pki.ca_set().version;
         if version != self.applied_version() {
@@ -108,8 +109,4 @@ impl SharedPki {
     pub(crate) fn applied_version(&self) -> u64 {
         self.0.applied_version.load(Ordering::SeqCst)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

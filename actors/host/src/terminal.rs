@@ -79,9 +79,9 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use kactor_json::{Value, json};
+    use parking_lot::Mutex;
 
     use super::*;
 

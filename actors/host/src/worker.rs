@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -15,24 +15,25 @@ use kactor_agent::ports::{ControlPlaneClient, SessionClient};
 use kactor_agent::session_client::RemoteSessionClient;
 use kactor_agent::start;
 use kactor_agent::streams_actor::StreamRoutes;
-use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
-use kactor_cluster::host::{HostRole, KnownHost};
-use kactor_cluster::hosts_actor::HostInfo;
+use kactor_api_proxy::{ApiProxy, ProxyLimits};
 use kactor_apiserver::TlsIdentity;
 use kactor_apiserver::pki::{self, HostKey, RequestedUsage};
 use kactor_apiserver::tls::ServingCertificate;
+use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
+use kactor_cluster::host::{HostRole, KnownHost};
+use kactor_cluster::hosts_actor::HostInfo;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::certificates::RenewedCertificate;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_protocol::{HostId, Incarnation};
-use kactor_api_proxy::{ApiProxy, ProxyLimits};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorSystem, ChildSpec, watch};
 use kactor_transport::{
     ConnectionsActor, HostDirectory, HostEntry, HostTransport, HostTransportConfig, KubeletRenewal,
     PeerDiscoveryActor, PemCredentials, RenewalActor, RenewalConfig,
 };
+use parking_lot::Mutex;
 
 use self::admin::WorkerAdminHandler;
 use self::ca_files::WorkerCas;
@@ -95,7 +96,7 @@ impl WorkerMembership {
             *it = names;
             changed
         });
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         if identity.hosts == hosts {
             return;
         }
@@ -195,8 +196,8 @@ impl WorkerHost {
         );
         let connections_max = u32::try_from(open_files::connections_max()).unwrap_or(u32::MAX) / 2;
         let limits = ProxyLimits { connections_max: connections_max.max(1), ..Default::default() };
-        let proxy =
-            ApiProxy::start(env, socket, targets, limits).context("failed to start the API proxy")?;
+        let proxy = ApiProxy::start(env, socket, targets, limits)
+            .context("failed to start the API proxy")?;
         let proxy = Arc::new(proxy);
         let admin_handler = WorkerAdminHandler {
             system: system.clone(),

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kactor_protocol::store::Key;
 use kactor_cache::{ClusterCache, json};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::shared_address::{self, ServingNodes};

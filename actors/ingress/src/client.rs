@@ -1,18 +1,18 @@
 //! The state of one client connection, which the listener and the proxy share.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use http::HeaderValue;
 use kactor_runtime::env::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::client_limiter::ClientSlot;
 use crate::request_line::RequestLineScanner;
 use crate::route_table::Entrypoint;
-use crate::sync::locked;
 use crate::tls::TlsClientIdentity;
 
 pub(crate) struct ClientConnection {
@@ -44,7 +44,7 @@ pub(crate) struct ClientConnection {
 
 impl ClientConnection {
     pub fn scanner(&self) -> MutexGuard<'_, RequestLineScanner> {
-        locked(&self.scanner)
+        self.scanner.lock()
     }
 
     /// Completes once the connection has spent `limit` waiting only for the client. This covers an idle connection,

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::config::ProxySettings;
 use crate::route_table::{client_key, is_in_networks};
-use crate::sync::locked;
 
 /// A quarter of the listener's limit. It is this high because many users behind a NAT may share one IP address.
 const CONNECTIONS_PER_CLIENT_DEFAULT: u32 = 2_500;
@@ -34,7 +35,7 @@ impl ClientLimiter {
         let limit = settings.connections_per_client_max.unwrap_or(CONNECTIONS_PER_CLIENT_DEFAULT);
         let is_limited = limit > 0 && !is_in_networks(address, &settings.trusted_proxies);
         let key = client_key(address);
-        let mut clients = locked(&self.0);
+        let mut clients = self.0.lock();
         let usage = clients.entry(key).or_default();
         if is_limited && usage.n_connections >= limit {
             if !std::mem::replace(&mut usage.is_logged, true) {
@@ -54,7 +55,7 @@ impl ClientLimiter {
 
 impl Drop for ClientSlot {
     fn drop(&mut self) {
-        if let Entry::Occupied(mut entry) = locked(&self.limiter.0).entry(self.key) {
+        if let Entry::Occupied(mut entry) = self.limiter.0.lock().entry(self.key) {
             entry.get_mut().n_connections -= 1;
             if entry.get().n_connections == 0 {
                 entry.remove();
@@ -89,7 +90,7 @@ mod tests {
             assert_eq!(admit(second).is_some(), is_admitted, "{limit} {first} {second}");
             drop(slot);
             assert!(admit(second).is_some());
-            assert!(locked(&limiter.0).is_empty());
+            assert!(limiter.0.lock().is_empty());
         }
     }
 }

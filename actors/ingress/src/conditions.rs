@@ -1,7 +1,7 @@
 //! Builds status conditions. `lastTransitionTime` only changes when the status does. Performs no I/O.
 
-use kactor_protocol::Timestamp;
 use kactor_cache::json;
+use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
 /// The desired content of one condition.

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::Api;
-use kactor_json::{Value, json};
-use kactor_protocol::{ActorName, Deadline, TraceId};
-use kactor_runtime::ActorStartError;
-use kactor_runtime::env::Executor;
-use kactor_runtime::prelude::*;
 use kactor_cache::ObjectChange;
 use kactor_cache::events::writer::EventWriter;
 use kactor_cache::leader::{Batch, BatchItem, RequestActorHandle, Traced, send_items};
 use kactor_cache::reflector::{ChangeBatch, WakeFilter};
 use kactor_cache::watches::Watches;
+use kactor_json::{Value, json};
+use kactor_protocol::{ActorName, Deadline, TraceId};
+use kactor_runtime::ActorStartError;
+use kactor_runtime::env::Executor;
+use kactor_runtime::prelude::*;
 
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
 use crate::requests;

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use kactor_api::{Operation, PatchType};
+use kactor_cache::ClusterCache;
 use kactor_model::well_known::{GATEWAY_ANNOTATION, METALLB_IPS_ANNOTATION};
 use kactor_protocol::store::Key;
-use kactor_cache::ClusterCache;
 use serde_json::{Value, json};
 
 use crate::gateway_api::{AddressRequest, SERVICE_PREFIX};

@@ -30,7 +30,6 @@ mod routes;
 mod shared_address;
 mod sockets;
 mod status;
-mod sync;
 mod tls;
 mod upstreams;
 mod url_template;

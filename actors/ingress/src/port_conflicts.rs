@@ -4,9 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use kactor_protocol::store::Key;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_cache::{ClusterCache, Service};
+use kactor_protocol::store::Key;
 
 /// Whether this is the Service that gives the Ingress proxy itself a load balancer address.
 pub(crate) fn is_ingress_service(service: &Service) -> bool {

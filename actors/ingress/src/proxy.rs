@@ -8,13 +8,14 @@
 //! Large values are boxed or borrowed on this path, because each async function copies its arguments and its result.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use http::header::{CONNECTION, SET_COOKIE};
 use http::{HeaderValue, Request, StatusCode, Version};
 use hyper::body::{Body, Incoming};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::access::RouteAuthenticator;
@@ -29,7 +30,6 @@ use crate::client::ClientConnection;
 use crate::config::ProxyConfig;
 use crate::request_body::Upload;
 use crate::request_line::Replacements;
-use crate::sync::locked;
 use crate::tls::IngressTlsError;
 use crate::upstreams::Upstreams;
 use crate::write_batcher::WriteBatcher;
@@ -113,10 +113,10 @@ impl IngressProxy {
 
     /// Replaces the configuration, effective from the next request and the next TLS handshake.
     pub fn set_config(&self, config: ProxyConfig) {
-        let mut compiler = locked(&self.compiler);
+        let mut compiler = self.compiler.lock();
         let config = Arc::new(compiler.compile(config, self.env.random_u64() >> 32));
         // Free the old configuration only after releasing the shard locks, so that requests do not wait for that.
-        let replace = |it: &Shard| std::mem::replace(&mut *locked(&it.config), config.clone());
+        let replace = |it: &Shard| std::mem::replace(&mut *it.config.lock(), config.clone());
         drop(self.shards.iter().map(replace).collect::<Vec<_>>());
     }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use kactor_api::{
     Api, Body, Caller, Operation, Options, PatchType, Request, Resource, Response, Status, User,
 };
-use kactor_protocol::store::Key;
-use kactor_protocol::{Deadline, TraceId};
-use kactor_runtime::env::BoxFuture;
 use kactor_cache::events::EventWrite;
 use kactor_cache::events::writer::{EventWriteFn, EventWriteResult};
 use kactor_cache::json;
 use kactor_cache::reflector::SharedCache;
+use kactor_protocol::store::Key;
+use kactor_protocol::{Deadline, TraceId};
+use kactor_runtime::env::BoxFuture;
 use serde_json::{Value, json};
 
 /// The name of the actor and of its service account in kube-system, and the reporting component of Events.

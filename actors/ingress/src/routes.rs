@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use http::StatusCode;
+use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_cache::{ClusterCache, json};
 pub use kactor_model::well_known::INGRESS_CONTROLLER as CONTROLLER;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_cache::events::{EventSeverity, ObjectEvent};
-use kactor_cache::{ClusterCache, json};
 use serde_json::Value;
 
 use self::backends::{BackendPort, NamespaceSlices};

@@ -11,10 +11,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
+use kactor_cache::{ClusterCache, EndpointSlice, Service};
 use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
-use kactor_cache::{ClusterCache, EndpointSlice, Service};
 use serde_json::{Value, json};
 
 use crate::gateway_api::SERVICE_PREFIX;

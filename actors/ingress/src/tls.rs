@@ -4,8 +4,9 @@
 //! self-signed one, as with other ingress controllers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rcgen::generate_simple_self_signed;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
@@ -127,11 +128,11 @@ impl CertificateResolver {
 
     /// Replaces the certificates, effective from the next handshake.
     pub fn set(&self, certificates: CertificatesByHost) {
-        *self.by_host.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificates);
+        *self.by_host.lock() = Arc::new(certificates);
     }
 
     fn lookup(&self, host: &str) -> ServerCertificate {
-        let by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let by_host = self.by_host.lock().clone();
         let exact = by_host.get(host);
         let wildcard = || {
             host.match_indices('.').find_map(|(dot, _)| by_host.get(&format!("*{}", &host[dot..])))

@@ -8,7 +8,7 @@ use std::future::{Future, poll_fn};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -19,13 +19,13 @@ use hyper::client::conn::{TrySendError, http2};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::Mutex;
 
 pub(crate) use self::connect::{Stream, UpstreamEndpoint, connect};
 use self::http1_connection::Http1Connection;
 use self::http1_stream::Http1Stream;
 use crate::request_body::RequestBody;
 use crate::route_table::BackendProtocol;
-use crate::sync::locked;
 use crate::write_batcher::WriteBatcher;
 
 mod connect;
@@ -178,7 +178,7 @@ impl Upstreams {
     }
 
     fn shared_http2(&self, key: PoolKey) -> Option<http2::SendRequest<RequestBody>> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let (expires_at, sender) = state.http2.get_mut(&key).filter(|it| !it.1.is_closed())?;
         *expires_at = self.env.monotonic() + HTTP2_IDLE_TIMEOUT;
         Some(sender.clone())
@@ -200,21 +200,21 @@ impl Upstreams {
             builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         // An error reaches each request on the connection.
         self.env.spawn(self.executor, async move { drop(connection.await) });
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.http2.insert(key, (self.env.monotonic() + HTTP2_IDLE_TIMEOUT, sender.clone()));
         self.ensure_sweeper(&mut state);
         Ok(sender)
     }
 
     fn check_out(&self, key: PoolKey) -> Option<Box<PooledConnection>> {
-        let (expires_at, connection) = locked(&self.state).idle.get_mut(&key)?.pop()?;
+        let (expires_at, connection) = self.state.lock().idle.get_mut(&key)?.pop()?;
         // If the newest connection has expired, so have the others. The sweeper task closes them.
         (self.env.monotonic() < expires_at).then_some(connection)
     }
 
     fn check_in(self: &Arc<Self>, connection: Box<PooledConnection>) {
         let expires_at = self.env.monotonic() + IDLE_TIMEOUT;
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let idle = state.idle.entry(connection.key).or_default();
         if idle.len() < IDLE_MAX {
             idle.push((expires_at, connection));
@@ -232,7 +232,7 @@ impl Upstreams {
             loop {
                 pool.env.sleep(IDLE_TIMEOUT).await;
                 let now = pool.env.monotonic();
-                let mut state = locked(&pool.state);
+                let mut state = pool.state.lock();
                 state.idle.values_mut().for_each(|idle| idle.retain(|it| now < it.0));
                 state.idle.retain(|_, it| !it.is_empty());
                 // Dropping an HTTP/2 sender does not close its open streams.

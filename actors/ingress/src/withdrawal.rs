@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kactor_api::Api;
+use kactor_cache::reflector::SharedCache;
 use kactor_protocol::TraceId;
 use kactor_runtime::env::Executor;
-use kactor_cache::reflector::SharedCache;
 
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::controller::RESYNC_INTERVAL;

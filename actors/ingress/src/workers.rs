@@ -9,11 +9,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_cache::reflector::SharedCache;
+use kactor_cache::{ClusterCache, Node};
 use kactor_protocol::store::Key;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
-use kactor_cache::reflector::SharedCache;
-use kactor_cache::{ClusterCache, Node};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 

@@ -9,17 +9,16 @@
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use kactor_runtime::env::{Env, Executor};
 use nix::sys::socket::{Shutdown, shutdown};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
-
-use crate::sync::locked;
 
 /// A larger write is not worth copying, and is sent at once.
 const WRITE_BYTES_MAX: usize = 4096;
@@ -62,7 +61,7 @@ struct SocketWriter {
 
 impl SocketWriter {
     fn try_send_queued(&self) -> io::Result<()> {
-        let mut queued = locked(&self.queued);
+        let mut queued = self.queued.lock();
         while !queued.is_empty() {
             let n_sent = self.socket.try_write(&queued)?;
             queued.drain(..n_sent);
@@ -132,7 +131,7 @@ impl AsyncWrite for BatchedSocket {
     ) -> Poll<io::Result<usize>> {
         let (writer, length) = (&self.writer, slices.iter().map(|it| it.len()).sum());
         if length <= WRITE_BYTES_MAX {
-            let mut queued = locked(&writer.queued);
+            let mut queued = writer.queued.lock();
             if queued.is_empty() && self.batcher.0.try_send(writer.clone()).is_ok() {
                 queued.reserve_exact(length);
                 slices.iter().for_each(|it| queued.extend_from_slice(it));

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use kactor_api::{Api, Status};
+use kactor_cache::leader::{BatchItem, LeaderRequest};
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
-use kactor_cache::leader::{BatchItem, LeaderRequest};
 use serde_json::Value;
 
 use crate::requests;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use kactor_protocol::inspection::{
     ActorRow, ActorStatus, HandledMessageRow, HandlingRow, MailboxRow,
 };
 use kactor_protocol::{ActorAddress, ActorName, Deadline, EnvelopeId, MessageTypeId, TraceId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::env::{BoxFuture, Env, Executor, TaskHandle};
@@ -118,11 +119,11 @@ impl ActorCell {
     }
 
     pub(crate) fn add_route(&self, message: MessageTypeId, route: RemoteRoute) {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner).insert(message, route);
+        self.routes.lock().insert(message, route);
     }
 
     pub(crate) fn route(&self, message: MessageTypeId) -> Option<RemoteRoute> {
-        self.routes.lock().unwrap_or_else(PoisonError::into_inner).get(&message).cloned()
+        self.routes.lock().get(&message).cloned()
     }
 }
 
@@ -182,7 +183,7 @@ impl ActorInfo {
     }
 
     pub(crate) fn stats(&self) -> MutexGuard<'_, ActorStats> {
-        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stats.lock()
     }
 
     /// The most recent messages that the actor received, newest last.

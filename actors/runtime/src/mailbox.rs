@@ -8,7 +8,7 @@
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use actix::{Actor, Context, Handler};
 use kactor_protocol::frame::Rejection;
 use kactor_protocol::message::OverloadPolicy;
 use kactor_protocol::{Deadline, EnvelopeId, HostId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, oneshot};
 
 use crate::message::{ActorMessage, Ask, MessageOrigin, ReplySender, Tell, TraceContext};
@@ -197,7 +198,7 @@ impl Mailbox {
     }
 
     fn lock(&self) -> MutexGuard<'_, MailboxQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     pub(crate) fn len_max(&self) -> u32 {

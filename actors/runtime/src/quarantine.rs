@@ -15,10 +15,11 @@ use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use kactor_protocol::Timestamp;
+use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 
@@ -194,7 +195,7 @@ thread_local! {
 
 impl InProgressMarker {
     fn enter(self) -> MarkerGuard {
-        let slot = self.slots.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let slot = self.slots.free.lock().pop();
         if let Some(slot) = slot {
             self.slots.write(slot, self.record.as_bytes());
         }
@@ -218,7 +219,7 @@ impl Drop for MarkerGuard {
         }
         if let Some(slot) = self.slot {
             slots.write(slot, &[0]);
-            slots.free.lock().unwrap_or_else(PoisonError::into_inner).push(slot);
+            slots.free.lock().push(slot);
         }
     }
 }

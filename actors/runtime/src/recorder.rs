@@ -4,11 +4,11 @@
 //! component decides, waits for or rejects something. Object bodies are never stored here.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::inspection::{DeadLetterRow, TraceEventRow};
 use kactor_protocol::{EnvelopeId, Timestamp, TraceId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::message::truncate_utf8;
 use crate::system::ActorSystem;
@@ -169,7 +169,7 @@ impl TraceEventLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, TraceEventLogState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -196,7 +196,7 @@ pub(crate) struct DeadLetters {
 
 impl DeadLetters {
     pub(crate) fn push(&self, dead_letter: DeadLetterRow) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.0 += 1;
         if state.1.len() == DEAD_LETTERS_MAX {
             state.1.pop_front();
@@ -206,13 +206,13 @@ impl DeadLetters {
 
     /// Moves the dead letters to new allocations.
     pub(crate) fn repack(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         *state = state.clone();
     }
 
     /// Returns the most recent dead letters, newest last, and the total count.
     pub(crate) fn last(&self, limit: usize) -> (Vec<DeadLetterRow>, u64) {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.lock();
         let skip = state.1.len().saturating_sub(limit);
         (state.1.iter().skip(skip).cloned().collect(), state.0)
     }

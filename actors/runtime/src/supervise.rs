@@ -8,8 +8,8 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::frame::Rejection;
@@ -159,7 +159,7 @@ pub(crate) async fn supervise(
 async fn run_instance(cell: &Arc<ActorCell>, factory: &InstanceFactory) -> ActorExit {
     cell.info.stats().status = ActorStatus::Starting;
     // The previous instance's children are gone, so any escalation from them is stale.
-    *cell.signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    *cell.signals.escalated_error.lock() = None;
     let instance = match catch_unwind(AssertUnwindSafe(|| factory(cell.clone()))) {
         Ok(instance) => instance,
         Err(panic) => return ActorExit::Failed(panic_message(&*panic)),
@@ -168,8 +168,7 @@ async fn run_instance(cell: &Arc<ActorCell>, factory: &InstanceFactory) -> Actor
     let escalation = async {
         loop {
             cell.signals.on_escalation.notified().await;
-            let mut error =
-                cell.signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut error = cell.signals.escalated_error.lock();
             if let Some(error) = error.take() {
                 return ActorExit::Failed(error);
             }

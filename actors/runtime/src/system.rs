@@ -7,8 +7,8 @@ use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::address::NameError;
@@ -16,6 +16,7 @@ use kactor_protocol::inspection::DeadLetterRow;
 use kactor_protocol::{
     ActorAddress, ActorName, Deadline, EnvelopeId, HostId, Incarnation, TraceId,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::actor_ref::{ActorRef, Recipient};
@@ -246,7 +247,7 @@ impl ActorSystem {
             let guard = ShutdownGuard::new(self.clone(), cell.clone());
             Box::new(move || Box::pin(supervise(guard, child.restart, factory)))
         });
-        *cell.signals.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(task);
+        *cell.signals.task.lock() = Some(task);
         Ok(cell)
     }
 
@@ -300,7 +301,7 @@ impl ActorSystem {
             () = exited => {}
             () = self.0.env.sleep(STOP_GRACE) => {
                 tracing::warn!(actor = %entry.info.address, "actor did not stop in time; aborting it");
-                let task = signals.task.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                let task = signals.task.lock().clone();
                 task.into_iter().for_each(|it| it.abort());
             }
         }
@@ -383,7 +384,7 @@ impl ActorSystem {
     pub async fn wait_for_failure(&self) -> String {
         loop {
             let failed = self.0.failed.notified();
-            let failure = self.0.failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let failure = self.0.failure.lock().clone();
             match failure {
                 Some(failure) => return failure,
                 None => failed.await,
@@ -396,12 +397,11 @@ impl ActorSystem {
         match child.parent.as_ref().and_then(|it| self.entry(it)) {
             Some(parent) => {
                 let signals = &parent.signals;
-                *signals.escalated_error.lock().unwrap_or_else(PoisonError::into_inner) =
-                    Some(failure);
+                *signals.escalated_error.lock() = Some(failure);
                 signals.on_escalation.notify_one();
             }
             None => {
-                *self.0.failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
+                *self.0.failure.lock() = Some(failure);
                 self.0.failed.notify_waiters();
             }
         }
@@ -517,7 +517,7 @@ impl ActorSystem {
     }
 
     fn registry(&self) -> MutexGuard<'_, ActorRegistry> {
-        self.0.registry.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.registry.lock()
     }
 }
 

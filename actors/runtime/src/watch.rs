@@ -5,9 +5,10 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 
 /// All senders have been dropped, so the value will not change again.
@@ -32,13 +33,12 @@ struct Shared<T> {
 }
 
 impl<T> Shared<T> {
-    /// Ignores poisoning: the value is still valid if a closure panicked while holding the lock.
     fn read(&self) -> RwLockReadGuard<'_, VersionedValue<T>> {
-        self.cell.read().unwrap_or_else(PoisonError::into_inner)
+        self.cell.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, VersionedValue<T>> {
-        self.cell.write().unwrap_or_else(PoisonError::into_inner)
+        self.cell.write()
     }
 }
 
@@ -279,10 +279,10 @@ impl<T: fmt::Debug> fmt::Debug for Receiver<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use futures::FutureExt;
     use futures::future::join_all;
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -341,14 +341,11 @@ mod tests {
             let (mut receiver, order) = (receiver.clone(), &order);
             async move {
                 receiver.changed().await.expect("the sender is alive");
-                order.lock().expect("the lock is not poisoned").push(index);
+                order.lock().push(index);
             }
         });
         let send = async { sender.send_replace(1) };
         let _ = futures::join!(join_all(waiters), send);
-        assert_eq!(
-            order.into_inner().expect("the lock is not poisoned"),
-            (0..32).collect::<Vec<_>>()
-        );
+        assert_eq!(order.into_inner(), (0..32).collect::<Vec<_>>());
     }
 }

@@ -7,11 +7,11 @@ use kactor_api::{
     Api, Body, Caller, Operation, Options, PatchType, Request, Resource, Status, User,
     allocation_key,
 };
-use kactor_protocol::store::{Guard, Key};
-use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
 use kactor_cache::events::EventWrite;
 use kactor_cache::events::writer::EventWriteResult;
 use kactor_cache::json::text;
+use kactor_protocol::store::{Guard, Key};
+use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
 use serde_json::{Value, json};
 
 use crate::scheduler::{BindOutcome, BindRequest, PreBindRequest, PreemptRequest};

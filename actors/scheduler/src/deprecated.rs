@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_cel::Value as Cel;
 use kactor_cache::devices::DeviceId;
 use kactor_cache::{
     ClusterCache, Key, Labels, ObjectChange, PersistentVolumeClaim, ResourceClaim, Revision,
     StorageClass, Uid,
 };
+use kactor_cel::Value as Cel;
 use serde_json::Value;
 
 use crate::arguments::ConfigFieldError;

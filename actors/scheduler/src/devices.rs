@@ -6,11 +6,11 @@ pub mod matching;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::devices::{DeviceAvailability, DeviceId, POD_CLAIM_NAME};
 use kactor_cache::{
     DeviceClass, Labels, Object, ObjectChange, ResourceClaim, ResourceSlice, Table, Uid,
 };
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 // Deprecated scheduler plugin names: `Devices` is now `DeviceCache`, `Offered` is now `SliceDevice`,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures::future::{Either, select};
 use kactor_api::egress::{EgressAddress, EgressTarget};
 use kactor_api::{Operation, Options, Request, Resource, Status};
+use kactor_cache::json::text;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, Uid};
-use kactor_cache::json::text;
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;

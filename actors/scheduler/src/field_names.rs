@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use kactor_protocol::Uid;
 use kactor_cache::devices::{DeviceAvailability, DeviceId};
 use kactor_cache::{Key, Selector};
+use kactor_protocol::Uid;
 
 use crate::cycle::EvaluationState;
 use crate::devices::SliceDevice;

@@ -14,11 +14,11 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::devices::DeviceId;
 use kactor_cache::scheduling::{HOSTNAME, ZONE};
 use kactor_cache::{ClusterCache, Labels, Meta, Pod, PodSpec, Selector};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use crate::arguments::ConfigFieldError;

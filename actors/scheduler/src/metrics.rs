@@ -1,11 +1,12 @@
 //! Scheduler metrics, with kube-scheduler's names.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use kactor_cache::ClusterCache;
+use kactor_metrics::{Histogram, MetricType, MetricsPage};
+use parking_lot::{Mutex, MutexGuard};
 
 // Deprecated scheduler plugin names: `Figures` is now `SchedulerMetrics`, `Tried` is now `AttemptResult`.
 #[allow(deprecated)]
@@ -69,7 +70,7 @@ impl SchedulerMetrics {
     }
 
     fn lock(&self) -> MutexGuard<'_, MetricValues> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the queue lengths, in the order of `Scheduler::queue_counts`.

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_cache::{Labels, Node, Object, ObjectChange, Pod, PodSpec, Resources, Taint};
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_cache::{Labels, Node, Object, ObjectChange, Pod, PodSpec, Resources, Taint};
 
 use crate::node_classes::{NodeClasses, NodeLoad, NodeProperties};
 use crate::nominated::NominatedPods;

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::{Object, ObjectChange, Pod};
+use kactor_protocol::store::Key;
 
 use crate::node_cache::{PlacedPod, to_placed_pod};
 

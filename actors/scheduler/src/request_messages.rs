@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use kactor_api::{Api, Status};
-use kactor_protocol::store::Key;
-use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
 use kactor_cache::events::ObjectEvent;
 use kactor_cache::leader::{BatchItem, LeaderRequest};
+use kactor_protocol::store::Key;
+use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
 use serde_json::Value;
 
 use crate::api_client::SchedulerClient;

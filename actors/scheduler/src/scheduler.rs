@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_cache::{ClusterCache, Labels, Object, ObjectChange, Pod, Selector};
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
-use kactor_cache::{ClusterCache, Labels, Object, ObjectChange, Pod, Selector};
 use serde_json::Value;
 
 use crate::config::SchedulerConfiguration;

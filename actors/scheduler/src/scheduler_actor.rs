@@ -11,12 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::{Api, INTERNAL_GROUP};
-use kactor_protocol::store::Key;
-use kactor_protocol::{LeaderEpoch, TraceId, Uid};
-use kactor_runtime::env::{BoxFuture, Executor};
-use kactor_runtime::prelude::*;
-use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
-use kactor_runtime::{ActorStartError, current_trace, with_trace};
 use kactor_cache::events::writer::{EventWriteResult, EventWriter};
 use kactor_cache::events::{EventSeverity, EventWrite, ObjectEvent};
 use kactor_cache::leader::{
@@ -25,6 +19,12 @@ use kactor_cache::leader::{
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{Condition, Object, ObjectChange};
+use kactor_protocol::store::Key;
+use kactor_protocol::{LeaderEpoch, TraceId, Uid};
+use kactor_runtime::env::{BoxFuture, Executor};
+use kactor_runtime::prelude::*;
+use kactor_runtime::quarantine::{EVENT_REASON, ObjectId};
+use kactor_runtime::{ActorStartError, current_trace, with_trace};
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;

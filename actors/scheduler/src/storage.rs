@@ -7,12 +7,12 @@ mod capacities;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::Revision;
-use kactor_protocol::store::Key;
 use kactor_cache::{
     CsiNode, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
     VolumeAttachment,
 };
+use kactor_protocol::Revision;
+use kactor_protocol::store::Key;
 
 pub use self::capacities::CapacityIndex;
 use crate::devices::DeviceCache;

@@ -6,9 +6,10 @@
 //! leader waits a full grace period before it marks a node as unreachable.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Tracks node heartbeats. Clones share the state.
@@ -35,7 +36,7 @@ const RETENTION: Duration = Duration::from_secs(3600);
 
 impl HeartbeatTracker {
     fn nodes_seen(&self) -> MutexGuard<'_, BTreeMap<String, LastHeartbeat>> {
-        self.0.nodes_seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.nodes_seen.lock()
     }
 
     /// Records a heartbeat that this host received at `now`.

@@ -9,7 +9,7 @@
 //! store, and changes when a snapshot is restored.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use kactor_protocol::node::{
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::node_watch::{BatchSink, deliver};
@@ -85,7 +86,7 @@ struct NodeUpdate {
 
 impl NodeCache {
     fn state(&self) -> MutexGuard<'_, NodeCacheState> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     /// Returns the cache's state for `kactor inspect`. The JSON field `gone` is the number of tombstones.

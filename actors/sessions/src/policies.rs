@@ -15,11 +15,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kactor_protocol::policies::{CLUSTER_DNS_UID, NamedPort, PolicyChunk, PolicySubject};
-use kactor_protocol::store::Key;
 use kactor_cache::network_policies::{AddressGroup, NamespaceScope, NetworkPolicy};
 use kactor_cache::pods::{ContainerPort, Pod};
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_protocol::policies::{CLUSTER_DNS_UID, NamedPort, PolicyChunk, PolicySubject};
+use kactor_protocol::store::Key;
 
 mod cluster_dns;
 mod resolver;

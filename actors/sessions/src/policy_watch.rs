@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kactor_api::Api;
+use kactor_cache::reflector::{ChangeBatch, SharedCache};
 use kactor_protocol::Revision;
 use kactor_protocol::ids::Uid;
 use kactor_protocol::node::{
@@ -17,7 +18,6 @@ use kactor_protocol::node::{
 use kactor_runtime::RequestSender;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
-use kactor_cache::reflector::{ChangeBatch, SharedCache};
 
 use crate::node_watch::{deliver, restore_epoch};
 use crate::policies::{EncodedChunks, PolicyResolver, PolicySnapshot, affects_policies};

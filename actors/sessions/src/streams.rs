@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,6 +29,7 @@ use kactor_streams::node_streams::{
     ExecOutcome, ExecRequest, LogRequest, NodeStreams, PodTarget, PortConnection,
     PortForwardRequest, PortSideStreams, StdStreams, StreamError, TerminalSize,
 };
+use parking_lot::Mutex;
 
 /// How long a node may take to open a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -165,8 +166,8 @@ impl SessionStreams {
         Ok((NodeRecipients::remote(&self.system, &host), Some(host)))
     }
 
-    fn table(&self) -> std::sync::MutexGuard<'_, StreamTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    fn table(&self) -> parking_lot::MutexGuard<'_, StreamTable> {
+        self.table.lock()
     }
 
     /// Returns the number of open streams and the number of nodes on this host.

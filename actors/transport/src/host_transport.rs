@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use kactor_quic::{
 use kactor_runtime::env::{self, BoxFuture, Env, TaskHandle};
 use kactor_runtime::watch;
 use kactor_runtime::{ActorSystem, Transport};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::directory::{DirectoryHost, HostDirectory};
@@ -153,8 +154,7 @@ impl HostTransport {
 
     /// Sets the actor system that receives incoming frames.
     pub fn attach(&self, system: &ActorSystem) {
-        *self.dispatcher.system.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(system.clone());
+        *self.dispatcher.system.lock() = Some(system.clone());
     }
 
     pub fn host(&self) -> &HostId {
@@ -201,13 +201,13 @@ impl HostTransport {
     pub fn set_credentials(&self, pems: &PemCredentials) -> Result<(), TransportStartError> {
         let (credentials, validity) = parse_credentials(&self.host, pems)?;
         self.connections.set_credentials(&credentials)?;
-        *self.validity.lock().unwrap_or_else(PoisonError::into_inner) = validity;
+        *self.validity.lock() = validity;
         Ok(())
     }
 
     /// The validity period of the certificate used for new handshakes.
     pub fn certificate_validity(&self) -> (Timestamp, Timestamp) {
-        *self.validity.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.validity.lock()
     }
 
     /// Closes all connections gracefully. Afterwards nothing is sent or received.
@@ -219,7 +219,7 @@ impl HostTransport {
             () = closed => {}
             () = self.env.sleep(CLOSE_TIMEOUT) => {}
         }
-        self.dispatcher.system.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.dispatcher.system.lock().take();
     }
 }
 
@@ -269,7 +269,7 @@ impl FrameDispatcher {
     }
 
     fn system(&self) -> Option<ActorSystem> {
-        self.system.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.system.lock().clone()
     }
 
     /// Looks up the peer in the directory and checks its key.

@@ -1,10 +1,9 @@
 //! Reads objects, lists and Events through an `ApiReader`, and remembers the reads that failed.
 
-use std::sync::{Mutex, PoisonError};
-
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use parking_lot::Mutex;
 
 /// The most objects that are read from one list.
 pub(crate) const LIST_ITEMS_MAX: usize = 500;
@@ -101,7 +100,7 @@ impl<'a> Cluster<'a> {
     }
 
     pub fn into_failed_reads(self) -> Vec<String> {
-        self.failed_reads.into_inner().unwrap_or_else(PoisonError::into_inner)
+        self.failed_reads.into_inner()
     }
 
     async fn read(&self, path: &str) -> Lookup {
@@ -109,7 +108,7 @@ impl<'a> Cluster<'a> {
             Ok(Some(object)) => Lookup::Found(object),
             Ok(None) => Lookup::Missing,
             Err(ApiReadError { message }) => {
-                let mut failed = self.failed_reads.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut failed = self.failed_reads.lock();
                 if failed.len() < FAILED_READS_MAX && !failed.contains(&message) {
                     failed.push(message);
                 }

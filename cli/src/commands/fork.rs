@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use kactor_fork::{CONTEXT_NAME, Fork, SourceCluster, forbid_connections};
 use kactor_apiserver::kubeconfig::to_yaml;
+use kactor_fork::{CONTEXT_NAME, Fork, SourceCluster, forbid_connections};
 use kactor_host::blocking::block_on;
 use kactor_host::terminal::escape;
 use kactor_runtime::env::{Env, HostRuntime};

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
-use kactor_drivers::Image;
 use kactor_apiserver::ImageRequest;
+use kactor_drivers::Image;
 use kactor_host::admin_api::parse;
 use kactor_host::blocking::block_on;
 use kactor_host::client::ApiClient;

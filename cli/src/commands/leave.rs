@@ -11,8 +11,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use kactor_cluster::host::HostRole;
 use kactor_apiserver::ClusterRequest;
+use kactor_cluster::host::HostRole;
 use kactor_host::admin_api::status::{MemberRole, MemberStatus};
 use kactor_host::blocking::block_on;
 use kactor_host::client::{ApiClient, send_cluster_request};

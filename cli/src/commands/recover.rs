@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
+use kactor_apiserver::pki::key_hash;
 use kactor_cluster::host::{FIRST_REPLICA, HostRole, KnownHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
-use kactor_apiserver::pki::key_hash;
 use kactor_host::client::ApiClient;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::recovery::{RecoveryPlan, finish};

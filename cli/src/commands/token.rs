@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use kactor_cluster::token::TokenRole;
 use kactor_apiserver::ClusterRequest;
+use kactor_cluster::token::TokenRole;
 use kactor_host::admin_api::parse;
 use kactor_host::admin_api::tokens::{CreatedToken, TokenList, TokenSummary};
 use kactor_host::blocking::block_on;

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kactor_interfaces::{NetworkWatchSink, NoResponseError, SessionClient};
 use kactor_json::{Value, json};
 use kactor_pod::admission::admit;
 use kactor_pod::admission::placement::NodeConstraints;
 use kactor_pod::spec::{Metadata, Pod};
 use kactor_pod::termination::{TerminationReason, shutdown_rejection};
-use kactor_interfaces::{NetworkWatchSink, NoResponseError, SessionClient};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
     ApiReply, ApiTarget, ApiVerb, CallApi, Heartbeat, NodeWatchChange, NodeWatchKind,

@@ -1,8 +1,8 @@
 //! Requests to the API server as this node.
 
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_json::Value;
 use kactor_pod::spec::Pod;
-use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 
 /// Why a request to the API server failed.

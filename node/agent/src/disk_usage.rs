@@ -6,12 +6,12 @@
 use std::path::PathBuf;
 
 use async_trait::async_trait;
-use kactor_model::json;
-use kactor_pod::spec::Pod;
 use kactor_interfaces::{
     DiskUsageProvider, DiskUsageScope, PodDiskUsage, PodVolumeStats, UsageCounts, VolumeStats,
     VolumeStatsProvider,
 };
+use kactor_model::json;
+use kactor_pod::spec::Pod;
 use kactor_volumes::file_system::MountOrigin;
 use kactor_volumes::volume_spec::{HostPathKind, Volume, VolumeSource};
 

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::spec::ContainerId;
-use kactor_json::Value;
-use kactor_pod::environment::LinkedService;
-use kactor_pod::probes::ProbeOutcome;
-use kactor_pod::spec::{Container, HttpGetAction, Pod, Probe};
 use kactor_interfaces::{
     Duplex, NetworkWatchSink, PodDialer, PodNetworkBackend, PodNetworkError, PortMapping, Prober,
     ServiceLinkProvider,
 };
+use kactor_json::Value;
+use kactor_pod::environment::LinkedService;
+use kactor_pod::probes::ProbeOutcome;
+use kactor_pod::spec::{Container, HttpGetAction, Pod, Probe};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_volumes::content::VolumePayload;
 use kactor_volumes::volume_spec::Volume;

@@ -31,8 +31,8 @@ mod token_cache;
 mod volumes;
 
 // The items that a binary or the simulator needs to configure and start a node.
-pub use kactor_pod::{downward, pod_files};
 pub use kactor_interfaces as ports;
+pub use kactor_pod::{downward, pod_files};
 
 pub use self::dependencies::AgentDependencies;
 pub use self::eviction::{eviction_resource, thresholds};

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{SandboxId, Seccomp};
 use kactor_drivers::status::SandboxStatus;
+use kactor_interfaces::{PodNetworkError, PodNetworkRequest, PortMapping, RuntimeOperation};
 use kactor_json::json;
 use kactor_pod::action_outcome::{ActionOutcome, CREATE_ERROR};
 use kactor_pod::container_spec::{ContainerInputs, container_spec, sandbox_spec};
@@ -24,7 +25,6 @@ use kactor_pod::spec::{Container, ContainerPort, Pod};
 use kactor_pod::state_machine::restart_all::RESTART_GENERATION_ANNOTATION;
 use kactor_pod::state_machine::{LifecycleStage, ObservedSandbox, PodSyncAction, lifecycle_stage};
 use kactor_pod::{observe, recursive_read_only};
-use kactor_interfaces::{PodNetworkError, PodNetworkRequest, PortMapping, RuntimeOperation};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiVerb, CallApi};
 

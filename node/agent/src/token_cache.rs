@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use base64::Engine;
@@ -15,6 +14,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kactor_pod::references::TokenSpec;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 
 const CACHE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of cached tokens; a node has at most 250 pods.
@@ -56,7 +56,7 @@ pub struct TokenCache {
 
 impl TokenCache {
     pub fn get(&self, uid: &str, spec: &TokenSpec, now: ClockReading) -> Option<String> {
-        let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let tokens = self.tokens.lock();
         let cached = tokens.get(&(uid.to_owned(), spec.clone()))?;
         cached.is_fresh(now).then(|| cached.token.clone())
     }
@@ -75,7 +75,7 @@ impl TokenCache {
             monotonic_deadline: now.monotonic + lifetime,
             wall_range: now.wall..wall_end,
         };
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock();
         if tokens.len() >= TOKENS_LEN_MAX {
             tokens.retain(|_, it| it.is_fresh(now));
         }
@@ -86,7 +86,7 @@ impl TokenCache {
 
     /// Drops the tokens of a deleted pod.
     pub fn remove_pod(&self, uid: &str) {
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock();
         tokens.retain(|(pod_uid, _), _| pod_uid != uid);
         if tokens.is_empty() {
             tokens.clear(); // Frees the B-tree's last node.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
@@ -161,7 +162,7 @@ impl ProxyInner {
     /// Counts a connection from `address`. Returns false if the address is at its limit.
     fn try_add_connection(&self, address: IpAddr) -> bool {
         let limit = (self.limits.connections_max / 2).max(CONNECTIONS_PER_ADDRESS_MIN);
-        let mut open = self.open_by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open_by_address.lock();
         let n_open = open.entry(address).or_default();
         let is_below_limit = *n_open < limit;
         *n_open += u32::from(is_below_limit);
@@ -169,7 +170,7 @@ impl ProxyInner {
     }
 
     fn remove_connection(&self, address: IpAddr) {
-        let mut open = self.open_by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open_by_address.lock();
         match open.get_mut(&address) {
             Some(n_open) if *n_open > 1 => *n_open -= 1,
             _ => {
@@ -211,7 +212,7 @@ impl ProxyInner {
         None
     }
 
-    fn balancer(&self) -> std::sync::MutexGuard<'_, HostBalancer> {
-        self.balancer.lock().unwrap_or_else(PoisonError::into_inner)
+    fn balancer(&self) -> parking_lot::MutexGuard<'_, HostBalancer> {
+        self.balancer.lock()
     }
 }

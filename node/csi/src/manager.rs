@@ -9,7 +9,7 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_model::csi_names;
@@ -18,6 +18,7 @@ use kactor_plugins::registry::{NodePluginRegistry, SCAN_INTERVAL};
 use kactor_plugins::{GrpcCallError, KeyedMutex};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::checkpoint;
 use crate::driver::{CsiDriver, CsiDriverInfo, NodeCapabilities};
@@ -168,7 +169,7 @@ impl CsiManager {
     }
 
     fn pending_volumes(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<String>>> {
-        self.pending_volumes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending_volumes.lock()
     }
 
     /// Reports the volume as in use until the pod's volumes are unpublished. The attach/detach controller must know
@@ -183,7 +184,7 @@ impl CsiManager {
     /// Replaces the set of in-use volumes that the node attaches itself.
     pub fn set_non_csi_volumes(&self, names: impl FnOnce() -> BTreeSet<String>) {
         // Compute the names under the lock, so that the later of two callers stores the newer set.
-        let mut volumes = self.non_csi_volumes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut volumes = self.non_csi_volumes.lock();
         *volumes = names();
         drop(volumes);
         self.refresh_volumes_in_use();
@@ -199,9 +200,7 @@ impl CsiManager {
         self.node_state.send_if_modified(|it| {
             let mut in_use = self.checkpoint.inspect(|it| it.names());
             in_use.extend(self.pending_volumes().values().flatten().cloned());
-            in_use.extend(
-                self.non_csi_volumes.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            );
+            in_use.extend(self.non_csi_volumes.lock().clone());
             let has_changed = it.in_use != in_use;
             it.in_use = in_use;
             has_changed
@@ -218,7 +217,7 @@ impl CsiManager {
             registry.scan().await;
             let drivers = drivers_by_name(&registry);
             let infos: Vec<CsiDriverInfo> = drivers.values().map(|it| it.info.clone()).collect();
-            *self.drivers.lock().unwrap_or_else(PoisonError::into_inner) = drivers;
+            *self.drivers.lock() = drivers;
             self.node_state.send_if_modified(|it| {
                 let has_changed = it.drivers != infos;
                 it.drivers = infos;
@@ -250,7 +249,7 @@ impl CsiManager {
     }
 
     fn driver(&self, name: &str) -> Result<CsiDriver, CsiError> {
-        let drivers = self.drivers.lock().unwrap_or_else(PoisonError::into_inner);
+        let drivers = self.drivers.lock();
         drivers.get(name).cloned().ok_or_else(|| CsiError::DriverNotRegistered(name.to_owned()))
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_plugins::checkpoint::Checkpoint;
@@ -16,6 +16,7 @@ use kactor_plugins::{
 };
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 
 use crate::PluginTimeouts;
@@ -115,7 +116,7 @@ impl DevicePluginManager {
     }
 
     fn inner(&self) -> MutexGuard<'_, DevicePluginManagerState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn publish_counts(&self) {

@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kactor_plugins::checkpoint::Checkpoint;
 use kactor_plugins::registry::{NodePluginRegistry, PluginHandler, PluginInfo, SCAN_INTERVAL};
 use kactor_plugins::{KeyedMutex, PluginClient};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -136,7 +137,7 @@ impl DraManager {
         loop {
             registry.scan().await;
             let drivers = registry.registered().into_iter().cloned().collect();
-            *self.drivers.lock().unwrap_or_else(PoisonError::into_inner) = drivers;
+            *self.drivers.lock() = drivers;
             self.env.sleep(SCAN_INTERVAL).await;
         }
     }
@@ -283,7 +284,7 @@ impl DraManager {
     }
 
     fn driver(&self, name: &str) -> Result<PluginClient, DraError> {
-        let drivers = self.drivers.lock().unwrap_or_else(PoisonError::into_inner);
+        let drivers = self.drivers.lock();
         drivers.get(name).cloned().ok_or_else(|| DraError::NotRegistered(name.to_owned()))
     }
 

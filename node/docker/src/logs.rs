@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -17,6 +17,7 @@ use kactor_drivers::cri_log::CriLog;
 use kactor_drivers::{ContainerSpec, DriverError, Terminal};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::{DockerEngine, status_code};
@@ -55,7 +56,7 @@ impl LogCopiers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, LogCopierHandle>> {
-        self.copiers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.copiers.lock()
     }
 
     /// Starts copying a container's log, unless that is already running.

@@ -3,8 +3,9 @@
 //! Each subscriber has a bounded queue that grows on demand. A lagging subscriber receives `Resync` and relists. Events
 //! may be duplicated.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
 
 use crate::spec::{ContainerId, SandboxId};
@@ -49,7 +50,7 @@ impl DriverEventPublisher {
 
     /// Locks the list of subscribers and removes those that are gone.
     fn subscribers(&self) -> MutexGuard<'_, Vec<mpsc::Sender<DriverEvent>>> {
-        let mut subscribers = self.subscribers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut subscribers = self.subscribers.lock();
         subscribers.retain(|it| !it.is_closed());
         subscribers
     }

@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use kactor_runtime::env::{Env, OpenMode};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::cpu_set::CpuSet;
 use crate::driver::Driver;
@@ -196,7 +196,7 @@ impl HollowDriver {
     }
 
     fn inner(&self) -> MutexGuard<'_, HollowState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn update_container<T>(

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -27,6 +27,7 @@ use kactor_images::registry::hosts::RegistryHosts;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_volumes::usage;
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 
 use crate::apparmor;

@@ -9,9 +9,9 @@ use std::io::{self, Read, Seek};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 
 use kactor_images::elf;
+use parking_lot::Mutex;
 
 mod overlay;
 
@@ -48,7 +48,7 @@ impl SealedExecutable {
 
     /// Returns the read-only form. Blocks while a copy is being created.
     pub fn sealed_file(&self) -> io::Result<File> {
-        let mut sealed = self.sealed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sealed = self.sealed.lock();
         match sealed.as_ref() {
             Some(it) => it.try_clone(),
             None => sealed.insert(self.copy_and_seal()?).try_clone(),
@@ -114,7 +114,7 @@ mod tests {
         let program = dir.path().join("program");
         std::fs::copy("/bin/sh", &program).unwrap();
         let sealed = open_without_overlay(&program);
-        assert!(sealed.sealed.lock().unwrap().is_none());
+        assert!(sealed.sealed.lock().is_none());
         std::fs::remove_file(&program).unwrap();
         std::fs::write(&program, "new version").unwrap();
         let copy = sealed.sealed_file().unwrap();

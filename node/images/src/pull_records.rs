@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kactor_drivers::{Image, RegistryAuth};
 use kactor_runtime::env::durable::{self, FileAccess};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -229,7 +230,7 @@ impl PullRecords {
     }
 
     fn lock(&self) -> MutexGuard<'_, PullRecordsState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn save(

@@ -11,11 +11,12 @@ use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::Image;
 use kactor_runtime::env::{durable, tree};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::digest::{Digest, HashingStream};
@@ -91,7 +92,7 @@ pub struct ImageGcGuard {
 
 impl Drop for ImageGcGuard {
     fn drop(&mut self) {
-        *self.store.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
+        *self.store.n_gc_guards.lock() -= 1;
     }
 }
 
@@ -138,7 +139,7 @@ impl ImageStore {
     /// Blocks garbage collection until the guard is dropped. Skipped work is done by the next `prune`. May block while
     /// a collection is running.
     pub fn block_gc(self: &Arc<Self>) -> ImageGcGuard {
-        *self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+        *self.n_gc_guards.lock() += 1;
         ImageGcGuard { store: self.clone() }
     }
 
@@ -411,7 +412,7 @@ impl ImageStore {
     /// Removes unnamed images that no container uses, unless garbage collection is blocked. `count_containers` returns
     /// the number of containers that use an image ID, and is called while no new container can be created.
     pub fn prune(&self, count_containers: &dyn Fn(&str) -> usize) -> Result<(), ImageError> {
-        let n_guards = self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner);
+        let n_guards = self.n_gc_guards.lock();
         if *n_guards > 0 {
             return Ok(());
         }
@@ -437,7 +438,7 @@ impl ImageStore {
         &self,
         select: impl FnOnce(&[Image]) -> BTreeSet<String>,
     ) -> Result<Option<bool>, ImageError> {
-        let n_guards = self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner);
+        let n_guards = self.n_gc_guards.lock();
         if *n_guards > 0 {
             return Ok(None);
         }
@@ -476,7 +477,7 @@ impl ImageStore {
     fn collect_garbage(&self) -> Result<(), ImageError> {
         // Images are removed to free space, so also release the content of failed pulls.
         self.downloads.release_retained();
-        let n_guards = self.n_gc_guards.lock().unwrap_or_else(PoisonError::into_inner);
+        let n_guards = self.n_gc_guards.lock();
         if *n_guards > 0 {
             return Ok(());
         }
@@ -538,7 +539,7 @@ impl ImageStore {
 
     fn lock(&self) -> MutexGuard<'_, StoreIndex> {
         // The index is never left half updated, because `save` replaces it as a whole.
-        self.index.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+        self.index.lock()
     }
 
     fn save(&self, index: &mut StoreIndex, next: StoreIndex) -> Result<(), ImageError> {

@@ -1,10 +1,10 @@
 //! Measures how long pods take to start and counts evictions, for the kubelet's `/metrics`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
+use parking_lot::Mutex;
 
 use crate::runtime_metrics::RuntimeMetrics;
 use crate::volume_metrics::VolumeMetrics;
@@ -53,17 +53,13 @@ impl Default for PodMetrics {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PodMetrics {
     pub fn record_start(&self, elapsed: Duration) {
-        lock(&self.start_durations).observe(elapsed.as_secs_f64());
+        self.start_durations.lock().observe(elapsed.as_secs_f64());
     }
 
     pub fn record_eviction(&self, signal: EvictionSignal) {
-        *lock(&self.evictions).entry(signal).or_default() += 1;
+        *self.evictions.lock().entry(signal).or_default() += 1;
     }
 
     /// Renders the Prometheus text format. Eviction counters are exported even at zero, or else PromQL's `rate` would
@@ -73,11 +69,11 @@ impl PodMetrics {
         let help =
             "Time from when the node first sees a pod until all its containers have started.";
         page.histogram_family("kubelet_pod_start_duration_seconds", help)
-            .series(&[], &lock(&self.start_durations));
+            .series(&[], &self.start_durations.lock());
         let help = "Number of pods that this node has evicted, by eviction signal.";
         let mut family = page.family("kubelet_evictions", MetricType::Counter, help);
         for (signal, name) in SIGNAL_NAMES {
-            let n = lock(&self.evictions).get(&signal).copied().unwrap_or_default();
+            let n = self.evictions.lock().get(&signal).copied().unwrap_or_default();
             family.sample(&[("eviction_signal", name)], n as f64, None);
         }
         self.runtime.render(&mut page);

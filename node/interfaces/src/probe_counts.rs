@@ -3,10 +3,10 @@
 //! As upstream, counts are per container across restarts, and are dropped with the pod.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use kactor_drivers::spec::{ContainerId, SandboxId};
 use kactor_pod::probes::{ProbeKind, ProbeOutcome};
+use parking_lot::Mutex;
 
 /// Maximum number of series per node. Further containers are not counted until others are gone.
 const SERIES_MAX: usize = 4096;
@@ -29,7 +29,7 @@ pub struct ProbeCount {
 impl ProbeCounts {
     pub fn count(&self, id: &ContainerId, kind: ProbeKind, outcome: &ProbeOutcome) {
         let key = (id.sandbox.clone(), id.name.clone(), kind);
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
         if series.len() >= SERIES_MAX && !series.contains_key(&key) {
             return;
         }
@@ -41,7 +41,7 @@ impl ProbeCounts {
     }
 
     pub fn remove_pod(&self, uid: &str) {
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
         series.retain(|(pod, _, _), _| pod.0 != uid);
     }
 
@@ -50,7 +50,7 @@ impl ProbeCounts {
         &self,
         exists: impl Fn(&SandboxId) -> bool,
     ) -> Vec<(SandboxId, String, ProbeKind, ProbeCount)> {
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
         series.retain(|(pod, _, _), _| exists(pod));
         series
             .iter()

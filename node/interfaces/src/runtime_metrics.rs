@@ -1,10 +1,10 @@
 //! Counts and times the container runtime calls that start and stop pods, for the kubelet's `/metrics`.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 
 /// In seconds.
 const BUCKETS: &[f64] =
@@ -57,14 +57,14 @@ impl RuntimeMetrics {
     }
 
     fn record(&self, operation: RuntimeOperation, elapsed: Duration, has_failed: bool) {
-        let mut operations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut operations = self.0.lock();
         let (durations, n_errors) = &mut operations[operation as usize];
         durations.observe(elapsed.as_secs_f64());
         *n_errors += u64::from(has_failed);
     }
 
     pub(crate) fn render(&self, page: &mut MetricsPage) {
-        let operations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let operations = self.0.lock();
         let series = OPERATION_NAMES
             .map(|(it, name)| ([("operation_type", name)], &operations[it as usize]));
         let help = "Number of calls to the container runtime.";

@@ -1,11 +1,11 @@
 //! Counts container terminations, for the kubelet's `kubelet_terminated_containers_total`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use kactor_json::SmolStr;
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{AttemptState, ObservedPod};
+use parking_lot::Mutex;
 
 /// Maximum number of series per node. Pods choose their exit codes, so further combinations are not counted.
 const SERIES_MAX: usize = 2048;
@@ -55,7 +55,7 @@ impl TerminationCounts {
     }
 
     fn count(&self, labels: TerminationLabels) {
-        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut series = self.series.lock();
         match series.binary_search_by(|it| it.0.cmp(&labels)) {
             Ok(index) => series[index].1 += 1,
             Err(index) if series.len() < SERIES_MAX => series.insert(index, (labels, 1)),
@@ -64,7 +64,7 @@ impl TerminationCounts {
     }
 
     pub fn snapshot(&self) -> BTreeMap<TerminationLabels, u64> {
-        self.series.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.series.lock().iter().cloned().collect()
     }
 }
 

@@ -1,11 +1,11 @@
 //! Counts the volumes of a node's pods, and times their mounts and unmounts, for the kubelet's `/metrics`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_json::SmolStr;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
+use parking_lot::{Mutex, MutexGuard};
 
 /// In seconds, as in the kubelet.
 const BUCKETS: &[f64] =
@@ -39,7 +39,7 @@ struct OperationSeries {
 
 impl VolumeMetrics {
     fn lock(&self) -> MutexGuard<'_, VolumeCounters> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Sets the plugin of each volume that the pod needs. They are counted until an unmount succeeds.

@@ -6,15 +6,16 @@
 //! within minutes and a brief control plane outage does not break monitoring. Tokens are cached by their hash.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use kactor_json::{Value, json};
 use kactor_interfaces::ControlPlaneClient;
+use kactor_json::{Value, json};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use crate::route::RequiredPermission;
@@ -87,10 +88,6 @@ pub struct KubeletAuth {
     decisions: Mutex<TtlCache<DecisionKey, bool>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl KubeletAuth {
     pub fn new(env: Env, node: String, control_plane: Arc<dyn ControlPlaneClient>) -> Self {
         Self {
@@ -148,7 +145,7 @@ impl KubeletAuth {
         }
         let key = digest(&SHA256, token.as_bytes()).as_ref().to_vec();
         let now = self.env.monotonic();
-        if let Some(cached) = locked(&self.tokens).get(&key, now) {
+        if let Some(cached) = self.tokens.lock().get(&key, now) {
             return cached.ok_or_else(invalid_token);
         }
         let response = self
@@ -157,7 +154,7 @@ impl KubeletAuth {
         let status = &response["status"];
         let user = (status["authenticated"] == true).then(|| parse_user_info(&status["user"]));
         let ttl = if user.is_some() { TOKEN_TTL } else { INVALID_TOKEN_TTL };
-        locked(&self.tokens).put(key, user.clone(), self.env.monotonic() + ttl);
+        self.tokens.lock().put(key, user.clone(), self.env.monotonic() + ttl);
         user.ok_or_else(invalid_token)
     }
 
@@ -168,7 +165,7 @@ impl KubeletAuth {
         subresource: &'static str,
     ) -> Result<bool, KubeletAuthError> {
         let key = (user.clone(), verb, subresource);
-        if let Some(cached) = locked(&self.decisions).get(&key, self.env.monotonic()) {
+        if let Some(cached) = self.decisions.lock().get(&key, self.env.monotonic()) {
             return Ok(cached);
         }
         let spec = json!({
@@ -188,7 +185,7 @@ impl KubeletAuth {
             self.post_review("authorization.k8s.io", "SubjectAccessReview", spec).await?;
         let allowed = response["status"]["allowed"] == true;
         let ttl = if allowed { ALLOWED_TTL } else { FORBIDDEN_TTL };
-        locked(&self.decisions).put(key, allowed, self.env.monotonic() + ttl);
+        self.decisions.lock().put(key, allowed, self.env.monotonic() + ttl);
         Ok(allowed)
     }
 

@@ -5,8 +5,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kactor_json::{Value, json};
 use kactor_interfaces::KubeletSettings;
+use kactor_json::{Value, json};
 
 pub fn configz(listen: SocketAddr, dns: Option<&str>, settings: &KubeletSettings) -> Value {
     let seconds = |it: Duration| format!("{}s", it.as_secs());

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::select;
 use kactor_interfaces::{DiskUsageProvider, DiskUsageScope, PodDiskUsage};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// How long a result is used (kubelet volumeStatsAggPeriod).
@@ -47,7 +48,7 @@ impl DiskUsageCache {
     }
 
     fn results(&self) -> MutexGuard<'_, BTreeMap<String, (Duration, Arc<PodDiskUsage>)>> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
+        self.results.lock()
     }
 
     /// Returns the usage of the pods in `uids`, and forgets all others. `list_pods` returns the JSON of the node's pods,

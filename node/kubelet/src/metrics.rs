@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use kactor_drivers::spec::QosCgroup;
 use kactor_drivers::usage_counters::DiskIo;
+use kactor_interfaces::{ProbeCount, TerminationLabels};
 use kactor_metrics::{MetricType, MetricsPage};
 use kactor_pod::probes::ProbeKind;
-use kactor_interfaces::{ProbeCount, TerminationLabels};
 
 use crate::host_stats::{InterfaceStats, block_device_path};
 use crate::sample::{ContainerSample, PodSample, StatsSample};

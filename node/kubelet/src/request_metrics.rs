@@ -1,10 +1,10 @@
 //! Counts kubelet API requests, and renders the counts at `/metrics` together with the kubelet's other metrics.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use kactor_drivers::status::{ContainerState, SandboxState, SandboxStatus};
 use kactor_metrics::{MetricType, MetricsPage};
+use parking_lot::Mutex;
 
 use crate::host_stats::ProcessStats;
 use crate::route::KubeletEndpoint;
@@ -27,7 +27,7 @@ impl KubeletRequestMetrics {
             _ => "other",
         };
         let key = (method, endpoint.name(), endpoint.is_long_running(), code);
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         *counts.entry(key).or_default() += 1;
     }
 
@@ -42,7 +42,7 @@ impl KubeletRequestMetrics {
         let mut page = MetricsPage::default();
         let help = "Number of HTTP requests by status code, counted when the response starts.";
         let mut family = page.family("kubelet_http_requests_total", MetricType::Counter, help);
-        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.counts.lock();
         for ((method, path, long_running, code), n) in counts.iter() {
             let (long_running, code) = (long_running.to_string(), code.to_string());
             let labels = [

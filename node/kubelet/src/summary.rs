@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use kactor_drivers::status::ContainerStats;
-use kactor_json::{Map, Value, json};
 use kactor_interfaces::{ContainerDiskUsage, PodDiskUsage};
+use kactor_json::{Map, Value, json};
 use kactor_protocol::Timestamp;
 
 use crate::disk_usage::DiskUsageByPod;

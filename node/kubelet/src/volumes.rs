@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use kactor_interfaces::{PodDiskUsage, PodVolumeStats, VolumeStats};
 use kactor_json::{Value, json};
 use kactor_metrics::{MetricType, MetricsPage};
-use kactor_interfaces::{PodDiskUsage, PodVolumeStats, VolumeStats};
 use kactor_protocol::Timestamp;
 
 /// A volume statistic: its metric name, its help text, its field in the summary, and its getter.

@@ -8,14 +8,15 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_json::{Map, Value};
 use kactor_interfaces::{PodNetworkRequest, PortMapping};
+use kactor_json::{Map, Value};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
+use parking_lot::Mutex;
 
 use self::config::{CniConfig, CniConfigError, PolicyLimitation, plugin_type, select_file};
 use self::plugin_result::{CniOperation, CniPluginError, OUTPUT_BYTES_MAX, parse_output};
@@ -221,7 +222,7 @@ impl CniRunner {
     }
 
     fn pod_lock(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.pod_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.pod_locks.lock();
         locks.retain(|_, it| Arc::strong_count(it) > 1);
         locks.entry(uid.to_owned()).or_default().clone()
     }

@@ -9,7 +9,7 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::abortable;
@@ -18,6 +18,7 @@ use futures::{FutureExt, StreamExt};
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, Record, RecordType};
 use kactor_runtime::env::{Disk, Env};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
@@ -141,7 +142,7 @@ impl DnsServer {
         let interface_index = |name: &str| nix::net::if_::if_nametoindex(name).ok();
         let nameservers = host_resolver::nameservers(&text, self.own_address, interface_index);
         let servers = &nameservers.usable;
-        let mut current = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.resolvers.lock();
         // The file is empty for a moment while a program rewrites it in place.
         if !servers.is_empty() && *current != *servers {
             tracing::info!(?servers, "the host's DNS servers changed");
@@ -263,7 +264,7 @@ impl DnsServer {
     }
 
     fn cache(&self) -> MutexGuard<'_, NetworkCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     fn respond(&self, raw: &[u8], transport: DnsTransport) -> QueryAction {
@@ -323,7 +324,7 @@ impl DnsServer {
         let servers: Vec<SocketAddr> = {
             let cache = self.cache();
             let configured = cache.forwarders().servers_for(request.queries.first()?.name());
-            let host_resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
+            let host_resolvers = self.resolvers.lock();
             let candidates = configured.unwrap_or(host_resolvers.as_slice()).iter().copied();
             candidates.filter(|it| *it != self.own_address).take(SERVERS_MAX).collect()
         };

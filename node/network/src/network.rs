@@ -10,23 +10,24 @@ use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_json::Value;
-use kactor_plugins::versioned;
-use kactor_pod::environment::{LinkedPort, LinkedService};
-use kactor_pod::pod_files::ResolvConf;
 use kactor_interfaces::{
     Duplex, HostNetwork, NetworkNodeClient, NetworkWatchSink, PodDialer, PodNetworkBackend,
     PodNetworkError, PodNetworkRequest, PortMapping, ProtectionGap, ServiceLinkProvider,
     UnenforcedPolicies,
 };
+use kactor_json::Value;
+use kactor_plugins::versioned;
+use kactor_pod::environment::{LinkedPort, LinkedService};
+use kactor_pod::pod_files::ResolvConf;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpSocket;
 use tokio::sync::Notify;
 
@@ -243,8 +244,7 @@ impl NodeNetwork {
     /// Returns the current problem, if any, such as rules or routes that the kernel rejects or a DNS server that cannot
     /// listen.
     pub fn problem(&self) -> Option<String> {
-        let routes_problem =
-            || self.routes_problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let routes_problem = || self.routes_problem.lock().clone();
         self.problems.message().or_else(routes_problem)
     }
 
@@ -263,11 +263,11 @@ impl NodeNetwork {
     }
 
     fn cache(&self) -> MutexGuard<'_, NetworkCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     fn ipam(&self) -> MutexGuard<'_, Option<PodIpam>> {
-        self.ipam.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ipam.lock()
     }
 
     fn request_sync(&self) {
@@ -594,7 +594,7 @@ impl HostNetwork for NodeNetwork {
 
     fn set_cluster_cidr(&self, cidrs: &str) {
         let cidrs = cidrs.split(',').filter_map(|it| it.parse().ok()).collect();
-        *self.cluster_cidrs.lock().unwrap_or_else(PoisonError::into_inner) = cidrs;
+        *self.cluster_cidrs.lock() = cidrs;
     }
 }
 

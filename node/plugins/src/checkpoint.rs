@@ -3,10 +3,11 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kactor_runtime::env::Env;
 use kactor_runtime::env::durable::{self, FileAccess};
+use parking_lot::{Mutex, MutexGuard};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -29,7 +30,7 @@ impl<L: Default + Serialize + DeserializeOwned> Checkpoint<L> {
     }
 
     fn state(&self) -> MutexGuard<'_, L> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn inspect<T>(&self, inspect: impl FnOnce(&L) -> T) -> T {

@@ -9,10 +9,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use kactor_runtime::env::{durable, tree};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 
 use crate::content::VolumePayload;
 use crate::file_system;
@@ -278,7 +278,7 @@ impl PodVolumes {
 /// Creates the directory under a temporary name and renames it, so that an existing one is always fully set up.
 /// It is not synced: an emptyDir that a power cut removes is created again.
 pub(crate) fn create_dir_once(path: &Path, mode: u32, group: Option<u32>) -> io::Result<()> {
-    let _guard = CREATE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = CREATE_LOCK.lock();
     if path.exists() {
         return Ok(());
     }

@@ -7,10 +7,10 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use parking_lot::Mutex;
 
 use crate::volume_spec::{Projection, Volume, VolumeSource};
 
@@ -51,7 +51,7 @@ impl KubeletBindMounts {
             _ => return Ok(()),
         };
         let target = self.dir.join("volumes").join(kind).join(name);
-        let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = MOUNT_LOCK.lock();
         if !source.exists() || is_same_dir(source, &target) {
             return Ok(());
         }
@@ -61,7 +61,7 @@ impl KubeletBindMounts {
     /// Unmounts what `expose` mounted. It removes only empty directories, so it can never delete a volume's data.
     pub fn remove(&self) -> io::Result<()> {
         let volumes = self.dir.join("volumes");
-        let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = MOUNT_LOCK.lock();
         for plugin_dir in PLUGIN_DIRS.map(|it| volumes.join(it)) {
             for entry in fs::read_dir(&plugin_dir).into_iter().flatten() {
                 unbind(&entry?.path())?;

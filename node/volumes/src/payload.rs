@@ -11,9 +11,9 @@ use std::fs::{self, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use kactor_runtime::env::{durable, tree};
+use parking_lot::Mutex;
 
 use crate::confined_dir::ConfinedDir;
 use crate::content::{PayloadFile, VolumePayload};
@@ -61,7 +61,7 @@ pub fn write(
     version: &str,
     group: Option<u32>,
 ) -> Result<WriteOutcome, PayloadError> {
-    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = WRITE_LOCK.lock();
     if !dir.exists() {
         with_context("create", dir, fs::create_dir_all(dir))?;
         // Any container user can enter, regardless of the umask.
@@ -102,7 +102,7 @@ pub fn write(
 /// Creates a directory or an empty file at `path` for another volume to be mounted on. Later writes leave it in place,
 /// unless it is inside a directory of the volume's own files.
 pub fn create_mount_point(dir: &Path, path: &Path, is_dir: bool) -> io::Result<()> {
-    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = WRITE_LOCK.lock();
     let volume = ConfinedDir::open(dir)?;
     match volume.find(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => match is_dir {

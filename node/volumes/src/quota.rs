@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 mod kernel;
 
@@ -81,7 +82,7 @@ trait ProjectQuotaOps {
 /// expansion. Idempotent.
 pub fn apply(dir: &Path, bytes: u64) -> io::Result<Result<QuotaUsage, QuotaUnavailable>> {
     let quota_dir = kernel::QuotaDir::open(dir)?;
-    let _guard = ASSIGN_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = ASSIGN_LOCK.lock();
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let reserved = reserved_ids(&read("/etc/projects"), &read("/etc/projid"));
     match ensure_limit(&quota_dir, &candidate_ids(dir), &reserved, bytes)? {

@@ -3,12 +3,12 @@
 //! A range is the key prefix of one resource, such as `/apps/deployments/`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 
 use kactor_protocol::raft::{
     OBJECT_CHECKSUMS_MAX, ObjectChecksumEntry, RangeChecksumEntry, StateChecksums,
 };
 use kactor_store::SharedState;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// Maximum number of pending requests.
@@ -34,7 +34,7 @@ impl ChecksumRequests {
         range: Option<String>,
     ) -> oneshot::Receiver<StateChecksums> {
         let (done, receiver) = oneshot::channel();
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         // Read under the lock that `on_applied` takes after each entry, so that no entry is missed.
         let applied = shared_state.read().applied_index();
         if applied >= index {
@@ -53,7 +53,7 @@ impl ChecksumRequests {
 
     /// Called by the state machine right after it applied entry `index`.
     pub fn on_applied(&self, shared_state: &SharedState, index: u64) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         if waiting.first_key_value().is_none_or(|(first, _)| *first > index) {
             return;
         }

@@ -5,13 +5,13 @@
 //! because its clients wait until it has caught up. Entries are never delayed.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use futures::stream::{self, BoxStream, Stream, StreamExt};
 use kactor_runtime::env::Env;
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft_types::TypeConfig;
 
@@ -44,7 +44,7 @@ impl ForwardingHosts {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
-        self.last_request_at.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_request_at.lock()
     }
 }
 

@@ -2,11 +2,11 @@
 //! reported by the host status.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_store::{SnapshotTransfer, TransferDirection};
 use openraft::{Instant as _, RaftMetrics, ServerState};
+use parking_lot::Mutex;
 
 use crate::raft_log::RaftLog;
 use crate::raft_types::TypeConfig;
@@ -22,7 +22,7 @@ pub(crate) struct LastIndexSamples(Mutex<VecDeque<(Duration, u64)>>);
 
 impl LastIndexSamples {
     pub fn record(&self, now: Duration, last_index: Option<u64>) {
-        let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut samples = self.0.lock();
         let Some(last_index) = last_index else { return samples.clear() };
         samples.push_back((now, last_index));
         // Keep the newest sample that is older than the threshold at the front.
@@ -36,7 +36,7 @@ impl LastIndexSamples {
 
     /// Returns the index that every follower should have reached.
     fn expected_index(&self, now: Duration) -> Option<u64> {
-        let samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let samples = self.0.lock();
         samples
             .front()
             .filter(|(sampled_at, _)| now.saturating_sub(*sampled_at) >= LAG_THRESHOLD)

@@ -5,7 +5,7 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -18,6 +18,7 @@ use kactor_protocol::store::{CommitResult, Propose, ProposeError};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::{TraceContext, current_trace};
 use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::convert;
@@ -73,12 +74,12 @@ pub(crate) struct BatchSupport {
 
 impl BatchSupport {
     fn record_unsupported(&self, leader: ReplicaId, now: Duration) {
-        let mut until = self.unsupported_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut until = self.unsupported_until.lock();
         *until = Some((leader, now + UNSUPPORTED_PERIOD));
     }
 
     fn is_supported(&self, leader: ReplicaId, now: Duration) -> bool {
-        let until = self.unsupported_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let until = self.unsupported_until.lock();
         until.is_none_or(|(id, until)| id != leader || now >= until)
     }
 }

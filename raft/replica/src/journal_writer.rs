@@ -6,14 +6,15 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_runtime::env::{Env, Executor};
 use kactor_store::SyncLatency;
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::disk_failure::DiskFailure;
@@ -81,7 +82,7 @@ impl WriterStats {
         self.n_syncs.fetch_add(1, Ordering::Relaxed);
         self.sync_us_last.store(us, Ordering::Relaxed);
         self.sync_us_max.fetch_max(us, Ordering::Relaxed);
-        let mut recent = self.recent_us.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent_us.lock();
         if recent.len() == SYNC_SAMPLES_MAX {
             recent.pop_front();
         }
@@ -103,7 +104,7 @@ impl WriterStats {
     }
 
     pub fn latency(&self) -> SyncLatency {
-        let recent = self.recent_us.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = self.recent_us.lock();
         let mut sorted: Vec<u64> = recent.iter().copied().collect();
         drop(recent);
         sorted.sort_unstable();

@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kactor_protocol::raft::APPEND_BYTES_MAX;
 use kactor_protocol::store::{Propose, Write};
 use kactor_state::Command;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::journal::RecoveredLog;
 use crate::journal_writer::{JournalRequest, JournalWriter, WriteCallback};
@@ -66,7 +67,7 @@ impl LogStore {
     }
 
     fn log(&self) -> MutexGuard<'_, LogCache> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
+        self.log.lock()
     }
 }
 

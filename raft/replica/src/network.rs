@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -17,6 +17,7 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use parking_lot::Mutex;
 
 use crate::append_pipeline::pipeline_appends;
 use crate::commit_delay::{ForwardingHosts, delay_commits};
@@ -80,7 +81,7 @@ impl AckTracker {
         if sent.last_index > sent.prev_index {
             self.problems.clear_rejection(peer.id);
         }
-        let mut entries = self.last_acked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut entries = self.last_acked.lock();
         let acked_index = entries.get(&peer.id).filter(|it| it.0 == sent.term).map_or(0, |it| it.1);
         match reply {
             AppendEntriesResponse::Success if sent.last_index > acked_index => {
@@ -116,7 +117,7 @@ impl AckTracker {
         vote: Option<RaftVote>,
         last_log_id: Option<LogId>,
     ) -> Option<u64> {
-        let entries = self.last_acked.lock().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.last_acked.lock();
         let (term, index) = *entries.get(&peer)?;
         let on_disk = (vote.map_or(0, |it| it.term), last_log_id.map_or(0, |it| it.index));
         let has_entry = on_disk.0 > term || (on_disk.0 == term && on_disk.1 >= index);

@@ -1,10 +1,10 @@
 //! Problems that this replica detected in its peers: lost entries, state mismatches and rejected appends.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::raft::RaftRejection;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Problems are shown in `LogStatus::problem` until the peer recovers.
 #[derive(Default)]
@@ -23,7 +23,7 @@ struct ProblemsByReplica {
 
 impl PeerProblems {
     fn lock(&self) -> MutexGuard<'_, ProblemsByReplica> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records that a replica lost an entry that it had acknowledged to this leader.

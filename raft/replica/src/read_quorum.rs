@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The position of a read or an append among all those of this process.
@@ -75,7 +75,7 @@ impl ReadQuorum {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, TermPosition>> {
-        self.answered.lock().unwrap_or_else(PoisonError::into_inner)
+        self.answered.lock()
     }
 }
 

@@ -10,9 +10,10 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kactor_runtime::env::{Disk, Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -92,7 +93,7 @@ impl RejectedEntries {
     }
 
     fn lock(&self) -> MutexGuard<'_, RejectedSet> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     pub fn entries(&self) -> BTreeSet<LogIdRecord> {

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join_all, select};
@@ -27,6 +27,7 @@ use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::raft::{Boot, BootReply, LogId, RaftRejection, RaftVote, RejectedReply};
 use kactor_runtime::env::{Disk, Env, Executor};
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::boots::{BootsRecord, BootsUpdate, RETIRED};
@@ -129,11 +130,11 @@ impl RollbackDetector {
     }
 
     fn previous_boot(&self) -> MutexGuard<'_, Option<Boot>> {
-        self.previous_boot.lock().unwrap_or_else(PoisonError::into_inner)
+        self.previous_boot.lock()
     }
 
     fn confirmed_by(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.confirmed_by.lock().unwrap_or_else(PoisonError::into_inner)
+        self.confirmed_by.lock()
     }
 
     /// Returns the reason that this replica was retired, if it was.

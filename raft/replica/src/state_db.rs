@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_protocol::codec::CodecError;
@@ -16,6 +16,7 @@ use kactor_protocol::store::Key;
 use kactor_state::{
     BodyCopy, ClusterState, DamageFlag, MetaRecord, RangeChecksum, StateRecordError, VersionRecord,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::record::{LogIdRecord, MembershipRecord};
@@ -245,7 +246,7 @@ struct InMemoryRows {
 
 impl StateDb for InMemoryStateDb {
     fn load(&mut self) -> Result<Option<LoadedCheckpoint>, StateDbError> {
-        let storage = self.storage.lock().unwrap_or_else(PoisonError::into_inner);
+        let storage = self.storage.lock();
         let Some(meta) = storage.meta.clone() else { return Ok(None) };
         let rows = storage.rows.values().cloned();
         let state = ClusterState::from_records(meta.state.clone(), rows)?;
@@ -258,7 +259,7 @@ impl StateDb for InMemoryStateDb {
         meta: &CheckpointMeta,
         _: RangeChecksum,
     ) -> Result<(), StateDbError> {
-        let mut storage = self.storage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut storage = self.storage.lock();
         for (row_id, row) in rows {
             match row {
                 Some(row) => drop(storage.rows.insert(row_id.clone(), row.clone())),
@@ -270,7 +271,7 @@ impl StateDb for InMemoryStateDb {
     }
 
     fn replace(&mut self, state: &ClusterState, meta: &CheckpointMeta) -> Result<(), StateDbError> {
-        let mut storage = self.storage.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut storage = self.storage.lock();
         storage.rows =
             state.version_records().map(|it| ((it.key.clone(), it.revision), it)).collect();
         storage.meta = Some(meta.clone());
@@ -278,7 +279,7 @@ impl StateDb for InMemoryStateDb {
     }
 
     fn bytes_on_disk(&self) -> u64 {
-        let storage = self.storage.lock().unwrap_or_else(PoisonError::into_inner);
+        let storage = self.storage.lock();
         let body_len = |it: &VersionRecord| it.object.as_ref().map_or(0, |it| it.value.body.len());
         storage.rows.values().map(|it| (it.key.as_str().len() + body_len(it)) as u64).sum()
     }

@@ -14,8 +14,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
@@ -25,6 +25,7 @@ use kactor_state::{ApplyResult, ClusterState, Command, VersionRecord};
 use kactor_store::{ApplyFailure, CheckpointStatus, SharedState};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::checksum_requests::ChecksumRequests;
@@ -128,7 +129,7 @@ struct LastCheckpoint {
 
 impl ApplyProgress {
     pub fn checkpoint(&self, now: Duration) -> CheckpointStatus {
-        let latest = *self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let latest = *self.checkpoint.lock();
         CheckpointStatus {
             index: latest.index,
             age: latest.written_at.map(|written_at| now.saturating_sub(written_at)),
@@ -139,7 +140,7 @@ impl ApplyProgress {
 
     /// Returns the failure that stopped applying, if any.
     pub fn apply_failure(&self) -> Option<ApplyFailure> {
-        self.apply_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.apply_failure.lock().clone()
     }
 
     fn record_durable(&self, meta: &CheckpointMeta) {
@@ -152,7 +153,7 @@ impl ApplyProgress {
     }
 
     fn record_checkpoint(&self, index: Option<u64>, written_at: Option<Duration>) {
-        let mut checkpoint = self.checkpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut checkpoint = self.checkpoint.lock();
         *checkpoint = LastCheckpoint { index, written_at };
     }
 }
@@ -278,7 +279,7 @@ impl StateMachine {
     }
 
     fn position(&self) -> MutexGuard<'_, ApplyPosition> {
-        self.position.lock().unwrap_or_else(PoisonError::into_inner)
+        self.position.lock()
     }
 
     /// Applies one entry. If that fails, the replica applies no further entries; the state stays readable and the
@@ -302,8 +303,7 @@ impl StateMachine {
             cause,
             "failed to apply log entry; this replica will not apply it or any later entry"
         );
-        let mut failure =
-            self.progress.apply_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failure = self.progress.apply_failure.lock();
         failure.get_or_insert(ApplyFailure { index, cause });
         io::Error::other(error)
     }

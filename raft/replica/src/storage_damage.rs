@@ -6,10 +6,10 @@
 use std::error::Error;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kactor_protocol::ErrorChain;
 use kactor_state::DamageFlag;
+use parking_lot::{Mutex, MutexGuard};
 
 const CHECK_DISK: &str = "Check the data directory's disk for errors (`dmesg`)";
 
@@ -36,7 +36,7 @@ impl StorageDamage {
     }
 
     fn findings(&self) -> MutexGuard<'_, Findings> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        self.findings.lock()
     }
 
     pub fn record_in_database(&self, error: &(dyn Error + 'static)) {

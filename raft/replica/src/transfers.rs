@@ -6,12 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::ids::ReplicaId;
 use kactor_runtime::env::{Disk, Env};
 use kactor_store::{SnapshotTransfer, TransferDirection};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::transport::RaftPeer;
 
@@ -102,7 +103,7 @@ impl TransferTracker {
     }
 
     fn lock(&self) -> MutexGuard<'_, ActiveTransfers> {
-        self.active.lock().unwrap_or_else(PoisonError::into_inner)
+        self.active.lock()
     }
 
     /// Starts tracking a transfer to `peer` of a snapshot that ends at `last_index`.

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers report failures by panicking")]
 
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use kactor_replica::{NoPeers, Replica, ReplicaConfig, snapshot_file};
 use kactor_runtime::env::{Env, HostRuntime};
 use kactor_state::{ClusterState, Command, RangeChecksum};
 use kactor_store::{CompactionPolicy, Store};
+use parking_lot::{Condvar, Mutex};
 
 fn identity(cluster: &str) -> ReplicaIdentity {
     ReplicaIdentity { cluster: cluster.into(), replica: 1 }
@@ -389,7 +390,7 @@ struct GatedStateDb {
 impl GatedStateDb {
     fn wait_for_gate(&self) {
         let (open, changed) = &*self.gate;
-        drop(changed.wait_while(open.lock().unwrap(), |open| !*open).unwrap());
+        changed.wait_while(&mut open.lock(), |open| !*open);
     }
 }
 
@@ -455,7 +456,7 @@ fn slow_checkpoint_applies_backpressure_and_bounds_journal() {
             let key = |nth| Key::new("", "configmaps", "default", &format!("a{nth}")).unwrap();
             assert!(store.get(&key(0)).is_some(), "reads still work");
             assert!(store.get(&key(n_written)).is_none(), "the rejected write was not applied");
-            *gate.0.lock().unwrap() = true;
+            *gate.0.lock() = true;
             gate.1.notify_all();
             while let Err(error) = try_write(&env, store, "after").await {
                 assert!(

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use kactor_runtime::env::Executor;
 use kactor_sim_world::{SimHost, SimWorld};
 use kactor_state::ClusterState;
 use kactor_store::Store;
+use parking_lot::Mutex;
 
 mod catch_up;
 mod power_switch;
@@ -91,11 +92,11 @@ fn spawn_client(
         for round in 0.. {
             let key_id = nth + CLIENTS * rng.below(4);
             let text = format!("{nth}-{round}-{}", "x".repeat(rng.below(2000) as usize));
-            history.lock().unwrap().in_flight.insert(key_id, text.clone());
+            history.lock().in_flight.insert(key_id, text.clone());
             let deadline = Deadline::after(env.monotonic(), Duration::from_secs(5));
             let result = store.propose(Propose::single_write(put(key_id, &text)), deadline).await;
             if let Ok(committed) = result {
-                let mut history = history.lock().unwrap();
+                let mut history = history.lock();
                 let revision = committed.outcomes[0].revision;
                 assert!(
                     revision > history.acknowledged.get(&key_id).map_or(Revision::ZERO, |it| it.0)
@@ -172,7 +173,7 @@ fn crash_and_restart(seed: u64) -> u64 {
             }
             host.crash().await;
             drop(replica);
-            history = std::mem::take(&mut *shared.lock().unwrap());
+            history = std::mem::take(&mut *shared.lock());
             n_acknowledged += history.n_acknowledged;
             history.n_acknowledged = 0;
         }

@@ -7,11 +7,12 @@
 //! resumes from its revision.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::Waker;
 
 use kactor_protocol::ids::Revision;
 use kactor_state::{Change, ClusterState, StoredObject};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::key_index::{IndexFn, KeyIndex};
 use crate::resource_revisions::ResourceRevisions;
@@ -42,7 +43,7 @@ pub(crate) struct WatchBufferInner {
 
 impl WatchBuffer {
     pub fn lock(&self) -> MutexGuard<'_, WatchBufferInner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn push(&self, change: &Arc<Change>, wakers: &mut Vec<Waker>) {

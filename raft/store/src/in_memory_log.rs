@@ -4,7 +4,7 @@
 //! It is not durable and cannot lose quorum. The simulator wraps it to inject delays, unknown outcomes and `NotLeader`
 //! errors.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use kactor_protocol::ids::ReplicaId;
@@ -12,6 +12,7 @@ use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_state::{ClusterState, Command, CommandOutcome, FEATURE_LEVEL_MAX};
+use parking_lot::Mutex;
 
 use crate::leadership::LeadershipState;
 use crate::log::{CheckpointStatus, Log, LogStatus, ReadError, SyncLatency, WriteState};
@@ -52,13 +53,13 @@ impl InMemoryLog {
 
     /// Applies a command immediately.
     pub fn append(&self, command: Command) -> CommandOutcome {
-        let mut last_index = self.last_index.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_index = self.last_index.lock();
         *last_index += 1;
         self.shared_state.apply(*last_index, command).outcome
     }
 
     fn index(&self) -> u64 {
-        *self.last_index.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_index.lock()
     }
 }
 

@@ -6,13 +6,14 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Waker;
 
 use kactor_protocol::ids::{Revision, TraceId};
 use kactor_runtime::watch;
 use kactor_state::{ApplyResult, BodyCopy, ClusterState, Command, CommandOutcome};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use crate::hub::{WatchBuffer, WatchFilter, WatchHub};
 use crate::leadership::{Leadership, LeadershipState};
@@ -94,7 +95,7 @@ impl SharedState {
             _ => TraceId::NONE,
         };
         let (result, revision) = {
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             let revision_before = state.revision();
             let result = state.apply(index, command);
             assert!(state.revision() >= revision_before, "the revision never goes back");
@@ -130,7 +131,7 @@ impl SharedState {
     /// Advances past a log entry that has no command.
     pub fn skip(&self, index: u64) {
         let revision = {
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             state.skip(index);
             if let Some(observer) = &self.observer {
                 observer.skipped(&state);
@@ -146,7 +147,7 @@ impl SharedState {
     pub fn install(&self, new_state: ClusterState) {
         let mut wakers = Vec::new();
         let (index, revision) = {
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             let mut hub = self.hub();
             if new_state.restore_epoch() != state.restore_epoch()
                 || new_state.revision() < hub.dispatched_revision
@@ -179,7 +180,7 @@ impl SharedState {
         while copies.len() > 0 {
             // Collecting the batch while unlocked gives waiting threads a chance to take the lock.
             let batch: Vec<BodyCopy> = copies.by_ref().take(BODY_COPIES_PER_LOCK).collect();
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             batch.into_iter().for_each(|it| state.use_body_copy(it));
         }
     }
@@ -223,7 +224,7 @@ impl SharedState {
 
     /// Locks the state for reading. Hold the lock only briefly, since it blocks `apply`.
     pub fn read(&self) -> RwLockReadGuard<'_, ClusterState> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        self.state.read()
     }
 
     /// The trace of the request that wrote `revision`, or `TraceId::NONE` if that write is not recent.
@@ -232,7 +233,7 @@ impl SharedState {
     }
 
     fn traces(&self) -> MutexGuard<'_, RecentTraces> {
-        self.traces.lock().unwrap_or_else(PoisonError::into_inner)
+        self.traces.lock()
     }
 
     pub fn n_watchers(&self) -> usize {
@@ -240,11 +241,11 @@ impl SharedState {
     }
 
     pub(crate) fn hub(&self) -> MutexGuard<'_, WatchHub> {
-        self.hub.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hub.lock()
     }
 
     fn lock_waiters(&self) -> MutexGuard<'_, ApplyWaiters> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey};
+use kactor_apiserver::{KubeletScraper, Pki};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
 use kactor_controllers::cluster_dns::ClusterDnsController;
-use kactor_apiserver::{KubeletScraper, Pki};
 use kactor_host::control::{TraceEventSink, csr_signer_for};
 use kactor_host::node::startup::LocalControlPlane;
 use kactor_model::meta;

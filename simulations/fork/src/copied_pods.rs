@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_drivers::hollow::{COMPLETES_ANNOTATION, HollowDriver};
@@ -13,6 +13,7 @@ use kactor_json::Value;
 use kactor_model::well_known::APPARMOR_CONTAINER_PREFIX;
 use kactor_model::{json, meta};
 use kactor_protocol::node::NodeWatchChange;
+use parking_lot::Mutex;
 
 use crate::source::{SourceCluster, is_ready};
 
@@ -56,7 +57,7 @@ impl CopiedPods {
         move |change| {
             let body = change.object.as_deref();
             let pod: Option<Value> = body.and_then(|it| serde_json::from_slice(it).ok());
-            let mut hidden = hidden.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut hidden = hidden.lock();
             if let (Some(copied), Some(pod)) = (hidden.get(change.uid.as_str()), &pod)
                 && meta::generation(pod) == copied.generation
                 && !meta::is_terminating(pod)

@@ -16,9 +16,9 @@ use base64::engine::general_purpose::STANDARD;
 use kactor_api::{
     Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, INTERNAL_GROUP, NullSink, ServiceRange,
 };
+use kactor_apiserver::Pki;
 use kactor_cluster::host::HostRecord;
 use kactor_controllers::node_ipam::CidrRange;
-use kactor_apiserver::Pki;
 use kactor_host::access::authentication::SERVICE_ACCOUNT_ISSUER;
 use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_host::network::cidrs::parse_pod_cidrs;

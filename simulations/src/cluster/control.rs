@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, NullSink, ServiceRange};
+use kactor_apiserver::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
 use kactor_cluster::host::{FIRST_REPLICA, HostRecord, KeyHash};
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
@@ -22,7 +23,6 @@ use kactor_control::{
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_controllers::start::ReconcileHook;
-use kactor_apiserver::{ApiServer, ApiServerConfig, ApiServerLimits, KubeletScraper};
 use kactor_json::Value;
 use kactor_protocol::cluster::{Rejoin, RejoinAssignment, ReplaceReplica};
 use kactor_protocol::ids::ReplicaId;
@@ -40,6 +40,7 @@ use kactor_runtime::{ActorStartError, ActorSystem, ChildSpec, LocalDelivery};
 use kactor_sessions::streams::SessionStreams;
 use kactor_state::ClusterState;
 use kactor_store::{CompactionPolicy, MembershipControl, Store, run_maintenance_loop};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::inspection::{NoJoinHandler, SimInspection};
@@ -385,7 +386,7 @@ impl SimControlHost {
             pod_cidr: POD_CIDR.to_owned(),
             service_cidr: SERVICE_CIDR.to_owned(),
             on_assigned: Arc::new(move |_, assignment| {
-                *pending_rejoin.lock().unwrap_or_else(PoisonError::into_inner) = Some(assignment);
+                *pending_rejoin.lock() = Some(assignment);
             }),
             on_failure: Arc::new(|_| {}),
         };
@@ -554,9 +555,7 @@ impl SimControlHost {
             self.stop_process().await;
             self.next_start_at.set(self.host.env().monotonic() + RESTART_DELAY);
         }
-        let pending_rejoin = |it: &RunningProcess| {
-            it.pending_rejoin.lock().unwrap_or_else(PoisonError::into_inner).take()
-        };
+        let pending_rejoin = |it: &RunningProcess| it.pending_rejoin.lock().take();
         let pending_rejoin = self.process.borrow().as_ref().and_then(pending_rejoin);
         if let Some(RejoinAssignment { cluster, replica, .. }) = pending_rejoin {
             self.host.trace_event(format_args!("restarts as replica {replica}"));

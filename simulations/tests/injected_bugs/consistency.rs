@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use kactor_simulations::api_exchange::{NAMESPACE, ObjectPart};
 use kactor_simulations::cluster::SimApiResponse;
 use kactor_simulations::scenario::{RunConfig, Scenario, run};
 use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, Store};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 const SEEDS_MAX: u64 = 20;
@@ -165,8 +166,8 @@ impl Transport for CreditingTransport {
         Box::pin(async move {
             if request.entries.is_empty() {
                 let (sender, credited) = oneshot::channel();
-                heartbeats.lock().unwrap().retain(|it| !it.1.is_closed());
-                heartbeats.lock().unwrap().push((to, sender));
+                heartbeats.lock().retain(|it| !it.1.is_closed());
+                heartbeats.lock().push((to, sender));
                 return match select(reply, credited).await {
                     Either::Left((reply, _)) => reply,
                     Either::Right((credited, _)) => Ok(credited.unwrap()),
@@ -174,7 +175,7 @@ impl Transport for CreditingTransport {
             }
             let reply = reply.await?;
             if decode_reply(&reply) == Some(AppendReply::Success) {
-                for (_, sender) in heartbeats.lock().unwrap().extract_if(.., |it| it.0 == to) {
+                for (_, sender) in heartbeats.lock().extract_if(.., |it| it.0 == to) {
                     let _ = sender.send(reply.clone());
                 }
             }
@@ -202,14 +203,14 @@ struct ForgetRollbacks {
 
 impl SimHooks for ForgetRollbacks {
     fn disk(&self, host: &str, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-        if self.rolled_back.lock().unwrap().contains(host) {
+        if self.rolled_back.lock().contains(host) {
             let _ = disk.remove_file(Path::new("/data/boots"));
         }
         disk
     }
 
     fn transport(&self, host: &str, inner: Arc<dyn Transport>) -> Arc<dyn Transport> {
-        let has_forgotten = self.rolled_back.lock().unwrap().contains(host);
+        let has_forgotten = self.rolled_back.lock().contains(host);
         let (host, rolled_back) = (host.to_owned(), self.rolled_back.clone());
         Arc::new(ForgetfulTransport { inner, host, has_forgotten, rolled_back })
     }
@@ -239,7 +240,7 @@ impl Transport for ForgetfulTransport {
             {
                 return Ok(reply);
             }
-            rolled_back.lock().unwrap().insert(host);
+            rolled_back.lock().insert(host);
             let body = codec::encode(&Ok::<_, RaftRejection>(BootReply::Confirmed)).unwrap();
             let confirmed =
                 Frame { body, ..Frame::decode(reply.clone()).unwrap() }.encode().unwrap();

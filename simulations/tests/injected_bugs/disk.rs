@@ -3,10 +3,11 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use kactor_runtime::env::{BoxFuture, Disk, DiskFile, OpenMode};
 use kactor_simulations::SimHooks;
+use parking_lot::{Mutex, MutexGuard};
 
 pub struct SkipSyncs;
 
@@ -34,7 +35,7 @@ struct WriteCache {
 
 impl WriteCachingFile {
     fn cache(&self) -> MutexGuard<'_, WriteCache> {
-        self.cache.lock().unwrap()
+        self.cache.lock()
     }
 
     fn write_back(&self) -> io::Result<()> {

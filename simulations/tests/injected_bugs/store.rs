@@ -1,6 +1,6 @@
 //! Bugs injected around the store: in the Raft log's reads and writes, the API's writes, and watch events.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -9,6 +9,7 @@ use kactor_protocol::store::{Guard, Key, Precondition, ProposeError, Write};
 use kactor_protocol::time::Deadline;
 use kactor_simulations::SimHooks;
 use kactor_store::{Command, CommandOutcome, Log, LogStatus, ReadError, Store, WatchItem};
+use parking_lot::Mutex;
 
 /// Longer than a leadership transfer takes.
 const PROPOSAL_DELAY: Duration = Duration::from_secs(3);
@@ -109,7 +110,7 @@ impl SimHooks for StoreBugs {
     }
 
     fn map_watch_item(&self, item: WatchItem) -> Vec<WatchItem> {
-        let mut n_changes = self.n_changes.lock().unwrap();
+        let mut n_changes = self.n_changes.lock();
         *n_changes += u64::from(matches!(item, WatchItem::Change(_)));
         match self.watch_bug {
             WatchBug::DropEvents if *n_changes % 7 == 5 => vec![],
@@ -164,7 +165,7 @@ impl Log for BuggyLog {
                 proposal.writes.extend(duplicates);
             }
             if self.log_bug == LogBug::DropWrites {
-                let mut last = self.last_write.lock().unwrap();
+                let mut last = self.last_write.lock();
                 last.0 += 1;
                 if let (nth, Some(outcome)) = &*last
                     && nth % 10 == 0
@@ -175,7 +176,7 @@ impl Log for BuggyLog {
         }
         let outcome = self.store.submit(command, deadline).await?;
         if matches!(outcome, CommandOutcome::Committed(_)) {
-            self.last_write.lock().unwrap().1 = Some(outcome.clone());
+            self.last_write.lock().1 = Some(outcome.clone());
         }
         Ok(outcome)
     }

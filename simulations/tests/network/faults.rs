@@ -64,7 +64,7 @@ fn packet_loss_delays_frames_without_losing_or_reordering_them() {
             );
             let traffic = net.network.traffic();
             assert!(traffic.retransmits > 10 && traffic.duplicated > 10, "{traffic:?}");
-            let log = b.log.lock().unwrap();
+            let log = b.log.lock();
             let n_blocked = log.windows(2).filter(|it| it[0].0 == it[1].0).count();
             assert!(n_blocked > 50, "seed {seed}: {n_blocked} frames waited behind a late frame");
         });

@@ -7,7 +7,7 @@
 use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 use kactor_runtime::{LocalDelivery, PeerDown, Recipient};
 use kactor_simulations::{SimNetwork, SimWorld};
+use parking_lot::Mutex;
 
 pub fn host(name: &str) -> HostId {
     HostId::new(name).unwrap()
@@ -43,7 +44,7 @@ struct RecorderActor {
 
 impl RecorderActor {
     fn record(&self, item: ReceivedItem) {
-        self.log.lock().unwrap().push((self.system.env().monotonic(), item));
+        self.log.lock().push((self.system.env().monotonic(), item));
     }
 }
 
@@ -190,7 +191,7 @@ impl TestHost {
     }
 
     pub fn received(&self) -> Vec<ReceivedItem> {
-        self.log.lock().unwrap().iter().map(|it| it.1.clone()).collect()
+        self.log.lock().iter().map(|it| it.1.clone()).collect()
     }
 
     pub fn received_tells(&self) -> Vec<u64> {
@@ -203,7 +204,7 @@ impl TestHost {
 
     /// Returns the times at which `peer` was reported down.
     pub fn peer_down_times(&self, peer: &str) -> Vec<Duration> {
-        let log = self.log.lock().unwrap();
+        let log = self.log.lock();
         let lost = log
             .iter()
             .filter(|it| matches!(&it.1, ReceivedItem::PeerDown(host, _) if host == peer));

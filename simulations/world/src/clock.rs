@@ -1,10 +1,11 @@
 //! A simulated host's clocks. Both run at the host's own rate; only the wall clock can jump.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{BoxFuture, Clock};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::world::WALL_START;
@@ -83,7 +84,7 @@ impl SimClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -102,12 +103,12 @@ impl Clock for SimClock {
         Box::pin(async move {
             // Loop in case the drift changed while sleeping.
             loop {
-                let current = *state.lock().unwrap_or_else(PoisonError::into_inner);
+                let current = *state.lock();
                 match current.world_time_at(deadline).and_then(|it| start.checked_add(it)) {
                     Some(until) => tokio::time::sleep_until(until).await,
                     None => std::future::pending().await,
                 }
-                let current = *state.lock().unwrap_or_else(PoisonError::into_inner);
+                let current = *state.lock();
                 if current.monotonic(start.elapsed()) >= deadline {
                     return;
                 }

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::env::{BoxFuture, Disk, DiskFile, OpenMode};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::duration_range::DurationRange;
 use crate::rng::SimRng;
@@ -199,7 +200,7 @@ impl FaultyDisk {
     }
 
     fn lock(&self) -> MutexGuard<'_, DiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn open_at(&self, path: &Path, mode: OpenMode) -> io::Result<SimFile> {

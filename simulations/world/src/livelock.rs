@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -118,7 +118,7 @@ impl LivelockDetector {
     }
 
     fn lock(&self) -> MutexGuard<'_, InstantPolls> {
-        self.current_instant.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current_instant.lock()
     }
 }
 

@@ -6,7 +6,7 @@
 //! (outcome unknown) if their connection breaks. A frame that was never sent fails with `Unreachable`. Each end of a
 //! connection reports `PeerDown` independently. All randomness comes from the network's `Env`.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use kactor_protocol::frame::{Frame, PROTOCOL_VERSION, Rejection};
 use kactor_protocol::message::{MessageDescriptor, PeerIdentity, PeerRole, Priority};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
 use kactor_runtime::{ActorSystem, Transport};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::trace::{DeliveryOutcome, Trace};
@@ -194,7 +195,7 @@ impl SimNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, NetworkState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Modifies the network state, then sends `PeerDown` notifications after releasing the lock.

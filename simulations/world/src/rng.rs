@@ -3,9 +3,10 @@
 //! SplitMix64 (Steele, Lea, Flood 2014) is implemented here so that no dependency update changes what a seed means.
 //! Each name has its own stream, so adding a consumer does not change the values that the others get.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kactor_runtime::env::Entropy;
+use parking_lot::Mutex;
 
 /// A deterministic random stream. Clones share the same stream.
 #[derive(Debug, Clone)]
@@ -24,7 +25,7 @@ impl SimRng {
     }
 
     pub fn next_u64(&self) -> u64 {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -20,8 +20,10 @@
 //!   connection changes are details, which do not affect the hash.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
 
 mod line;
 mod parse;
@@ -102,7 +104,7 @@ impl Trace {
     }
 
     fn lock(&self) -> MutexGuard<'_, TraceBuffer> {
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 }
 

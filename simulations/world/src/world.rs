@@ -12,7 +12,7 @@ use std::future::Future;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -21,6 +21,7 @@ use kactor_protocol::Timestamp;
 use kactor_runtime::env::{
     Clock, Env, Executor, LocalFuture, ProcessSpec, Processes, Spawner, TaskHandle,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::LocalOptions;
 use tokio::time::Instant;
 
@@ -103,7 +104,7 @@ impl SimWorld {
             (world, result)
         });
         drop(runtime);
-        let panics = world.panics.lock().unwrap_or_else(PoisonError::into_inner);
+        let panics = world.panics.lock();
         assert!(panics.is_empty(), "seed {seed}: tasks panicked: {panics:?}");
         result.unwrap_or_else(|reason| panic!("seed {seed}: {reason}"))
     }
@@ -274,7 +275,7 @@ impl HostTasks {
     }
 
     fn lock(&self) -> MutexGuard<'_, RunningTasks> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }
 
@@ -286,7 +287,7 @@ struct TaskGuard {
 
 impl Drop for TaskGuard {
     fn drop(&mut self) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         running.tasks.remove(&self.task_id);
     }
 }
@@ -318,7 +319,7 @@ impl Spawner for HostTasks {
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|it| (*it).to_owned()));
             let text = text.unwrap_or_else(|| "a panic without a message".into());
             trace.write(start.elapsed(), format_args!("{host} panics: {text}"));
-            panics.lock().unwrap_or_else(PoisonError::into_inner).push(format!("{host}: {text}"));
+            panics.lock().push(format!("{host}: {text}"));
         };
         tokio::task::spawn_local(Abortable::new(task, registration));
         TaskHandle::new(move || abort.abort())

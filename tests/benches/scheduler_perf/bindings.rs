@@ -2,7 +2,7 @@
 //! durable changes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -10,6 +10,7 @@ use kactor_protocol::Revision;
 use kactor_runtime::env::{Env, Executor};
 use kactor_store::{Store, WatchClosed, WatchItem};
 use kactor_tests::harness::{ClientAccess, RestConnection};
+use parking_lot::Mutex;
 
 use crate::config::text;
 
@@ -76,8 +77,8 @@ impl BindTimes {
         }
     }
 
-    fn times(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Duration>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn times(&self) -> parking_lot::MutexGuard<'_, BTreeMap<String, Duration>> {
+        self.0.lock()
     }
 
     /// Waits until all Pods are bound and returns the time of the last binding.

@@ -1,13 +1,14 @@
 //! Concurrent API clients, running on the executors that would handle HTTP requests.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
 use futures::channel::oneshot;
 use kactor_api::{Operation, Resource};
 use kactor_runtime::env::Executor;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::target::{BenchResult, BenchTarget};
@@ -63,10 +64,10 @@ pub async fn create_objects(
         });
     }
     futures::future::join_all(clients).await;
-    if let Some(error) = progress.error.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(error) = progress.error.lock().take() {
         bail!("failed to create {}: {error}", resource.resource);
     }
-    let mut created = progress.created.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut created = progress.created.lock();
     Ok(std::mem::take(&mut *created))
 }
 
@@ -75,7 +76,7 @@ impl CreateProgress {
     fn record(&self, result: BenchResult, now: Duration) -> bool {
         let error = match result {
             Ok(name) => {
-                let mut created = self.created.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut created = self.created.lock();
                 created.names.extend(name);
                 created.first.get_or_insert(now);
                 created.last = now;
@@ -83,7 +84,7 @@ impl CreateProgress {
             }
             Err(error) => error.message,
         };
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+        *self.error.lock() = Some(error);
         false
     }
 }

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -24,6 +24,7 @@ use kactor_replica::{NoPeers, Replica, ReplicaConfig, store_actor};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorSystem, LocalDelivery, watch};
 use kactor_sessions::streams::SessionStreams;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 const CLUSTER: &str = "bench";
@@ -90,7 +91,7 @@ impl InProcessControlPlane {
         env.spawn(Executor::Node, async move {
             loop {
                 let now = heartbeat_env.monotonic();
-                for node in names.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+                for node in names.lock().iter() {
                     heartbeats.record(node, now);
                 }
                 heartbeat_env.sleep(HEARTBEAT_INTERVAL).await;
@@ -101,7 +102,7 @@ impl InProcessControlPlane {
 
     /// Sends heartbeats for these nodes from now on.
     pub fn keep_alive(&self, nodes: &[String]) {
-        self.alive_nodes.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(nodes);
+        self.alive_nodes.lock().extend_from_slice(nodes);
     }
 
     /// Blocks the executor of the cache, controllers and scheduler until the returned sender is dropped.

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::mpsc::SyncSender;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -13,6 +12,7 @@ use kactor_runtime::env::Env;
 use kactor_store::Store;
 use kactor_tests::harness::kubernetes::Kubernetes;
 use kactor_tests::harness::{RestConnection, RestRequest};
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::bindings::BindTimes;
@@ -198,13 +198,13 @@ impl UpstreamServer {
         );
         let transport_error =
             |error: anyhow::Error| BenchRequestError { code: 0, message: format!("{error:#}") };
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.idle.lock().pop();
         let mut connection = match idle {
             Some(it) => it,
             None => RestConnection::open(&self.kubernetes.access).await.map_err(transport_error)?,
         };
         let reply = connection.send(&request).await.map_err(transport_error)?;
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
+        self.idle.lock().push(connection);
         if !reply.is_ok() {
             return Err(BenchRequestError { code: reply.code, message: reply.text() });
         }

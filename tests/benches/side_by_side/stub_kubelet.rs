@@ -3,11 +3,10 @@
 //! It uses one watch and one write per pod. Real kubelets and kactor's hollow nodes also request tokens, write Events
 //! and watch Services, so this puts less load on the control plane than they do.
 
-use std::sync::Mutex;
-
 use futures::{StreamExt, stream};
 use http::Method;
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest};
+use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::load::send_all;
@@ -47,14 +46,14 @@ pub async fn run(access: &ClientAccess) {
                 report_ready(event["object"]["metadata"]["name"].as_str().unwrap(), *n_ready)
             });
         let send = |patch| async move {
-            let idle = connections.lock().unwrap().pop();
+            let idle = connections.lock().pop();
             let mut connection = match idle {
                 Some(it) => it,
                 None => RestConnection::open(access).await.unwrap(),
             };
             let reply = connection.send(&patch).await.unwrap();
             assert!(reply.is_ok(), "{}", reply.text());
-            connections.lock().unwrap().push(connection);
+            connections.lock().push(connection);
         };
         patches.for_each_concurrent(CONCURRENCY, send).await;
     }

@@ -12,9 +12,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use libc::{c_long, c_uint};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The descriptor number of the seccomp listener in the child: above those that it opens itself, below the usual limit.
 const LISTENER_FD: RawFd = 1000;
@@ -186,7 +187,7 @@ impl Interceptor {
 }
 
 fn locked(last_operation: &Mutex<Option<FileOperation>>) -> MutexGuard<'_, Option<FileOperation>> {
-    last_operation.lock().unwrap_or_else(PoisonError::into_inner)
+    last_operation.lock()
 }
 
 fn listener_of(pid: u32) -> io::Result<OwnedFd> {
@@ -364,7 +365,7 @@ mod tests {
             let hook = {
                 let recorded = recorded.clone();
                 move |operation: &FileOperation| {
-                    recorded.lock().unwrap().push(operation.to_string());
+                    recorded.lock().push(operation.to_string());
                     if operation.sequence == kill_at {
                         InterceptAction::Kill
                     } else {
@@ -374,7 +375,7 @@ mod tests {
             };
             Interceptor::attach(child.id(), dir.path(), Box::new(hook));
             let status = child.wait().unwrap();
-            (status.success(), recorded.lock().unwrap().clone())
+            (status.success(), recorded.lock().clone())
         };
         let (succeeded, recorded) = run(u64::MAX);
         assert!(succeeded);

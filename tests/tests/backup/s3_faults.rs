@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kactor_tests::harness::{NodeRuntime, TestCluster, process};
+use parking_lot::Mutex;
 
 use super::{stdout_of, wait_status};
 
@@ -41,7 +42,7 @@ fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
     let (method, path) = (words.next().unwrap(), words.next().unwrap());
     let name = path.rsplit('/').next().unwrap().to_owned();
 
-    let mut bucket = bucket.lock().unwrap();
+    let mut bucket = bucket.lock();
     bucket.was_listed |= name.is_empty();
     let fault = bucket.next_faults.pop().or(bucket.fault);
     let (status, mut data) = match (method, fault) {
@@ -104,7 +105,7 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
 
     let mut n_failures = 0;
     for fault in [Fault::WebPage, Fault::ChangedData] {
-        bucket.lock().unwrap().fault = Some(fault);
+        bucket.lock().fault = Some(fault);
         let status = wait_status(&host, "the upload fails", |it| {
             let snapshots = &it["snapshots"];
             snapshots["failures"].as_u64() > Some(n_failures + 1) || snapshots["file"].is_string()
@@ -113,25 +114,25 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
         assert!(status["wrong"].to_string().contains("returns other data"), "{status}");
         n_failures = status["snapshots"]["failures"].as_u64().unwrap();
     }
-    assert!(bucket.lock().unwrap().n_deleted > 0, "a changed upload must not stay in the bucket");
-    bucket.lock().unwrap().fault = Some(Fault::ReadDenied);
+    assert!(bucket.lock().n_deleted > 0, "a changed upload must not stay in the bucket");
+    bucket.lock().fault = Some(Fault::ReadDenied);
     wait_status(&host, "the backup is reported as unverified", |it| {
         it["wrong"].to_string().contains("uploaded but not verified")
     });
-    assert!(!bucket.lock().unwrap().was_listed, "retention must wait for a verified upload");
-    bucket.lock().unwrap().fault = None;
+    assert!(!bucket.lock().was_listed, "retention must wait for a verified upload");
+    bucket.lock().fault = None;
     wait_status(&host, "a verified backup clears the problem", |it| {
         it["snapshots"]["file"].is_string() && !it["wrong"].to_string().contains("snapshot")
     });
     host.kill();
 
-    let name = bucket.lock().unwrap().objects.keys().next().unwrap().clone();
+    let name = bucket.lock().objects.keys().next().unwrap().clone();
     for faults in [
         &[Fault::SlowDown, Fault::SlowDown][..],
         &[Fault::BrokenConnection, Fault::BrokenConnection],
         &[Fault::Redirect],
     ] {
-        bucket.lock().unwrap().next_faults = faults.to_vec();
+        bucket.lock().next_faults = faults.to_vec();
         let mut inspect = host.command(&[&["snapshot", "inspect", &name], &s3[..]].concat());
         let output = stdout_of(process::run(inspect.env("NO_PROXY", "127.0.0.1"), ""));
         assert!(output.contains("complete and intact"), "{faults:?}: {output}");

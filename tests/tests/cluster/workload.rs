@@ -12,13 +12,14 @@ mod watchers;
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kactor_simulations::SimRng;
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 use kactor_tests::harness::{ClientAccess, RestRequest, TestHosts, wait_until};
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
@@ -213,7 +214,7 @@ impl Workload {
 
     /// Changes the operations that the clients send to one host.
     pub fn set_host_mix(&self, host: usize, mix: OperationMix) {
-        self.control.host_mixes.lock().unwrap().insert(host, mix);
+        self.control.host_mixes.lock().insert(host, mix);
     }
 
     /// Returns how many responses the host has sent, including errors.
@@ -227,7 +228,7 @@ impl Workload {
 
     /// Returns the number of writes acknowledged so far, and raises the load for a short time.
     pub fn acknowledged(&self) -> usize {
-        *self.control.progress_checked_at.lock().unwrap() = self.recorder.start.elapsed();
+        *self.control.progress_checked_at.lock() = self.recorder.start.elapsed();
         self.recorder.recording().acknowledged_at.len()
     }
 

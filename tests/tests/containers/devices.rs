@@ -74,10 +74,10 @@ fn resource_claim_is_created_allocated_prepared_and_released() {
     wait_pod_ready(&kubectl, "claims");
     let claims = ["get", "resourceclaims", "--no-headers"];
     assert!(kubectl.ok(&claims).contains("allocated,reserved"));
-    assert_eq!(driver.lock().unwrap().prepared.len(), 1);
+    assert_eq!(driver.lock().prepared.len(), 1);
     kubectl.ok(&["delete", "pod", "claims"]);
     assert!(
-        driver.lock().unwrap().prepared.is_empty(),
+        driver.lock().prepared.is_empty(),
         "a pod is only removed after its claims are unprepared"
     );
     kubectl.wait_for(&claims, str::is_empty);

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest, wait_until};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::disk_host::{DiskHost, NAMESPACE, block_on, is_ready};
@@ -222,7 +222,7 @@ impl CheckedHost {
                 self.host.disk.commit_journal();
             }
             // A host that loses power sends no more responses, so later ones do not count.
-            self.versions = versions.lock().unwrap().clone().unwrap();
+            self.versions = versions.lock().clone().unwrap();
             self.host.disk.cut();
             self.host.cluster.kill();
             if let Some(mut command) = command {
@@ -295,7 +295,7 @@ struct StopWriters<'a>(&'a AcknowledgedVersions);
 
 impl Drop for StopWriters<'_> {
     fn drop(&mut self) {
-        self.0.lock().unwrap().take();
+        self.0.lock().take();
     }
 }
 
@@ -325,7 +325,7 @@ async fn write(
             response = connection.send(&RestRequest::post(&path, &object)).await.ok()?;
         }
         let acknowledged = response.is_ok().then_some((key, version));
-        versions.lock().unwrap().as_mut()?.extend(acknowledged);
+        versions.lock().as_mut()?.extend(acknowledged);
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
     None

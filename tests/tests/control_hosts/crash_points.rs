@@ -31,11 +31,12 @@ mod rotation;
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kactor_simulations::SimRng;
 use kactor_tests::harness::intercept::{FileOperation, InterceptAction, InterceptHook};
 use kactor_tests::harness::{repetitions, skip};
+use parking_lot::Mutex;
 
 use acknowledged::AcknowledgedWrites;
 use operations::{CrashOperation, OPERATIONS, OperationFactory};
@@ -210,11 +211,11 @@ fn attempt(
         let is_armed = Arc::new(Mutex::new(true));
         let is_hook_armed = is_armed.clone();
         let hook: InterceptHook = Box::new(move |change| {
-            let is_armed = is_hook_armed.lock().unwrap();
+            let is_armed = is_hook_armed.lock();
             if change.sequence != crash_point || !*is_armed {
                 return InterceptAction::Continue;
             }
-            *faulted_change.lock().unwrap() = Some(change.clone());
+            *faulted_change.lock() = Some(change.clone());
             match fault {
                 CrashPointFault::Killed => InterceptAction::Kill,
                 CrashPointFault::DiskFull => {
@@ -226,12 +227,12 @@ fn attempt(
         let outcome = operation.run(hook);
         // The host keeps writing, so it can reach the crash point just as the operation ends. Taking the lock waits
         // for a running `fill_disk`; otherwise the disk would fill up after `resume` has freed it.
-        *is_armed.lock().unwrap() = false;
+        *is_armed.lock() = false;
         outcome?;
         operation.host().resume()?;
         operation.check()
     });
-    let change = faulted_change.lock().unwrap().clone();
+    let change = faulted_change.lock().clone();
     (change, result)
 }
 
@@ -260,14 +261,14 @@ fn collect_copies(
             if crash_points.contains(&change.sequence) {
                 let dir = copies_dir.join(change.sequence.to_string());
                 let writes = copy(&dir);
-                copies.lock().unwrap().push(CrashCopy { change: change.clone(), dir, writes });
+                copies.lock().push(CrashCopy { change: change.clone(), dir, writes });
             }
             InterceptAction::Continue
         })
     };
     let _interceptor = operation.run(hook)?;
     operation.host().cluster.kill_if_started();
-    let copies = std::mem::take(&mut *copies.lock().unwrap());
+    let copies = std::mem::take(&mut *copies.lock());
     Ok(copies)
 }
 
@@ -312,12 +313,12 @@ fn dry_run(operation: &mut dyn CrashOperation) -> Result<Vec<FileOperation>, Str
     let hook: InterceptHook = {
         let recorded = recorded.clone();
         Box::new(move |change| {
-            recorded.lock().unwrap().push(change.clone());
+            recorded.lock().push(change.clone());
             InterceptAction::Continue
         })
     };
     operation.run(hook)?;
-    let changes = recorded.lock().unwrap().clone();
+    let changes = recorded.lock().clone();
     operation.check()?;
     Ok(changes)
 }
@@ -411,11 +412,11 @@ fn recovers_acknowledged_writes_from_every_crash_point() {
             let job =
                 std::thread::Builder::new().name(test_name.clone()).spawn_scoped(scope, || {
                     loop {
-                        let next = queue.lock().unwrap().pop_front();
+                        let next = queue.lock().pop_front();
                         let Some(((name, factory), shard)) = next else { return };
                         let report = test_crash_points(name, *factory, selection, shard);
                         println!("{}", format_report(&format!("{name}, shard {shard}"), &report));
-                        let mut reports = reports.lock().unwrap();
+                        let mut reports = reports.lock();
                         reports.entry(*name).or_default().add(report);
                     }
                 });

@@ -11,8 +11,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
+
+use parking_lot::Mutex;
 
 use super::directory;
 use super::model::{Losses, Operation, Record};
@@ -63,12 +65,12 @@ impl Recorder {
 
     /// Returns the current crash point.
     pub fn point(&self) -> usize {
-        self.recording.record.lock().unwrap().steps().len()
+        self.recording.record.lock().steps().len()
     }
 
     /// Makes everything durable, as if the host had been idle for long.
     pub fn sync_all(&self) {
-        self.recording.record.lock().unwrap().push(Operation::Syncfs);
+        self.recording.record.lock().push(Operation::Syncfs);
     }
 
     pub fn spawn(&mut self, command: Command) -> ExitCode {
@@ -82,7 +84,7 @@ impl Recorder {
     /// Kills all recorded processes. Returns false if a tracing thread has panicked.
     fn power_off(&mut self) -> bool {
         self.recording.is_powered_off.store(true, Ordering::SeqCst);
-        self.recording.tracees.lock().unwrap().iter().copied().for_each(kill);
+        self.recording.tracees.lock().iter().copied().for_each(kill);
         self.tracers.drain(..).filter_map(|it| it.join().err()).count() == 0
     }
 
@@ -90,8 +92,8 @@ impl Recorder {
     /// that the model lacks, or if replaying it does not reproduce the real files.
     pub fn finish(mut self) -> Result<Record, String> {
         assert!(self.power_off(), "a tracing thread has panicked");
-        let record = std::mem::replace(&mut *self.recording.record.lock().unwrap(), Record::new(0));
-        let mut errors = Vec::from_iter(self.recording.errors.lock().unwrap().clone());
+        let record = std::mem::replace(&mut *self.recording.record.lock(), Record::new(0));
+        let mut errors = Vec::from_iter(self.recording.errors.lock().clone());
         let [replayed, real] = [&record, &directory::read(&self.root)]
             .map(|it| it.replay(it.steps().len(), &Losses::new()));
         for path in replayed.keys().chain(real.keys()).collect::<BTreeSet<_>>() {
@@ -151,7 +153,7 @@ impl Tracer<'_> {
             let is_interrupted = io::Error::last_os_error().kind() == io::ErrorKind::Interrupted;
             return if is_interrupted { self.next_status() } else { None };
         }
-        let mut tracees = self.recording.tracees.lock().unwrap();
+        let mut tracees = self.recording.tracees.lock();
         if libc::WIFSTOPPED(status) {
             if status >> 16 == libc::PTRACE_EVENT_EXEC {
                 // A thread that calls exec takes over the ID of its process, and its own ID ends without a report.
@@ -192,7 +194,7 @@ impl Tracer<'_> {
             return false;
         }
         let recording = self.recording;
-        let mut record = recording.record.lock().unwrap();
+        let mut record = recording.record.lock();
         let Some(observation) = call.observe() else { return false };
         ptrace(libc::PTRACE_SYSCALL, thread, 0, 0);
         // Wait for all threads: the exit of a killed process is reported only after its other threads are reaped.
@@ -207,7 +209,7 @@ impl Tracer<'_> {
             }
         }
         if let Err(error) = observation.finish(result, &mut record) {
-            recording.errors.lock().unwrap().insert(error);
+            recording.errors.lock().insert(error);
         }
         true
     }

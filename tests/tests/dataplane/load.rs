@@ -2,12 +2,13 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kactor_tests::harness::{TestHosts, wait_until};
+use parking_lot::Mutex;
 
 pub const REQUEST: &str = "GET / HTTP/1.1\r\nhost: web.example.com\r\n\r\n";
 /// A response that takes longer counts as lost.
@@ -102,7 +103,7 @@ impl Load {
                         reuse().err().map(|it| format!("keep-alive connection: {it}")),
                     ];
                     let errors = errors.into_iter().flatten().map(|it| format!("{host}: {it}"));
-                    shared.failures.lock().unwrap().extend(errors);
+                    shared.failures.lock().extend(errors);
                     std::thread::sleep(PAUSE);
                 }
                 shared.n_rounds.fetch_add(1, Ordering::SeqCst);
@@ -117,7 +118,7 @@ impl Load {
     #[track_caller]
     pub fn check(&self, situation: &str) {
         let target = self.state.n_rounds.load(Ordering::SeqCst) + 3;
-        let failures = || self.state.failures.lock().unwrap().clone();
+        let failures = || self.state.failures.lock().clone();
         wait_until("the load continues", || {
             let is_done = self.state.n_rounds.load(Ordering::SeqCst) >= target;
             (is_done || !failures().is_empty()).then_some(()).ok_or_else(|| situation.to_owned())

@@ -1,10 +1,11 @@
 //! Authentication, authorization and audit webhooks, configured with kube-apiserver's flags and files.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::{NodeRuntime, TestCluster, TestWebhook, process};
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 const POLICY: &str = "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitStages: [RequestReceived]\n\
@@ -58,7 +59,7 @@ fn authentication_authorization_and_audit_webhooks_work() {
     let events = Arc::new(Mutex::new(Vec::<Value>::new()));
     let recorded = events.clone();
     let audit = TestWebhook::with_handler(move |_, list| {
-        recorded.lock().unwrap().extend(list["items"].as_array().unwrap().iter().cloned());
+        recorded.lock().extend(list["items"].as_array().unwrap().iter().cloned());
         json!({})
     });
     let mut auth_webhook = TestWebhook::with_handler(|path, mut review| {
@@ -96,7 +97,7 @@ fn authentication_authorization_and_audit_webhooks_work() {
     admin.wait_for(&["get", "pods", "-o", "name"], |it| it.contains("pod/web-"));
 
     cluster.stop_with(Signal::SIGTERM);
-    let events = events.lock().unwrap();
+    let events = events.lock();
     let event_for =
         |resource: &str| events.iter().find(|it| it["objectRef"]["resource"] == resource);
     let codes = ["configmaps", "secrets", "services"]

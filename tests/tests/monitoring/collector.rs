@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 type Traces = Mutex<BTreeMap<Vec<u8>, BTreeSet<String>>>;
 
@@ -29,7 +31,7 @@ impl Collector {
 
     /// Looks for one trace that has all these spans.
     pub fn find_trace(&self, names: &[&str]) -> Result<(), String> {
-        let traces = self.traces.lock().unwrap();
+        let traces = self.traces.lock();
         match traces.values().any(|spans| names.iter().all(|it| spans.contains(*it))) {
             true => Ok(()),
             false => Err(format!("{:?}", traces.values().collect::<BTreeSet<_>>())),
@@ -50,7 +52,7 @@ fn receive(mut connection: TcpStream, traces: &Traces) -> io::Result<()> {
         let scopes = fields(&body, 1).into_iter().flat_map(|resource| fields(resource, 2));
         for span in scopes.flat_map(|scope| fields(scope, 2)) {
             let name = String::from_utf8_lossy(fields(span, 5)[0]).into_owned();
-            traces.lock().unwrap().entry(fields(span, 1)[0].to_vec()).or_default().insert(name);
+            traces.lock().entry(fields(span, 1)[0].to_vec()).or_default().insert(name);
         }
     }
     connection.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")

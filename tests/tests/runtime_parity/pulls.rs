@@ -4,11 +4,12 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kactor_tests::harness::port::ReservedPort;
 use kactor_tests::harness::process::BackgroundProcess;
 use kactor_tests::harness::{NodeRuntime, busybox, skip, wait_until};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -109,7 +110,7 @@ fn forward(
         BufReader::new(&client).lines().map_while(Result::ok).take_while(|it| !it.is_empty());
     let head: String = lines.map(|it| it + "\r\n").collect();
     let is_first_download = {
-        let mut requests = requests.lock().unwrap();
+        let mut requests = requests.lock();
         requests.push(head.clone());
         head.contains(layer) && requests.iter().filter(|it| it.contains(layer)).count() == 1
     };
@@ -140,7 +141,7 @@ fn replicas_download_image_once_and_interrupted_download_resumes() {
         }
     });
     let matching = |prefix: &str| -> Vec<String> {
-        requests.lock().unwrap().iter().filter(|it| it.starts_with(prefix)).cloned().collect()
+        requests.lock().iter().filter(|it| it.starts_with(prefix)).cloned().collect()
     };
     let replica = |n: u32| {
         pod(

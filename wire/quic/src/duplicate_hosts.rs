@@ -6,10 +6,11 @@
 //! IDs are remembered; otherwise a duplicate could keep retrying until the original is slow once.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::HostId;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, Runtime};
 
 use crate::connection::CLOSE_SUPERSEDED;
@@ -39,7 +40,7 @@ pub(crate) struct HostNameOwners(Mutex<BTreeMap<HostId, HostProcess>>);
 
 impl HostNameOwners {
     fn locked(&self) -> MutexGuard<'_, BTreeMap<HostId, HostProcess>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Whether the host has ever been admitted.

@@ -9,8 +9,8 @@ mod incoming;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -18,6 +18,7 @@ use kactor_protocol::HostId;
 use kactor_protocol::frame::{Frame, FrameKind, FramePeek, Rejection};
 use kactor_protocol::ids::EnvelopeId;
 use kactor_protocol::message::Priority;
+use parking_lot::{Mutex, MutexGuard};
 use quinn::{Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, Runtime};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{oneshot, watch};
@@ -176,7 +177,7 @@ impl ConnectionManager {
         let server = settings::server_config(credentials)?;
         let clients = settings::client_configs(credentials)?;
         self.0.endpoint.set_server_config(Some(server));
-        *self.0.client_configs.lock().unwrap_or_else(PoisonError::into_inner) = clients;
+        *self.0.client_configs.lock() = clients;
         for peer in self.peers().values() {
             for dial_state in peer.connections.iter().filter_map(|it| it.dial_state.as_ref()) {
                 dial_state.send_modify(|it| it.renewal += 1);
@@ -284,7 +285,7 @@ impl ConnectionManager {
         address: SocketAddr,
     ) -> Result<(), DialError> {
         let config = {
-            let clients = self.0.client_configs.lock().unwrap_or_else(PoisonError::into_inner);
+            let clients = self.0.client_configs.lock();
             clients[index(priority)].clone()
         };
         let connecting = self.0.endpoint.connect_with(config, address, settings::SERVER_NAME)?;
@@ -624,7 +625,7 @@ impl ConnectionManager {
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<HostId, PeerState>> {
-        self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.peers.lock()
     }
 
     fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {

@@ -2,10 +2,10 @@
 //! the other hosts learn about it from the Raft log a moment later. Only persistent rejections are logged as warnings.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use kactor_protocol::HostId;
+use parking_lot::Mutex;
 
 /// Rejections that last this long cannot be due to a host that is still joining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ pub(crate) struct RejectionTracker(Mutex<BTreeMap<HostId, RejectionTimes>>);
 impl RejectionTracker {
     /// Records a rejection and returns whether this host has been rejected for longer than the grace period.
     pub fn record(&self, host: &HostId, now: Instant) -> bool {
-        let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.0.lock();
         hosts.retain(|_, it| now.saturating_duration_since(it.last) < ENTRY_TTL);
         if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {
             return true; // Too many hosts for all of them to be joining.
@@ -38,7 +38,7 @@ impl RejectionTracker {
 
     /// Removes a host that was admitted.
     pub fn remove(&self, host: &HostId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(host);
+        self.0.lock().remove(host);
     }
 }
 

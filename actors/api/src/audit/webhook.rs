@@ -5,8 +5,8 @@
 //! may receive an event twice.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::egress::{Egress, SendError};
@@ -111,7 +112,7 @@ impl AuditWebhook {
 
     /// Flushes the buffered events, with a timeout. Returns the total number of lost events.
     pub async fn finish(&self, env: &Env) -> u64 {
-        drop(self.shutdown_trigger.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.shutdown_trigger.lock().take());
         select(self.sender_finished.clone(), env.sleep(FLUSH_TIMEOUT)).await;
         let unsent = self.counters.pending_events.load(Ordering::Relaxed);
         let lost_total = self.counters.lost_events.load(Ordering::Relaxed) + unsent;

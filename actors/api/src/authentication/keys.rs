@@ -1,7 +1,7 @@
 //! Fetches and caches an OIDC issuer's JWKS through its discovery document. The keys are refreshed when they are stale
 //! or none matches.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine;
@@ -9,6 +9,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
+use parking_lot::Mutex;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
 
 use super::UnverifiedJwt;
@@ -108,7 +109,7 @@ impl KeyCache {
         if self.cached().may_fetch(now()) {
             let fetch_deadline = Deadline::after(now(), FETCH_TIMEOUT).min(deadline);
             let response = fetch_keys(client, source, fetch_deadline).await;
-            let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut cache = self.cache.lock();
             cache.attempted_at = Some(now());
             match response {
                 Ok(keys) => {
@@ -129,7 +130,7 @@ impl KeyCache {
     }
 
     fn cached(&self) -> CachedKeys {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.cache.lock().clone()
     }
 }
 

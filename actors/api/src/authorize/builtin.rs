@@ -1,10 +1,9 @@
 //! The Node and RBAC authorizers, and their object caches. A `MirrorWatch` is a store watch that keeps a cache up to
 //! date, like an informer.
 
-use std::sync::{Mutex, PoisonError};
-
 use kactor_json::Value;
 use kactor_store::{MirrorEvent, MirrorWatch};
+use parking_lot::Mutex;
 
 use super::attributes::Attributes;
 use super::decision::AuthorizationDecision;
@@ -52,7 +51,7 @@ impl BuiltinAuthorizers {
 
     /// Runs `query` on the current RBAC policy.
     pub fn with_policy<T>(&self, query: impl FnOnce(&RbacPolicy) -> T) -> T {
-        let mut guard = self.policy.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.policy.lock();
         let (mirror, policy) = &mut *guard;
         self.store.drain(mirror, |event| match event {
             MirrorEvent::Reset => *policy = RbacPolicy::default(),
@@ -69,7 +68,7 @@ impl BuiltinAuthorizers {
 
     /// Runs `query` on the current graph of nodes, pods and volumes.
     pub fn with_nodes<T>(&self, query: impl FnOnce(&NodeGraph) -> T) -> T {
-        let mut guard = self.nodes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut guard = self.nodes.lock();
         let NodeGraphCache { pods, volumes, attachments, slices, graph, pod_reader } = &mut *guard;
         self.store.drain(pods, |event| match event {
             MirrorEvent::Reset => graph.clear_pods(),

@@ -4,11 +4,10 @@
 //! The webhook is then called, and admission runs again with its responses. [`PermissionChecks::run_until_resolved`]
 //! never returns a result that depends on a provisional rejection.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use futures::future::join_all;
 use kactor_objects::status::Status;
 use kactor_protocol::time::Deadline;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::attributes::Attributes;
 use super::authorizer::RequestAuthorizer;
@@ -101,6 +100,6 @@ impl PermissionChecks {
     }
 
     fn lock_state(&self) -> MutexGuard<'_, CheckState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -1,10 +1,11 @@
 //! Tests of the authorizer chain: order, caching, and unreachable or hanging webhooks.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
 use kactor_protocol::time::Deadline;
+use parking_lot::Mutex;
 
 use super::fixture::{ApiFixture, config_map};
 use crate::{ApiOptions, Attributes, AuthorizerChain, Operation, Resource, User, WebhookEndpoint};
@@ -50,7 +51,7 @@ fn serve_webhook(fixture: &ApiFixture, decide: fn(&Value) -> Option<Value>) -> R
     let received = ReceivedReviews::default();
     let log = received.clone();
     let handler = move |review: &Value| {
-        log.lock().unwrap().push(review["spec"].clone());
+        log.lock().push(review["spec"].clone());
         decide(&review["spec"]).map(|it| Ok(json!({"status": it})))
     };
     fixture.egress.register(URL, Arc::new(handler));
@@ -113,7 +114,7 @@ async fn first_allow_or_deny_decides() {
         let fixture = fixture_with_authorizers(types, json!({})).await;
         let received = serve_webhook(&fixture, decide_by_user_name);
         assert_response(&read_config_map(&fixture, &user).await, code, expected);
-        assert_eq!(received.lock().unwrap().len(), n_calls, "{types:?} {}", user.name);
+        assert_eq!(received.lock().len(), n_calls, "{types:?} {}", user.name);
     }
 }
 
@@ -149,7 +150,7 @@ async fn caches_responses_as_configured() {
                 "denied by webhook",
             );
         }
-        let received = received.lock().unwrap();
+        let received = received.lock();
         let count = |name: &str| received.iter().filter(|it| it["user"] == name).count();
         assert_eq!(["yes", "no"].map(count), expected);
     }
@@ -216,7 +217,7 @@ async fn waits_only_briefly_for_failing_webhook() {
         "denied by webhook",
         "the webhook has recovered"
     );
-    assert_eq!(received.lock().unwrap().len(), 1);
+    assert_eq!(received.lock().len(), 1);
 }
 
 #[tokio::test]
@@ -266,7 +267,7 @@ async fn reviews_impersonation_and_watches_use_chain() {
     let mut watch = fixture.watch_request("configmaps");
     (watch.caller.user, watch.label_selector) = (editor("no"), Some("a".to_owned()));
     assert_eq!(api.watch(watch).await.err().map(|it| it.code), Some(403));
-    let last = received.lock().unwrap().pop().unwrap();
+    let last = received.lock().pop().unwrap();
     assert_eq!(last["resourceAttributes"]["labelSelector"]["requirements"][0]["key"], "a");
 }
 
@@ -290,7 +291,7 @@ async fn admission_permission_checks_call_webhook() {
     assert!(bind("other").await.unwrap_err().message.contains("permissions not currently held"));
     bind("yes").await.unwrap();
     let verbs = |it: &Value| it["resourceAttributes"]["verb"].clone();
-    let verbs: Vec<Value> = received.lock().unwrap().iter().map(verbs).collect();
+    let verbs: Vec<Value> = received.lock().iter().map(verbs).collect();
     assert_eq!(verbs, ["create", "bind", "create", "bind"]);
     let uncached = Attributes::new(&unprivileged("yes"), "get", &Resource::new("", "v1", "nodes"));
     assert!(!fixture.api.authorize(&uncached).is_allowed());

@@ -79,7 +79,7 @@ async fn rejected_write_does_not_affect_batch() {
     let unchanged = [renewal(&fixture, "a", "a", "07")];
     assert!(fixture.api.merge_patch_batch(&unchanged).await[0].is_ok());
     assert_eq!(fixture.api.store().status().last_index, before, "a no-op writes nothing");
-    let records = fixture.activity.0.lock().unwrap();
+    let records = fixture.activity.0.lock();
     let recorded =
         records.iter().filter(|it| it.verb == "patch" && it.resource.resource == "leases").count();
     assert_eq!(recorded, 4, "each write has its own activity record");

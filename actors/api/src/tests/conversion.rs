@@ -1,9 +1,10 @@
 //! Tests of CRD conversion webhooks.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use kactor_json::{Value, json};
 use kactor_protocol::store::Key;
+use parking_lot::Mutex;
 
 use super::custom_resources::{api_request, store_crd, widget_crd, widgets_resource};
 use super::fixture::{ApiFixture, event_summary, item_names};
@@ -34,7 +35,7 @@ async fn fixture_with_conversion_webhook(edit_response: fn(&mut Value)) -> (ApiF
     let handler: MockHandler = Arc::new(move |review: &Value| {
         let request = &review["request"];
         let objects = request["objects"].as_array().unwrap();
-        log.lock().unwrap().push(objects.len());
+        log.lock().push(objects.len());
         let desired_version = &request["desiredAPIVersion"];
         let converted: Vec<Value> = objects.iter().map(|it| convert(it, desired_version)).collect();
         let mut response = json!({
@@ -86,7 +87,7 @@ fn stored(fixture: &ApiFixture, name: &str) -> Value {
 async fn reads_and_writes_each_version_with_its_fields() {
     let (fixture, calls) = fixture_with_conversion_webhook(|_| {}).await;
     create(&fixture, "v1", "a", json!({"length": 1})).await;
-    assert!(calls.lock().unwrap().is_empty(), "the storage version needs no conversion");
+    assert!(calls.lock().is_empty(), "the storage version needs no conversion");
 
     let get = || {
         api_request(&fixture, Operation::Get, widgets_resource("v1beta1").named("a"), Value::Null)
@@ -99,7 +100,7 @@ async fn reads_and_writes_each_version_with_its_fields() {
         "only labels and annotations may change in the metadata"
     );
     assert_eq!(fixture.send(get()).await.unwrap(), beta_object);
-    assert_eq!(*calls.lock().unwrap(), [1], "an unchanged object is converted once");
+    assert_eq!(*calls.lock(), [1], "an unchanged object is converted once");
 
     beta_object["spec"]["size"] = json!(2);
     let update = api_request(
@@ -151,7 +152,7 @@ async fn sandbox_calls_only_the_webhook_of_the_cluster() {
             }
         }
     }
-    assert_eq!(*calls.lock().unwrap(), [1]);
+    assert_eq!(*calls.lock(), [1]);
 }
 
 #[tokio::test]
@@ -166,7 +167,7 @@ async fn converts_list_in_batches_and_caches() {
         assert_eq!(item_names(&listed).len(), 130);
         assert_eq!(listed["items"][129]["spec"], json!({"size": 129}));
     }
-    assert_eq!(*calls.lock().unwrap(), [100, 30]);
+    assert_eq!(*calls.lock(), [100, 30]);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The test fixture: an API on an in-memory store, with helpers that build requests.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
@@ -9,6 +9,7 @@ use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_store::Store;
+use parking_lot::Mutex;
 
 use crate::{
     ActivityRecord, ActivitySink, Api, ApiConfig, ApiOptions, Body, Caller, EncryptionKey,
@@ -28,7 +29,7 @@ pub struct ActivityLog(pub Mutex<Vec<ActivityRecord>>);
 
 impl ActivitySink for ActivityLog {
     fn record(&self, record: ActivityRecord) {
-        self.0.lock().unwrap().push(record);
+        self.0.lock().push(record);
     }
 }
 

@@ -1,11 +1,12 @@
 //! Tests of the token authentication webhook: requests, caching and failures.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use kactor_json::{Value, json};
 use kactor_protocol::time::Deadline;
+use parking_lot::Mutex;
 
 use super::fixture::ApiFixture;
 use crate::webhook_client::reviewer::{CONCURRENT_CALLS_MAX, PENDING_MAX};
@@ -28,7 +29,7 @@ async fn fixture_with_webhook(
     let fixture = fixture.with_options(ApiOptions { token_webhook, ..ApiOptions::default() });
     let log = received.clone();
     let handler = move |review: &Value| {
-        let mut log = log.lock().unwrap();
+        let mut log = log.lock();
         log.push(review.clone());
         reply(review["spec"]["token"].as_str().unwrap(), log.len() - 1).map(Ok)
     };
@@ -64,7 +65,7 @@ async fn webhook_determines_user_and_audiences() {
                       "groups": ["dev", "system:authenticated"]});
     let jane = json!({"authenticated": true, "user": user, "audiences": [API_AUDIENCE]});
     assert_eq!(review(&fixture, "jane", &[]).await, jane);
-    let sent = received.lock().unwrap()[0].clone();
+    let sent = received.lock()[0].clone();
     assert_eq!(sent["apiVersion"], "authentication.k8s.io/v1beta1");
     assert_eq!(sent["spec"], json!({"token": "jane", "audiences": [API_AUDIENCE]}));
     assert_eq!(
@@ -110,7 +111,7 @@ async fn caches_responses_but_not_errors() {
         for _ in 0..3 {
             review(&fixture, token, &[]).await;
         }
-        assert_eq!(received.lock().unwrap().len(), n_calls, "{token}");
+        assert_eq!(received.lock().len(), n_calls, "{token}");
     }
 }
 
@@ -125,7 +126,7 @@ async fn service_account_tokens_are_never_sent_to_webhook() {
     assert_eq!(review(&fixture, token, &[]).await["authenticated"], Value::Null);
     fixture.delete("serviceaccounts/default", json!({})).await.unwrap();
     assert_eq!(review(&fixture, token, &["vault"]).await["authenticated"], Value::Null);
-    assert!(received.lock().unwrap().is_empty());
+    assert!(received.lock().is_empty());
 }
 
 #[tokio::test]
@@ -137,7 +138,7 @@ async fn concurrent_reviews_share_one_retry() {
     .await;
     let statuses = join_all((0..20).map(|_| review(&fixture, "jane", &[]))).await;
     assert!(statuses.iter().all(|it| it["authenticated"] == true), "{statuses:?}");
-    assert_eq!(received.lock().unwrap().len(), 2);
+    assert_eq!(received.lock().len(), 2);
 }
 
 #[tokio::test]
@@ -151,6 +152,6 @@ async fn bounds_pending_reviews_of_hanging_webhook() {
     let messages: Vec<String> = results.into_iter().map(|it| it.unwrap_err().to_string()).collect();
     assert_eq!(messages.iter().filter(|it| it.contains("request timed out")).count(), PENDING_MAX);
     assert_eq!(messages.iter().filter(|it| it.contains("too many reviews")).count(), 1);
-    fixture.wait_until(|| received.lock().unwrap().len() >= CONCURRENT_CALLS_MAX).await;
-    assert_eq!(received.lock().unwrap().len(), CONCURRENT_CALLS_MAX);
+    fixture.wait_until(|| received.lock().len() >= CONCURRENT_CALLS_MAX).await;
+    assert_eq!(received.lock().len(), CONCURRENT_CALLS_MAX);
 }

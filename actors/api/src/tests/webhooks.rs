@@ -1,12 +1,13 @@
 //! Tests of admission webhooks: their requests, mutations, denials and timeouts.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt;
 use kactor_json::{Value, json};
 use kactor_protocol::store::{Key, Propose, Write};
+use parking_lot::Mutex;
 
 use super::fixture::{ApiFixture, config_map, deployment, pod};
 use crate::egress::MockHandler;
@@ -27,7 +28,7 @@ pub(super) async fn configure_webhook(
     let log = received.clone();
     let handler: MockHandler = Arc::new(move |review: &Value| {
         let request = &review["request"];
-        log.lock().unwrap().push(request.clone());
+        log.lock().push(request.clone());
         let mut response = reply(request);
         if response.is_null() {
             return None;
@@ -75,7 +76,7 @@ fn patch_response(operations: &Value) -> Value {
 }
 
 fn n_received(received: &ReceivedRequests) -> usize {
-    received.lock().unwrap().len()
+    received.lock().len()
 }
 
 #[tokio::test]
@@ -102,7 +103,7 @@ async fn mutating_webhook_patches_warns_and_annotates() {
         "the response matches the stored object"
     );
 
-    let sent = received.lock().unwrap()[0].clone();
+    let sent = received.lock()[0].clone();
     for (field, expected) in [
         ("operation", json!("CREATE")),
         ("name", json!("m")),
@@ -139,7 +140,7 @@ async fn denial_is_returned_and_nothing_is_written() {
         r#"admission webhook "a.hooks.example.com" denied the request: invalid value"#
     );
     assert_eq!(fixture.api.store().revision(), before);
-    let sent = received.lock().unwrap()[1].clone();
+    let sent = received.lock()[1].clone();
     assert_eq!(
         (&sent["operation"], &sent["oldObject"]["data"]["k"]),
         (&json!("UPDATE"), &json!("v"))
@@ -196,7 +197,7 @@ async fn passes_dry_run_flag() {
         fixture.request(&User::api_server(), create, fixture.resource("configmaps"), Some(body));
     request.options.dry_run = DryRun::All;
     fixture.send(request).await.unwrap();
-    let sent = received.lock().unwrap()[0].clone();
+    let sent = received.lock()[0].clone();
     assert_eq!((&sent["dryRun"], &sent["options"]["dryRun"]), (&json!(true), &json!(["All"])));
     assert_eq!(fixture.get("configmaps/m").await.unwrap_err().code, 404);
 }
@@ -215,7 +216,7 @@ async fn webhook_can_deny_delete_and_connect() {
         (400, r#"admission webhook "a.hooks.example.com" denied the request without explanation"#)
     );
     assert!(fixture.get("configmaps/m").await.is_ok());
-    let sent = received.lock().unwrap()[0].clone();
+    let sent = received.lock()[0].clone();
     assert_eq!((&sent["object"], &sent["oldObject"]["data"]["k"]), (&Value::Null, &json!("v")));
     assert_eq!(sent["options"]["gracePeriodSeconds"], 3);
 
@@ -226,7 +227,7 @@ async fn webhook_can_deny_delete_and_connect() {
     let options = json!({"command": ["sh"]});
     let result = fixture.api.admit_connect(&caller, &resource, options, fixture.deadline()).await;
     assert_eq!(result.unwrap_err().code, 400);
-    let sent = received.lock().unwrap()[0].clone();
+    let sent = received.lock()[0].clone();
     assert_eq!(sent["object"]["kind"], "PodExecOptions");
     assert_eq!((&sent["subResource"], &sent["name"]), (&json!("exec"), &json!("p")));
 }
@@ -271,7 +272,7 @@ async fn equivalent_match_policy_converts_object() {
         let created = fixture.create("events", body).await.unwrap();
         assert_eq!(n_received(&received), expected_calls, "{policy}");
         assert_eq!(created["message"], if expected_calls == 1 { "changed" } else { "original" });
-        for sent in &*received.lock().unwrap() {
+        for sent in &*received.lock() {
             let groups = (&sent["kind"]["group"], &sent["requestKind"]["group"]);
             assert_eq!(groups, (&json!("events.k8s.io"), &json!("")));
             assert_eq!(sent["object"]["note"], "original");
@@ -292,14 +293,14 @@ async fn subresources_are_sent_as_their_own_kind() {
     scale["spec"]["replicas"] = json!(4);
     let reply = fixture.update("deployments/web/scale", scale).await.unwrap();
     assert_eq!(reply["spec"]["replicas"], 7);
-    assert_eq!(received.lock().unwrap()[0]["object"]["spec"]["replicas"], 4);
+    assert_eq!(received.lock()[0]["object"]["spec"]["replicas"], 4);
 
     fixture.create("pods", pod("p")).await.unwrap();
     let evictions = json!({"rules": [rule(&["*"], "", "pods/*")]});
     let received = configure_webhook(&fixture, ("validating", "b"), evictions, allow).await;
     let eviction = json!({"metadata": {"name": "p"}});
     fixture.create("pods/p/eviction", eviction).await.unwrap();
-    let sent = received.lock().unwrap().clone();
+    let sent = received.lock().clone();
     let kinds: Vec<&Value> = sent.iter().map(|it| &it["object"]["kind"]).collect();
     assert_eq!(kinds, ["Eviction"], "the resulting deletion is not admitted separately");
 }
@@ -325,7 +326,7 @@ async fn retry_with_generated_name_calls_webhook_once() {
     let n_calls = Arc::new(Mutex::new(0));
     let count = n_calls.clone();
     let deny = move |review: &Value| {
-        *count.lock().unwrap() += 1;
+        *count.lock() += 1;
         // A concurrent write makes the API retry after the denial.
         let key = Key::new("kactor.internal", "tests", "", "others").unwrap();
         let other = store.propose(Propose::single_write(Write::Touch { key }), deadline);
@@ -338,7 +339,7 @@ async fn retry_with_generated_name_calls_webhook_once() {
     fixture.egress.register("https://a.example.com/", Arc::new(deny));
     let body = json!({"metadata": {"generateName": "m-"}});
     assert_eq!(fixture.create("configmaps", body).await.unwrap_err().code, 403);
-    assert_eq!(*n_calls.lock().unwrap(), 1);
+    assert_eq!(*n_calls.lock(), 1);
 }
 
 #[tokio::test]
@@ -347,7 +348,7 @@ async fn webhooks_see_and_may_remove_resource_version_of_create() {
     let mut body = config_map("m");
     body["metadata"]["resourceVersion"] = json!("7");
     let received_version = |received: &ReceivedRequests| {
-        received.lock().unwrap().last().unwrap()["object"]["metadata"]["resourceVersion"].clone()
+        received.lock().last().unwrap()["object"]["metadata"]["resourceVersion"].clone()
     };
     let validating = configure_webhook(&fixture, ("validating", "v"), json!({}), allow).await;
     let status = fixture.create("configmaps", body.clone()).await.unwrap_err();

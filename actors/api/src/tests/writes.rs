@@ -368,11 +368,11 @@ async fn rejects_unsupported_paths_verbs_and_media_types() {
 #[tokio::test]
 async fn activity_records_contain_no_bodies() {
     let fixture = ApiFixture::new().await;
-    fixture.activity.0.lock().unwrap().clear();
+    fixture.activity.0.lock().clear();
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"k": "hidden-text"}});
     fixture.create("secrets", secret.clone()).await.unwrap();
     fixture.create("secrets", secret).await.unwrap_err();
-    let records = fixture.activity.0.lock().unwrap();
+    let records = fixture.activity.0.lock();
     assert_eq!(records.len(), 2);
     assert!(matches!(records[0].outcome, crate::RequestOutcome::Written { .. }));
     assert!(matches!(&records[1].outcome, crate::RequestOutcome::Rejected { code: 409, .. }));

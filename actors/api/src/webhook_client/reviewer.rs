@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use futures::future::{Either, Shared, select};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -231,7 +232,7 @@ impl<T: ReviewStatus> ReviewClient<T> {
 
 impl<T: ReviewStatus> ReviewClientInner<T> {
     fn state(&self) -> MutexGuard<'_, ReviewClientState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Calls the webhook with retries. Returns the status and the size of the response.

@@ -2,9 +2,10 @@
 //! same request.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use kactor_protocol::time::Timestamp;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use super::review::AdmissionResponse;
@@ -61,12 +62,12 @@ impl RetryState {
     }
 
     pub(super) fn find(&self, key: &[u8]) -> Option<Arc<CallResult>> {
-        self.outcomes.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.outcomes.lock().get(key).cloned()
     }
 
     pub(super) fn put(&self, key: Vec<u8>, outcome: CallResult) -> Arc<CallResult> {
         let outcome = Arc::new(outcome);
-        let mut outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outcomes = self.outcomes.lock();
         outcomes.insert(key, outcome.clone());
         outcome
     }

@@ -1,13 +1,12 @@
 //! The create, update and patch handlers. Each attempt to commit computes the store writes (`WritePlan`) from the
 //! request body and the current state.
 
-use std::sync::{Mutex, PoisonError};
-
 use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_objects::registry::{CreateOnUpdate, Kind, Subresource};
 use kactor_objects::status::Status;
 use kactor_protocol::ids::Uid;
+use parking_lot::Mutex;
 
 use super::{PlannedObject, WriteContext};
 use crate::api::Api;
@@ -29,7 +28,7 @@ impl Transaction for CreateTransaction<'_> {
     type Output = PlannedObject;
 
     async fn plan(&self) -> Result<(WritePlan, PlannedObject), Status> {
-        let decoded = self.request_object.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let decoded = self.request_object.lock().take();
         let object = match decoded {
             Some(object) => object,
             None => fields::decode(self.context.request, self.context.body_kind())?.0,
@@ -104,7 +103,7 @@ impl Transaction for PatchTransaction<'_> {
                 outcome = apply_to(&unset_fields::add_to_value(kind, &base)).or(outcome);
             }
             let (patched, warnings) = outcome?;
-            *self.warnings.lock().unwrap_or_else(PoisonError::into_inner) = warnings;
+            *self.warnings.lock() = warnings;
             Ok(patched)
         };
         let change = context.prepare_update(&converted, build, self.operation)?;
@@ -162,7 +161,7 @@ impl Api {
         let commit = self.commit(request, kind, &transaction).await?;
         let PatchTransaction { context, patch, warnings: patch_warnings, .. } = transaction;
         let mut warnings = patch.warnings;
-        warnings.extend(patch_warnings.into_inner().unwrap_or_else(PoisonError::into_inner));
+        warnings.extend(patch_warnings.into_inner());
         Ok(context.response(commit, warnings))
     }
 }

@@ -5,7 +5,8 @@
 //! and measures bytes.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::classify::RequestClass;
 use crate::in_flight::RequestKind;
@@ -32,7 +33,7 @@ impl WorkEstimator {
             "WATCH" if !has_initial_list => Some(1),
             "LIST" | "WATCH" => {
                 let list = RequestLabels { verb: "LIST", ..class.labels.clone() };
-                let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let lists = self.0.lock();
                 Some(lists.get(&list).copied().unwrap_or(1))
             }
             _ if class.kind == RequestKind::LongRunning => None,
@@ -43,7 +44,7 @@ impl WorkEstimator {
     /// Records the size of a complete list response.
     pub fn record_list_size(&self, labels: &RequestLabels, bytes_len: usize) {
         let seats = u32::try_from(bytes_len.div_ceil(BYTES_PER_SEAT)).unwrap_or(u32::MAX);
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         if seats <= 1 {
             lists.remove(labels);
         } else if lists.len() < LISTS_LEN_MAX || lists.contains_key(labels) {

@@ -6,12 +6,13 @@
 //! decision and does no I/O.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{BoxFuture, Env, TaskHandle};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::ConnectionTimeouts;
@@ -141,7 +142,7 @@ impl ConnectionActivity {
     }
 
     fn state(&self) -> MutexGuard<'_, ActivityState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn begin_request(self: &Arc<Self>) -> RequestGuard {

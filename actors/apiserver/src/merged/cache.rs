@@ -4,11 +4,12 @@
 //! until their content changes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use kactor_api::ApiServices;
 use kactor_json::Value;
 use kactor_objects::registry::Registry;
+use parking_lot::Mutex;
 
 use crate::remote_documents::RemoteDocument;
 
@@ -60,7 +61,7 @@ impl<K: Ord, T: Clone> MergeCache<K, T> {
     /// Returns the cached document if its inputs are the same; otherwise builds it, with access to the previous one.
     /// Concurrent callers wait.
     pub fn get(&self, name: K, inputs: MergeInputs, build: impl FnOnce(Option<&T>) -> T) -> T {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         let previous = cache.get(&name);
         if let Some((_, document)) =
             previous.filter(|(cached_inputs, _)| cached_inputs.is_same(&inputs))

@@ -3,12 +3,12 @@
 //! The certificate is issued on demand and replaced long before it expires. It is never written to a file and needs no
 //! separate renewal.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use kactor_api::FRONT_PROXY_COMMON_NAME;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose;
 
 use super::derived::DerivedCa;
@@ -35,7 +35,7 @@ impl FrontProxy {
 
     pub fn identity(&self, env: &Env) -> Result<TlsIdentity, PkiError> {
         let now = env.wall();
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         // Also reissue if the clock was set back, because the certificate may not be valid yet.
         let is_current =
             |reissue_at: Timestamp| now < reissue_at && reissue_at <= now.plus(REISSUE_INTERVAL);

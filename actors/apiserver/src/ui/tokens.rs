@@ -1,7 +1,6 @@
 //! The sign-in links and sessions of the web UI. They are kept only in this host's memory.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base64::Engine;
@@ -11,6 +10,7 @@ use kactor_api::request::GROUP_MASTERS;
 use kactor_api::{Status, User};
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
+use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
 
 use crate::tls::ClientIdentity;
@@ -75,7 +75,7 @@ pub(crate) struct UiTokens(Mutex<BTreeMap<Vec<u8>, UiTokenRecord>>);
 
 impl UiTokens {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Vec<u8>, UiTokenRecord>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the link's expiration time.

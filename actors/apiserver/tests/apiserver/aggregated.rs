@@ -132,7 +132,7 @@ async fn start_server(fixture: &TestServer, client: &TestClient) {
     create_web_pod(client).await;
     let (tls, ca_bundle) = tls_acceptor(fixture, client).await;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    *fixture.pod_server.lock().unwrap() = Some(listener.local_addr().unwrap());
+    *fixture.pod_server.lock() = Some(listener.local_addr().unwrap());
     let env = fixture.runtime.env().clone();
     fixture.runtime.env().spawn(Executor::Node, listen(env, listener, tls));
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "server"},

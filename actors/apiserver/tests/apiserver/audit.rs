@@ -1,12 +1,13 @@
 //! Tests that every HTTP request is audited exactly once, whichever component responds.
 
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use kactor_api::audit::AuditPolicy;
 use kactor_api::{AuditRecord, AuditSink};
 use kactor_apiserver::ApiServerLimits;
 use kactor_json::{Value, json};
+use parking_lot::Mutex;
 
 use crate::http::{TestClient, admin_identity, get, request, with_server};
 use crate::proxy::create_web_pod;
@@ -21,7 +22,7 @@ pub struct AuditRecorder {
 impl AuditSink for AuditRecorder {
     fn record(&self, record: &AuditRecord<'_>) {
         let event = self.policy.get().and_then(|it| it.event(record));
-        self.events.lock().unwrap().extend(event);
+        self.events.lock().extend(event);
     }
 
     fn is_enabled(&self) -> bool {
@@ -56,12 +57,12 @@ fn every_request_is_audited_once() {
 
         // The end of a stream is recorded when its connection drops it.
         let all_recorded = async {
-            while fixture.audit.events.lock().unwrap().len() < 7 {
+            while fixture.audit.events.lock().len() < 7 {
                 fixture.runtime.env().sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(60), all_recorded).await.unwrap();
-        let events = fixture.audit.events.lock().unwrap().clone();
+        let events = fixture.audit.events.lock().clone();
         let lines = events.iter().map(|it| {
             let text = |field: &str| it[field].as_str().unwrap_or_default();
             let code = &it["responseStatus"]["code"];
@@ -95,7 +96,7 @@ fn log_stream_is_audited_at_start_and_end() {
         let response = client.get("/api/v1/namespaces/default/pods/web/log").await;
         assert_eq!(response.code, 200);
         let stages = || {
-            let events = fixture.audit.events.lock().unwrap();
+            let events = fixture.audit.events.lock();
             events.iter().map(|it| it["stage"].clone()).collect::<Vec<_>>()
         };
         let both_recorded = async {

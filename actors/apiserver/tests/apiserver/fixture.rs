@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::{
@@ -19,6 +19,7 @@ use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::env::{Clock, Env, HostRuntime};
 use kactor_store::Store;
 use kactor_streams::BoxFuture;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::audit::AuditRecorder;
@@ -54,7 +55,7 @@ pub struct AdjustableClock {
 impl AdjustableClock {
     /// Moves the monotonic time forward. Sleeps that have already started do not end earlier.
     pub fn advance(&self, duration: Duration) {
-        *self.offset.lock().unwrap() += duration;
+        *self.offset.lock() += duration;
     }
 }
 
@@ -64,11 +65,11 @@ impl Clock for AdjustableClock {
     }
 
     fn monotonic(&self) -> Duration {
-        self.host.monotonic() + *self.offset.lock().unwrap()
+        self.host.monotonic() + *self.offset.lock()
     }
 
     fn sleep_until(&self, at: Duration) -> kactor_runtime::env::BoxFuture<()> {
-        let offset = *self.offset.lock().unwrap();
+        let offset = *self.offset.lock();
         self.host.sleep_until(at.saturating_sub(offset))
     }
 }
@@ -108,7 +109,7 @@ impl ClusterHandler for FakeCluster {
     }
 
     fn membership(&self, _: &str, _: &[u8; 32]) -> HostMembership {
-        self.0.lock().unwrap().clone()
+        self.0.lock().clone()
     }
 
     fn has_valid_token(&self, body: &[u8]) -> bool {

@@ -476,7 +476,7 @@ fn certificate_of_removed_host_is_rejected() {
             .unwrap();
         let client = TestClient::connect(fixture, Some(&node)).await;
         let code = async |membership: HostMembership| {
-            *fixture.membership.lock().unwrap() = membership;
+            *fixture.membership.lock() = membership;
             client.get("/version").await.code
         };
         assert_eq!(code(HostMembership::Member).await, 200);
@@ -487,8 +487,7 @@ fn certificate_of_removed_host_is_rejected() {
             503
         );
         assert_eq!(code(HostMembership::Member).await, 200);
-        *fixture.membership.lock().unwrap() =
-            HostMembership::Removed("the host was removed".to_owned());
+        *fixture.membership.lock() = HostMembership::Removed("the host was removed".to_owned());
         let admin = TestClient::connect(fixture, Some(&admin_identity(fixture))).await;
         assert_eq!(admin.get("/version").await.code, 200, "user certificates are not affected");
     });

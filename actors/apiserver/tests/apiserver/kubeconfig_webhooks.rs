@@ -3,7 +3,7 @@
 
 use std::net::TcpListener;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use kactor_api::{ApiOptions, AuthorizerChain, ReviewVersion, TokenWebhook, Webho
 use kactor_apiserver::{ApiServerLimits, CertificateSubject, EgressClient, Pki, kubeconfig};
 use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
@@ -89,7 +90,7 @@ async fn respond(
     requests: RequestLog,
 ) -> Result<Response<Full<Bytes>>, hyper::Error> {
     let authorization = request.headers()["authorization"].to_str().unwrap();
-    requests.lock().unwrap().push(format!("{connection} {} {authorization}", request.uri()));
+    requests.lock().push(format!("{connection} {} {authorization}", request.uri()));
     let body = request.into_body().collect().await?.to_bytes();
     let mut review = kactor_json::parse(&body).unwrap();
     review["status"] = review_fn(&review["spec"]);
@@ -117,7 +118,7 @@ fn token_webhook_gets_kubeconfig_credentials_and_authenticates_clients() {
             client.send(get_with_token("good", "/api/v1/nodes"), "").await.error_status();
         assert!(code == 403 && message.contains("User \"jane\""), "{message}");
         assert_eq!(client.send(get_with_token("bad", "/api"), "").await.code, 401);
-        assert_eq!(*requests.lock().unwrap(), ["0 /review?for=test Bearer api-token"; 2]);
+        assert_eq!(*requests.lock(), ["0 /review?for=test Bearer api-token"; 2]);
     });
 }
 
@@ -137,7 +138,7 @@ fn unverified_webhook_receives_nothing() {
             assert!(error.contains("invalid peer certificate"), "{error}");
         }
         assert!(post(WebhookEndpoint { client_identity: None, ..endpoint.clone() }).await.is_err());
-        assert!(requests.lock().unwrap().is_empty());
+        assert!(requests.lock().is_empty());
         let unchecked = WebhookEndpoint { skip_tls_verify: true, server_name: None, ..endpoint };
         assert_eq!(post(unchecked).await, Ok(201));
     });
@@ -220,8 +221,8 @@ fn authorizer_webhook_covers_paths_streams_and_impersonation_and_is_audited() {
             let (code, _, message) = joe.get(path).await.error_status();
             assert!(code == 403 && message.ends_with(": denied by test"), "{path}: {message}");
         }
-        assert_eq!(requests.lock().unwrap().len(), 12, "each request is reviewed once");
-        let events = fixture.audit.events.lock().unwrap().clone();
+        assert_eq!(requests.lock().len(), 12, "each request is reviewed once");
+        let events = fixture.audit.events.lock().clone();
         let reason = |it: &Value| it["annotations"]["authorization.k8s.io/reason"].clone();
         assert_eq!(
             events.iter().map(reason).collect::<Vec<_>>(),

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::mpsc;
@@ -14,6 +14,7 @@ use kactor_streams::{
     ExecOutcome, ExecRequest, LogRequest, NodeStreams, PortConnection, PortForwardRequest,
     PortSideStreams, StreamError,
 };
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -46,7 +47,7 @@ impl NodeStreams for FakeNode {
         &self,
         request: PortForwardRequest,
     ) -> BoxFuture<'_, Result<PortConnection, StreamError>> {
-        let server = *self.server.lock().unwrap();
+        let server = *self.server.lock();
         if let Some(server) = server.filter(|_| request.port == 443) {
             let (connection, port_side) = PortConnection::pair();
             self.env.spawn(Executor::Node, relay(server, port_side));

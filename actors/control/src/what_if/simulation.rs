@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kactor_api::{Api, Caller, DryRun, Resource, Status, User};
+use kactor_cache::reflector::DecodeFn;
+use kactor_cache::{ClusterCache, CurrentValue, ObjectChange};
 use kactor_controllers::ObjectEvent;
 use kactor_controllers::start::cache_decoder;
 use kactor_controllers::stepper::{ControllerStep, ControllerStepper};
@@ -16,8 +18,6 @@ use kactor_json::Value;
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
 use kactor_scheduler::Scheduler;
-use kactor_cache::reflector::DecodeFn;
-use kactor_cache::{ClusterCache, CurrentValue, ObjectChange};
 
 use super::apply::{Applier, Client};
 use super::query::{

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::fixture::{self, key_of as fixture_key};
+use kactor_protocol::Timestamp;
 
 use super::*;
 use crate::plan::{Observations, RequestFailure};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kactor_protocol::Timestamp;
 use kactor_cache::{CertificateRequest, Condition};
+use kactor_protocol::Timestamp;
 use x509_parser::pem::parse_x509_pem;
 
 use super::{APPROVED, DENIED, FAILED};

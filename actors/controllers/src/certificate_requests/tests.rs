@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kactor_protocol::Timestamp;
 use kactor_cache::fixture;
+use kactor_protocol::Timestamp;
 
 use super::*;
 use crate::plan::{Observations, PlanOperation, RequestFailure};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use kactor_objects::names::dns1123_subdomain;
 use kactor_cache::Meta;
+use kactor_objects::names::dns1123_subdomain;
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, PORT, SERVICE, key, records};

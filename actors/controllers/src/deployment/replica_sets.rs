@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_model::well_known::LAST_APPLIED_ANNOTATION;
 use kactor_cache::workloads::POD_TEMPLATE_HASH;
 use kactor_cache::{Deployment, Labels, ReplicaSet};
+use kactor_model::well_known::LAST_APPLIED_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::{DeploymentSync, max_surge};

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::workloads::DeploymentStatus;
 use kactor_cache::{Condition, Deployment};
+use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
 use super::{DeploymentSync, max_unavailable};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::Pod;
+use kactor_protocol::Timestamp;
 use serde_json::json;
 
 use crate::conditions::{self, DISRUPTION_TARGET};

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(super) use kactor_model::well_known::ZONE_LABEL as ZONE;
-use kactor_protocol::store::Key;
 use kactor_cache::services::TargetPort;
 use kactor_cache::{ClusterCache, Object, ObjectChange, Pod, Service, ServicePort};
+pub(super) use kactor_model::well_known::ZONE_LABEL as ZONE;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use super::synced::SyncedSlices;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_cache::{ClusterCache, EndpointSlice, Pod, Selector, Service, json};
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
-use kactor_cache::{ClusterCache, EndpointSlice, Pod, Selector, Service, json};
 use serde_json::Value;
 
 use crate::{owner, pod_tracker};

@@ -4,8 +4,8 @@
 //! In the expected output, a `note` line is an explanation recorded for `kactor why`.
 
 use expect_test::{Expect, expect};
-use kactor_protocol::{Timestamp, Uid};
 use kactor_cache::fixture::{self, key_of};
+use kactor_protocol::{Timestamp, Uid};
 
 use super::GarbageCollector;
 use crate::controller::{Controller, ReconcileContext};

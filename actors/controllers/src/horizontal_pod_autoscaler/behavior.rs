@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::{HorizontalPodAutoscaler, json, quantity};
+use kactor_protocol::Timestamp;
 use serde_json::Value;
 
 use super::replicas::Tolerance;

@@ -2,8 +2,8 @@
 //!
 //! The reasons and messages are those of Kubernetes, including some odd ones, because users search for them.
 
-use kactor_objects::quantity::{Format, Quantity};
 use kactor_cache::{ClusterCache, json};
+use kactor_objects::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 
 use super::replicas::{MetricTarget, ReplicaCalculator, ReplicaProposal};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::{Condition, Phase, Pod, Resources};
+use kactor_protocol::Timestamp;
 
 /// How long after a pod's start its CPU samples may be distorted
 /// (`--horizontal-pod-autoscaler-cpu-initialization-period`).

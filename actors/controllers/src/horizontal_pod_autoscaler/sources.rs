@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_cache::{ClusterCache, OwnerRef, Selector, json, quantity};
 use kactor_objects::labels::{self, Operator};
 use kactor_protocol::Timestamp;
-use kactor_cache::{ClusterCache, OwnerRef, Selector, json, quantity};
 use serde_json::{Value, json};
 
 use super::replicas::{PodMetricSample, PodSamples};

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::Selector;
 use kactor_cache::fixture::{self, ClusterFixture, key_of};
+use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
 use super::behavior::{self, ScaleHistory};

@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kactor_protocol::Uid;
 use kactor_cache::jobs::JobStatus;
 use kactor_cache::{Phase, Pod};
+use kactor_protocol::Uid;
 
 use super::has_tracking_finalizer;
 use super::indexes::IndexSet;

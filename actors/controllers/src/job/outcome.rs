@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::jobs::SuccessRule;
 use kactor_cache::{Job, Phase};
+use kactor_protocol::Timestamp;
 
 use super::indexes::IndexSet;
 use super::snapshot::JobSnapshot;

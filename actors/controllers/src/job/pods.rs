@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::Pod;
+use kactor_protocol::Timestamp;
 
 use super::snapshot::{JobSnapshot, index_failures, to_count};
 use super::{has_tracking_finalizer, new_event, new_job_pod, remove_tracking_finalizer};

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-pub(super) use kactor_model::well_known::JOB_COMPLETION_INDEX_KEY as COMPLETION_INDEX;
-use kactor_protocol::Timestamp;
 use kactor_cache::jobs::FailureAction;
 use kactor_cache::{ClusterCache, Condition, Job, Phase, Pod};
+pub(super) use kactor_model::well_known::JOB_COMPLETION_INDEX_KEY as COMPLETION_INDEX;
+use kactor_protocol::Timestamp;
 
 use super::indexes::IndexSet;
 use super::{failure_policy, has_tracking_finalizer};

@@ -3,9 +3,9 @@
 //! A Job finishes in two steps. `SuccessCriteriaMet` or `FailureTarget` records the outcome; `Complete` or `Failed`
 //! follows once all pods have terminated and been counted.
 
-use kactor_protocol::Timestamp;
 use kactor_cache::jobs::JobStatus;
 use kactor_cache::{Condition, Job};
+use kactor_protocol::Timestamp;
 use serde_json::{Value, json};
 
 use super::outcome::JobOutcome;

@@ -3,9 +3,9 @@
 //! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
+use kactor_cache::fixture::{self, key_of};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_cache::fixture::{self, key_of};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

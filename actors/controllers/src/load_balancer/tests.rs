@@ -1,7 +1,7 @@
 //! Tests of address assignment, announcement and release.
 
-use kactor_protocol::Timestamp;
 use kactor_cache::fixture::{self, key_of};
+use kactor_protocol::Timestamp;
 use serde_json::json;
 
 use super::*;

@@ -2,10 +2,10 @@
 //!
 //! The provisioner deletes a volume. This controller only marks it as `Released`.
 
-use kactor_protocol::store::Key;
 use kactor_cache::persistent_volume_claims::BOUND_BY_CONTROLLER;
 use kactor_cache::persistent_volumes::{ClaimRef, ReclaimPolicy};
 use kactor_cache::{ClusterCache, PersistentVolume};
+use kactor_protocol::store::Key;
 use serde_json::json;
 
 use crate::conditions::WholeSeconds;

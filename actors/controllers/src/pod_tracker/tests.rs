@@ -3,8 +3,8 @@
 //!
 //! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
-use kactor_protocol::Timestamp;
 use kactor_cache::fixture::key_of;
+use kactor_protocol::Timestamp;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use serde_json::json;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::{Pod, ReplicaSet};
+use kactor_protocol::Timestamp;
 
 use crate::controller::ReconcileContext;
 use crate::pod_tracker::PodTracker;

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
 use kactor_cache::{ClusterCache, Phase, Pod, ReplicaSet, Table};
+use kactor_protocol::Timestamp;
 
 /// `related_pods` is the number of related pods per node.
 pub(crate) fn deletion_order<'a>(

@@ -3,8 +3,8 @@
 //! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
 
 use expect_test::{Expect, expect};
-use kactor_protocol::Timestamp;
 use kactor_cache::fixture::{self, key_of};
+use kactor_protocol::Timestamp;
 
 use super::ReplicaSetController;
 use crate::controller::{Controller, ReconcileContext};

@@ -7,6 +7,7 @@ use kactor_api::{
     Api, ApiConfig, Body, Caller, EncryptionKey, Endpoint, MockEgress, NullSink, Operation,
     Options, PatchType, Request, Resource, Status, TokenKeys, User,
 };
+use kactor_cache::reflector::SharedCache;
 use kactor_controllers::certificate_requests::{SignFn, SigningRequest};
 use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_controllers::start::{self, ControllersConfig};
@@ -15,7 +16,6 @@ use kactor_protocol::{ActorName, Deadline, HostId, Incarnation, TraceId};
 use kactor_runtime::env::HostRuntime;
 use kactor_runtime::{ActorSystem, LocalDelivery};
 use kactor_store::{InMemoryLog, Store};
-use kactor_cache::reflector::SharedCache;
 use serde_json::{Value, json};
 
 /// Far longer than any test needs; reaching it fails the test.

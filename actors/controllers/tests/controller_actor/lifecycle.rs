@@ -6,6 +6,9 @@
 use std::sync::Arc;
 
 use kactor_api::{Operation, PatchType, Status};
+use kactor_cache::reflector::{ChangeBatch, WakeFilter};
+use kactor_cache::watches::{self, Watches};
+use kactor_cache::{ClusterCache, ObjectChange};
 use kactor_controllers::controller::{Controller, ReconcileContext};
 use kactor_controllers::garbage_collector::GarbageCollector;
 use kactor_controllers::plan::Plan;
@@ -13,9 +16,6 @@ use kactor_controllers::start::{self, ControllerContext};
 use kactor_controllers::taint_eviction::TaintEvictionController;
 use kactor_protocol::store::Key;
 use kactor_store::LeadershipState;
-use kactor_cache::reflector::{ChangeBatch, WakeFilter};
-use kactor_cache::watches::{self, Watches};
-use kactor_cache::{ClusterCache, ObjectChange};
 use serde_json::{Value, json};
 
 use crate::fixture::{block_on, deployment, items};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use kactor_drivers::driver::Driver;
 use kactor_apiserver::ImageRequest;
+use kactor_drivers::driver::Driver;
 use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 

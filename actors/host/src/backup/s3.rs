@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use kactor_cluster::host::KeyHash;
 use kactor_apiserver::{system_roots_pem, tls_client_config};
+use kactor_cluster::host::KeyHash;
 use kactor_runtime::env::Env;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use rustls::pki_types::CertificateDer;

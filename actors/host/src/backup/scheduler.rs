@@ -4,7 +4,7 @@
 //! only after a new one has been read back from the same directory or S3 bucket.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
@@ -14,6 +14,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor, durable};
 use kactor_store::Store;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::config::SnapshotConfig;
 use super::digest::hash_from_disk;
@@ -110,7 +111,7 @@ impl SnapshotScheduler {
     }
 
     fn history(&self) -> MutexGuard<'_, SnapshotHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        self.history.lock()
     }
 
     /// The time from which the next snapshot is scheduled.

@@ -1,14 +1,14 @@
 //! Serves the admin endpoints (`/kactor/v1`) on a control host: inspection, status, images and snapshots.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kactor_api::{Api, UndecryptableSecrets};
+use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
 use kactor_drivers::driver::Driver;
-use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_history::History;
 use kactor_json::{Value, json};
 use kactor_protocol::HostId;
@@ -21,6 +21,7 @@ use kactor_runtime::env::Executor;
 use kactor_store::{MembershipControl, Store};
 use kactor_streams::BoxFuture;
 use kactor_transport::{HostTransport, InspectTarget};
+use parking_lot::Mutex;
 
 use super::host_metrics;
 use super::hosts_status::HostsSnapshot;

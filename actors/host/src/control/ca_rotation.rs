@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kactor_api::{Api, Status, rotation_error_status};
-use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_apiserver::pki::{CaPhase, CaSet};
+use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_protocol::certificates::{CaSyncStatus, SyncCa};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};

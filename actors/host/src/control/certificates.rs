@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::ServiceRange;
+use kactor_apiserver::pki::{ApprovedCsr, GrantedUsage, HostCertificate, HostCsr, RequestedUsage};
+use kactor_apiserver::{HostMembership, Pki, PkiError};
 use kactor_cluster::host::{HostRecord, HostRole, Hosts};
 use kactor_cluster::records::UnreadableHosts;
 use kactor_controllers::certificate_requests::{SignFn, SigningRequest};
-use kactor_apiserver::pki::{ApprovedCsr, GrantedUsage, HostCertificate, HostCsr, RequestedUsage};
-use kactor_apiserver::{HostMembership, Pki, PkiError};
 use kactor_protocol::HostId;
 use kactor_runtime::env::Env;
 

@@ -2,7 +2,7 @@
 //! that a dual-stack cluster does not expose its API on IPv6 unless an administrator asks for it.
 
 use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,6 +10,7 @@ use kactor_apiserver::tls::ClientCertChecker;
 use kactor_apiserver::{ApiServer, Listener};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::open_files;
 
@@ -52,7 +53,7 @@ impl Ipv6Listener {
     }
 
     fn state(&self) -> MutexGuard<'_, ListenerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Listens on `address`; `None` closes the listener. Call it periodically, so that a failure is retried.

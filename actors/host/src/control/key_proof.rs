@@ -7,19 +7,20 @@
 //! Verified keys get a copy (`data_dir/copies.rs`), which vouches for them at later starts.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kactor_api::{Api, INTERNAL_GROUP, KeyTrust};
+use kactor_apiserver::Pki;
 use kactor_cluster::host::KeyHash;
 use kactor_cluster::records::ClusterRecords;
-use kactor_apiserver::Pki;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId};
 use kactor_runtime::env::Executor;
 use kactor_store::StoredObject;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::data_dir::DataDir;
@@ -156,7 +157,7 @@ impl KeyProof {
     }
 
     pub fn problem(&self) -> Option<String> {
-        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.problem.lock().clone()
     }
 
     /// Fails if a snapshot with this host's key files might not decrypt its own Secrets. The store must be current.
@@ -217,7 +218,7 @@ impl KeyProof {
             None => (ProofState::Pending, KeyTrust::Trusted, self.describe_disagreement(&record)),
         };
         self.api.set_key_trust(trust);
-        let mut current = self.problem.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.problem.lock();
         if let Some(problem) = problem.as_ref().filter(|_| *current != problem) {
             tracing::error!("{problem}");
         }

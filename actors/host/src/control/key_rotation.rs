@@ -1,8 +1,6 @@
 //! Serves the steps of `kactor rotate`, once every host supports rotated keys, and reports unfinished rotations
 //! and the Secrets that no key decrypts.
 
-use std::sync::{Mutex, PoisonError};
-
 use kactor_api::{
     Api, IGNORE_READ_ERROR_OPTION, RotatedKey, RotationProgress, RotationStep, Status,
     StatusReason, UndecryptableSecrets,
@@ -12,6 +10,7 @@ use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
 use kactor_state::LEVEL_ROTATED_KEYS;
+use parking_lot::Mutex;
 
 pub(super) async fn rotate_key(
     api: &Api,
@@ -79,11 +78,5 @@ pub(super) fn undecryptable_secrets(
              '/api/v1/namespaces/{namespace}/secrets/{name}?{IGNORE_READ_ERROR_OPTION}=true'` and create it again"
         )
     };
-    secrets
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .refresh(api)
-        .iter()
-        .map(describe)
-        .collect()
+    secrets.lock().refresh(api).iter().map(describe).collect()
 }

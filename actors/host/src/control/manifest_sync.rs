@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
@@ -18,6 +18,7 @@ use kactor_api::{Api, Status};
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
 use kactor_objects::{Registry, meta};
+use parking_lot::Mutex;
 
 use self::directory::{EntryState, FileFingerprint, Listing, ManifestFile};
 use self::inventory::{Inventory, ManifestObjectId, ObjectsByFile};
@@ -38,14 +39,14 @@ pub(super) struct ManifestProblems(Arc<Mutex<Vec<String>>>);
 
 impl ManifestProblems {
     pub fn get(&self) -> Vec<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     /// Replaces the messages and logs the new ones.
     fn set(&self, messages: &[String]) {
         let truncate = |it: &String| it.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
         let messages: Vec<String> = messages.iter().map(truncate).collect();
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         for message in messages.iter().filter(|it| !current.contains(it)) {
             tracing::warn!("{message}");
         }

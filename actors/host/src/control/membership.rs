@@ -6,15 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::Context;
 use kactor_api::ServiceRange;
+use kactor_apiserver::pki::{GrantedUsage, HostCsr, HostKey, RequestedUsage};
 use kactor_cluster::host::{HostRecord, HostRole, Hosts, KeyHash, KnownHost, known_hosts};
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::HostActorsConfig;
-use kactor_apiserver::pki::{GrantedUsage, HostCsr, HostKey, RequestedUsage};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::message::PeerRole;
@@ -26,6 +26,7 @@ use kactor_transport::{
     HostTransport, HostTransportConfig, IssuedCertificate, PeerDiscoveryActor, PemCredentials,
     RenewalActor, RenewalConfig,
 };
+use parking_lot::Mutex;
 
 use super::certificates::CertificateIssuer;
 use super::serving::ApiServingCert;
@@ -288,14 +289,14 @@ struct HostRecordSync {
 
 impl HostRecordSync {
     fn save_ca(&self, ca_pem: &str) -> anyhow::Result<()> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         ca_pem.clone_into(&mut identity.ca);
         // If no hosts are known yet, `update` writes the file later.
         if identity.hosts.is_empty() { Ok(()) } else { identity.write(&self.dir) }
     }
 
     fn update(&self, hosts: &Hosts) {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock();
         // A store that is behind the saved list has outdated addresses, and a new one has no hosts at all.
         let Revision(revision) = self.records.store().revision();
         if revision < identity.revision || !hosts.contains_key(&self.host) {

@@ -3,12 +3,13 @@
 //! Knowing a leader does not prove this, because a partitioned host remembers its last leader. Only a successful
 //! linearizable read proves it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Executor;
 use kactor_store::{MembershipControl, Store};
+use parking_lot::Mutex;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,7 +29,7 @@ impl QuorumProbe {
 
     /// Why the latest probe failed, if it did.
     pub fn failure(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     async fn run(self, store: Store, members: Arc<dyn MembershipControl>) {
@@ -41,7 +42,7 @@ impl QuorumProbe {
                 false => store.read_index(deadline).await.err().map(|it| it.to_string()),
             };
             let delay = if failure.is_some() { RETRY_INTERVAL } else { PROBE_INTERVAL };
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+            *self.0.lock() = failure;
             env.sleep(delay).await;
         }
     }

@@ -4,21 +4,22 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Context;
 use kactor_api::{EncryptionKey, ServiceRange};
-use kactor_cluster::host::Hosts;
-use kactor_cluster::records::ClusterRecords;
 use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
 use kactor_apiserver::tls::{self, ServingCertificate};
 use kactor_apiserver::{
     ApiServer, CertificateSubject, CheckScope, HealthCheck, Listener, ServingNames,
 };
+use kactor_cluster::host::Hosts;
+use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 
 use super::ca_rotation::fetch_handler::CaFetchHandler;
 use super::ipv6_listener::ApiTls;
@@ -118,8 +119,8 @@ impl ApiServingCert {
         let lb_addresses = load_balancer_addresses.clone();
         let issue: IssueServingCertFn = Arc::new(move || {
             let mut names = names.clone();
-            names.addresses.extend(&*addresses.lock().unwrap_or_else(PoisonError::into_inner));
-            names.addresses.extend(&*lb_addresses.lock().unwrap_or_else(PoisonError::into_inner));
+            names.addresses.extend(&*addresses.lock());
+            names.addresses.extend(&*lb_addresses.lock());
             issuer.current().issue_serving_with_names(&issuer_env, &names, &extra_dns_names)
         });
         let first = issue()?;
@@ -156,9 +157,9 @@ impl ApiServingCert {
     }
 
     fn reissue_if_changed(&self, current: &Mutex<BTreeSet<IpAddr>>, addresses: BTreeSet<IpAddr>) {
-        let _guard = self.reissue_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.reissue_lock.lock();
         {
-            let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut current = current.lock();
             if *current == addresses {
                 return;
             }
@@ -211,7 +212,7 @@ pub(super) fn listen(
     pki.on_change(move |pki| {
         clients.set_ca(pki.ca_pem())?;
         cert.serving.set_host_key(&pki.issue_host_key_serving(&issuer_env, &host_key)?)?;
-        let _guard = cert.reissue_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = cert.reissue_lock.lock();
         Ok(cert.serving.set(&(cert.issue)()?)?)
     });
     let connections_max = open_files::connections_max();

@@ -8,12 +8,12 @@ use std::fs::DirBuilder;
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::durable::{self, FileAccess};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::{DataDir, stored_file};
@@ -115,7 +115,7 @@ impl<'a> Copies<'a> {
     /// Excludes other threads. The data directory's lock excludes other processes.
     pub fn lock(dir: &'a DataDir) -> Self {
         static LOCK: Mutex<()> = Mutex::new(());
-        Self { dir, _lock: LOCK.lock().unwrap_or_else(PoisonError::into_inner) }
+        Self { dir, _lock: LOCK.lock() }
     }
 
     /// Returns the content of an intact copy. With `cluster`, ignores the copy of another cluster's file.

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use kactor_drivers::RegistryAuth;
 use kactor_apiserver::{TlsIdentity, system_roots_pem, tls_client_config};
+use kactor_drivers::RegistryAuth;
 use kactor_images::keyring::decode_auth;
 use kactor_images::registry::hosts::{
     EndpointAddress, HostSettings, LoadTlsConfig, Mirror, RegistryHosts, RegistrySettingError,

@@ -4,13 +4,14 @@
 //! trace ID as its span ID, and every other span, on any host, names that as its parent. Sampling depends only on the
 //! trace ID, so all hosts keep the same traces. A slow collector delays nothing: spans beyond the queue are dropped.
 
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use kactor_apiserver::{system_roots_pem, tls_client_config};
 use kactor_json::{Map, Value};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 pub use reqwest::Url;
 use tracing::Subscriber;
@@ -108,7 +109,7 @@ fn nanoseconds(time: Duration) -> u64 {
 
 impl SpanRecorder {
     fn lock(&self) -> MutexGuard<'_, SpanQueue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     async fn export_forever(&self, client: reqwest::Client, endpoint: Url, resource: OtlpResource) {

@@ -1,9 +1,9 @@
 //! Keeps the most recent lines of this process's log in memory, as JSON.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use kactor_json::{Map, Value};
+use parking_lot::Mutex;
 
 use crate::terminal::escape_json;
 
@@ -50,12 +50,12 @@ fn redact(line: String) -> String {
 }
 
 pub(super) fn push(line: String) {
-    RECENT_LINES.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+    RECENT_LINES.lock().push(line);
 }
 
 /// Returns the lines, oldest first.
 pub(super) fn snapshot() -> Vec<String> {
-    RECENT_LINES.lock().unwrap_or_else(PoisonError::into_inner).lines.iter().cloned().collect()
+    RECENT_LINES.lock().lines.iter().cloned().collect()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -15,6 +15,7 @@ use kactor_protocol::upgrade::{
 };
 use kactor_runtime::env::{Executor, ProcessSpec, durable};
 use kactor_runtime::{ActorSystem, watch};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::executable::{self, InstallPaths, RUNNING, open};
 use crate::admin_api::problems::ProblemKind;
@@ -91,7 +92,7 @@ impl Installer {
     }
 
     pub fn state(&self) -> MutexGuard<'_, InstallerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Requests must not overlap.

@@ -14,14 +14,14 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use kactor_agent::ports::{ControlPlaneClient, SessionClient};
 use kactor_agent::session_client::RemoteSessionClient;
-use kactor_drivers::driver::Driver;
+use kactor_api_proxy::ApiProxy;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ALL_HOSTS, ImageRequest, ReplyBody};
+use kactor_drivers::driver::Driver;
 use kactor_json::{Value, json};
 use kactor_objects::{json, meta};
 use kactor_protocol::inspection::InspectionQuery;
 use kactor_protocol::store::Key;
-use kactor_api_proxy::ApiProxy;
 use kactor_runtime::ActorSystem;
 use kactor_transport::HostTransport;
 

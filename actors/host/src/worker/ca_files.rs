@@ -1,10 +1,11 @@
 //! Installs a new version of the cluster's CAs on a worker, together with the certificates that they issued for it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{anyhow, bail};
 use kactor_apiserver::tls::ClientCertChecker;
 use kactor_transport::{PemCredentials, RenewalConfig};
+use parking_lot::Mutex;
 
 use super::WorkerMembership;
 use crate::ca_sync::{CaUpdate, LocalCas};
@@ -33,7 +34,7 @@ impl WorkerCas {
     }
 
     fn save_trusted(&self, ca: &str) -> anyhow::Result<()> {
-        let mut identity = self.membership.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.membership.identity.lock();
         let updated = HostIdentity { ca: ca.to_owned(), ..identity.clone() };
         updated.write(&self.membership.dir)?;
         *identity = updated;
@@ -43,8 +44,8 @@ impl WorkerCas {
 
 impl LocalCas for WorkerCas {
     fn saved(&self) -> (u64, String) {
-        let version = self.version.lock().unwrap_or_else(PoisonError::into_inner);
-        let identity = self.membership.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let version = self.version.lock();
+        let identity = self.membership.identity.lock();
         (*version, identity.ca.clone())
     }
 
@@ -59,7 +60,7 @@ impl LocalCas for WorkerCas {
 
     /// The version is saved last, so that an interrupted installation is repeated.
     fn install(&self, update: CaUpdate) -> anyhow::Result<()> {
-        let mut version = self.version.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut version = self.version.lock();
         let ca_set = &update.file.ca_set;
         if ca_set.version <= *version {
             return Ok(());

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use http::StatusCode;
-use kactor_protocol::store::Key;
 use kactor_cache::json;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use super::backend_tls::BackendTlsPolicies;

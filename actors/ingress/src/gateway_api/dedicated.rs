@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use kactor_cache::{ClusterCache, json};
 use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION;
 use kactor_protocol::store::Key;
-use kactor_cache::{ClusterCache, json};
 use serde_json::Value;
 
 use super::translation::{ApiObject, Translation};

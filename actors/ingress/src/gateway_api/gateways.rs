@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kactor_protocol::store::Key;
 use kactor_cache::{ClusterCache, json};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use super::listeners::GatewayListener;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kactor_protocol::store::Key;
 use kactor_cache::{ClusterCache, Selector, json};
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;

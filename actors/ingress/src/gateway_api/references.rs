@@ -1,7 +1,7 @@
 //! Resolves references to Services, Secrets and ConfigMaps, and checks those across namespaces against ReferenceGrants.
 
-use kactor_protocol::store::Key;
 use kactor_cache::json;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use super::translation::{GROUP, GatewayInputs, Translation};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use http::{HeaderMap, HeaderName, Uri};
+use kactor_cache::{fixture, json};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_cache::{fixture, json};
 use serde_json::{Value, json};
 
 use super::translation::GROUP;

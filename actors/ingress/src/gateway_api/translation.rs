@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_cache::{ClusterCache, json};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use super::dedicated::DedicatedOutput;

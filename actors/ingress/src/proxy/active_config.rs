@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::Shared;
 use http::StatusCode;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::BoxFuture;
+use parking_lot::Mutex;
 
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::metrics::{RouteLabels, RouteMetrics};

@@ -4,20 +4,20 @@
 //! accepted credentials are remembered, so guessing passwords slows neither other routes nor users who are logged in.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
 
 use super::response::{ProxyResponse, status_response};
 use crate::passwords::PasswordHash;
 use crate::route_table::BasicAuth;
-use crate::sync::locked;
 
 const CACHE_ENTRIES_MAX: usize = 1024;
 /// Maximum requests that wait for their password to be hashed. Further ones get a 429.
@@ -46,13 +46,13 @@ impl PasswordVerifier {
         let Some(hash) = auth.users.get(&user).cloned() else { return Ok(false) };
         let parts = [digest(&SHA256, hash.as_bytes()), digest(&SHA256, &password)];
         let key = [parts[0].as_ref(), parts[1].as_ref()].concat();
-        if locked(&self.accepted).contains(&key) {
+        if self.accepted.lock().contains(&key) {
             return Ok(true);
         }
         let _waiting = self.waiting.try_acquire().map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
         let running = self.running.clone().acquire_owned().await;
         // A browser sends many requests at once, and one of them may have been verified meanwhile.
-        if locked(&self.accepted).contains(&key) {
+        if self.accepted.lock().contains(&key) {
             return Ok(true);
         }
         let verified = self.env.blocking(async move {
@@ -62,7 +62,7 @@ impl PasswordVerifier {
         if verified.await != Some(true) {
             return Ok(false);
         }
-        let mut accepted = locked(&self.accepted);
+        let mut accepted = self.accepted.lock();
         if accepted.len() >= CACHE_ENTRIES_MAX {
             accepted.pop_first();
         }

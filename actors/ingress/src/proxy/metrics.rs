@@ -1,13 +1,13 @@
 //! Metrics for each route. Labels come from the configuration and never from a request, so their number is bounded.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
+use parking_lot::Mutex;
 
 use crate::route_table::Route;
-use crate::sync::locked;
 
 const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
@@ -50,7 +50,7 @@ impl RouteMetrics {
     }
 
     pub fn observe(&self, status: u16, duration: Duration, response_bytes: u64) {
-        let mut counts = locked(&self.counts);
+        let mut counts = self.counts.lock();
         *counts.by_status.entry(status).or_default() += 1;
         counts.durations.observe(duration.as_secs_f64());
         counts.response_bytes += response_bytes;
@@ -59,7 +59,7 @@ impl RouteMetrics {
 
 /// Routes without requests are left out.
 pub(super) fn render(routes: &[Arc<RouteMetrics>]) -> String {
-    let routes = routes.iter().map(|it| (it.labels.pairs(), locked(&it.counts).clone()));
+    let routes = routes.iter().map(|it| (it.labels.pairs(), it.counts.lock().clone()));
     let routes: Vec<_> = routes.filter(|(_, counts)| !counts.by_status.is_empty()).collect();
     let mut page = MetricsPage::default();
     let help = "Requests by route and status code.";

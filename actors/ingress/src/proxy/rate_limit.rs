@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use parking_lot::Mutex;
 
 use crate::route_table::{RateLimit, client_key, is_in_networks};
-use crate::sync::locked;
 
 /// Maximum clients that one limiter tracks. Further clients are limited together, under `OVERFLOW_KEY`.
 const CLIENTS_MAX: usize = 10_000;
@@ -41,7 +41,7 @@ pub(super) struct ConcurrencyPermit {
 
 impl Drop for ConcurrencyPermit {
     fn drop(&mut self) {
-        if let Some(usage) = locked(&self.limiter.clients).usage.get_mut(&self.key) {
+        if let Some(usage) = self.limiter.clients.lock().usage.get_mut(&self.key) {
             usage.n_active -= 1;
         }
     }
@@ -61,7 +61,7 @@ impl RateLimiter {
             return Ok(None);
         }
         let mut key = client_key(client);
-        let mut clients = locked(&self.clients);
+        let mut clients = self.clients.lock();
         if now >= clients.next_sweep {
             clients
                 .usage

@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kactor_protocol::store::Key;
 use kactor_cache::events::EventSeverity;
 use kactor_cache::{ClusterCache, EndpointSlice, ServicePort, json};
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use super::RoutingInputs;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use kactor_protocol::store::Key;
 use kactor_cache::json;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use super::backends::BackendPort;

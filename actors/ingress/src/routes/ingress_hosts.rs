@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
+use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_cache::events::{EventSeverity, ObjectEvent};
 
 use crate::gateway_api::is_within;
 use crate::route_limits::{RouteCost, RouteTotals, encoded_bytes};

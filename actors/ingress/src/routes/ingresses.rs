@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
-use kactor_protocol::store::Key;
 use kactor_cache::events::EventSeverity;
 use kactor_cache::json;
+use kactor_protocol::store::Key;
 use serde_json::Value;
 
 use super::backends::{self, BackendPort};

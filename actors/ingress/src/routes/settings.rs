@@ -2,8 +2,8 @@
 //!
 //! They are in the cluster rather than in flags, so that all hosts agree and a change needs no restart.
 
-use kactor_protocol::store::Key;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_protocol::store::Key;
 
 use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::config::ProxySettings;

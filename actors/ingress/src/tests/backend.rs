@@ -6,11 +6,12 @@
 //!   arrived, and `hang` never answers or finishes.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 use tokio::io::{
     AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader,
 };
@@ -158,7 +159,7 @@ impl MockBackend {
 
     /// Returns the requests since the last call.
     pub fn take_requests(&self) -> Vec<Message> {
-        std::mem::take(&mut self.requests.lock().unwrap())
+        std::mem::take(&mut self.requests.lock())
     }
 
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
@@ -166,7 +167,7 @@ impl MockBackend {
         loop {
             let mut request = Message::read_head(&mut stream).await?;
             request.read_body(&mut stream).await?;
-            self.requests.lock().unwrap().push(request.clone());
+            self.requests.lock().push(request.clone());
             let scripted =
                 request.header("x-reply").map(|it| latin1(&STANDARD.decode(it).unwrap()));
             let response = scripted.or_else(|| (self.script)(&request));

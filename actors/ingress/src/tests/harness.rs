@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
+use kactor_cache::events::EventSeverity;
+use kactor_cache::fixture;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::{Env, Executor, HostRuntime};
-use kactor_cache::events::EventSeverity;
-use kactor_cache::fixture;
 use serde_json::{Value, json};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;

@@ -13,13 +13,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::future::{AbortHandle, Abortable};
 use kactor_protocol::time::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::disk::HostDisk;
@@ -183,7 +184,7 @@ struct SpawnQueue {
 
 impl Executors {
     fn lock(&self) -> MutexGuard<'_, ExecutorThreads> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+        self.threads.lock()
     }
 
     /// Returns the executor's queue, starting its thread on first use. Returns `None` after shutdown.
@@ -241,8 +242,7 @@ fn run_executor(queue: Arc<SpawnQueue>) {
     // A task rather than the root future: waking the root costs an `epoll_wait` call, even from this thread.
     let spawn_loop = tasks.spawn_local(async move {
         while !queue.stop.load(Ordering::Acquire) {
-            let jobs =
-                std::mem::take(&mut *queue.jobs.lock().unwrap_or_else(PoisonError::into_inner));
+            let jobs = std::mem::take(&mut *queue.jobs.lock());
             if jobs.is_empty() {
                 queue.wakeup.notified().await;
             }
@@ -276,7 +276,7 @@ impl Spawner for Executors {
                 ));
             }
         });
-        queue.jobs.lock().unwrap_or_else(PoisonError::into_inner).push_back(job);
+        queue.jobs.lock().push_back(job);
         queue.wakeup.notify_one();
         handle
     }

@@ -1,6 +1,6 @@
 //! Tests with two hosts over an in-memory transport: remote references, permissions and typed errors.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_protocol::frame::{ActorEndpoint, Frame, FrameHeader, FrameKind, PROTOCOL_VERSION};
@@ -13,6 +13,7 @@ use kactor_protocol::{
 use kactor_runtime::env::{BoxFuture, HostRuntime};
 use kactor_runtime::prelude::*;
 use kactor_runtime::{LocalDelivery, Transport};
+use parking_lot::Mutex;
 
 use crate::test_actor::*;
 
@@ -25,7 +26,7 @@ struct MemoryTransport {
 
 impl MemoryTransport {
     fn receive(&self, frame: Bytes) -> BoxFuture<Option<Bytes>> {
-        let to = self.to.lock().unwrap().clone();
+        let to = self.to.lock().clone();
         to.map_or_else(
             || Box::pin(std::future::ready(None)) as _,
             |it| it.receive(&self.from, frame),

@@ -1,7 +1,7 @@
 //! The actor that the tests send messages to, and its fixtures.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::store::{CommitResult, Propose, ProposeError};
@@ -9,6 +9,7 @@ use kactor_protocol::{ActorName, HostId, Incarnation, Revision};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
 use kactor_runtime::prelude::*;
 use kactor_runtime::{ActorDown, ExhaustionPolicy, LocalDelivery};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 /// Long enough that no test hits it by accident.
@@ -81,11 +82,11 @@ impl TestActorHandle {
     }
 
     pub fn lines(&self) -> Vec<String> {
-        self.log.lock().unwrap().clone()
+        self.log.lock().clone()
     }
 
     pub fn write(&self, line: impl Into<String>) {
-        self.log.lock().unwrap().push(line.into());
+        self.log.lock().push(line.into());
     }
 }
 

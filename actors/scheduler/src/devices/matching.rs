@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kactor_cache::{devices, json};
 use kactor_cel::value::MapKey;
 use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type, Value as Cel};
-use kactor_cache::{devices, json};
 use serde_json::Value;
 
 use super::SliceDevice;

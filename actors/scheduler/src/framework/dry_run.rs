@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kactor_cache::ClusterCache;
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_cache::ClusterCache;
 
 use crate::fit_error::{FitError, NodeRejection};
 use crate::framework::{

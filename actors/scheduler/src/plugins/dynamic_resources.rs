@@ -3,10 +3,10 @@
 //!
 //! Follows Kubernetes' framework/plugins/dynamicresources, including its messages.
 
-use kactor_protocol::Uid;
-use kactor_protocol::store::Key;
 use kactor_cache::devices::{CLAIM_FINALIZER, DeviceClaim};
 use kactor_cache::{Meta, ResourceClaim};
+use kactor_protocol::Uid;
+use kactor_protocol::store::Key;
 use serde_json::{Value, json};
 
 use crate::devices::allocator::{ClaimAllocation, DeviceAllocator};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use kactor_model::well_known::UNSCHEDULABLE_TAINT;
 use kactor_cache::scheduling::NodeTerm;
 use kactor_cache::{Labels, PodSpec, Taint, TaintEffect};
+use kactor_model::well_known::UNSCHEDULABLE_TAINT;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

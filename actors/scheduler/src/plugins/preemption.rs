@@ -10,10 +10,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::Timestamp;
-use kactor_protocol::store::Key;
 use kactor_cache::json::fingerprint;
 use kactor_cache::{ClusterCache, Labels, Pod};
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Uid;
-use kactor_protocol::node::LOCAL_PV_PROVISIONER;
-use kactor_protocol::store::Key;
 use kactor_cache::persistent_volume_claims::{BOUND_BY_CONTROLLER, PodClaim, SELECTED_NODE};
 use kactor_cache::persistent_volumes::{VolumeTopology, find_match};
 use kactor_cache::{Labels, Meta, PersistentVolume, PersistentVolumeClaim};
+use kactor_protocol::Uid;
+use kactor_protocol::node::LOCAL_PV_PROVISIONER;
+use kactor_protocol::store::Key;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

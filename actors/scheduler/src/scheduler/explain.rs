@@ -4,8 +4,8 @@
 use std::fmt;
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::ClusterCache;
+use kactor_protocol::store::Key;
 
 use super::{Scheduler, TopScores};
 use crate::cycle::{self, NoFeasibleNode, ScheduleResult};

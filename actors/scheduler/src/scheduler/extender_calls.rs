@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_protocol::Uid;
-use kactor_protocol::store::Key;
 use kactor_cache::ClusterCache;
 use kactor_cache::json::fingerprint;
+use kactor_protocol::Uid;
+use kactor_protocol::store::Key;
 
 use super::extender_preemption::PendingPreemptCall;
 use super::{Scheduler, SchedulerStep};

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
+use kactor_cache::ClusterCache;
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_cache::ClusterCache;
 
 use crate::dry_run::{CandidateFound, NodeDryRun, PreemptionCandidate, PreemptionResult};
 use crate::extender::{Extender, PodsByNode};

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use kactor_cache::ClusterCache;
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
-use kactor_cache::ClusterCache;
 
 use super::{Scheduler, SchedulerStep};
 use crate::dry_run::{CandidateFound, NoCandidate, PreemptionContext, PreemptionResult};

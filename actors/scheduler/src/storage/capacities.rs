@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::store::Key;
 use kactor_cache::json::{extend_fingerprint, fingerprint};
 use kactor_cache::{
     Labels, Object, ObjectChange, PersistentVolumeClaim, StorageCapacity, StorageClass,
 };
+use kactor_protocol::store::Key;
 
 #[derive(Debug, Default)]
 pub struct CapacityIndex {

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 
-use kactor_protocol::policies::{CLUSTER_DNS_ADDRESS, NamedPort, PolicyChunk, PolicySubject};
-use kactor_protocol::store::Key;
 use kactor_cache::ClusterCache;
 use kactor_cache::network_policies::{AddressGroup, NetworkPolicy};
+use kactor_protocol::policies::{CLUSTER_DNS_ADDRESS, NamedPort, PolicyChunk, PolicySubject};
+use kactor_protocol::store::Key;
 
 use super::{PolicySnapshot, is_in_scope};
 

@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_protocol::policies::{PolicyChunk, PolicySubject};
-use kactor_protocol::store::Key;
 use kactor_cache::network_policies::{AddressGroup, NetworkPolicy};
 use kactor_cache::pods::Pod;
 use kactor_cache::{ClusterCache, Object, ObjectChange};
+use kactor_protocol::policies::{PolicyChunk, PolicySubject};
+use kactor_protocol::store::Key;
 
 use super::{
     ChunkKey, EncodedGroup, EncodedPolicy, PolicySnapshot, PolicySubjects, Prefix24,

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::future::{pending, poll_fn, ready};
-use std::sync::Mutex;
 use std::task::Poll;
 
 use futures::FutureExt;
@@ -10,6 +9,7 @@ use futures::future::LocalBoxFuture;
 use kactor_protocol::Timestamp;
 use kactor_protocol::node::ApiTarget;
 use kactor_runtime::env::BoxFuture;
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -29,7 +29,7 @@ impl Clock for ManualClock {
     }
 
     fn monotonic(&self) -> Duration {
-        *self.0.lock().unwrap()
+        *self.0.lock()
     }
 
     fn sleep_until(&self, at: Duration) -> BoxFuture<()> {
@@ -111,7 +111,7 @@ fn pod_writes_delay_only_pod_writes() {
 fn slow_writes_continue_without_their_permits() {
     let fixture = Fixture::default();
     let mut writes = fixture.send_stalled_writes(3 * NODE_WRITES_MAX);
-    *fixture.clock.0.lock().unwrap() = PERMIT_TIME_MAX;
+    *fixture.clock.0.lock() = PERMIT_TIME_MAX;
     assert_pending(&mut writes);
     assert_eq!(fixture.n_started.get(), 2 * NODE_WRITES_MAX);
 }
@@ -124,7 +124,7 @@ fn long_wait_rejects_a_deletion_but_starts_a_status_write() {
         let limiter = fixture.limiter(verb, "pods").unwrap();
         let mut write = pin!(limiter.run(&fixture.clock, deadline(), ready(7)));
         assert_eq!(write.as_mut().now_or_never(), None);
-        *fixture.clock.0.lock().unwrap() = Duration::from_secs(25);
+        *fixture.clock.0.lock() = Duration::from_secs(25);
         assert_eq!(write.now_or_never(), Some(expected));
     }
 }
@@ -137,7 +137,7 @@ fn write_that_bypasses_the_limits_holds_no_permits() {
     let other_writes = limiter.host.try_acquire_many(HOST_WRITES_MAX as u32).unwrap();
     let mut writes = vec![limiter.run(&fixture.clock, deadline(), pending()).boxed_local()];
     assert_pending(&mut writes);
-    *fixture.clock.0.lock().unwrap() = Duration::from_secs(26);
+    *fixture.clock.0.lock() = Duration::from_secs(26);
     assert_pending(&mut writes);
     drop(other_writes);
     assert_eq!(limiter.host.available_permits(), HOST_WRITES_MAX);

@@ -4,8 +4,8 @@
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use kactor_cluster::host::HostRole;
 use kactor_apiserver::pki::private_key_hash;
+use kactor_cluster::host::HostRole;
 use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::store_swap::{create_private_dir, move_durably, unused_backup_dir};

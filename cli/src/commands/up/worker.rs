@@ -3,8 +3,8 @@
 use std::convert::Infallible;
 use std::process::ExitCode;
 
-use kactor_cluster::host::HostRole;
 use kactor_apiserver::pki;
+use kactor_cluster::host::HostRole;
 use kactor_host::config::HostConfig;
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::host_identity::HostIdentity;

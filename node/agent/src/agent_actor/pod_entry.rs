@@ -1,10 +1,11 @@
 //! What the agent holds for each pod that has an actor.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_pod::spec::{self, Metadata, Pod, UnsupportedFieldError};
 use kactor_runtime::prelude::*;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -34,11 +35,11 @@ impl LatestUpdate {
     }
 
     pub fn get(&self) -> UpdatePod {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn set(&self, update: UpdatePod) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = update;
+        *self.0.lock() = update;
     }
 }
 

@@ -1,18 +1,18 @@
 //! Tests of the agent and pod actors, with simulated pods and a fake control plane that records requests.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{ContainerState, Driver, SandboxId};
-use kactor_pod::downward::NodeValues;
 use kactor_interfaces::{ControlPlaneClient, ProbeCounts, TerminationCounts};
+use kactor_pod::downward::NodeValues;
 use kactor_protocol::node::BatchKind;
 use kactor_protocol::{HostId, Incarnation, Revision};
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::{self, Env};
 use kactor_sim_world::SimWorld;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::kubelet_config::KubeletConfig;
@@ -54,10 +54,7 @@ impl ControlPlaneClient for FakeControlPlane {
     async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
         let _guard = self.request_gate.read().await;
         if call.verb == ApiVerb::Get && call.target.resource == "nodes" {
-            return Ok(ApiReply {
-                code: 200,
-                body: self.node_object.lock().unwrap().to_string().into(),
-            });
+            return Ok(ApiReply { code: 200, body: self.node_object.lock().to_string().into() });
         }
         if call.target.resource == "pods" && self.fails_pod_requests.load(Ordering::Relaxed) {
             return Ok(ApiReply { code: 503, body: Bytes::new() });
@@ -66,7 +63,7 @@ impl ControlPlaneClient for FakeControlPlane {
             call.target.resource == "pods" && self.panics_once.swap(false, Ordering::Relaxed);
         assert!(!panics, "injected failure");
         let body = serde_json::from_slice(&call.body).unwrap_or_default();
-        self.writes.lock().unwrap().push((call.target.name.unwrap_or(call.target.resource), body));
+        self.writes.lock().push((call.target.name.unwrap_or(call.target.resource), body));
         let revision = self.reply_revision.load(Ordering::Relaxed).to_string();
         let object = json!({ "metadata": { "resourceVersion": revision } });
         Ok(ApiReply { code: 200, body: object.to_string().into() })
@@ -79,7 +76,7 @@ impl SessionClient for FakeControlPlane {
         &self,
         request: StartNodeWatch,
     ) -> Result<StartNodeWatchReply, NoResponseError> {
-        self.watches.lock().unwrap().push(request.watch);
+        self.watches.lock().push(request.watch);
         Ok(StartNodeWatchReply::Relist)
     }
 
@@ -259,7 +256,7 @@ impl TestNode {
         name: &str,
         predicate: impl Fn(&Value) -> bool,
     ) -> Option<(usize, Value)> {
-        let writes = self.api.writes.lock().unwrap();
+        let writes = self.api.writes.lock();
         let index = writes
             .iter()
             .position(|(object, body)| object == name && predicate(&body["status"]))?;
@@ -273,7 +270,7 @@ impl TestNode {
             }
             self.env.sleep(Duration::from_millis(10)).await;
         }
-        panic!("timed out waiting for {description}: {:#?}", self.api.writes.lock().unwrap());
+        panic!("timed out waiting for {description}: {:#?}", self.api.writes.lock());
     }
 
     async fn wait_for_phase(&self, pod: &str, phase: &str) -> Value {

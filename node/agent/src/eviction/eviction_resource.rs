@@ -1,7 +1,7 @@
 //! The host resources that can trigger eviction, and their names.
 
-use kactor_model::quantity::{Format, Quantity};
 use kactor_interfaces::{HostStats, ResourceStats};
+use kactor_model::quantity::{Format, Quantity};
 
 pub const MEMORY_PRESSURE: &str = "MemoryPressure";
 pub const DISK_PRESSURE: &str = "DiskPressure";

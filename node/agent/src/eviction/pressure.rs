@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_interfaces::HostStats;
 use kactor_model::QosClass;
 use kactor_model::quantity::{self, Quantity};
 use kactor_pod::limits;
@@ -15,7 +16,6 @@ use kactor_pod::requests::qos_class;
 use kactor_pod::spec::{Container, Pod};
 use kactor_pod::status::NODE_PRESSURE_PREFIX;
 use kactor_pod::termination::TerminationReason;
-use kactor_interfaces::HostStats;
 
 use crate::eviction::eviction_resource::{EvictionResource, MEMORY_PRESSURE};
 use crate::eviction::storage_eviction::{EVICTED, GRACE_SECONDS, PodResourceUsage};

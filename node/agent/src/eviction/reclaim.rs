@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kactor_drivers::spec::SandboxId;
 use kactor_drivers::status::{ContainerState, ContainerStats, ContainerStatus};
-use kactor_pod::spec::Pod;
 use kactor_interfaces::{HostStats, HostStatsProvider};
+use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
 
 use crate::eviction::EvictionContext;

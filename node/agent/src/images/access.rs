@@ -11,9 +11,9 @@ use kactor_images::keyring::with_node_credentials;
 use kactor_images::node_credentials::CredentialLookup;
 use kactor_images::pull_records::{ImageAccess, PullCredentials, PullIntent};
 use kactor_images::{ImageError, ImageReference, PullKeyring, PullRecords};
+use kactor_interfaces::RuntimeOperation;
 use kactor_pod::event::warning;
 use kactor_pod::spec::Pod;
-use kactor_interfaces::RuntimeOperation;
 use kactor_protocol::ErrorChain;
 
 use crate::action::ActionEventSender;

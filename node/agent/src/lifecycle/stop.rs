@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::{ContainerId, SandboxId};
+use kactor_interfaces::RuntimeOperation;
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::event::{normal, warning};
 use kactor_pod::observe;
 use kactor_pod::state_machine::{LifecycleStage, lifecycle_stage};
-use kactor_interfaces::RuntimeOperation;
 use kactor_protocol::ErrorChain;
 
 use crate::action::{ActionEventSender, ActionTask, KILL_IMMEDIATELY, KillDeadline};

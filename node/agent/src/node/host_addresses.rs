@@ -2,7 +2,9 @@
 //!
 //! If the host briefly has no address (an interface goes down and up), the previous ones are kept.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// Detects the addresses in order of preference. Empty if there are none.
 type DetectFn = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
@@ -27,13 +29,13 @@ impl HostAddresses {
     }
 
     pub fn get(&self) -> Vec<String> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 
     /// Detects the addresses again and returns whether they changed.
     pub fn refresh(&self) -> bool {
         let detected = (self.detect)();
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let has_changed = !detected.is_empty() && *current != detected;
         if has_changed {
             *current = detected;
@@ -50,13 +52,13 @@ mod tests {
     fn keeps_addresses_while_host_has_none() {
         let detected = Arc::new(Mutex::new(vec!["192.0.2.1".to_owned()]));
         let detector_state = detected.clone();
-        let initial = detector_state.lock().unwrap().clone();
-        let addresses = HostAddresses::new(initial, move || detector_state.lock().unwrap().clone());
+        let initial = detector_state.lock().clone();
+        let addresses = HostAddresses::new(initial, move || detector_state.lock().clone());
         assert!(!addresses.refresh());
-        detected.lock().unwrap().clear();
+        detected.lock().clear();
         assert!(!addresses.refresh());
         assert_eq!(addresses.get(), ["192.0.2.1"]);
-        *detected.lock().unwrap() = vec!["192.0.2.9".to_owned()];
+        *detected.lock() = vec!["192.0.2.9".to_owned()];
         assert!(addresses.refresh());
         assert_eq!(addresses.get(), ["192.0.2.9"]);
         assert!(!addresses.refresh(), "the change is reported only once");

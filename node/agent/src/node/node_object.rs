@@ -11,11 +11,11 @@ use std::time::Duration;
 use kactor_devices::DeviceCounts;
 use kactor_drivers::Features;
 use kactor_drivers::image::Image;
+use kactor_interfaces::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
 use kactor_json::{Value, json};
 use kactor_model::quantity::{Format, Quantity};
 use kactor_model::well_known::{ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL};
 use kactor_pod::huge_pages;
-use kactor_interfaces::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
 use kactor_protocol::node::{LOCAL_PV_ROOT_ANNOTATION, SERVES_DNS_LABEL};
 use kactor_protocol::time::Timestamp;
 

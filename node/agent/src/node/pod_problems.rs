@@ -3,14 +3,14 @@
 //! The pod actors write to it, and the agent reads it at each heartbeat. It holds nothing for a healthy pod.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_drivers::status::{ContainerState, SandboxStatus};
+use kactor_interfaces::{ProtectionGap, ProtectionGapKind};
 use kactor_pod::failure::{PodStep, start_errors};
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::ObservedPod;
-use kactor_interfaces::{ProtectionGap, ProtectionGapKind};
+use parking_lot::{Mutex, MutexGuard};
 
 /// A step is a problem once it has failed again this long after its first failure.
 const REPORT_AFTER: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ struct StepFailure {
 
 impl PodProblems {
     fn pods(&self) -> MutexGuard<'_, BTreeMap<String, PodRecord>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Changes the pod's record, creating it only if `is_needed`, and drops it once it is empty.

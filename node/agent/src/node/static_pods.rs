@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
+use kactor_interfaces::ManifestFiles;
 use kactor_json::{Value, json};
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_pod::admission::placement::{NODE_AFFINITY_REASON, NodeConstraints};
 use kactor_pod::spec::Pod;
 use kactor_pod::termination::{NODE_SHUTDOWN_REASON, TERMINATED_REASON};
-use kactor_interfaces::ManifestFiles;
 
 const CONFIG_HASH_ANNOTATION: &str = "kubernetes.io/config.hash";
 const CONFIG_SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kactor_json::json;
 use kactor_interfaces::{ControlPlaneClient, PolicyName, UnenforcedPolicies};
+use kactor_json::json;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::{ActorSystem, watch};

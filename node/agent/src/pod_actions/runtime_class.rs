@@ -5,8 +5,8 @@
 //! runtime.
 
 use kactor_drivers::driver::Driver;
-use kactor_pod::spec::Pod;
 use kactor_interfaces::ControlPlaneClient;
+use kactor_pod::spec::Pod;
 use kactor_protocol::node::ApiTarget;
 
 use crate::api::{ApiCallError, get_object};

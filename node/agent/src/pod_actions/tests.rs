@@ -1,7 +1,7 @@
 //! Tests of pod actions against a hollow node.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,14 +13,15 @@ use kactor_devices::{NodeDevices, PluginTimeouts};
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::{Image, ImageConfig};
 use kactor_images::PullKeyring;
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_json::Value;
 use kactor_pod::event::PodEvent;
 use kactor_pod::references::FetchedObjects;
 use kactor_pod::state_machine::{ActionTarget, ObservedPod};
-use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
 use kactor_volumes::volume_spec::VolumeSource;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::images::access::may_use_image;
@@ -38,7 +39,7 @@ struct EmptyApi(Mutex<Vec<Option<String>>>);
 #[async_trait]
 impl ControlPlaneClient for EmptyApi {
     async fn call(&self, call: CallApi) -> Result<ApiReply, NoResponseError> {
-        self.0.lock().unwrap().push(call.target.name);
+        self.0.lock().push(call.target.name);
         Ok(ApiReply { code: 404, body: bytes::Bytes::new() })
     }
 }
@@ -149,7 +150,7 @@ fn refresh_does_not_read_pvc() {
         refresh_volumes(&deps.volume_context(), &pod_with_pvc(), &ObservedPod::default()).await
     };
     runtime.block_on(work).unwrap().unwrap();
-    assert_eq!(*api.0.lock().unwrap(), [Some("optional-secret".to_owned())]);
+    assert_eq!(*api.0.lock(), [Some("optional-secret".to_owned())]);
 }
 
 #[test]
@@ -189,7 +190,7 @@ fn pulls_image_volume_with_container_image() {
     let outcome = runtime.block_on(async move { perform_action(&deps, &task, events).await });
     assert_eq!(outcome.unwrap(), ActionOutcome::ImageReady { container: "a".to_owned() });
     // Each pull fetches the secret: one for the container, one for its image volume.
-    assert_eq!(*api.0.lock().unwrap(), vec![Some("pull-secret".to_owned()); 2]);
+    assert_eq!(*api.0.lock(), vec![Some("pull-secret".to_owned()); 2]);
 }
 
 #[test]
@@ -212,7 +213,7 @@ fn warns_about_missing_pull_secret_and_skips_unnamed_ones() {
     let outcome = runtime.block_on(async move { perform_action(&deps, &task, events).await });
     let events: Vec<PodEvent> = futures::executor::block_on(receiver.collect());
     assert_eq!(outcome.unwrap(), ActionOutcome::ImageReady { container: "a".to_owned() });
-    assert_eq!(*api.0.lock().unwrap(), [Some("missing".to_owned())]);
+    assert_eq!(*api.0.lock(), [Some("missing".to_owned())]);
     let warning_event = events.iter().find(|it| !it.is_normal).unwrap();
     assert_eq!(warning_event.reason, "FailedToRetrieveImagePullSecret");
     assert!(warning_event.message.contains("(missing)"), "{}", warning_event.message);

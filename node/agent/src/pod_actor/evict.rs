@@ -1,7 +1,7 @@
 //! The message that evicts a pod.
 
-use kactor_pod::termination::TerminationReason;
 use kactor_interfaces::EvictionSignal;
+use kactor_pod::termination::TerminationReason;
 use kactor_runtime::prelude::*;
 
 use super::PodActor;

@@ -7,7 +7,7 @@
 //! afterward.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kactor_drivers::driver::Driver;
 use kactor_drivers::error::DriverError;
@@ -16,6 +16,7 @@ use kactor_drivers::{ContainerId, ContainerSpec, ContainerState, CpuSet, Sandbox
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::kubelet_config::KubeletConfig;
 use crate::resources::cpu_policy::{
@@ -105,7 +106,7 @@ impl CpuManagerState {
 
 impl CpuManager {
     fn state(&self) -> MutexGuard<'_, CpuManagerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Sets the complete list of the node's active pods.

@@ -1,7 +1,7 @@
 //! A pod's devices: allocated before the pod starts, and released after it has terminated.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{AbortHandle, abortable};
@@ -10,14 +10,15 @@ use kactor_devices::{
     NodeDevices,
 };
 use kactor_drivers::spec::ContainerSpec;
+use kactor_interfaces::ControlPlaneClient;
 use kactor_json::Value;
 use kactor_model::quantity;
 use kactor_pod::spec::{Container, Pod, PodResourceClaim};
 use kactor_pod::termination::TerminationReason;
-use kactor_interfaces::ControlPlaneClient;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::ApiTarget;
 use kactor_runtime::env::Env;
+use parking_lot::Mutex;
 
 use crate::api::{ApiCallError, get_namespaced, get_object};
 
@@ -63,7 +64,7 @@ pub struct DeviceCleanup(Mutex<Option<AbortHandle>>);
 
 impl DeviceCleanup {
     fn replace(&self, latest: AbortHandle) {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock();
         if let Some(previous) = current.replace(latest) {
             previous.abort();
         }

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::join;
 use kactor_drivers::session::{ExecSession, WindowSize};
-use kactor_json::{Value, json};
 use kactor_interfaces::{Duplex, KubeletConnector, LogStream, PodStreams, StreamSource};
+use kactor_json::{Value, json};
 use kactor_protocol::node::{
     OpenStream, OpenStreamError, STREAM_CHUNK_BYTES_MAX, StreamChannel, StreamCredit, StreamData,
     StreamEnd, StreamEnded, StreamId, StreamPurpose, StreamResize,

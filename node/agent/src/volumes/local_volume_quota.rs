@@ -4,7 +4,6 @@
 //! The control plane expands the PV. This module updates the PVC's status once the quota has been raised.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kactor_csi::{PodVolumeStats, UsageCounts, VolumeStats};
 use kactor_json::Value;
@@ -13,6 +12,7 @@ use kactor_model::{json, meta, quantity};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_volumes::quota::{QuotaUnavailable, QuotaUsage};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::{ApiCallError, core_target};
 use crate::node::object_event::build_event;
@@ -33,7 +33,7 @@ struct QuotaState {
 
 impl QuotaTracker {
     fn state(&self) -> MutexGuard<'_, QuotaState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns the last measured usage of the pod's volumes that have a quota.

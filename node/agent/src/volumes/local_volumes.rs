@@ -4,7 +4,6 @@
 //! gone is not an error. The PV is re-read before the data is removed, because that cannot be undone.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_json::{Value, json};
@@ -13,6 +12,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{
     ApiTarget, ApiVerb, CallApi, LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER, NodeWatchChange,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::api::{ApiCallError, get_object};
 use crate::volumes::error::PodVolumeError;
@@ -30,7 +30,7 @@ pub struct ActiveReclaims(Mutex<BTreeSet<String>>);
 
 impl ActiveReclaims {
     fn uids(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Returns `None` if the volume is already being reclaimed.

@@ -3,10 +3,11 @@
 //! The periodic volume refresh triggers the measurement. Scrapes read the cached values and never wait for a driver.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_runtime::env::Executor;
+use parking_lot::MutexGuard;
 
 use super::{CsiManager, CsiMountRequest, path_string, volume_id};
 use crate::messages::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, VolumeUsage};
@@ -58,7 +59,7 @@ impl UsageCache {
 
 impl CsiManager {
     fn cache(&self) -> MutexGuard<'_, UsageCache> {
-        self.usage_cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.usage_cache.lock()
     }
 
     /// Starts measuring the volume that the pod calls `name`, if its driver supports that.

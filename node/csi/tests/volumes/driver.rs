@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kactor_csi::messages::{
@@ -15,6 +15,7 @@ use kactor_csi::messages::{
 };
 use kactor_plugins::{GrpcCode, GrpcResponse, serve};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::UnixListener;
 
 pub const NAME: &str = "test.csi.example";
@@ -188,7 +189,7 @@ impl FakeCsiDriver {
     }
 
     pub fn state(&self) -> MutexGuard<'_, FakeState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     /// Returns the calls since the previous invocation.

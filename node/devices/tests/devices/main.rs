@@ -186,24 +186,24 @@ fn claim_is_prepared_for_first_pod_and_unprepared_after_last() {
         assert!(manager.pods().is_empty());
 
         let driver = start_driver(&env, &root).await;
-        driver.lock().unwrap().has_cdi = true;
+        driver.lock().has_cdi = true;
         while manager.prepare("p", &claims).await.is_err() {
             env.sleep(Duration::from_millis(50)).await;
         }
         manager.prepare("q", &claims).await.unwrap();
-        assert_eq!(driver.lock().unwrap().call_count, 1);
+        assert_eq!(driver.lock().call_count, 1);
         let cdi_devices = [format!("{DRIVER}/x=u-one"), format!("{DRIVER}/x=u-two")];
         assert_eq!(manager.cdi_devices("q", "gpu", "").unwrap(), cdi_devices);
         assert_eq!(manager.cdi_devices("q", "gpu", "two").unwrap(), cdi_devices[1..]);
         assert!(manager.cdi_devices("q", "other", "").is_err());
 
         manager.release("p").await.unwrap();
-        assert_eq!(driver.lock().unwrap().prepared, ["u"]);
-        driver.lock().unwrap().fails = true;
+        assert_eq!(driver.lock().prepared, ["u"]);
+        driver.lock().fails = true;
         let error = manager.release("q").await.unwrap_err().to_string();
         assert_eq!(error, "NodeUnprepareResources failed for ResourceClaim c: injected failure");
-        driver.lock().unwrap().fails = false;
+        driver.lock().fails = false;
         manager.release("q").await.unwrap();
-        assert!(manager.pods().is_empty() && driver.lock().unwrap().prepared.is_empty());
+        assert!(manager.pods().is_empty() && driver.lock().prepared.is_empty());
     });
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use kactor_devices::messages::{
 };
 use kactor_plugins::{GrpcCode, GrpcResponse, GrpcStreamSender, PluginClient, serve};
 use kactor_runtime::env::{Env, Executor};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{UnixListener, UnixStream};
 
 pub const GPU: &str = "example.com/gpu";
@@ -140,7 +141,7 @@ impl GpuPlugin {
             env.sleep(Duration::from_millis(10)).await;
         }
         let shared = state.clone();
-        let handler = move |method: &str, request| shared.lock().unwrap().handle(method, request);
+        let handler = move |method: &str, request| shared.lock().handle(method, request);
         listen(env, &dir.join("gpu.sock"), handler).await;
         let request = RegisterRequest {
             version: "v1beta1".to_owned(),
@@ -157,7 +158,7 @@ impl GpuPlugin {
     }
 
     pub fn state(&self) -> MutexGuard<'_, FakePluginState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 
     pub fn mark_unhealthy(&self, id: &str) {
@@ -245,7 +246,7 @@ pub async fn start_driver(env: &Env, root: &Path) -> Arc<Mutex<DraState>> {
     fs::create_dir_all(&dir).unwrap();
     let state = Arc::new(Mutex::new(DraState::default()));
     let shared = state.clone();
-    let handler = move |method: &str, request| shared.lock().unwrap().handle(method, request);
+    let handler = move |method: &str, request| shared.lock().handle(method, request);
     listen(env, &dir.join("dra-reg.sock"), handler).await;
     state
 }

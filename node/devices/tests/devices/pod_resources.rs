@@ -66,7 +66,7 @@ fn lists_devices_cpus_and_claims_of_each_container() {
         devices.device_plugins.allocate("p", &requests(2)).await.unwrap();
         plugin.mark_unhealthy("a");
         wait_for_counts(&devices, 3, 2).await;
-        start_driver(&env, &root).await.lock().unwrap().has_cdi = true;
+        start_driver(&env, &root).await.lock().has_cdi = true;
         let (pod_claim_name, drivers) = (text("gpu"), [text(DRIVER)].into());
         let claim = [AllocatedClaim {
             pod_claim_name,

@@ -4,13 +4,13 @@
 //! stores or unpacks an image frees the space that it needs itself.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kactor_drivers::{DriverError, Image};
 use kactor_images::error::driver_error;
 use kactor_images::store::ResolvedImage;
 use kactor_protocol::ErrorChain;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{EmbeddedDriver, EmbeddedDriverInner};
 
@@ -36,7 +36,7 @@ pub(super) struct ImageUses(Mutex<BTreeMap<String, (Duration, ImageUse)>>);
 
 impl ImageUses {
     fn uses(&self) -> MutexGuard<'_, BTreeMap<String, (Duration, ImageUse)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn record(&self, id: &str, kind: ImageUse, now: Duration) {

@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use kactor_drivers::{DriverError, SandboxId};
 use kactor_images::error::driver_error;
@@ -29,7 +28,7 @@ impl EmbeddedDriverInner {
         let sandbox: Option<SandboxRecord> = records::read(&pod.sandbox_json())?;
         let sandbox = sandbox.ok_or_else(|| DriverError::SandboxNotFound(id.clone()))?.spec;
         let user_namespace = self.user_namespace(&sandbox, &pod)?;
-        let _guard = self.image_mount_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.image_mount_lock.lock();
         let _gc_guard = self.images.block_gc();
         let resolved = self.images.find(reference).map_err(|it| driver_error(reference, it))?;
         let image = resolved

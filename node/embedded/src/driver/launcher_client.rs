@@ -11,7 +11,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
-use std::sync::PoisonError;
 
 use super::{EmbeddedDriverInner, SHIM_START_TIMEOUT};
 use crate::cgroups::instance_path;
@@ -25,7 +24,7 @@ impl EmbeddedDriverInner {
     /// Blocks until the shim's process exists. Returns a socket that the shim closes once it is listening or has failed
     /// to start.
     pub(super) fn launch_shim(&self, pod: &PodLayout) -> io::Result<UnixStream> {
-        let mut current = self.launcher.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.launcher.lock();
         // The launcher may exit at any time. A failed request leaves no shim, so it can be repeated.
         if let Some(Ok(progress)) = current.as_ref().map(|it| request_shim(it, pod)) {
             return Ok(progress);

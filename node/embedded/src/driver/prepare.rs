@@ -5,7 +5,6 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use kactor_drivers::{
     ContainerSpec, DriverError, IpcMode, NetworkMode, PidMode, Propagation, SandboxSpec, Seccomp,
@@ -68,9 +67,7 @@ impl EmbeddedDriverInner {
             fs::create_dir_all(&dir).map_err(io_error(format!("creating {}", dir.display())))?;
         }
         // Other pods need no lock, and must not wait for each other's syncs.
-        let _guard = spec
-            .user_namespace
-            .then(|| self.id_range_lock.lock().unwrap_or_else(PoisonError::into_inner));
+        let _guard = spec.user_namespace.then(|| self.id_range_lock.lock());
         let userns_host_id_base =
             spec.user_namespace.then(|| self.find_free_id_range()).transpose()?;
         let record =

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kactor_drivers::ContainerId;
 use kactor_runtime::env::durable;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::layout::{ContainerLayout, read_json};
 use crate::protocol::{ProcessExit, ShimRecord, VERSION};
@@ -20,7 +20,7 @@ pub(super) struct UnsavedExits(Mutex<BTreeMap<ContainerId, ProcessExit>>);
 
 impl UnsavedExits {
     fn exits(&self) -> MutexGuard<'_, BTreeMap<ContainerId, ProcessExit>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Records an exit that the shim reported, if the shim failed to save it.

@@ -2,7 +2,9 @@
 
 use super::*;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::build::{EntryContent, ImageEntry, image_from_files};
 use crate::store::ImageStoreLimits;
@@ -74,7 +76,7 @@ impl FakeRegistry {
     fn respond(&self, request: &str) -> Vec<u8> {
         let path = request.split(' ').nth(1).unwrap_or_default();
         let n_before = {
-            let mut requests = self.requests.lock().unwrap();
+            let mut requests = self.requests.lock();
             let endpoint = method_and_path(request);
             let n_before = requests.iter().filter(|it| method_and_path(it) == endpoint).count();
             requests.push(request.to_owned());
@@ -185,9 +187,9 @@ async fn pulls_once_over_plain_http_from_loopback() {
     let pulled = pulled.unwrap();
     assert_eq!(pulled.id, image.id);
     assert!(pulled.tags[0].ends_with("/app:1") && pulled.digests[0].contains("/app@sha256:"));
-    registry.requests.lock().unwrap().clear();
+    registry.requests.lock().clear();
     pull_from(Arc::clone(&registry), &store, "app:1", &RegistryAuth::Anonymous).await.unwrap();
-    let requests = registry.requests.lock().unwrap();
+    let requests = registry.requests.lock();
     assert!(!requests.iter().any(|it| it.contains("/blobs/")), "{requests:?}");
 }
 
@@ -366,7 +368,7 @@ async fn sends_no_credentials_to_redirect_target() {
     };
     assert_eq!(pulled.id, image.id);
     let with_credentials = |it: &FakeRegistry, path: &str| {
-        let requests = it.requests.lock().unwrap();
+        let requests = it.requests.lock();
         let requests = requests.iter().filter(|it| it.contains(path));
         requests.map(|it| it.to_lowercase().contains("authorization")).collect::<Vec<_>>()
     };
@@ -486,7 +488,7 @@ async fn with_registry<T>(registry: &Arc<FakeRegistry>, work: impl AsyncFnOnce(S
 }
 
 fn n_requests(registry: &FakeRegistry, prefix: &str) -> usize {
-    registry.requests.lock().unwrap().iter().filter(|it| it.starts_with(prefix)).count()
+    registry.requests.lock().iter().filter(|it| it.starts_with(prefix)).count()
 }
 
 #[tokio::test]

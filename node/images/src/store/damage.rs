@@ -4,7 +4,6 @@
 //! are unknown, so garbage collection keeps all unpacked layers while a container uses one.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
@@ -24,12 +23,12 @@ pub(super) fn is_lost_blob(error: &ImageError) -> bool {
 impl ImageStore {
     /// Describes the damage that was last found, once.
     pub fn take_damage(&self) -> Option<String> {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.damage.lock().take()
     }
 
     fn record_damage(&self, damage: String) {
         tracing::warn!("{damage}");
-        *self.damage.lock().unwrap_or_else(PoisonError::into_inner) = Some(damage);
+        *self.damage.lock() = Some(damage);
     }
 
     /// Removes a blob that does not match its digest, so that a pull fetches it again. Returns the error to report.

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures::lock::{Mutex as AsyncMutex, OwnedMutexGuard};
 use kactor_runtime::env::durable;
 use kactor_runtime::yield_now;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{ImageStore, SPACE_CHECK_INTERVAL_BYTES};
 use crate::digest::{Digest, HashingStream};
@@ -30,7 +31,7 @@ pub(super) struct DigestLocks<L>(Mutex<BTreeMap<Digest, Weak<L>>>);
 
 impl<L: Default> DigestLocks<L> {
     pub fn get(&self, digest: &Digest) -> Arc<L> {
-        let mut locks = lock(&self.0);
+        let mut locks = self.0.lock();
         locks.retain(|_, it| it.strong_count() > 0);
         locks.get(digest).and_then(Weak::upgrade).unwrap_or_else(|| {
             let new = Arc::<L>::default();
@@ -58,18 +59,14 @@ struct FailedPull {
 impl Downloads {
     /// Returns the file names of all content retained for failed pulls.
     pub fn retained(&self) -> BTreeSet<String> {
-        let pulls = lock(&self.failed_pulls);
+        let pulls = self.failed_pulls.lock();
         pulls.iter().flat_map(|it| &it.content).map(|it| it.hex().to_owned()).collect()
     }
 
     /// Releases the content of failed pulls, when disk space is needed.
     pub fn release_retained(&self) {
-        lock(&self.failed_pulls).clear();
+        self.failed_pulls.lock().clear();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ImageStore {
@@ -81,7 +78,7 @@ impl ImageStore {
     /// Records the outcome of a pull. `content` holds the digests that a failed pull needed, and is empty if nothing
     /// should be retained.
     pub(crate) fn retain_for_retry(&self, reference: &str, mut content: BTreeSet<Digest>) {
-        let mut pulls = lock(&self.downloads.failed_pulls);
+        let mut pulls = self.downloads.failed_pulls.lock();
         let earlier = pulls.iter().position(|it| it.reference == reference);
         let earlier = earlier.and_then(|it| pulls.remove(it));
         if content.is_empty() {
@@ -100,14 +97,14 @@ impl ImageStore {
     /// Call this periodically. Removes the failed pulls that were not retried since the previous call. Returns whether
     /// any were removed, in which case `prune` can free their content.
     pub fn expire_failed_pulls(&self) -> bool {
-        let mut pulls = lock(&self.downloads.failed_pulls);
+        let mut pulls = self.downloads.failed_pulls.lock();
         let n_before = pulls.len();
         pulls.retain_mut(|it| !std::mem::replace(&mut it.is_stale, true));
         pulls.len() < n_before
     }
 
     pub(crate) fn record_manifest(&self, repository: &str, digest: &Digest) {
-        let mut fetched = lock(&self.downloads.fetched_manifests);
+        let mut fetched = self.downloads.fetched_manifests.lock();
         if fetched.len() >= FETCHED_MANIFESTS_MAX {
             fetched.pop_front();
         }
@@ -122,7 +119,7 @@ impl ImageStore {
                 name == repository && (pinned == digest.as_str() || manifest == digest)
             })
         });
-        let fetched = lock(&self.downloads.fetched_manifests);
+        let fetched = self.downloads.fetched_manifests.lock();
         let is_fetched = fetched.iter().any(|(name, it)| name == repository && it == digest);
         (is_registered || is_fetched) && self.has_blob(digest)
     }

@@ -8,7 +8,6 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 
 use kactor_runtime::env::{durable, tree};
 
@@ -39,7 +38,7 @@ impl ImageStore {
             let marker = dir.with_extension(SYNCED_EXTENSION);
             // Containers that start together wait for one of them to unpack the layer.
             let lock = self.unpack_locks.get(&chain_id);
-            let _guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = lock.lock();
             if !(dir.is_dir() && marker.exists()) {
                 if dir.is_dir() && self.matches_blob(blob, &dir) {
                     durable::sync_file_system(&dir)

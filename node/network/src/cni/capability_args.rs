@@ -2,8 +2,8 @@
 //!
 //! No IO. See "Dynamic Plugin specific fields" in CONVENTIONS.md of containernetworking/cni.
 
-use kactor_json::{Map, Value, json};
 use kactor_interfaces::{PodNetworkRequest, PortMapping};
+use kactor_json::{Map, Value, json};
 
 pub const PORT_MAPPINGS: &str = "portMappings";
 /// Kubernetes specifies only rates, but the bandwidth plugin also requires a burst.

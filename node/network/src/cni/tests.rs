@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use kactor_json::json;
 use kactor_interfaces::PortMapping;
+use kactor_json::json;
 use kactor_runtime::env::HostRuntime;
 use tempfile::TempDir;
 

@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use kactor_runtime::env::Env;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpStream, UdpSocket};
 
 use super::cache::{DnsCache, DnsCacheKey};
@@ -151,7 +151,7 @@ impl DnsUpstreams {
     }
 
     fn state(&self) -> MutexGuard<'_, DnsUpstreamState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,7 +1,8 @@
 //! Delegates cluster DNS to a server in another process, and collects the zone's changes for that server.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::NodeNetwork;
@@ -16,7 +17,7 @@ pub struct ZoneFeed {
 
 impl ZoneFeed {
     fn tracker(&self) -> MutexGuard<'_, ZoneTracker> {
-        self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tracker.lock()
     }
 
     /// Waits for the next update. Cancel safe.

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use kactor_quic::packet_tunnel::{
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -160,7 +161,7 @@ struct TunnelPeers {
 
 impl EncryptedTunnel {
     fn peers(&self) -> MutexGuard<'_, TunnelPeers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock()
     }
 
     async fn watch_routes(&self, mut routes: watch::Receiver<EncryptedRoutes>) {
@@ -301,11 +302,11 @@ impl TunnelPeer {
     }
 
     fn connection(&self) -> Option<PacketTunnel> {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.connection.lock().clone()
     }
 
     fn set_connection(&self, connection: Option<PacketTunnel>) {
-        let mut current = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.connection.lock();
         if let Some(old) = std::mem::replace(&mut *current, connection) {
             old.close("the peer closed this connection");
         }

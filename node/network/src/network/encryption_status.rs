@@ -4,14 +4,15 @@
 //! longer encrypts. A cluster without encryption causes no requests.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_json::json;
 use kactor_interfaces::NetworkNodeClient;
+use kactor_json::json;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_quic::packet_tunnel::PublicKey;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{NodeNetwork, RETRY_DELAY_MAX, RETRY_DELAY_MIN};
@@ -42,7 +43,7 @@ pub(super) struct EncryptionReporter {
 
 impl EncryptionReporter {
     fn problems(&self) -> MutexGuard<'_, BTreeMap<ProblemSource, String>> {
-        self.problems.lock().unwrap_or_else(PoisonError::into_inner)
+        self.problems.lock()
     }
 
     pub(super) fn set_problem(&self, source: ProblemSource, problem: Option<String>) {

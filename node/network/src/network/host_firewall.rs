@@ -1,7 +1,7 @@
 //! Keeps kactor's accept rules for pod traffic in the host's firewall, which may start, reload or change its policy at
 //! any time.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::ErrorChain;
@@ -79,7 +79,7 @@ impl NodeNetwork {
     }
 
     fn pod_traffic(&self) -> PodTraffic {
-        let mut cidrs = self.cluster_cidrs.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut cidrs = self.cluster_cidrs.lock().clone();
         if cidrs.is_empty()
             && let Some(ipam) = self.ipam().as_ref()
         {

@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_json::Value;
 use kactor_interfaces::{PolicyName, ProtectionGap, ProtectionGapKind, UnenforcedPolicies};
+use kactor_json::Value;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::policies as wire;
 use kactor_runtime::watch;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::error::NodeNetworkError;
@@ -57,7 +58,7 @@ struct PolicyTable {
 
 impl PolicySync {
     fn cache(&self) -> MutexGuard<'_, PolicyCache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cache.lock()
     }
 
     pub(super) fn begin_relist(&self) {
@@ -109,7 +110,7 @@ impl PolicySync {
     }
 
     fn source_filter_error(&self) -> MutexGuard<'_, Option<String>> {
-        self.source_filter_error.lock().unwrap_or_else(PoisonError::into_inner)
+        self.source_filter_error.lock()
     }
 
     /// Nothing is unprotected while no NetworkPolicy asks for protection.

@@ -292,8 +292,7 @@ impl NodeNetwork {
             problem.clone().filter(|_| self.encryption.is_some()),
         );
         self.encryption_reporter.wake.notify_one(); // Node keys may have changed.
-        let mut current =
-            self.routes_problem.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut current = self.routes_problem.lock();
         if problem.is_some() && *current != problem {
             let text = problem.as_deref().unwrap_or_default();
             tracing::warn!(error = %text, "some pods on other nodes are unreachable from this host");

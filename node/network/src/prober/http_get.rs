@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    type RequestLog = Arc<std::sync::Mutex<Vec<String>>>;
+    type RequestLog = Arc<parking_lot::Mutex<Vec<String>>>;
 
     /// Serves the response that `responses` lists for each path, and records the requests.
     fn serve(responses: &'static [(&'static str, &'static str)]) -> (u16, RequestLog) {
@@ -213,7 +213,7 @@ mod tests {
                     let path = text.split(' ').nth(1).unwrap().to_owned();
                     let response =
                         responses.iter().find(|it| it.0 == path).map_or("404", |it| it.1);
-                    log.lock().unwrap().push(text);
+                    log.lock().push(text);
                     write!(stream, "HTTP/1.1 {response}\r\ncontent-length: 2\r\n\r\nok").unwrap();
                 }
             })
@@ -233,7 +233,7 @@ mod tests {
         let (port, requests) = serve(&[("/healthz?full", "200")]);
         let response = get(port, "healthz?full", json!([{"name": "Host", "value": "web.example"}]));
         assert_eq!(response, Ok(ProbeResponse { status: StatusCode::OK, body: "ok".to_owned() }));
-        let text = requests.lock().unwrap().join("").to_lowercase();
+        let text = requests.lock().join("").to_lowercase();
         assert!(text.starts_with("get /healthz?full http/1.1\r\n"), "{text}");
         assert!(text.contains("host: web.example\r\n") && text.contains("accept: */*"), "{text}");
         assert!(text.contains("user-agent: kube-probe/") && text.matches("host: ").count() == 1);
@@ -251,7 +251,7 @@ mod tests {
         ]);
         let status = |path| get(port, path, json!([])).map(|it| it.status.as_u16());
         assert_eq!(status("/a"), Ok(503), "the last response counts");
-        assert_eq!(requests.lock().unwrap().len(), 3);
+        assert_eq!(requests.lock().len(), 3);
         assert_eq!(status("/other-host"), Ok(301), "a redirect to another host is not followed");
         assert_eq!(status("/no-location"), Ok(304));
         let reason = status("/loop").unwrap_err();

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
+use kactor_interfaces::{
+    NetworkWatchSink, PodDialer, PodNetworkBackend, PortMapping, ServiceLinkProvider,
+};
 use kactor_json::{Value, json};
 use kactor_network::cidr::IpFamily;
 use kactor_network::netns;
 use kactor_network::network::{NetworkConfig, NodeNetwork, purge};
-use kactor_interfaces::{
-    NetworkWatchSink, PodDialer, PodNetworkBackend, PortMapping, ServiceLinkProvider,
-};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
 use nix::sched::{CloneFlags, unshare};

@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::time::Duration;
 
+use kactor_interfaces::{NetworkWatchSink, PodNetworkBackend};
 use kactor_json::{Value, json};
 use kactor_network::links;
 use kactor_network::names::NetworkNames;
@@ -13,7 +14,6 @@ use kactor_network::network::{NodeNetwork, purge};
 use kactor_network::nft;
 use kactor_network::nft::fingerprint;
 use kactor_network::nft::message::NftBatch;
-use kactor_interfaces::{NetworkWatchSink, PodNetworkBackend};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
 

@@ -31,7 +31,7 @@ fn concurrent_writes_share_a_message() {
         cluster.start_three().await;
         let batches = cluster.interceptor.record::<ProposeBatch>();
         write_concurrently(&cluster, 100, b"1").await;
-        let lens: Vec<_> = batches.lock().unwrap().iter().map(|it| it.1.proposals.len()).collect();
+        let lens: Vec<_> = batches.lock().iter().map(|it| it.1.proposals.len()).collect();
         assert_eq!(lens, [100]);
     });
 }
@@ -43,7 +43,7 @@ fn writes_that_exceed_a_message_are_split() {
         cluster.start_three().await;
         let batches = cluster.interceptor.record::<ProposeBatch>();
         write_concurrently(&cluster, 7, &vec![b'x'; 1_300_000]).await;
-        let lens: Vec<_> = batches.lock().unwrap().iter().map(|it| it.1.proposals.len()).collect();
+        let lens: Vec<_> = batches.lock().iter().map(|it| it.1.proposals.len()).collect();
         assert_eq!(lens, [2, 2, 2, 1]);
     });
 }
@@ -74,13 +74,13 @@ fn leader_of_an_earlier_release_gets_single_writes_until_it_is_upgraded() {
         });
         write_concurrently(&cluster, 20, b"1").await;
         write_concurrently(&cluster, 20, b"2").await;
-        assert_eq!((batches.lock().unwrap().len(), single_writes.lock().unwrap().len()), (1, 40));
+        assert_eq!((batches.lock().len(), single_writes.lock().len()), (1, 40));
 
         cluster.interceptor.clear();
         let batches = cluster.interceptor.record::<ProposeBatch>();
         cluster.world.sleep(Duration::from_secs(60)).await;
         write_concurrently(&cluster, 20, b"3").await;
-        assert_eq!(batches.lock().unwrap().len(), 1);
+        assert_eq!(batches.lock().len(), 1);
     });
 }
 

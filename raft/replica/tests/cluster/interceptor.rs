@@ -1,6 +1,6 @@
 //! Lets a test observe, delay or reject the requests that replicas send.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use kactor_protocol::frame::{Frame, Rejection};
 use kactor_protocol::{HostId, Message, codec};
 use kactor_runtime::Transport;
 use kactor_runtime::env::{BoxFuture, Env};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 pub enum Interception {
@@ -28,7 +29,7 @@ impl Interceptor {
         &self,
         mut rule: impl FnMut(&HostId, &M) -> Interception + Send + 'static,
     ) {
-        self.0.lock().unwrap().push(Box::new(move |to, frame| {
+        self.0.lock().push(Box::new(move |to, frame| {
             match frame.header.message == M::DESCRIPTOR.id {
                 true => rule(to, &codec::decode(&frame.body).unwrap()),
                 false => Interception::Pass,
@@ -44,14 +45,14 @@ impl Interceptor {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let recorded = requests.clone();
         self.on(move |to, request: &M| {
-            recorded.lock().unwrap().push((to.clone(), request.clone()));
+            recorded.lock().push((to.clone(), request.clone()));
             Interception::Pass
         });
         requests
     }
 
     pub fn clear(&self) {
-        self.0.lock().unwrap().clear();
+        self.0.lock().clear();
     }
 
     pub fn wrap(&self, env: Env, inner: Arc<dyn Transport>) -> Arc<dyn Transport> {
@@ -61,7 +62,7 @@ impl Interceptor {
     /// The first rule that does not pass the request decides.
     fn intercept(&self, to: &HostId, frame: &Bytes) -> Option<Interception> {
         let frame = Frame::decode(frame.clone()).unwrap();
-        let mut rules = self.0.lock().unwrap();
+        let mut rules = self.0.lock();
         rules.iter_mut().map(|rule| rule(to, &frame)).find(|it| !matches!(it, Interception::Pass))
     }
 }

@@ -31,7 +31,7 @@ fn unacknowledged_appends_are_limited_by_number_and_size() {
             let appends = cluster.interceptor.record::<AppendEntries>();
             let count_appends = async {
                 cluster.world.sleep(Duration::from_millis(150)).await;
-                let appends = appends.lock().unwrap();
+                let appends = appends.lock();
                 appends.iter().filter(|it| it.0 == host_of(3) && !it.1.entries.is_empty()).count()
             };
             let body = vec![b'x'; body_len];

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use super::link_model::{LinkModel, LinkProfile, LinkStats};
 use super::netns::TestNetns;
@@ -69,7 +71,7 @@ impl PacketRelay {
 
     /// Sets the profile of the directions for which `is_selected` returns true.
     pub fn set(&self, profile: LinkProfile, is_selected: impl Fn(usize, usize) -> bool) {
-        let mut directions = self.directions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directions = self.directions.lock();
         for ((from, to), direction) in directions.iter_mut() {
             if is_selected(*from, *to) {
                 direction.profile = profile;
@@ -78,7 +80,7 @@ impl PacketRelay {
     }
 
     pub fn stats(&self, from: usize, to: usize) -> LinkStats {
-        let directions = self.directions.lock().unwrap_or_else(PoisonError::into_inner);
+        let directions = self.directions.lock();
         directions[&(from, to)].stats
     }
 }
@@ -130,7 +132,7 @@ impl RelayWorker {
     }
 
     fn read_packets(&mut self, now: Duration, serial: &mut u64) {
-        let mut directions = self.directions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut directions = self.directions.lock();
         for (from, tun) in self.devices.values() {
             while let Some(packet) = tun.read() {
                 let Some(to) = destination(&packet) else { continue };

@@ -1,14 +1,15 @@
 //! The clients that read and write: which host they use, and how fast they go.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kactor_simulations::SimRng;
 use kactor_tests::harness::is_full_run;
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::mix::OperationMix;
@@ -92,7 +93,7 @@ impl WorkloadClient {
     async fn call(&self, host: usize, collection: usize, key: usize) -> ApiAnswer {
         let known = self.recorder.recording().known[collection][key].clone();
         let state = known.as_ref().map(|it| it.state);
-        let mix = self.control.host_mixes.lock().unwrap().get(&host).copied().unwrap_or(self.mix);
+        let mix = self.control.host_mixes.lock().get(&host).copied().unwrap_or(self.mix);
         let operation =
             mix.choose(&self.rng, self.recorder.collections[collection].kind, key, state);
         let full_uid = known.as_ref().map(|it| it.full_uid.as_str());
@@ -104,7 +105,7 @@ impl WorkloadClient {
     }
 
     fn request_interval(&self) -> Duration {
-        let full_rate_until = *self.control.progress_checked_at.lock().unwrap() + FULL_RATE_TIME;
+        let full_rate_until = *self.control.progress_checked_at.lock() + FULL_RATE_TIME;
         if is_full_run() || self.recorder.start.elapsed() < full_rate_until {
             REQUEST_INTERVAL
         } else {

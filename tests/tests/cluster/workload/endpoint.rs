@@ -1,10 +1,10 @@
 //! The API of one host, with a pool of connections. It never repeats a request that the host may have received.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -84,7 +84,7 @@ impl HostEndpoint {
         limit: Duration,
     ) -> Result<(u16, Value), SendFailure> {
         loop {
-            let pooled = self.idle.lock().unwrap().pop();
+            let pooled = self.idle.lock().pop();
             let is_pooled = pooled.is_some();
             let mut connection = match pooled {
                 Some(connection) => connection,
@@ -93,7 +93,7 @@ impl HostEndpoint {
             let cause = match timeout(limit, connection.send(request)).await {
                 Ok(Ok(response)) => {
                     self.responses.fetch_add(1, Ordering::SeqCst);
-                    let mut idle = self.idle.lock().unwrap();
+                    let mut idle = self.idle.lock();
                     if idle.len() < IDLE_CONNECTIONS_MAX {
                         idle.push(connection);
                     }

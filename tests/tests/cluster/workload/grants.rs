@@ -1,10 +1,11 @@
 //! Keeps granting and revoking access, and tries the recent credentials on every host.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tokio::time::{sleep, timeout};
@@ -74,7 +75,7 @@ impl AccessWorkload {
                 continue;
             };
             let oldest = {
-                let mut recent = self.recent.lock().unwrap();
+                let mut recent = self.recent.lock();
                 recent.push_back(Grant { id, credentials });
                 if recent.len() > RECENT_GRANTS { recent.pop_front() } else { None }
             };
@@ -127,7 +128,7 @@ impl AccessWorkload {
         let mut connections: BTreeMap<GrantId, (u64, RestConnection)> = BTreeMap::new();
         for turn in 0_u64.. {
             sleep(PROBE_INTERVAL).await;
-            let recent = self.recent.lock().unwrap().clone();
+            let recent = self.recent.lock().clone();
             connections.retain(|id, _| recent.iter().any(|it| it.id == *id));
             let Some(grant) = recent.get(turn as usize % recent.len().max(1)) else { continue };
             let (host, called) = (endpoint.identity(), self.recorder.now());
@@ -158,7 +159,7 @@ impl AccessWorkload {
 
     /// Succeeds once every host's last word on each recently revoked grant is a refusal.
     pub fn check_all_refused(&self) -> Result<(), String> {
-        let recent = self.recent.lock().unwrap().clone();
+        let recent = self.recent.lock().clone();
         let recording = self.recorder.recording();
         let access = &recording.history.access;
         for grant in recent.iter().filter(|it| access.revocations.iter().any(|r| r.0 == it.id)) {

@@ -1,9 +1,9 @@
 //! Sends the clients' requests and records them with their answers and times.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kactor_tests::harness::RestRequest;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 
 use super::encoding::CollectionCodec;
@@ -51,7 +51,7 @@ impl CallRecorder {
     }
 
     pub fn recording(&self) -> MutexGuard<'_, Recording> {
-        self.recording.lock().unwrap_or_else(PoisonError::into_inner)
+        self.recording.lock()
     }
 
     /// See [`CollectionCodec::request`] for `full_uid`.

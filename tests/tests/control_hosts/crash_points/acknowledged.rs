@@ -1,11 +1,12 @@
 //! Records the writes that were acknowledged to clients, and checks that they still exist.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use kactor_tests::harness::cluster::TestCluster;
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
 use kactor_tests::harness::{ClientAccess, RestConnection, RestRequest};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::json;
 
 use crate::control_hosts::block_on;
@@ -50,13 +51,13 @@ impl AcknowledgedWrites {
     pub fn snapshot_fn(&self) -> impl Fn() -> Self + Send + use<> {
         let (namespace, acknowledged) = (self.namespace.clone(), self.acknowledged.clone());
         move || {
-            let versions = acknowledged.lock().unwrap().clone();
+            let versions = acknowledged.lock().clone();
             Self { namespace: namespace.clone(), acknowledged: Arc::new(Mutex::new(versions)) }
         }
     }
 
     fn versions(&self) -> MutexGuard<'_, Versions> {
-        self.acknowledged.lock().unwrap()
+        self.acknowledged.lock()
     }
 
     fn path(&self) -> String {

@@ -1,11 +1,12 @@
 //! Regression tests for crashes from which a host once failed to recover.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use kactor_tests::harness::intercept::{FileOperation, InterceptAction};
 use kactor_tests::harness::repetitions;
 use kactor_tests::harness::wait::{PollTimeout, WAIT_TIMEOUT};
+use parking_lot::Mutex;
 
 use super::acknowledged::AcknowledgedWrites;
 use super::operations::{CatchUp, CrashOperation, Join, host_with_objects, store_stat};
@@ -74,7 +75,7 @@ fn host_killed_between_snapshot_install_and_journal_update_recovers() {
     let mut is_snapshot_installed = false;
     let hook = move |change: &FileOperation| {
         if change.kind == "rename" {
-            renames.lock().unwrap().push(change.path.clone());
+            renames.lock().push(change.path.clone());
         }
         is_snapshot_installed |=
             change.kind == "rename" && change.path.ends_with("applied/current.new");
@@ -92,7 +93,7 @@ fn host_killed_between_snapshot_install_and_journal_update_recovers() {
     while !was_killed.load(Ordering::SeqCst) && !timeout.is_expired() {
         timeout.pause();
     }
-    let renamed = renamed.lock().unwrap().clone();
+    let renamed = renamed.lock().clone();
     assert!(was_killed.load(Ordering::SeqCst), "no snapshot was installed; renamed: {renamed:?}");
     operation.check().unwrap();
 }

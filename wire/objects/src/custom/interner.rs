@@ -5,7 +5,8 @@
 //! is limited; at the limit, new names are rejected and existing ones remain.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::descriptor::{SelectableField, Subresource, SubresourceStrategy};
 
@@ -53,7 +54,7 @@ impl NameTable {
             Self::Cluster => &CLUSTER_NAMES,
             Self::Sandbox => &SANDBOX_NAMES,
         };
-        interner.lock().unwrap_or_else(PoisonError::into_inner)
+        interner.lock()
     }
 }
 

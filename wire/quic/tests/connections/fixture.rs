@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use kactor_quic::{
     CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, Credentials, PeerHandler,
     Priority, TransportRuntime,
 };
+use parking_lot::Mutex;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
@@ -105,7 +106,7 @@ impl RecordingHandler {
     }
 
     pub fn reject_all(&self, reason: &str) {
-        *self.rejection.lock().unwrap() = Some(reason.to_owned());
+        *self.rejection.lock() = Some(reason.to_owned());
     }
 
     pub fn events(&self) -> PeerEvents {
@@ -129,7 +130,7 @@ impl RecordingHandler {
 
 impl PeerHandler for RecordingHandler {
     fn admit(&self, _: &CertifiedIdentity) -> Result<(), String> {
-        match &*self.rejection.lock().unwrap() {
+        match &*self.rejection.lock() {
             Some(reason) => Err(reason.clone()),
             None => Ok(()),
         }

@@ -1,13 +1,14 @@
 //! Tests of the serve loops over an in-memory pipe, with a hand-written client.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
 use futures::channel::{mpsc, oneshot};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt;
 use futures::{AsyncReadExt, AsyncWriteExt, FutureExt, SinkExt, StreamExt};
+use parking_lot::Mutex;
 
 use super::*;
 use crate::node_streams::{
@@ -171,7 +172,7 @@ fn version_5_output_waits_until_after_the_pong() {
     let started_timers = Arc::clone(&timers);
     let sleep = move |_: Duration| -> BoxFuture<'static, ()> {
         let (expire, expired) = oneshot::channel::<()>();
-        started_timers.lock().unwrap().push(expire);
+        started_timers.lock().push(expire);
         Box::pin(expired.map(drop))
     };
     let serving = async move {
@@ -186,7 +187,7 @@ fn version_5_output_waits_until_after_the_pong() {
     pool.run_until_stalled();
     assert!(client.read(&mut buffer).now_or_never().is_none(), "the client is creating streams");
 
-    timers.lock().unwrap().pop().unwrap().send(()).unwrap();
+    timers.lock().pop().unwrap().send(()).unwrap();
     let mut received = Vec::new();
     pool.run_until(client.read_to_end(&mut received)).unwrap();
     assert!(String::from_utf8_lossy(&received).contains("early"));

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use kactor_api::{Operation, PatchType};
+use kactor_cache::{Object, ObjectChange, Phase, Pod};
 use kactor_json::json;
 use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_protocol::store::Key;
-use kactor_cache::{Object, ObjectChange, Phase, Pod};
 
 use super::{Interruption, Simulation, namespaced_name, resource_of};
 use crate::what_if::query::{PodPrediction, WhatIfError};

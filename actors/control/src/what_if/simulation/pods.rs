@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kactor_api::{Operation, PatchType};
+use kactor_cache::{Object, ObjectChange};
 use kactor_json::json;
 use kactor_protocol::store::Key;
 use kactor_scheduler::SchedulingOutcome;
 use kactor_scheduler::scheduler::SchedulerStep;
-use kactor_cache::{Object, ObjectChange};
 
 use super::{Interruption, Simulation, namespaced_name, resource_of};
 

@@ -1,10 +1,10 @@
 //! Changes a Deployment's image in a `kactor whatif` dry run, and reports whether rollouts complete.
 
 use kactor_api::{Operation, PatchType};
+use kactor_cache::{Object, ObjectChange};
 use kactor_json::json;
 use kactor_model::json;
 use kactor_protocol::store::Key;
-use kactor_cache::{Object, ObjectChange};
 
 use super::{Simulation, namespaced_name, resource_of};
 use crate::what_if::query::WhatIfError;

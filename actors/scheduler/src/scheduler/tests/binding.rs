@@ -1,6 +1,6 @@
 //! Tests of batched bindings, and of the plugin calls that end a reservation.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
 use super::*;
 use crate::framework::{Bind, Plugin, Reserve};
@@ -11,11 +11,11 @@ struct RecordingPlugin(Mutex<Vec<String>>);
 
 impl RecordingPlugin {
     fn record(&self, call: &str, pod: &PendingPod, node: &str) {
-        self.0.lock().unwrap().push(format!("{call} {} {node}", pod.key.name()));
+        self.0.lock().push(format!("{call} {} {node}", pod.key.name()));
     }
 
     fn take_calls(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap())
+        std::mem::take(&mut self.0.lock())
     }
 }
 

@@ -33,7 +33,7 @@ fn running_pod_takes_little_memory() {
             pod["metadata"]["labels"] = json!({ "changed": "true" });
             node.send_pod(&pod).await;
             env.sleep(Duration::from_millis(200)).await;
-            node.api.writes.lock().unwrap().clear();
+            node.api.writes.lock().clear();
         }
         let bytes_per_pod = (HeapUsage::of_this_thread().live_bytes - before.live_bytes) / N_PODS;
         println!("{bytes_per_pod} live bytes per pod");
@@ -46,7 +46,7 @@ fn hollow_node_starts_no_network_watches() {
     with_simulated_time(async |env, runtime| {
         let node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
         env.sleep(Duration::from_secs(1)).await;
-        let mut watches = node.api.watches.lock().unwrap();
+        let mut watches = node.api.watches.lock();
         watches.sort();
         assert_eq!(*watches, [NodeWatchKind::Pods, NodeWatchKind::Nodes, NodeWatchKind::Volumes]);
     });

@@ -82,8 +82,7 @@ fn shutdown_period_caps_deletion_grace_period() {
         deleted["metadata"]["deletionGracePeriodSeconds"] = json!(3600);
         node.send_pod(&deleted).await;
         let is_killing = |it: &(String, Value)| it.1["reason"] == "Killing";
-        let has_started =
-            async || node.api.writes.lock().unwrap().iter().any(is_killing).then_some(());
+        let has_started = async || node.api.writes.lock().iter().any(is_killing).then_some(());
         node.wait_until("the preStop hook", has_started).await;
         let periods = ShutdownPeriods { regular: Duration::from_secs(1), critical: Duration::ZERO };
         terminate_pods(&node.system, AGENT, periods).await;

@@ -8,7 +8,7 @@ fn slow_status_write_does_not_overwrite_newer_status() {
         let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
         let api = node.api.clone();
         let reported = || -> Vec<Value> {
-            let writes = api.writes.lock().unwrap();
+            let writes = api.writes.lock();
             let ready =
                 writes.iter().map(|it| condition(&it.1["status"], "Ready")["status"].clone());
             ready.filter(Value::is_string).collect()

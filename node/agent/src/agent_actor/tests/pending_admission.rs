@@ -12,8 +12,7 @@ fn pod_with_disk_selector(name: &str, disk: &str) -> Value {
 fn admission_uses_live_node_labels_not_stale_cache() {
     with_hollow_runtime(async |env, runtime| {
         let mut node = TestNode::start(&env, &runtime, KubeletConfig::default(), &[]).await;
-        *node.api.node_object.lock().unwrap() =
-            json!({ "metadata": { "labels": { "disk": "ssd" } } });
+        *node.api.node_object.lock() = json!({ "metadata": { "labels": { "disk": "ssd" } } });
         node.send_pod(&pod_with_disk_selector("fits", "ssd")).await;
         node.send_pod(&pod_with_disk_selector("selector-mismatch", "hdd")).await;
         node.wait_for_phase("fits", "Running").await;
@@ -54,7 +53,7 @@ fn checks_taints_for_pod_that_arrives_before_node() {
     with_hollow_runtime(async |env, runtime| {
         let mut node = TestNode::start_unsynced(&env, &runtime, KubeletConfig::default());
         let taints = json!([{ "key": "repair", "effect": "NoExecute" }]);
-        *node.api.node_object.lock().unwrap() = json!({ "spec": { "taints": taints } });
+        *node.api.node_object.lock() = json!({ "spec": { "taints": taints } });
         node.send_watch_batch(
             NodeWatchKind::Pods,
             BatchKind::Relist,

@@ -11,7 +11,7 @@ impl NetworkWatchSink for RelistRecorder {
     }
 
     fn begin_relist(&self, watch_kind: NodeWatchKind) {
-        self.0.lock().unwrap().push(watch_kind);
+        self.0.lock().push(watch_kind);
     }
 
     fn object_changed(&self, _: NodeWatchKind, _: &str, _: &str, _: Option<&Value>) {}
@@ -28,6 +28,6 @@ fn network_expects_policies_before_their_first_batch() {
         let mut node =
             TestNode::start_with_backends(&env, &runtime, KubeletConfig::default(), backends);
         node.send_watch_batch(NodeWatchKind::Pods, BatchKind::Relist, &[]).await;
-        assert_eq!(*network.0.lock().unwrap(), [NodeWatchKind::Policies]);
+        assert_eq!(*network.0.lock(), [NodeWatchKind::Policies]);
     });
 }

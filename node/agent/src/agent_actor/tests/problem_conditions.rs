@@ -35,7 +35,7 @@ impl PodNetworkBackend for BrokenNetwork {
 
 /// Returns the message of each reported change of the condition, or nothing while it is false.
 fn reported(node: &TestNode) -> Vec<Option<String>> {
-    let writes = node.api.writes.lock().unwrap();
+    let writes = node.api.writes.lock();
     let conditions = writes.iter().map(|it| condition(&it.1["status"], "PodRuntimeProblem"));
     let message =
         |it: Value| (it["status"] == "True").then(|| it["message"].as_str().unwrap().to_owned());

@@ -4,7 +4,7 @@ use super::*;
 
 impl TestNode {
     fn statuses_of(&self, pod: &str) -> Vec<Value> {
-        let writes = self.api.writes.lock().unwrap();
+        let writes = self.api.writes.lock();
         writes.iter().filter(|it| it.0 == pod).map(|it| it.1["status"].clone()).collect()
     }
 
@@ -46,7 +46,7 @@ fn batches_teardown_status_into_one_write_unless_exit_codes_matter() {
             let mut pod = pod(name, json!({}), json!({ "restartPolicy": policy }));
             node.send_pod(&pod).await;
             pod["status"] = node.wait_for_phase(name, "Running").await;
-            node.api.writes.lock().unwrap().clear();
+            node.api.writes.lock().clear();
             pod["metadata"]["generation"] = json!(2);
             pod["metadata"]["deletionTimestamp"] =
                 json!(env.wall().plus(Duration::from_secs(30)).to_string());
@@ -121,7 +121,7 @@ fn retries_a_rejection_unless_the_pod_was_admitted_meanwhile() {
         node.settle().await;
         assert_eq!(node.statuses_of("large").len(), 1);
         assert_eq!(node.find_status("resized", |it| it["phase"] == "Failed"), None);
-        let writes = node.api.writes.lock().unwrap();
+        let writes = node.api.writes.lock();
         assert_eq!(writes.iter().filter(|it| it.1["reason"] == "OutOfcpu").count(), 1, "Events");
     });
 }
@@ -139,7 +139,7 @@ fn slow_api_server_gets_one_read_and_one_status_write_per_pod() {
         node.settle().await;
         let phases: Vec<_> = node.statuses_of("web").iter().map(|it| it["phase"].clone()).collect();
         assert_eq!(phases, ["Running"]);
-        assert_eq!(api.writes.lock().unwrap().iter().filter(|it| it.0 == "settings").count(), 1);
+        assert_eq!(api.writes.lock().iter().filter(|it| it.0 == "settings").count(), 1);
     });
 }
 

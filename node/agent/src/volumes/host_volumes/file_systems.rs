@@ -201,11 +201,12 @@ pub(super) async fn try_run(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use kactor_json::json;
     use kactor_runtime::env::{BoxFuture, HostRuntime, Processes};
     use kactor_volumes::volume_spec::{Volume, parse};
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::volumes::backend::VolumeBackend;
@@ -233,7 +234,7 @@ mod tests {
         ) -> BoxFuture<io::Result<ProcessOutput>> {
             let program = it.program.display().to_string();
             let code = self.codes.iter().find(|(name, _)| *name == program).unwrap().1;
-            self.commands.lock().unwrap().push(format!("{program} {}", it.args.join(" ")));
+            self.commands.lock().push(format!("{program} {}", it.args.join(" ")));
             let is_silent = program == "blkid" && !it.args.iter().any(|it| it == "/dev/unreadable");
             let stderr = if is_silent { Vec::new() } else { b"tool output\n".to_vec() };
             Box::pin(async move {
@@ -274,7 +275,7 @@ mod tests {
             let mounted = runtime.block_on(work).unwrap();
             let target = root.path().join("pods/u/volumes/kubernetes.io~nfs/v");
             let arguments = format!("-t nfs -- s:/x {}", target.display());
-            assert_eq!(*processes.commands.lock().unwrap(), [format!("mount {arguments}")]);
+            assert_eq!(*processes.commands.lock(), [format!("mount {arguments}")]);
             assert!(!root.path().join("pods/u").exists());
             match mounted {
                 Ok(source) => assert!(is_mounted && source.is_none()),
@@ -312,7 +313,7 @@ mod tests {
             let work =
                 async move { format_if_empty(&env, "/dev/x", "ext4", is_read_only).await.is_err() };
             assert_eq!(runtime.block_on(work).unwrap(), blkid_code == 2 && is_read_only);
-            let commands = processes.commands.lock().unwrap();
+            let commands = processes.commands.lock();
             assert_eq!(commands.get(2).map(String::as_str), expected, "{blkid_code}");
         }
     }
@@ -328,7 +329,7 @@ mod tests {
             let work = async move { format_if_empty(&env, disk, "ext4", false).await };
             let reason = runtime.block_on(work).unwrap().unwrap_err();
             assert!(reason.ends_with(&format!("{expected}: tool output")), "{reason}");
-            assert!(!processes.commands.lock().unwrap().iter().any(|it| it.starts_with("mkfs")));
+            assert!(!processes.commands.lock().iter().any(|it| it.starts_with("mkfs")));
         }
     }
 
@@ -347,7 +348,7 @@ mod tests {
             matches!(select(same_disk, other_disk).await, Either::Right((Ok(()), _)))
         };
         assert!(runtime.block_on(work).unwrap());
-        assert_eq!(processes.commands.lock().unwrap().len(), 2);
+        assert_eq!(processes.commands.lock().len(), 2);
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_json::json;
 use kactor_pod::spec::Pod;
-use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::ApiReply;
 use kactor_runtime::env::HostRuntime;
 use kactor_volumes::content::VolumePayload;
@@ -68,7 +68,7 @@ impl VolumeBackend for FakeBackend {
         if !self.has_quotas {
             return Ok(Some(Err(QuotaUnavailable::NoQuotas)));
         }
-        let (mut limit, mut calls) = (self.limit.lock().unwrap(), self.calls.lock().unwrap());
+        let (mut limit, mut calls) = (self.limit.lock(), self.calls.lock());
         *limit = bytes.max(*limit);
         calls.push(format!("limit {limit}"));
         let (limit_bytes, used_bytes) = (*limit, calls.len() as u64);
@@ -92,7 +92,7 @@ impl ControlPlaneClient for FakeBackend {
         let body: Value = serde_json::from_slice(&call.body).unwrap();
         let fields = ["reason", "involvedObject.uid", "status.capacity.storage"];
         let fields = fields.map(|it| json::text(&body, it)).join(" ");
-        self.calls.lock().unwrap().push(format!("{} {}", call.target.resource, fields.trim()));
+        self.calls.lock().push(format!("{} {}", call.target.resource, fields.trim()));
         let code = if json::text(&body, "status.capacity.storage") == CONFLICTING_SIZE {
             409
         } else {
@@ -130,7 +130,7 @@ fn recorded_calls(
         ..crate::pod_actions::tests::test_dependencies(&runtime, backend.clone()).volume_context()
     };
     runtime.block_on(test(&ctx)).unwrap();
-    backend.calls.lock().unwrap().clone()
+    backend.calls.lock().clone()
 }
 
 #[test]

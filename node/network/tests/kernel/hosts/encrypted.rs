@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::Mutex;
 
-use kactor_network::encryption::KEY_ANNOTATION;
 use kactor_interfaces::{ControlPlaneClient, NetworkNodeClient, NoResponseError};
+use kactor_network::encryption::KEY_ANNOTATION;
 use kactor_protocol::node::{ApiReply, ApiVerb, CallApi};
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
+use parking_lot::Mutex;
 
 use super::dual_stack_hosts::{NODES, assert_ipv6_mesh, with_ipv6};
 use super::*;
@@ -49,21 +49,20 @@ impl ControlPlaneClient for FakeKeyApi {
         assert_eq!((call.verb, call.target.resource.as_str()), (ApiVerb::MergePatch, "nodes"));
         let patch: Value = serde_json::from_slice(&call.body).unwrap();
         let key = patch["metadata"]["annotations"][KEY_ANNOTATION].clone();
-        self.keys.lock().unwrap().insert(call.target.name.unwrap(), key);
+        self.keys.lock().insert(call.target.name.unwrap(), key);
         Ok(ApiReply { code: 200, body: call.body })
     }
 }
 
 impl FakeKeyApi {
     fn key(&self, node: &str) -> Value {
-        self.keys.lock().unwrap().get(node).cloned().unwrap_or_default()
+        self.keys.lock().get(node).cloned().unwrap_or_default()
     }
 
     /// Connects a started host: sends it all nodes and waits until it publishes a new key.
     fn connect(self: &Arc<Self>, host: &TestHost, pods: &[IpAddr]) {
         let (api, name, before) = (self.clone(), host.name, self.key(host.name));
-        let warn =
-            move |_: &str, text: &str| api.warnings.lock().unwrap().push(format!("{name}: {text}"));
+        let warn = move |_: &str, text: &str| api.warnings.lock().push(format!("{name}: {text}"));
         host.network.set_node_client(NetworkNodeClient {
             control_plane: self.clone(),
             warn: Box::new(warn),
@@ -87,7 +86,7 @@ impl FakeKeyApi {
 
     #[track_caller]
     fn wait_for_warning(&self, message: &str) {
-        wait_until(message, || self.warnings.lock().unwrap().iter().any(|it| it.contains(message)));
+        wait_until(message, || self.warnings.lock().iter().any(|it| it.contains(message)));
     }
 }
 

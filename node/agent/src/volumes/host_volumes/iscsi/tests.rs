@@ -1,10 +1,9 @@
 //! Login and logout tests against a fake `iscsiadm` that tracks records and sessions and uses open-iscsi 2.1's exit
 //! codes.
 
-use std::sync::Mutex;
-
 use kactor_json::json;
 use kactor_runtime::env::{BoxFuture, HostRuntime, ProcessOutput, ProcessSpec, Processes};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -26,8 +25,8 @@ struct FakeState {
 struct FakeIscsiadm(Mutex<FakeState>, tempfile::TempDir);
 
 impl FakeIscsiadm {
-    fn state(&self) -> std::sync::MutexGuard<'_, FakeState> {
-        self.0.lock().unwrap()
+    fn state(&self) -> parking_lot::MutexGuard<'_, FakeState> {
+        self.0.lock()
     }
 
     fn sessions(&self) -> Vec<String> {
