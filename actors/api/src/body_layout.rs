@@ -7,10 +7,10 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use kactor_json::JsonCursor;
 use kactor_schema::Schema;
 use kactor_store::StoredObject;
 
-use crate::json_text::JsonCursor;
 use crate::unset_fields::UnsetFields;
 
 /// The key prefix of Pods.

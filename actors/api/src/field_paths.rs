@@ -2,9 +2,7 @@
 //!
 //! Unlike a `FieldMask`, the paths come from the registry of API kinds at run time and may lead through lists.
 
-use kactor_json::{Map, Value};
-
-use crate::json_text::JsonCursor;
+use kactor_json::{JsonCursor, Map, Value};
 
 /// A set of dotted paths, as a tree. A path through a list applies to each of its items.
 #[derive(Debug, Clone, Default)]
@@ -194,7 +192,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::json_text::tests::any_json;
+    use crate::arbitrary::any_json;
 
     /// Removes the fields that are not in `paths` from a parsed value.
     fn prune(value: &mut Value, paths: &[&str]) {

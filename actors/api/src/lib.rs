@@ -47,8 +47,6 @@ mod identity;
 mod internal_keys;
 mod invalid_field;
 mod items;
-mod json_index;
-mod json_text;
 mod key_rotation;
 mod keyring;
 mod kind_rules;
@@ -107,8 +105,6 @@ pub use flow_control::{
 pub use go_duration::parse_go_duration;
 pub use internal_keys::{INTERNAL_GROUP, allocation_key};
 pub use items::ListItems;
-pub use json_index::{JsonIndex, JsonNode, JsonType};
-pub use json_text::{JsonCursor, is_unescaped};
 pub use kactor_objects::status::{Status, StatusReason};
 pub use key_rotation::{RotatedKey, RotationProgress, RotationStep, rotation_error_status};
 pub use keyring::{KeyTrust, KeyringError, RotationPhase};
@@ -127,5 +123,8 @@ pub use watch_event::WatcherCount;
 pub use webhook_client::WebhookEndpoint;
 pub use webhook_client::reviewer::ReviewVersion;
 
+#[cfg(test)]
+#[path = "../../../wire/json/src/arbitrary.rs"]
+mod arbitrary;
 #[cfg(test)]
 mod tests;

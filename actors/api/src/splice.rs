@@ -5,9 +5,8 @@
 //! nested values byte by byte; in nearly all kinds it directly follows `apiVersion` and `kind`.
 
 use bytes::Bytes;
+use kactor_json::{JsonCursor, closing_quote};
 use kactor_protocol::ids::Revision;
-
-use crate::json_text::{JsonCursor, closing_quote};
 
 /// Returns the body with its revision inserted.
 pub fn with_revision(body: &Bytes, revision: Revision) -> Bytes {
@@ -133,7 +132,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::json_text::tests::any_json;
+    use crate::arbitrary::any_json;
 
     fn append_item(out: &mut Vec<u8>, body: &[u8], revision: Revision) {
         let rest = append_item_head(out, body, revision);

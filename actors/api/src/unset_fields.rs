@@ -8,12 +8,10 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kactor_json::Value;
+use kactor_json::{JsonCursor, Value};
 use kactor_objects::meta;
 use kactor_objects::registry::{Kind, split_api_version};
 use kactor_schema::{FieldSchema, NodeShape, Schema, SchemaNode, StructSchema, UnsetValue};
-
-use crate::json_text::JsonCursor;
 
 /// The edits that add the unset fields to the text of one object.
 #[derive(Debug, Clone, Default)]

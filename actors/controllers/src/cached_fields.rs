@@ -1,8 +1,8 @@
 //! Removes the fields that the cache does not read from an object's stored JSON, before it is parsed. Skipping text is
 //! much cheaper than building and freeing a tree for it.
 
-use kactor_api::JsonCursor;
 use kactor_cache::Object;
+use kactor_json::JsonCursor;
 use kactor_protocol::store::Key;
 use serde_json::Value;
 

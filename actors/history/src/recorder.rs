@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kactor_api::Api;
 use kactor_api::request::USER_API_SERVER;
-use kactor_api::{Api, JsonIndex, JsonNode};
+use kactor_json::{JsonIndex, JsonNode};
 use kactor_protocol::Timestamp;
 use kactor_protocol::ids::Revision;
 use kactor_store::{Change, StoredObject};

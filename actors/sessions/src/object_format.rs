@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kactor_api::{JsonCursor, WatchEvent};
+use kactor_api::WatchEvent;
+use kactor_json::JsonCursor;
 use kactor_protocol::node::NodeWatchKind;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

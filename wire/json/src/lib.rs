@@ -3,6 +3,12 @@
 //! [`Value`] has the interface and the text form of `serde_json::Value`, but is cheaper to build, clone and compare:
 //! short strings are inline, and a [`Map`] is one allocation that its clones share until one of them changes.
 
+// kactor-api includes `arbitrary.rs` too, so that file names this crate as others do.
+#[cfg(test)]
+extern crate self as kactor_json;
+
+#[cfg(test)]
+mod arbitrary;
 mod convert;
 mod deserializer;
 pub mod fuzz;
@@ -12,6 +18,8 @@ pub mod literal;
 pub mod map;
 mod parse;
 mod print;
+mod text_cursor;
+mod text_index;
 mod value;
 
 pub use convert::to_value;
@@ -21,6 +29,8 @@ pub use map::Map;
 pub use parse::{parse, parse_counting_duplicates};
 pub use serde_json::Number;
 pub use smol_str::{SmolStr, SmolStrBuilder};
+pub use text_cursor::{JsonCursor, closing_quote, is_unescaped};
+pub use text_index::{JsonIndex, JsonNode, JsonType};
 pub use value::Value;
 
 #[cfg(test)]

@@ -280,11 +280,10 @@ pub(crate) fn pod_references(pod: &Value) -> BTreeSet<PodReference> {
 
 #[cfg(test)]
 mod tests {
-    use kactor_json::json;
+    use kactor_json::{JsonCursor, json};
 
     use super::*;
     use crate::authorize::attributes::Attributes;
-    use crate::json_text::JsonCursor;
     use crate::request::{Resource, User};
 
     #[test]

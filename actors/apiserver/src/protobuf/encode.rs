@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_api::{JsonIndex, JsonNode, JsonType};
+use kactor_json::{JsonIndex, JsonNode, JsonType};
 use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

@@ -2,8 +2,8 @@
 //! frames.
 
 use bytes::Bytes;
-use kactor_api::{ApiResponseBody, JsonIndex};
-use kactor_json::Value;
+use kactor_api::ApiResponseBody;
+use kactor_json::{JsonIndex, Value};
 
 use super::decode::{Decoder, ProtobufError};
 use super::descriptors::{ProtoDescriptor, list_meta, type_of};

@@ -6,7 +6,7 @@
 //! module only arranges fields; `encode` encodes their values.
 
 use bytes::Bytes;
-use kactor_api::{JsonCursor, JsonIndex, is_unescaped};
+use kactor_json::{JsonCursor, JsonIndex, is_unescaped};
 
 use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
 use super::encode::{EncodeError, put_field, put_indexed};

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use futures::lock::{Mutex as AsyncMutex, OwnedMutexGuard};
 use kactor_runtime::env::durable;
 use kactor_runtime::yield_now;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::{ImageStore, SPACE_CHECK_INTERVAL_BYTES};
 use crate::digest::{Digest, HashingStream};

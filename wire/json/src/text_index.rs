@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::json_text::{closing_quote, literal_end, next_quote_or_backslash};
+use crate::text_cursor::{closing_quote, literal_end, next_quote_or_backslash};
 
 /// The positions of all values in one JSON text.
 #[derive(Default)]
@@ -185,11 +185,11 @@ impl<'a> Iterator for JsonChildren<'a> {
 
 #[cfg(test)]
 mod tests {
-    use kactor_json::Value;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::json_text::tests::any_json;
+    use crate::Value;
+    use crate::arbitrary::any_json;
 
     fn to_value(node: JsonNode<'_>) -> Option<Value> {
         let string = |it: JsonNode<'_>| String::from_utf8(it.string()?.into_owned()).ok();

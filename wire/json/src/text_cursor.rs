@@ -48,7 +48,7 @@ impl<'a> JsonCursor<'a> {
     }
 
     /// Like `consume_value`, but letters and digits may differ, as in generated names. They cannot move a value's end.
-    pub(crate) fn consume_similar_value(&mut self, value: &[u8]) -> bool {
+    pub fn consume_similar_value(&mut self, value: &[u8]) -> bool {
         let is_similar = |a: &[u8], b: &[u8]| {
             a.iter()
                 .zip(b)
@@ -150,7 +150,7 @@ pub(crate) fn literal_end(text: &[u8], start: usize) -> usize {
 
 /// Returns the offset of the closing quote of the string that starts at `opening_quote`.
 #[inline]
-pub(crate) fn closing_quote(text: &[u8], opening_quote: usize) -> Option<usize> {
+pub fn closing_quote(text: &[u8], opening_quote: usize) -> Option<usize> {
     let mut offset = opening_quote + 1;
     loop {
         offset = next_quote_or_backslash(text, offset)?;
@@ -186,30 +186,11 @@ pub(crate) fn next_quote_or_backslash(text: &[u8], mut offset: usize) -> Option<
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use kactor_json::Value;
+mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    /// JSON values whose strings are full of characters that delimit values.
-    pub fn any_json() -> impl Strategy<Value = Value> {
-        const TEXT: &str = r#"[ab"\\{}\[\],:é\n#\]]{0,20}"#;
-        let leaf = prop_oneof![
-            Just(Value::Null),
-            any::<bool>().prop_map(Value::from),
-            any::<i64>().prop_map(Value::from),
-            (-99..99).prop_map(|it| Value::from(f64::from(it) / 4.0)),
-            TEXT.prop_map(Value::from),
-        ];
-        leaf.prop_recursive(4, 40, 4, |inner| {
-            prop_oneof![
-                prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
-                prop::collection::btree_map(prop_oneof![TEXT, "[ab]"], inner, 0..4)
-                    .prop_map(|it| it.into_iter().collect()),
-            ]
-        })
-    }
+    use crate::arbitrary::any_json;
 
     #[test]
     fn similar_value_may_differ_only_in_letters_and_digits() {
@@ -229,7 +210,7 @@ pub(crate) mod tests {
     proptest! {
         #[test]
         fn finds_the_member_that_a_parser_finds(before in any_json(), value in any_json()) {
-            let text = kactor_json::json!({"a": before, "b": value, "c": 1}).to_string();
+            let text = crate::json!({"a": before, "b": value, "c": 1}).to_string();
             let mut cursor = JsonCursor::new(text.as_bytes());
             prop_assert_eq!(cursor.enter_member("b"), Some(true));
             prop_assert_eq!(cursor.skip_value().unwrap().to_vec(), value.to_string().into_bytes());
@@ -238,7 +219,7 @@ pub(crate) mod tests {
 
         #[test]
         fn finds_no_value_end_in_truncated_json(value in any_json(), cut in any::<prop::sample::Index>()) {
-            let text = kactor_json::json!({"a": value}).to_string();
+            let text = crate::json!({"a": value}).to_string();
             let truncated = &text.as_bytes()[..cut.index(text.len())];
             prop_assert_eq!(JsonCursor::new(truncated).skip_value(), None);
             prop_assert_eq!(JsonCursor::new(truncated).enter_member("b"), None);
