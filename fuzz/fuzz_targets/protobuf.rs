@@ -4,4 +4,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-fuzz_target!(|data: &[u8]| kactor_apiserver::fuzz::check_protobuf(data));
+fuzz_target!(|data: &[u8]| kactor_protobuf::fuzz::check_decode(data));

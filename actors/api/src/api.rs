@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kactor_pki::ClientCas;
 use kactor_runtime::env::Env;
 use kactor_store::{Store, StoredObject};
 use parking_lot::Mutex;
@@ -17,7 +18,6 @@ use crate::authentication::{AuthenticationConfig, Authenticator, TokenWebhook};
 use crate::authorize::authorizer::RequestAuthorizer;
 use crate::authorize::chain::AuthorizerChain;
 use crate::body_layout::{PODS_PREFIX, pod_node_name};
-use crate::client_cas::ClientCas;
 use crate::component_status::source::ComponentHealth;
 use crate::conversion::Converter;
 use crate::egress::{Egress, EgressContext};

@@ -20,7 +20,7 @@ use kactor_protocol::time::Deadline;
 
 use crate::api::{Api, Endpoint};
 use crate::authorize::policy::RbacPolicy;
-use crate::client_cas::ClientCas;
+use crate::client_cas;
 use crate::flow_control::defaults as flow_control;
 use crate::request::{Body, Caller, Operation, Options, Request, Resource, Response, User};
 
@@ -84,7 +84,7 @@ impl Api {
         .await?;
         let mut roles = parse_object_lists(ROLES)?;
         fill_aggregated_rules(&mut roles);
-        roles.extend(self.client_cas().as_ref().map(ClientCas::config_map));
+        roles.extend(self.client_cas().as_ref().map(client_cas::config_map));
         self.ensure_objects(roles, deadline).await?;
         self.ensure_objects(parse_object_lists(BINDINGS)?, deadline).await?;
         self.create_default_storage_class(deadline).await?;

@@ -5,33 +5,22 @@
 //! user named in that certificate.
 
 use kactor_json::{Value, json};
+use kactor_pki::{ClientCas, FRONT_PROXY_COMMON_NAME};
 
-/// The common name of the front-proxy client certificate.
-pub const FRONT_PROXY_COMMON_NAME: &str = "front-proxy-client";
-
-/// The client CA and the front-proxy CA, in PEM.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientCas {
-    pub client_ca: String,
-    pub front_proxy_ca: String,
-}
-
-impl ClientCas {
-    pub(crate) fn config_map(&self) -> Value {
-        // Values are strings, so lists are JSON-encoded.
-        let list = |it: &str| json!([it]).to_string();
-        json!({
-            "apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
-            "data": {
-                "client-ca-file": self.client_ca,
-                "requestheader-allowed-names": list(FRONT_PROXY_COMMON_NAME),
-                "requestheader-client-ca-file": self.front_proxy_ca,
-                "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
-                "requestheader-group-headers": list("X-Remote-Group"),
-                "requestheader-uid-headers": list("X-Remote-Uid"),
-                "requestheader-username-headers": list("X-Remote-User"),
-            },
-        })
-    }
+pub(crate) fn config_map(cas: &ClientCas) -> Value {
+    // Values are strings, so lists are JSON-encoded.
+    let list = |it: &str| json!([it]).to_string();
+    json!({
+        "apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
+        "data": {
+            "client-ca-file": cas.client_ca,
+            "requestheader-allowed-names": list(FRONT_PROXY_COMMON_NAME),
+            "requestheader-client-ca-file": cas.front_proxy_ca,
+            "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
+            "requestheader-group-headers": list("X-Remote-Group"),
+            "requestheader-uid-headers": list("X-Remote-Uid"),
+            "requestheader-username-headers": list("X-Remote-User"),
+        },
+    })
 }

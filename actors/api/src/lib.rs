@@ -91,7 +91,6 @@ pub use authorize::chain::AuthorizerChain;
 pub use authorize::decision::AuthorizationDecision;
 pub use body_chunk::BodyChunk;
 pub use bootstrap::NAMESPACES;
-pub use client_cas::{ClientCas, FRONT_PROXY_COMMON_NAME};
 pub use component_status::source::ComponentHealth;
 pub use config_file::ConfigError;
 pub use config_file::parse as config_document;

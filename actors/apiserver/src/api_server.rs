@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kactor_api::{Api, Attributes, Resource, Status};
+use kactor_pki::{FrontProxy, Pki};
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
@@ -26,7 +27,6 @@ use crate::http_request::HttpRequest;
 use crate::in_flight::InFlight;
 use crate::listener::Listener;
 use crate::metrics::RequestMetrics;
-use crate::pki::{FrontProxy, Pki};
 use crate::ui::{UiTokens, WebUi};
 use crate::user_limiter::PerUserLimiter;
 

@@ -21,6 +21,7 @@ use kactor_api::egress::{
     RESPONSE_BYTES_MAX, SendError,
 };
 use kactor_api::{Egress, EgressError, WebhookEndpoint};
+use kactor_pki::TlsIdentity;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
@@ -28,7 +29,6 @@ use kactor_runtime::env::{BoxFuture, Env, Executor};
 use parking_lot::Mutex;
 
 use crate::api_server::ApiServer;
-use crate::pki::TlsIdentity;
 use crate::proxy::aggregated::{self, Duplex};
 use crate::stream_target::RequestContext;
 use crate::{proxy, tls_outgoing};

@@ -4,7 +4,6 @@
 use kactor_api::ResponseFormat;
 
 use crate::options::{self, OptionsVerb};
-use crate::protobuf::{decode, encode};
 use crate::query::Query;
 use crate::route::parse_route;
 
@@ -28,11 +27,4 @@ pub fn check_url(text: &str) {
         let _ = options::parse(&query, verb, ResponseFormat::Object);
     }
     let _ = options::parse_watch(&query);
-}
-
-/// Decoding a protobuf body, and encoding the result again, never panics.
-pub fn check_protobuf(data: &[u8]) {
-    if let Ok(decoded) = decode(data) {
-        let _ = encode(&decoded.object);
-    }
 }

@@ -6,8 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_json::{Value, json};
-
-use crate::pki::TlsIdentity;
+use kactor_pki::TlsIdentity;
 
 /// Builds a kubeconfig with one cluster, one user and one context, all called `name`, with that context as the current
 /// one.

@@ -29,9 +29,8 @@ mod metrics;
 pub mod negotiate;
 pub mod options;
 mod pipeline;
-pub mod pki;
+mod pki_files;
 mod pretty;
-mod protobuf;
 mod proxy;
 mod read_body;
 mod remote_documents;
@@ -67,7 +66,7 @@ pub use health::{CheckScope, HealthCheck};
 pub use listener::{
     ConnectionInfo, ConnectionTimeouts, HttpHandler, ListenError, Listener, serve_stream,
 };
-pub use pki::{CertificateSubject, FrontProxy, Pki, PkiError, ServingNames, TlsIdentity};
+pub use pki_files::{PkiFileError, open_host_key, open_pki};
 pub use read_body::BODY_BYTES_MAX;
 pub use reply::ReplyBody;
 pub use tls_outgoing::{SkipVerification, client_config as tls_client_config, system_roots_pem};

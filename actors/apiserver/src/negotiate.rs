@@ -9,8 +9,8 @@ use http::HeaderMap;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use kactor_api::{IncludeObject, PatchType, Resource, ResponseFormat, Status};
 use kactor_objects::registry::registry;
+use kactor_protobuf as protobuf;
 
-use crate::protobuf;
 use crate::query::Query;
 use crate::reply;
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use kactor_api::{Body, Operation, Options, PatchType, Request, Resource, Response, Status};
 use kactor_objects::registry::{Verb, registry};
+use kactor_protobuf as protobuf;
 
 use crate::api_server::ApiServer;
 use crate::classify::{is_proxy, is_stream, is_watch};
@@ -17,7 +18,6 @@ use crate::logs;
 use crate::negotiate::{self, Encoding, ResponseShape, protobuf_support_of};
 use crate::options::{self, OptionsVerb};
 use crate::pretty;
-use crate::protobuf;
 use crate::proxy;
 use crate::reply::{self, Reply, ReplyBody};
 use crate::route::ApiRoute;
@@ -253,7 +253,7 @@ async fn object_reply(
                 ResponseContent::Object => {
                     protobuf::encode_text(object.to_bytes()).map(|it| vec![it])
                 }
-                ResponseContent::List => protobuf::encode_list(object).await,
+                ResponseContent::List => protobuf_list(object).await,
             };
             ReplyBody::from_chunks(chunks.map_err(|it| Status::internal(&it.to_string()))?)
         }
@@ -261,6 +261,22 @@ async fn object_reply(
     let mut reply = reply::with_body(code, encoding.media_type(), body);
     reply::add_warnings(&mut reply, &warnings);
     Ok(reply)
+}
+
+/// Frees each chunk of JSON after its last item, and yields to other tasks between the chunks of the result.
+async fn protobuf_list(
+    json: kactor_api::ApiResponseBody,
+) -> Result<Vec<Bytes>, protobuf::EncodeError> {
+    let (list, mut items) = json.into_list();
+    let mut writer = protobuf::ListWriter::new(&list)?;
+    while let Some(text) = items.next_text() {
+        let len = writer.put_item(text)?;
+        items.advance(len);
+        if writer.end_chunk_if_full() {
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(writer.finish())
 }
 
 /// Builds an error response in the encoding that the client accepts.
@@ -274,4 +290,24 @@ pub(crate) fn error_reply(status: &Status, headers: &HeaderMap) -> Reply {
         reply.headers_mut().insert(CONTENT_TYPE, media_type);
     }
     reply
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use kactor_json::json;
+
+    use super::*;
+
+    #[test]
+    fn long_protobuf_list_yields_to_other_tasks() {
+        let items = vec![json!({"data": {"x": "x".repeat(3000)}}); 60];
+        let list =
+            json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": {}, "items": items});
+        let mut chunks =
+            std::pin::pin!(protobuf_list(kactor_api::ApiResponseBody::from_json(&list)));
+        assert!(chunks.as_mut().now_or_never().is_none());
+        let body = futures::executor::block_on(chunks).unwrap().concat();
+        assert_eq!(protobuf::decode(&body).unwrap().object["items"].as_array().unwrap().len(), 60);
+    }
 }

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_pki::{PkiError, TlsIdentity, validity};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::certificates::renewal_time;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
 use rustls::ServerConfig;
 
-use crate::pki::{PkiError, TlsIdentity, validity};
 use crate::tls::{self, ClientCertChecker, ServingCertificate, TlsError};
 
 /// How often the wall clock is checked, because it may jump.
@@ -106,11 +106,11 @@ pub fn spawn_renewal(
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use kactor_pki::ServingNames;
     use kactor_runtime::env::{BoxFuture, Clock, HostRuntime};
     use tokio::sync::watch;
 
     use super::*;
-    use crate::pki::{Pki, ServingNames};
 
     #[test]
     fn certificate_is_due_after_two_thirds_and_before_validity() {
@@ -148,7 +148,7 @@ mod tests {
         let skewed = Arc::new(SkewedClock { clock, ahead_ms: AtomicU64::new(year_ms) });
         let env = Env { clock: skewed.clone(), ..runtime.env().clone() };
         let dir = tempfile::tempdir().unwrap();
-        let pki = runtime.block_on(Pki::open(&env, dir.path())).unwrap().unwrap();
+        let pki = runtime.block_on(crate::open_pki(&env, dir.path())).unwrap().unwrap();
         // Clients check the CA's validity too.
         let (not_before, _) = validity(pki.ca_pem()).unwrap();
         assert!(not_before < runtime.env().wall(), "{not_before}");
@@ -160,7 +160,7 @@ mod tests {
         let (sender, mut schedules) = watch::channel(None);
         let task_env = env.clone();
         let issue: IssueServingCertFn = Arc::new(move || {
-            let identity = pki.issue_serving(&task_env, &names)?;
+            let identity = pki.issue_serving(task_env.wall(), &names)?;
             sender.send_replace(Some(RenewalSchedule::from_pem(&identity.cert_pem)));
             Ok(identity)
         });

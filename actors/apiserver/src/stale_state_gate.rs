@@ -83,10 +83,10 @@ fn depends_on_store(route: &ApiRoute, is_admin: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kactor_pki::CertificateSubject;
     use kactor_protocol::Timestamp;
 
     use super::*;
-    use crate::pki::CertificateSubject;
     use crate::route::parse_route;
 
     fn certificate(group: &str) -> ClientIdentity {

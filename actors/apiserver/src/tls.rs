@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_pki::{CertificateSubject, HOST_SERVER_NAME, TlsIdentity};
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
@@ -24,8 +25,6 @@ use rustls::{
     SignatureScheme,
 };
 use x509_parser::prelude::{FromDer, X509Certificate};
-
-use crate::pki::{CertificateSubject, HOST_SERVER_NAME, TlsIdentity};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{HeaderMap, StatusCode};
 use kactor_api::{ObjectWatch, Resource, Status, WatchEvent, WatchRequest, WatcherCount};
+use kactor_protobuf as protobuf;
 use kactor_runtime::env::Env;
 use kactor_streams::handshake::{
     HttpUpgradeError, UpgradeProtocol, UpgradedSession, accept_upgrade, negotiate_watch,
@@ -21,7 +22,6 @@ use crate::api_server::ApiServer;
 use crate::http_request::HttpRequest;
 use crate::negotiate::{self, Encoding, ResponseShape, protobuf_support_of};
 use crate::options::{self, OptionsVerb};
-use crate::protobuf;
 use crate::reply::{self, Reply, ReplyBody};
 use crate::upgrade::{handshake_error_status, spawn_session};
 

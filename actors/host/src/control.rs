@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use kactor_api::{Api, ApiConfig, ApiOptions, Endpoint, ServiceRange};
-use kactor_apiserver::pki::CERTIFICATE_LIFETIME;
 use kactor_apiserver::{
-    ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, Listener, Pki,
+    ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, Listener,
 };
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::ControlPlaneObserver;
@@ -23,6 +22,7 @@ use kactor_control::{ApiEndpoints, bootstrap};
 use kactor_controllers::root_ca::RootCaBundle;
 use kactor_drivers::driver::Driver;
 use kactor_history::{ChangeFeed, History};
+use kactor_pki::CERTIFICATE_LIFETIME;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorSystem, watch};
@@ -130,8 +130,9 @@ impl ControlHost {
         let local_address =
             socket.local_addr().context("failed to get the API's listen address")?;
         let is_new_cluster = !config.dir.pki().exists();
-        let pki =
-            Pki::open(env, &config.dir.pki()).await.context("failed to load the cluster's keys")?;
+        let pki = kactor_apiserver::open_pki(env, &config.dir.pki())
+            .await
+            .context("failed to load the cluster's keys")?;
         let encryption_key = load_encryption_key(env, &config.dir)?;
         let loaded_keys = LoadedKeys::new(&config.dir, &pki, &encryption_key.secret)?;
         let pki = SharedPki::open(&config.dir, pki.with_lifetime(release::certificate_lifetime()))?;

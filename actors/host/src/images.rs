@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use kactor_apiserver::{TlsIdentity, tls_client_config};
+use kactor_apiserver::tls_client_config;
 use kactor_images::node_credentials::NodeCredentials;
 use kactor_images::registry::hosts::{EmbeddedRegistry, RegistryHosts};
+use kactor_pki::TlsIdentity;
 use kactor_runtime::env::Env;
 use serde::de::DeserializeOwned;
 

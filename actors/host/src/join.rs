@@ -12,12 +12,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_apiserver::pki::{self, HostKey, RequestedUsage};
 use kactor_cluster::join::{
     ControlCredentials, FORMAT_MAX, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
     UNPARSABLE_REQUEST_PREFIX,
 };
 use kactor_cluster::token::Token;
+use kactor_pki::{HostKey, RequestedUsage};
 use kactor_protocol::HostId;
 use kactor_replica::data_dir::{ReplicaIdentity, claim};
 use kactor_runtime::env::Env;
@@ -152,7 +152,9 @@ pub async fn preview(
 }
 
 async fn open_key(env: &Env, dir: &DataDir) -> anyhow::Result<HostKey> {
-    HostKey::open(env, &dir.host_dir(), HOST_KEY).await.context("failed to load the host key")
+    kactor_apiserver::open_host_key(env, &dir.host_dir(), HOST_KEY)
+        .await
+        .context("failed to load the host key")
 }
 
 fn build_request(
@@ -320,7 +322,7 @@ async fn fetch_ca(address: SocketAddr, target: &JoinTarget) -> anyhow::Result<St
         );
     }
     let ca = String::from_utf8(response.body.to_vec()).context("the CA is not valid UTF-8")?;
-    pki::key_hash(&ca).context("the CA is not a valid certificate")?;
+    kactor_pki::key_hash(&ca).context("the CA is not a valid certificate")?;
     let Some(ca) = find_ca(&ca, &target.token) else {
         bail!(
             "{address} belongs to a different cluster than the token: its CA does not match. The token \
@@ -338,7 +340,7 @@ fn find_ca(bundle: &str, token: &Token) -> Option<String> {
         format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
     };
     let certificates = CertificateDer::pem_slice_iter(bundle.as_bytes()).map_while(Result::ok);
-    certificates.map(to_pem).find(|it| pki::key_hash(it) == Some(token.ca.0))
+    certificates.map(to_pem).find(|it| kactor_pki::key_hash(it) == Some(token.ca.0))
 }
 
 /// Saves the cluster's keys and this host's replica identity. The identity is written last, because it makes this a

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kactor_apiserver::pki::CERTIFICATE_LIFETIME;
+use kactor_pki::CERTIFICATE_LIFETIME;
 use kactor_state::FEATURE_LEVEL_MAX;
 
 /// Set during an upgrade's trial run, in which the new binary runs before it is installed. It holds the highest feature

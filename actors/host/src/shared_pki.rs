@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Context;
-use kactor_apiserver::Pki;
-use kactor_apiserver::pki::CaSet;
+use kactor_pki::{CaSet, Pki};
 use kactor_runtime::watch;
 use parking_lot::Mutex;
 

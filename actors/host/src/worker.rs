@@ -16,12 +16,11 @@ use kactor_agent::session_client::RemoteSessionClient;
 use kactor_agent::start;
 use kactor_agent::streams_actor::StreamRoutes;
 use kactor_api_proxy::{ApiProxy, ProxyLimits};
-use kactor_apiserver::TlsIdentity;
-use kactor_apiserver::pki::{self, HostKey, RequestedUsage};
 use kactor_apiserver::tls::ServingCertificate;
 use kactor_cluster::announce_actor::{ANNOUNCE, AnnounceActor, WorkerCallbacks};
 use kactor_cluster::host::{HostRole, KnownHost};
 use kactor_cluster::hosts_actor::HostInfo;
+use kactor_pki::{HostKey, RequestedUsage, TlsIdentity};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::certificates::RenewedCertificate;
 use kactor_protocol::message::PeerRole;
@@ -309,7 +308,7 @@ impl LocalWorkerHost {
         listen: SocketAddr,
     ) -> anyhow::Result<Self> {
         let host = HostId::new(&config.node_name)?;
-        let key = HostKey::open(env, &config.dir.host_dir(), HOST_KEY)
+        let key = kactor_apiserver::open_host_key(env, &config.dir.host_dir(), HOST_KEY)
             .await
             .context("failed to load the host key")?;
         let file = config.dir.host_certificate();
@@ -320,7 +319,7 @@ impl LocalWorkerHost {
             )
         })?;
         if let Some((_, not_after)) =
-            pki::validity(&cert).filter(|(_, not_after)| *not_after <= env.wall())
+            kactor_pki::validity(&cert).filter(|(_, not_after)| *not_after <= env.wall())
         {
             bail!(
                 "this host's certificate expired at {} while it was offline; restart it with the command \
@@ -331,7 +330,7 @@ impl LocalWorkerHost {
         // Certificates issued by kactor 0.1.0 are also valid for serving. Replace them, because clients connect to
         // workers for the API.
         // A renewal also brings a lost kubelet certificate back.
-        let is_outdated = pki::allows_server_auth(&cert)
+        let is_outdated = kactor_pki::allows_server_auth(&cert)
             || !ProtectedFile::KubeletCertificate.path(&config.dir).exists();
         let pems = PemCredentials { cert, key: key.pem(), ca: identity.ca.clone() };
         let serving = Arc::new(ServingCertificate::new(&kubelet_identity(&config.dir, &pems))?);
@@ -457,7 +456,8 @@ impl WorkerMembership {
 /// their own.
 fn kubelet_identity(dir: &DataDir, pems: &PemCredentials) -> TlsIdentity {
     let kubelet_cert = std::fs::read_to_string(dir.host_dir().join(KUBELET_CERTIFICATE)).ok();
-    let kubelet_cert = kubelet_cert.filter(|it| pki::key_hash(it) == pki::key_hash(&pems.cert));
+    let kubelet_cert =
+        kubelet_cert.filter(|it| kactor_pki::key_hash(it) == kactor_pki::key_hash(&pems.cert));
     TlsIdentity {
         cert_pem: kubelet_cert.unwrap_or_else(|| pems.cert.clone()),
         key_pem: pems.key.clone(),
@@ -473,7 +473,8 @@ fn kubelet_renewal(
 ) -> anyhow::Result<KubeletRenewal> {
     let file = dir.host_dir().join(KUBELET_CERTIFICATE);
     let is_stale = move || {
-        let cert_addresses = pki::ip_addresses(&std::fs::read_to_string(&file).unwrap_or_default());
+        let cert_addresses =
+            kactor_pki::ip_addresses(&std::fs::read_to_string(&file).unwrap_or_default());
         let is_no_longer_local =
             |it: std::net::IpAddr| host_facts::advertised_address(listen, Some(it)).ip() != it;
         cert_addresses.into_iter().any(|it| !it.is_loopback() && is_no_longer_local(it))

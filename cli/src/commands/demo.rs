@@ -208,7 +208,7 @@ impl Demo<'_> {
         label_selector: Option<String>,
         body: Option<Body>,
     ) -> Result<Response, Status> {
-        let admin = kactor_apiserver::CertificateSubject::admin();
+        let admin = kactor_pki::CertificateSubject::admin();
         let groups: Vec<&str> = admin.groups.iter().map(String::as_str).collect();
         let mut caller = Caller::internal(
             User::authenticated(admin.user, &groups),

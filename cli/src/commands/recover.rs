@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::join_all;
-use kactor_apiserver::pki::key_hash;
 use kactor_cluster::host::{FIRST_REPLICA, HostRole, KnownHost};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
 use kactor_host::client::ApiClient;
@@ -26,6 +25,7 @@ use kactor_host::data_dir::store_swap::{
 use kactor_host::data_dir::{DataDir, integrity, stored_file};
 use kactor_host::format::format_duration;
 use kactor_host::replica::{self, rebuild};
+use kactor_pki::key_hash;
 use kactor_protocol::Timestamp;
 use kactor_replica::data_dir::{DirLock, ReplicaIdentity};
 use kactor_replica::recovery::{self, RecoveredReplica};

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kactor_apiserver::pki::{is_admin_certificate, validity};
 use kactor_host::data_dir::DataDir;
 use kactor_host::format::error_chain;
 use kactor_json::Value;
+use kactor_pki::{is_admin_certificate, validity};
 use kactor_protocol::Timestamp;
 
 use super::{ENTRY_LISTS, merged_files, read, write};
@@ -160,8 +160,9 @@ impl Drop for KubeconfigLock {
 mod tests {
     use std::time::Duration;
 
-    use kactor_apiserver::{CertificateSubject, Pki, kubeconfig};
+    use kactor_apiserver::kubeconfig;
     use kactor_json::json;
+    use kactor_pki::{CertificateSubject, Pki};
     use kactor_runtime::env::Env;
 
     use super::*;
@@ -176,7 +177,10 @@ mod tests {
     impl Fixture {
         fn new() -> Self {
             let (temp, env) = (tempfile::tempdir().unwrap(), Env::host());
-            let pki = futures::executor::block_on(Pki::open(&env, &temp.path().join("pki")));
+            let pki = futures::executor::block_on(kactor_apiserver::open_pki(
+                &env,
+                &temp.path().join("pki"),
+            ));
             let dir = DataDir::find(Some(&temp.path().join("data"))).unwrap();
             std::fs::create_dir(dir.root()).unwrap();
             Self { temp, env, pki: pki.unwrap(), dir }
@@ -187,7 +191,7 @@ mod tests {
                 CertificateSubject { user: user.to_owned(), ..CertificateSubject::admin() };
             let lifetime = Duration::from_secs(days * 24 * 60 * 60);
             let client =
-                self.pki.issue_client_with_lifetime(&self.env, &subject, lifetime).unwrap();
+                self.pki.issue_client_with_lifetime(self.env.wall(), &subject, lifetime).unwrap();
             kubeconfig::build("kactor", "https://127.0.0.1:6443", self.pki.ca_pem(), &client)
         }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey};
-use kactor_apiserver::{KubeletScraper, Pki};
+use kactor_apiserver::KubeletScraper;
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::ControlPlaneObserver;
 use kactor_control::{ApiEndpoints, ControlPlane, ControlPlaneSettings};
@@ -18,6 +18,7 @@ use kactor_controllers::cluster_dns::ClusterDnsController;
 use kactor_host::control::{TraceEventSink, csr_signer_for};
 use kactor_host::node::startup::LocalControlPlane;
 use kactor_model::meta;
+use kactor_pki::Pki;
 use kactor_protocol::{HostId, Incarnation, ReplicaId};
 use kactor_runtime::env::Env;
 use kactor_runtime::{ActorSystem, LocalDelivery, watch};
@@ -50,7 +51,9 @@ impl ClusterCopy {
         let (env, host) = (with_memory_disk(env), HostId::new(HOST_NAME)?);
         let system =
             ActorSystem::new(env.clone(), host.clone(), Incarnation(1), LocalDelivery::ByValue);
-        let pki = Pki::open(&env, Path::new(PKI_DIR)).await.context("failed to create keys")?;
+        let pki = kactor_apiserver::open_pki(&env, Path::new(PKI_DIR))
+            .await
+            .context("failed to create keys")?;
         let pki = Arc::new(pki);
         let store = Store::in_memory(env.clone());
         source.copy_to(&store, pki.ca_pem()).await?;

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use kactor_apiserver::{
-    ApiServer, ApiServerConfig, ApiServerLimits, CertificateSubject, Listener, ServingNames,
-    kubeconfig, tls,
-};
+use kactor_apiserver::{ApiServer, ApiServerConfig, ApiServerLimits, Listener, kubeconfig, tls};
 use kactor_host::data_dir::saved_settings::DEFAULT_CLUSTER_DOMAIN;
 use kactor_json::Value;
+use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::{Env, Executor};
 use kactor_store::{CompactionPolicy, run_maintenance_loop};
@@ -61,10 +59,10 @@ impl Fork {
             cluster_domain: DEFAULT_CLUSTER_DOMAIN.to_owned(),
             addresses: vec![address.ip()],
         };
-        let tls = tls::server(&pki.issue_serving(env, &names)?, pki.ca_pem())?;
+        let tls = tls::server(&pki.issue_serving(env.wall(), &names)?, pki.ca_pem())?;
         let listener = Listener::serve_on(env, socket, tls, api_server, CONNECTIONS_MAX);
         let listener = listener.context("failed to serve the API")?;
-        let client = pki.issue_client(env, &CertificateSubject::admin())?;
+        let client = pki.issue_client(env.wall(), &CertificateSubject::admin())?;
         let server = format!("https://{address}");
         let kubeconfig = kubeconfig::build(CONTEXT_NAME, &server, pki.ca_pem(), &client);
         Ok(Self { kubeconfig, system, listener })

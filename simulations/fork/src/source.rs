@@ -16,7 +16,6 @@ use base64::engine::general_purpose::STANDARD;
 use kactor_api::{
     Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, INTERNAL_GROUP, NullSink, ServiceRange,
 };
-use kactor_apiserver::Pki;
 use kactor_cluster::host::HostRecord;
 use kactor_controllers::node_ipam::CidrRange;
 use kactor_host::access::authentication::SERVICE_ACCOUNT_ISSUER;
@@ -28,6 +27,7 @@ use kactor_model::well_known::{
     BOOTSTRAP_TOKEN_TYPE, LAST_APPLIED_ANNOTATION, SERVICE_ACCOUNT_TOKEN_TYPE,
 };
 use kactor_model::{json, meta};
+use kactor_pki::Pki;
 use kactor_protocol::store::{Key, Precondition, Propose, Write};
 use kactor_protocol::{Deadline, ReplicaId, Timestamp};
 use kactor_replica::snapshot_file::SnapshotFileHeader;
@@ -155,7 +155,9 @@ impl SourceCluster {
             let file = env.disk.open(&dir.join(&key.name), OpenMode::ReadWriteCreate)?;
             file.write_all_at(0, &key.content)?;
         }
-        let mut pki = Pki::open(&env, dir).await.context("failed to load the snapshot's keys")?;
+        let mut pki = kactor_apiserver::open_pki(&env, dir)
+            .await
+            .context("failed to load the snapshot's keys")?;
         if let Some(file) = header.keys.iter().find(|it| it.name == CA_FILE) {
             let rotated: CaFile = serde_json::from_slice(&file.content)
                 .with_context(|| format!("invalid {CA_FILE} in the snapshot"))?;

@@ -12,8 +12,9 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use kactor_apiserver::tls::ClientIdentity;
-use kactor_apiserver::{ApiServer, CertificateSubject, ConnectionInfo, serve_stream};
+use kactor_apiserver::{ApiServer, ConnectionInfo, serve_stream};
 use kactor_json::Value;
+use kactor_pki::CertificateSubject;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{Env, Executor};
 

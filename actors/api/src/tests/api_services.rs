@@ -6,7 +6,7 @@ use kactor_json::{Value, json};
 
 use super::fixture::ApiFixture;
 use super::resource_metrics::SingleNodeMetrics;
-use crate::{ApiOptions, ClientCas, DryRun, Operation, Resource, User};
+use crate::{ApiOptions, DryRun, Operation, Resource, User};
 
 const METRICS_API_SERVICE: &str = "v1beta1.metrics.k8s.io";
 const URL: &str = "https://metrics-server.kube-system.svc:443/apis/metrics.k8s.io/v1beta1";
@@ -28,7 +28,7 @@ async fn send(
 #[tokio::test]
 async fn bootstrap_creates_api_services_and_auth_config_map() {
     let fixture = ApiFixture::empty();
-    let cas = ClientCas { client_ca: "A".to_owned(), front_proxy_ca: "B".to_owned() };
+    let cas = kactor_pki::ClientCas { client_ca: "A".to_owned(), front_proxy_ca: "B".to_owned() };
     let fixture =
         fixture.with_options(ApiOptions { client_cas: Some(cas), ..ApiOptions::default() });
     fixture.api.bootstrap(fixture.deadline()).await.unwrap();

@@ -116,7 +116,8 @@ pub(crate) async fn connect(
 ) -> Result<Box<dyn Duplex>, Status> {
     let service = (server.namespace.as_str(), server.name.as_str(), server.port);
     let stream = open_service(api_server, context, service).await?;
-    let identity = api_server.front_proxy().map(|it| it.identity(&api_server.env)).transpose();
+    let identity =
+        api_server.front_proxy().map(|it| it.identity(api_server.env.wall())).transpose();
     let identity = identity.map_err(|it| Status::internal(&ErrorChain(&it).to_string()))?;
     let ca_bundle = (!server.skip_tls_verify).then_some(server.ca_bundle.as_slice());
     let host = server.host();

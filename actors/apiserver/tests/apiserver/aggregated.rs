@@ -15,7 +15,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kactor_apiserver::{ApiServerLimits, Pki, ReplyBody};
+use kactor_apiserver::{ApiServerLimits, ReplyBody};
 use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, Executor};
 use rustls::pki_types::pem::PemObject;
@@ -43,8 +43,9 @@ async fn tls_acceptor(fixture: &TestServer, client: &TestClient) -> (TlsAcceptor
     for it in CertificateDer::pem_slice_iter(ca.as_bytes()) {
         roots.add(it.unwrap()).unwrap();
     }
-    let server_pki = Pki::open(env, &fixture.dir.path().join("server")).await.unwrap();
-    let serving = server_pki.issue_node_serving(env, "server.default.svc", &[]).unwrap();
+    let server_pki =
+        kactor_apiserver::open_pki(env, &fixture.dir.path().join("server")).await.unwrap();
+    let serving = server_pki.issue_node_serving(env.wall(), "server.default.svc", &[]).unwrap();
     let chain = CertificateDer::pem_slice_iter(serving.cert_pem.as_bytes()).map(Result::unwrap);
     let key = PrivateKeyDer::from_pem_slice(serving.key_pem.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

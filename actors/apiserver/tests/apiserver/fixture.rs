@@ -9,11 +9,11 @@ use kactor_api::{
     Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, NullSink, Status, StatusReason,
 };
 use kactor_apiserver::{
-    AdminBackend, ApiServer, ApiServerConfig, ApiServerLimits, CertificateSubject, ClusterHandler,
-    ClusterRequest, ConnectionTimeouts, EgressClient, HostMembership, KubeletScraper, Listener,
-    Pki, ServingNames, kubeconfig, tls,
+    AdminBackend, ApiServer, ApiServerConfig, ApiServerLimits, ClusterHandler, ClusterRequest,
+    ConnectionTimeouts, EgressClient, HostMembership, KubeletScraper, Listener, kubeconfig, tls,
 };
 use kactor_json::{Value, json};
+use kactor_pki::{CertificateSubject, Pki, ServingNames};
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::env::{Clock, Env, HostRuntime};
@@ -162,7 +162,7 @@ impl TestServer {
         let env = Env { clock: clock.clone(), ..runtime.env().clone() };
         let dir = tempfile::tempdir().unwrap();
         let pki_dir = dir.path().join("pki");
-        let pki = runtime.block_on(Pki::open(&env, &pki_dir)).unwrap().unwrap();
+        let pki = runtime.block_on(kactor_apiserver::open_pki(&env, &pki_dir)).unwrap().unwrap();
         let local = IpAddr::from([127, 0, 0, 1]);
         let egress = EgressClient::new(&env);
         let audit = Arc::new(AuditRecorder::default());
@@ -207,7 +207,7 @@ impl TestServer {
             cluster_domain: "cluster.local".to_owned(),
             addresses: vec![local],
         };
-        let serving = pki.issue_serving(&env, &names).unwrap();
+        let serving = pki.issue_serving(env.wall(), &names).unwrap();
         let serving = Arc::new(tls::ServingCertificate::new(&serving).unwrap());
         let tls = tls::server_with_rotation(&serving, pki.ca_pem()).unwrap();
         let listener = Listener::start(
@@ -240,7 +240,7 @@ impl TestServer {
 
     /// Writes a kubeconfig for this subject and returns its path.
     pub fn kubeconfig(&self, subject: &CertificateSubject) -> PathBuf {
-        let client = self.pki.issue_client(self.runtime.env(), subject).unwrap();
+        let client = self.pki.issue_client(self.runtime.env().wall(), subject).unwrap();
         let server = format!("https://{}", self.address);
         let config = kubeconfig::build("test", &server, self.pki.ca_pem(), &client);
         let path = self.dir.path().join(format!("{}.kubeconfig", subject.user));

@@ -10,11 +10,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::TokioIo;
 use kactor_api::{ApiOptions, AuthenticationConfig};
-use kactor_apiserver::pki::{ApprovedCsr, GrantedUsage, HostCsr, HostKey, RequestedUsage};
-use kactor_apiserver::{
-    ApiServerLimits, CertificateSubject, HostMembership, Pki, TlsIdentity, rotation,
-};
+use kactor_apiserver::{ApiServerLimits, HostMembership, rotation};
 use kactor_json::{Value, json};
+use kactor_pki::{
+    ApprovedCsr, CertificateSubject, GrantedUsage, HostCsr, RequestedUsage, TlsIdentity,
+};
 use kactor_runtime::env::{Env, Executor, HostRuntime};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -189,7 +189,7 @@ pub fn with_api_options(
 }
 
 pub fn admin_identity(fixture: &TestServer) -> TlsIdentity {
-    fixture.pki.issue_client(fixture.runtime.env(), &CertificateSubject::admin()).unwrap()
+    fixture.pki.issue_client(fixture.runtime.env().wall(), &CertificateSubject::admin()).unwrap()
 }
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -222,9 +222,11 @@ fn anonymous_access_is_limited_to_configured_paths_and_join() {
 fn invalid_credential_is_401_and_missing_one_is_anonymous() {
     with_server(ApiServerLimits::default(), async |fixture| {
         let other = tempfile::tempdir().unwrap();
-        let foreign = Pki::open(fixture.runtime.env(), other.path()).await.unwrap();
         let foreign =
-            foreign.issue_client(fixture.runtime.env(), &CertificateSubject::admin()).unwrap();
+            kactor_apiserver::open_pki(fixture.runtime.env(), other.path()).await.unwrap();
+        let foreign = foreign
+            .issue_client(fixture.runtime.env().wall(), &CertificateSubject::admin())
+            .unwrap();
         let client = TestClient::connect(fixture, Some(&foreign)).await;
         let unauthorized = (401, "Unauthorized".to_owned(), "Unauthorized".to_owned());
         assert_eq!(client.get("/readyz").await.error_status(), unauthorized);
@@ -260,7 +262,7 @@ fn certificate_issued_for_csr_authenticates_user() {
             usages: &["client auth".to_owned()],
             lifetime: Duration::from_secs(600),
         };
-        let cert_pem = fixture.pki.issue_for_csr(fixture.runtime.env(), &requested).unwrap();
+        let cert_pem = fixture.pki.issue_for_csr(fixture.runtime.env().wall(), &requested).unwrap();
         let jane = TlsIdentity { cert_pem, key_pem: key.serialize_pem() };
         let client = TestClient::connect(fixture, Some(&jane)).await;
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
@@ -472,7 +474,7 @@ fn certificate_of_removed_host_is_rejected() {
     with_server(ApiServerLimits::default(), async |fixture| {
         let node = fixture
             .pki
-            .issue_client(fixture.runtime.env(), &CertificateSubject::node("n1"))
+            .issue_client(fixture.runtime.env().wall(), &CertificateSubject::node("n1"))
             .unwrap();
         let client = TestClient::connect(fixture, Some(&node)).await;
         let code = async |membership: HostMembership| {
@@ -612,15 +614,19 @@ fn due_serving_certificate_is_replaced_without_closing_connections() {
             TestClient::connect_with_certificate(fixture, Some(&admin)).await;
         let env = fixture.runtime.env();
         let dir = fixture.dir.path();
-        let key = HostKey::open(env, dir, "due.key").await.unwrap();
+        let key = kactor_apiserver::open_host_key(env, dir, "due.key").await.unwrap();
         let request = HostCsr::parse(&key.csr("due", RequestedUsage::Both).unwrap()).unwrap();
-        let short_lived_pki = Pki::open(env, &dir.join("pki")).await.unwrap();
+        let short_lived_pki = kactor_apiserver::open_pki(env, &dir.join("pki")).await.unwrap();
         let short_lived_pki = short_lived_pki.with_lifetime(Duration::ZERO);
-        let due = short_lived_pki.issue_host(env, "due", &request, GrantedUsage::Both).unwrap();
+        let due =
+            short_lived_pki.issue_host(env.wall(), "due", &request, GrantedUsage::Both).unwrap();
         let due = TlsIdentity { cert_pem: due.pem, key_pem: key.pem() };
-        let (pki, names) = (Pki::open(env, &dir.join("pki")).await.unwrap(), fixture.names.clone());
+        let (pki, names) = (
+            kactor_apiserver::open_pki(env, &dir.join("pki")).await.unwrap(),
+            fixture.names.clone(),
+        );
         let (renewal_env, issue_env) = (env.clone(), env.clone());
-        let issue = Arc::new(move || pki.issue_serving(&issue_env, &names));
+        let issue = Arc::new(move || pki.issue_serving(issue_env.wall(), &names));
         let renewal = rotation::spawn_renewal(&renewal_env, fixture.serving.clone(), &due, issue);
         loop {
             let (_, current) = TestClient::connect_with_certificate(fixture, Some(&admin)).await;

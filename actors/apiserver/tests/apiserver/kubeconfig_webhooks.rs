@@ -14,8 +14,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kactor_api::audit::AuditPolicy;
 use kactor_api::{ApiOptions, AuthorizerChain, ReviewVersion, TokenWebhook, WebhookEndpoint};
-use kactor_apiserver::{ApiServerLimits, CertificateSubject, EgressClient, Pki, kubeconfig};
+use kactor_apiserver::{ApiServerLimits, EgressClient, kubeconfig};
 use kactor_json::{Value, json};
+use kactor_pki::{CertificateSubject, Pki};
 use kactor_runtime::env::{Env, Executor};
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
@@ -35,11 +36,11 @@ type ReviewFn = fn(&Value) -> Value;
 /// Starts a webhook with its own CA that requires a client certificate from that CA.
 async fn start_webhook(env: &Env, review_fn: ReviewFn) -> (WebhookEndpoint, RequestLog) {
     let (env, dir) = (env.clone(), tempfile::tempdir().unwrap());
-    let webhook_pki = Pki::open(&env, &dir.path().join("webhook")).await.unwrap();
+    let webhook_pki = kactor_apiserver::open_pki(&env, &dir.path().join("webhook")).await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let server = format!("https://{}/review?for=test", listener.local_addr().unwrap());
-    let client = webhook_pki.issue_client(&env, &CertificateSubject::node("api")).unwrap();
+    let client = webhook_pki.issue_client(env.wall(), &CertificateSubject::node("api")).unwrap();
     let mut config = kubeconfig::build("hook", &server, webhook_pki.ca_pem(), &client);
     config["clusters"][0]["cluster"]["tls-server-name"] = json!("hook.example.com");
     config["users"][0]["user"]["token"] = json!("api-token");
@@ -69,7 +70,7 @@ async fn start_webhook(env: &Env, review_fn: ReviewFn) -> (WebhookEndpoint, Requ
 fn acceptor(env: &Env, webhook_pki: &Pki) -> TlsAcceptor {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(webhook_pki.ca_pem().as_bytes()).unwrap()).unwrap();
-    let serving = webhook_pki.issue_node_serving(env, "hook.example.com", &[]).unwrap();
+    let serving = webhook_pki.issue_node_serving(env.wall(), "hook.example.com", &[]).unwrap();
     let chain = CertificateDer::pem_slice_iter(serving.cert_pem.as_bytes()).map(Result::unwrap);
     let key = PrivateKeyDer::from_pem_slice(serving.key_pem.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -205,7 +206,8 @@ fn authorizer_webhook_covers_paths_streams_and_impersonation_and_is_audited() {
         fixture.audit.policy.set(AuditPolicy::parse(POLICY).unwrap()).unwrap();
         let client_for = async |user: &str| {
             let subject = CertificateSubject { user: user.to_owned(), groups: Vec::new() };
-            let identity = fixture.pki.issue_client(fixture.runtime.env(), &subject).unwrap();
+            let identity =
+                fixture.pki.issue_client(fixture.runtime.env().wall(), &subject).unwrap();
             TestClient::connect(fixture, Some(&identity)).await
         };
         let (jane, joe) = (client_for("jane").await, client_for("joe").await);

@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use kactor_apiserver::CertificateSubject;
 use kactor_json::Value;
+use kactor_pki::CertificateSubject;
 
 use crate::fixture::TestServer;
 

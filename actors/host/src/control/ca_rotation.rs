@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kactor_api::{Api, Status, rotation_error_status};
-use kactor_apiserver::pki::{CaPhase, CaSet};
 use kactor_cluster::records::{ClusterRecords, RecordError};
+use kactor_pki::{CaPhase, CaSet};
 use kactor_protocol::certificates::{CaSyncStatus, SyncCa};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
@@ -106,7 +106,7 @@ impl CaRotation {
                 ca_set.offline_hosts.iter().filter(|it| behind.contains(it)).cloned().collect();
             let next = match &ca_set.phase {
                 CaPhase::Staged { next } => {
-                    ca_set.switch(env, next, &keys).map_err(|it| internal(it.into()))?
+                    ca_set.switch(env.wall(), next, &keys).map_err(|it| internal(it.into()))?
                 }
                 CaPhase::Switched { .. } if revoke_old => {
                     self.revoke_join_tokens(deadline).await?;
@@ -152,7 +152,8 @@ impl CaRotation {
                 return Ok(());
             }
         }
-        let (ca_set, key) = latest.stage(self.system.env()).map_err(|it| internal(it.into()))?;
+        let (ca_set, key) =
+            latest.stage(self.system.env().wall()).map_err(|it| internal(it.into()))?;
         self.commit(record, CaFile { ca_set, keys: vec![key] }, deadline).await
     }
 

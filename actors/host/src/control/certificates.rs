@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_api::ServiceRange;
-use kactor_apiserver::pki::{ApprovedCsr, GrantedUsage, HostCertificate, HostCsr, RequestedUsage};
-use kactor_apiserver::{HostMembership, Pki, PkiError};
+use kactor_apiserver::HostMembership;
 use kactor_cluster::host::{HostRecord, HostRole, Hosts};
 use kactor_cluster::records::UnreadableHosts;
 use kactor_controllers::certificate_requests::{SignFn, SigningRequest};
+use kactor_pki::{
+    ApprovedCsr, GrantedUsage, HostCertificate, HostCsr, Pki, PkiError, RequestedUsage,
+};
 use kactor_protocol::HostId;
 use kactor_runtime::env::Env;
 
@@ -44,7 +46,7 @@ impl CertificateIssuer<'_> {
             usage => usage,
         };
         let granted = granted_usage(role, requested, san_address.as_slice());
-        self.pki.issue_host(self.env, host.as_str(), request, granted)
+        self.pki.issue_host(self.env.wall(), host.as_str(), request, granted)
     }
 }
 
@@ -64,7 +66,7 @@ pub fn csr_signer_for(env: &Env, pki: Box<dyn Fn() -> Arc<Pki> + Send + Sync>) -
             usages: &request.usages,
             lifetime: Duration::from_secs(request.lifetime_seconds),
         };
-        let issued = pki().issue_for_csr(&env, &requested);
+        let issued = pki().issue_for_csr(env.wall(), &requested);
         issued.map_err(|it| error_chain(&anyhow::Error::from(it)))
     })
 }

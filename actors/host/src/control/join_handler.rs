@@ -13,7 +13,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kactor_api::{Api, ServiceRange, Status, StatusReason};
-use kactor_apiserver::pki::{HostCertificate, HostCsr, is_api_name, key_hash};
 use kactor_apiserver::{ClusterHandler, ClusterRequest, HostMembership};
 use kactor_cluster::host::{HostRecord, HostRole, KeyHash, known_hosts};
 use kactor_cluster::join::{
@@ -23,6 +22,7 @@ use kactor_cluster::join_policy::JoiningHost;
 use kactor_cluster::records::{ClusterRecords, RecordError};
 use kactor_cluster::token::{TokenRecord, TokenRole, split_credential};
 use kactor_json::{Value, json};
+use kactor_pki::{HostCertificate, HostCsr, is_api_name, key_hash};
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId, Timestamp};

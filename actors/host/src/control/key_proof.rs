@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kactor_api::{Api, INTERNAL_GROUP, KeyTrust};
-use kactor_apiserver::Pki;
 use kactor_cluster::host::KeyHash;
 use kactor_cluster::records::ClusterRecords;
+use kactor_pki::Pki;
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;
 use kactor_protocol::{ErrorChain, HostId};

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use kactor_api::ServiceRange;
-use kactor_apiserver::pki::{GrantedUsage, HostCsr, HostKey, RequestedUsage};
 use kactor_cluster::host::{HostRecord, HostRole, Hosts, KeyHash, KnownHost, known_hosts};
 use kactor_cluster::hosts_actor::{HostInfo, LocalHost};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::HostActorsConfig;
+use kactor_pki::{GrantedUsage, HostCsr, RequestedUsage};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::message::PeerRole;
@@ -91,12 +91,12 @@ impl LocalControlHost {
         let pki = shared_pki.current();
         let name = &config.node_name;
         let host = HostId::new(name).with_context(|| format!("--node-name {name}"))?;
-        let key = HostKey::open(env, &config.dir.host_dir(), HOST_KEY)
+        let key = kactor_apiserver::open_host_key(env, &config.dir.host_dir(), HOST_KEY)
             .await
             .context("failed to load the host key")?;
         let request = key.csr(name, RequestedUsage::Both)?;
         let certificate = HostCsr::parse(&request)
-            .and_then(|it| pki.issue_host(env, name, &it, GrantedUsage::Both))
+            .and_then(|it| pki.issue_host(env.wall(), name, &it, GrantedUsage::Both))
             .context("failed to issue this host's certificate")?;
         ProtectedFile::HostCertificate.write(&config.dir, certificate.pem.as_bytes())?;
         let directory = HostDirectory::new();
@@ -140,7 +140,7 @@ impl LocalControlHost {
         let (env, name, renewal_config) = (env.clone(), name.clone(), renewal.clone());
         shared_pki.on_change(move |pki| {
             let issued = pki.issue_host(
-                &env,
+                env.wall(),
                 &name,
                 &HostCsr::parse(&renewal_config.csr)?,
                 GrantedUsage::Both,

@@ -11,12 +11,11 @@ use anyhow::Context;
 use kactor_api::{EncryptionKey, ServiceRange};
 use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
 use kactor_apiserver::tls::{self, ServingCertificate};
-use kactor_apiserver::{
-    ApiServer, CertificateSubject, CheckScope, HealthCheck, Listener, ServingNames,
-};
+use kactor_apiserver::{ApiServer, CheckScope, HealthCheck, Listener};
 use kactor_cluster::host::Hosts;
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
+use kactor_pki::{CertificateSubject, ServingNames};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use parking_lot::Mutex;
@@ -121,7 +120,7 @@ impl ApiServingCert {
             let mut names = names.clone();
             names.addresses.extend(&*addresses.lock());
             names.addresses.extend(&*lb_addresses.lock());
-            issuer.current().issue_serving_with_names(&issuer_env, &names, &extra_dns_names)
+            issuer.current().issue_serving_with_names(issuer_env.wall(), &names, &extra_dns_names)
         });
         let first = issue()?;
         let serving = Arc::new(ServingCertificate::new(&first)?);
@@ -207,11 +206,13 @@ pub(super) fn listen(
     let tls = tls::server_with_rotation(&serving_cert.serving, pki.current().ca_pem())?;
     let host_key = std::fs::read_to_string(config.dir.host_dir().join(HOST_KEY))
         .context("failed to read the host key")?;
-    serving_cert.serving.set_host_key(&pki.current().issue_host_key_serving(env, &host_key)?)?;
+    serving_cert
+        .serving
+        .set_host_key(&pki.current().issue_host_key_serving(env.wall(), &host_key)?)?;
     let (issuer_env, clients, cert) = (env.clone(), tls.1.clone(), serving_cert.clone());
     pki.on_change(move |pki| {
         clients.set_ca(pki.ca_pem())?;
-        cert.serving.set_host_key(&pki.issue_host_key_serving(&issuer_env, &host_key)?)?;
+        cert.serving.set_host_key(&pki.issue_host_key_serving(issuer_env.wall(), &host_key)?)?;
         let _guard = cert.reissue_lock.lock();
         Ok(cert.serving.set(&(cert.issue)()?)?)
     });
@@ -250,8 +251,11 @@ impl AdminKubeconfigIssuer {
     /// copy need not be replaced again when the old CA is revoked.
     pub fn issue(&self) -> anyhow::Result<Value> {
         let pki = self.pki.current();
-        let admin =
-            pki.issue_client_with_lifetime(&self.env, &CertificateSubject::admin(), self.lifetime);
+        let admin = pki.issue_client_with_lifetime(
+            self.env.wall(),
+            &CertificateSubject::admin(),
+            self.lifetime,
+        );
         let admin = admin.context("failed to issue the admin certificate")?;
         let mut server = self.listen;
         if server.ip().is_unspecified() {

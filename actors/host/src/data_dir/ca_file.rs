@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kactor_apiserver::pki::{CaSet, private_key_hash};
+use kactor_pki::{CaSet, private_key_hash};
 use serde::{Deserialize, Serialize};
 
 use super::copies::{Copies, ProtectedFile};

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use anyhow::{Context, bail};
-use kactor_apiserver::pki::{is_signed_by, key_hash, private_key_hash};
 use kactor_cluster::host::HostRole;
+use kactor_pki::{is_signed_by, key_hash, private_key_hash};
 use kactor_replica::data_dir::read_identity;
 use kactor_runtime::env::Env;
 

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use kactor_apiserver::{TlsIdentity, system_roots_pem, tls_client_config};
+use kactor_apiserver::{system_roots_pem, tls_client_config};
 use kactor_drivers::RegistryAuth;
 use kactor_images::keyring::decode_auth;
 use kactor_images::registry::hosts::{
     EndpointAddress, HostSettings, LoadTlsConfig, Mirror, RegistryHosts, RegistrySettingError,
     Rewrite, WILDCARD,
 };
+use kactor_pki::TlsIdentity;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;

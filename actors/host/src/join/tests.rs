@@ -53,10 +53,10 @@ fn joined_host_needs_no_flags_and_rejects_other_cluster() {
 #[test]
 fn trusts_only_the_ca_that_the_token_pins() {
     let [ours, other] = [dir(), dir()].map(|(_temp, dir)| {
-        let pki = futures::executor::block_on(pki::Pki::open(&Env::host(), &dir.pki()));
+        let pki = futures::executor::block_on(kactor_apiserver::open_pki(&Env::host(), &dir.pki()));
         pki.unwrap().ca_pem().to_owned()
     });
-    let token = target(pki::key_hash(&ours).unwrap()).token;
+    let token = target(kactor_pki::key_hash(&ours).unwrap()).token;
     for bundle in
         [format!("{ours}{other}"), format!("{other}{ours}"), ours.replace('\n', "\r\n") + &other]
     {

@@ -336,7 +336,7 @@ mod tests {
         ] {
             let peer = ClientIdentity::Verified {
                 chain: Vec::new(),
-                subject: kactor_apiserver::CertificateSubject {
+                subject: kactor_pki::CertificateSubject {
                     user: user.to_owned(),
                     groups: Vec::new(),
                 },

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use kactor_apiserver::pki::private_key_hash;
 use kactor_host::data_dir::DataDir;
 use kactor_host::data_dir::ca_file::CaFile;
 use kactor_host::data_dir::copies::ProtectedFile;
@@ -12,6 +11,7 @@ use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::store_swap::{create_private_dir, unused_backup_dir};
 use kactor_host::data_dir::stored_file::write_private;
 use kactor_host::replica::snapshot::check_keys;
+use kactor_pki::private_key_hash;
 use kactor_replica::data_dir::read_identity;
 use kactor_runtime::env::Env;
 

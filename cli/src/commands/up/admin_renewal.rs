@@ -130,8 +130,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use kactor_apiserver::Pki;
-    use kactor_apiserver::pki::CERTIFICATE_LIFETIME;
+    use kactor_pki::CERTIFICATE_LIFETIME;
     use kactor_protocol::Timestamp;
     use kactor_runtime::env::{BoxFuture, Clock, HostRuntime};
 
@@ -167,7 +166,7 @@ mod tests {
         let env = Env { clock: shifted.clone(), ..runtime.env().clone() };
         let dir = DataDir::find(Some(&temp.path().join("data"))).unwrap();
         std::fs::create_dir(dir.root()).unwrap();
-        let pki = runtime.block_on(Pki::open(&env, &dir.pki())).unwrap().unwrap();
+        let pki = runtime.block_on(kactor_apiserver::open_pki(&env, &dir.pki())).unwrap().unwrap();
         let listen = ([127, 0, 0, 1], 6443).into();
         let pki = kactor_host::shared_pki::SharedPki::open(&dir, pki).unwrap();
         let issuer = AdminKubeconfigIssuer::new(&env, &pki, listen, CERTIFICATE_LIFETIME);

@@ -3,7 +3,6 @@
 use std::convert::Infallible;
 use std::process::ExitCode;
 
-use kactor_apiserver::pki;
 use kactor_cluster::host::HostRole;
 use kactor_host::config::HostConfig;
 use kactor_host::data_dir::DataDir;
@@ -28,7 +27,8 @@ use crate::signals::StopSignals;
 pub(super) fn must_join(dir: &DataDir, identity: Option<&HostIdentity>, now: Timestamp) -> bool {
     let Some(identity) = identity.filter(|it| it.joined) else { return true };
     let certificate = std::fs::read_to_string(dir.host_certificate()).unwrap_or_default();
-    let is_expired = pki::validity(&certificate).is_none_or(|(_, not_after)| not_after <= now);
+    let is_expired =
+        kactor_pki::validity(&certificate).is_none_or(|(_, not_after)| not_after <= now);
     // A control host issues its own certificate at every start.
     identity.role == HostRole::Worker && is_expired
 }

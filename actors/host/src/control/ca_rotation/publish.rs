@@ -5,10 +5,9 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kactor_api::{Api, Resource, Status};
-use kactor_apiserver::Pki;
-use kactor_apiserver::pki::CaSet;
 use kactor_json::{Value, json};
 use kactor_objects::kinds::secret::SERVICE_ACCOUNT_TOKEN;
+use kactor_pki::{CaSet, Pki};
 use kactor_protocol::store::Key;
 
 use crate::control::internal_client::InternalClient;

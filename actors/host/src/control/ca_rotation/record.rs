@@ -2,7 +2,7 @@
 //! rotation. It holds certificates but no private keys.
 
 use kactor_api::{INTERNAL_GROUP, Status, rotation_error_status};
-use kactor_apiserver::pki::CaSet;
+use kactor_pki::CaSet;
 use kactor_protocol::ids::{Revision, Uid};
 use kactor_protocol::store::{Key, Precondition, Propose, StoreValue, Write};
 use kactor_protocol::time::Deadline;

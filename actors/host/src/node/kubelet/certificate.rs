@@ -28,7 +28,7 @@ pub fn issue_and_renew(
     let issue: IssueServingCertFn = Arc::new(move || {
         let addresses = fixed.iter().copied().chain(host_facts::addresses(listen));
         issuer.current().issue_node_serving(
-            &issue_env,
+            issue_env.wall(),
             &node,
             &Vec::from_iter(BTreeSet::from_iter(addresses)),
         )

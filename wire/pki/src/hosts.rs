@@ -8,10 +8,8 @@
 //! kubelet serving signer from the API's CA.
 
 use std::net::IpAddr;
-use std::path::Path;
 
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::env::Env;
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose, KeyPair,
     KeyUsagePurpose, PublicKeyData, SanType,
@@ -21,7 +19,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::pem::Pem;
 
-use super::{CertificateSubject, Pki, PkiError, base_params, files};
+use crate::{CertificateSubject, Pki, PkiError, PrivateKey, base_params};
 
 /// Maximum size of a CSR; a normal one is about one kilobyte.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
@@ -31,17 +29,8 @@ const NODES_GROUP: &str = "system:nodes";
 pub struct HostKey(KeyPair);
 
 impl HostKey {
-    /// Loads the key `name` from `dir`, or generates and stores one there. This syncs files.
-    pub async fn open(env: &Env, dir: &Path, name: &str) -> Result<Self, PkiError> {
-        let path = dir.join(name);
-        if env.disk.exists(&path) {
-            return super::load_key(&*env.disk, &path).map(Self);
-        }
-        let issue_error =
-            |source| PkiError::Issue { subject: "this host's key".to_owned(), source };
-        let key = KeyPair::generate().map_err(issue_error)?;
-        files::write_all(env, dir, &[(name, &key.serialize_pem())]).await?;
-        Ok(Self(key))
+    pub fn new(key: PrivateKey) -> Self {
+        Self(key.0)
     }
 
     /// The private key, in PEM.
@@ -138,13 +127,13 @@ impl Pki {
     /// Issues a certificate for the key in `request` to the host `name`, with only the granted usage.
     pub fn issue_host(
         &self,
-        env: &Env,
+        now: Timestamp,
         name: &str,
         request: &HostCsr,
         granted: GrantedUsage<'_>,
     ) -> Result<HostCertificate, PkiError> {
         let subject = format!("system:node:{name}");
-        let mut params = base_params(env, &subject, self.lifetime);
+        let mut params = base_params(now, &subject, self.lifetime);
         params.distinguished_name.push(DnType::OrganizationName, NODES_GROUP);
         let own_name = || name.try_into().ok().filter(|_| !is_api_name(name)).map(SanType::DnsName);
         let (server, client) =

@@ -11,16 +11,16 @@
 
 use std::sync::Arc;
 
-use kactor_runtime::env::Env;
+use kactor_protocol::Timestamp;
 use rcgen::{CertificateParams, Issuer, KeyPair, PublicKeyData};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use x509_parser::pem::parse_x509_pem;
 
-use super::derived::{DerivedCa, FRONT_PROXY_CA, KUBELET_CA, derive_keyring_key};
-use super::{
+use crate::derived::{DerivedCa, FRONT_PROXY_CA, KUBELET_CA, derive_keyring_key};
+use crate::{
     CA_LIFETIME, CA_NOT_BEFORE, FrontProxy, Pki, PkiError, TlsIdentity, base_params, key_hash,
-    mark_as_ca, to_datetime,
+    mark_as_ca, random_u64, to_datetime,
 };
 
 /// A reserved TLS server name (SNI). For this name, a control host presents a certificate for its own host key instead
@@ -84,18 +84,18 @@ impl CaSet {
     }
 
     /// Generates a new CA and stages it. Returns the new state and the CA's private key.
-    pub fn stage(&self, env: &Env) -> Result<(Self, String), PkiError> {
+    pub fn stage(&self, now: Timestamp) -> Result<(Self, String), PkiError> {
         let key = KeyPair::generate().map_err(ca_error)?;
         // Clients find an issuer by its name, so each CA has its own.
-        let name = format!("kactor-ca-{:08x}", env.random_u64() >> 32);
-        let next = ca_params(env, &name).self_signed(&key).map_err(ca_error)?.pem();
+        let name = format!("kactor-ca-{:08x}", random_u64() >> 32);
+        let next = ca_params(now, &name).self_signed(&key).map_err(ca_error)?.pem();
         Ok((Self { phase: CaPhase::Staged { next }, ..self.clone() }, key.serialize_pem()))
     }
 
     /// Makes the staged CA `next` the signing one. `keys` must include the private keys of both.
-    pub fn switch(&self, env: &Env, next: &str, keys: &[String]) -> Result<Self, PkiError> {
+    pub fn switch(&self, now: Timestamp, next: &str, keys: &[String]) -> Result<Self, PkiError> {
         let issuer = Issuer::from_ca_cert_pem(&self.signing, find_key(&self.signing, keys)?);
-        let mut params = ca_params(env, &common_name(next).ok_or(PkiError::MissingCaKey)?);
+        let mut params = ca_params(now, &common_name(next).ok_or(PkiError::MissingCaKey)?);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(&find_key(next, keys)?, &issuer.map_err(ca_error)?);
         let mut set = self.clone();
@@ -169,9 +169,13 @@ impl Pki {
 
     /// Issues the serving certificate for `HOST_SERVER_NAME`, which authenticates a control host to the hosts that
     /// fetch the CAs from it. It has a CA's lifetime, because those hosts also compare the key with the host's record.
-    pub fn issue_host_key_serving(&self, env: &Env, key: &str) -> Result<TlsIdentity, PkiError> {
+    pub fn issue_host_key_serving(
+        &self,
+        now: Timestamp,
+        key: &str,
+    ) -> Result<TlsIdentity, PkiError> {
         let issue_error = |source| PkiError::Issue { subject: HOST_SERVER_NAME.to_owned(), source };
-        let mut params = base_params(env, HOST_SERVER_NAME, CA_LIFETIME);
+        let mut params = base_params(now, HOST_SERVER_NAME, CA_LIFETIME);
         params.not_before = to_datetime(CA_NOT_BEFORE);
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
         let name = HOST_SERVER_NAME.try_into().map_err(issue_error)?;
@@ -181,7 +185,7 @@ impl Pki {
         Ok(self.with_cross_certificates(TlsIdentity { cert_pem, key_pem: key.to_owned() }))
     }
 
-    pub(super) fn with_cross_certificates(&self, mut serving: TlsIdentity) -> TlsIdentity {
+    pub(crate) fn with_cross_certificates(&self, mut serving: TlsIdentity) -> TlsIdentity {
         let chain = self.rotation.iter().flat_map(|it| &it.ca_set.cross_certificates);
         serving.cert_pem.extend(chain.map(String::as_str));
         serving
@@ -189,7 +193,7 @@ impl Pki {
 }
 
 /// The additional state of a `Pki` once a CA rotation has started.
-pub(super) struct RotatedCas {
+pub(crate) struct RotatedCas {
     ca_set: CaSet,
     /// The derived CAs that take over at the revocation; empty if only one CA is trusted.
     pub next_kubelet_ca: String,
@@ -197,8 +201,8 @@ pub(super) struct RotatedCas {
     keyring_keys: Vec<[u8; 32]>,
 }
 
-fn ca_params(env: &Env, name: &str) -> CertificateParams {
-    let mut params = base_params(env, name, CA_LIFETIME);
+pub(crate) fn ca_params(now: Timestamp, name: &str) -> CertificateParams {
+    let mut params = base_params(now, name, CA_LIFETIME);
     params.not_before = to_datetime(CA_NOT_BEFORE);
     mark_as_ca(&mut params);
     params
@@ -222,6 +226,6 @@ fn find_key(certificate: &str, keys: &[String]) -> Result<KeyPair, PkiError> {
         .ok_or(PkiError::MissingCaKey)
 }
 
-fn ca_error(source: rcgen::Error) -> PkiError {
+pub(crate) fn ca_error(source: rcgen::Error) -> PkiError {
     PkiError::Issue { subject: "the cluster's CA".to_owned(), source }
 }

@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
-use super::wire;
+use crate::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
+use crate::wire;
 
 /// Why a JSON value cannot be encoded. Stored objects have been validated, so this is never a client error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -8,9 +8,9 @@
 use bytes::Bytes;
 use kactor_json::{JsonCursor, JsonIndex, is_unescaped};
 
-use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
-use super::encode::{EncodeError, put_field, put_indexed};
-use super::wire;
+use crate::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
+use crate::encode::{EncodeError, put_field, put_indexed};
+use crate::wire;
 
 /// Messages that are nested deeper are cached only as a whole. Each level holds another copy of the text.
 const DEPTH_MAX: usize = 3;

@@ -2,14 +2,13 @@
 //! frames.
 
 use bytes::Bytes;
-use kactor_api::ApiResponseBody;
 use kactor_json::{JsonIndex, Value};
 
-use super::decode::{Decoder, ProtobufError};
-use super::descriptors::{ProtoDescriptor, list_meta, type_of};
-use super::encode::{EncodeError, put_indexed};
-use super::list_encoder::ListEncoder;
-use super::wire::{self, WireValue};
+use crate::decode::{Decoder, ProtobufError};
+use crate::descriptors::{ProtoDescriptor, list_meta, type_of};
+use crate::encode::{EncodeError, put_indexed};
+use crate::list_encoder::ListEncoder;
+use crate::wire::{self, WireValue};
 
 const MAGIC: &[u8] = b"k8s\0";
 /// `contentEncoding` and `contentType`, fields 3 and 4, which Go writes although they are empty.
@@ -99,32 +98,51 @@ pub fn encode_text(json: Bytes) -> Result<Bytes, EncodeError> {
     Ok(Bytes::from(out))
 }
 
-/// Encodes a list item by item, and frees each chunk of JSON after its last item. The chunks must be sent in order.
-/// Yields to other tasks between chunks.
-pub async fn encode_list(json: ApiResponseBody) -> Result<Vec<Bytes>, EncodeError> {
-    let (list, mut items) = json.into_list();
-    let (api_version, kind) = (text(&list, "apiVersion"), text(&list, "kind"));
-    let message_type = require_type(api_version, kind.strip_suffix("List").unwrap_or(kind))?;
-    let mut chunks = vec![Bytes::new()]; // A placeholder for the header, which contains the total length.
-    let (mut buffer, mut index) = (Vec::new(), JsonIndex::default());
-    index.load(Bytes::from(list["metadata"].to_string()));
-    put_indexed(&mut buffer, 1, list_meta(), &index)?;
-    let mut encoder = ListEncoder::new(message_type);
-    while let Some(text) = items.next_text() {
-        let len = encoder.put_item(&mut buffer, 2, text)?;
-        items.advance(len);
-        if buffer.len() >= CHUNK_BYTES {
-            chunks.push(Bytes::copy_from_slice(&buffer));
-            buffer.clear();
-            tokio::task::yield_now().await;
-        }
+/// Encodes a list item by item, into chunks that must be sent in order.
+pub struct ListWriter {
+    header: Vec<u8>,
+    /// The first is a placeholder for the header, which contains the total length.
+    chunks: Vec<Bytes>,
+    buffer: Vec<u8>,
+    encoder: ListEncoder,
+}
+
+impl ListWriter {
+    /// Starts with the version, kind and metadata of `list`.
+    pub fn new(list: &Value) -> Result<Self, EncodeError> {
+        let (api_version, kind) = (text(list, "apiVersion"), text(list, "kind"));
+        let message_type = require_type(api_version, kind.strip_suffix("List").unwrap_or(kind))?;
+        let (mut buffer, mut index) = (Vec::new(), JsonIndex::default());
+        index.load(Bytes::from(list["metadata"].to_string()));
+        put_indexed(&mut buffer, 1, list_meta(), &index)?;
+        let (header, encoder) =
+            (envelope_header(api_version, kind), ListEncoder::new(message_type));
+        Ok(Self { header, chunks: vec![Bytes::new()], buffer, encoder })
     }
-    chunks.push(Bytes::from(buffer));
-    let mut header = envelope_header(api_version, kind);
-    wire::put_length(&mut header, 2, chunks.iter().map(Bytes::len).sum());
-    chunks[0] = Bytes::from(header);
-    chunks.push(Bytes::from_static(TRAILER));
-    Ok(chunks)
+
+    /// Adds the item that `json` starts with, and returns the length of its JSON.
+    pub fn put_item(&mut self, json: &Bytes) -> Result<usize, EncodeError> {
+        self.encoder.put_item(&mut self.buffer, 2, json)
+    }
+
+    /// Returns whether it ended a chunk.
+    pub fn end_chunk_if_full(&mut self) -> bool {
+        let is_full = self.buffer.len() >= CHUNK_BYTES;
+        if is_full {
+            self.chunks.push(Bytes::copy_from_slice(&self.buffer));
+            self.buffer.clear();
+        }
+        is_full
+    }
+
+    pub fn finish(self) -> Vec<Bytes> {
+        let Self { mut header, mut chunks, buffer, .. } = self;
+        chunks.push(Bytes::from(buffer));
+        wire::put_length(&mut header, 2, chunks.iter().map(Bytes::len).sum());
+        chunks[0] = Bytes::from(header);
+        chunks.push(Bytes::from_static(TRAILER));
+        chunks
+    }
 }
 
 /// Encodes one watch event: a four-byte length, then a `WatchEvent`. The event has no envelope, but its object does.

@@ -253,8 +253,8 @@ proptest! {
     #[test]
     fn arbitrary_body_does_not_panic(raw in proptest::collection::vec(any::<u8>(), 0..200), kind in 0_usize..3) {
         let (api_version, kind) = [("v1", "Pod"), ("apps/v1", "Deployment"), ("v1", "DeleteOptions")][kind];
-        crate::fuzz::check_protobuf(&envelope(api_version, kind, &raw));
-        crate::fuzz::check_protobuf(&[MAGIC, &raw].concat());
+        fuzz::check_decode(&envelope(api_version, kind, &raw));
+        fuzz::check_decode(&[MAGIC, &raw].concat());
     }
 
     #[test]

@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::pin::pin;
 
 use bytes::Bytes;
-use futures::FutureExt;
-use futures::executor::block_on;
-use kactor_api::ApiResponseBody;
 use kactor_json::{JsonIndex, Value, json};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use serde::Deserialize;
 
-use super::super::descriptors::{TYPES, type_of};
-use super::super::list_encoder::ListEncoder;
-use super::super::{decode, encode, encode_list, encode_watch_frame};
 use super::*;
+use crate::descriptors::{TYPES, type_of};
+use crate::list_encoder::ListEncoder;
+use crate::{ListWriter, decode, encode, encode_watch_frame};
 
 #[derive(Deserialize)]
 struct Sample {
@@ -26,7 +22,7 @@ struct Sample {
 }
 
 fn samples() -> BTreeMap<String, Sample> {
-    let packed = include_bytes!("../../../testdata/samples.json.deflate");
+    let packed = include_bytes!("../../testdata/samples.json.deflate");
     let mut text = Vec::new();
     flate2::read::DeflateDecoder::new(&packed[..]).read_to_end(&mut text).unwrap();
     serde_json::from_slice(&text).unwrap()
@@ -223,14 +219,14 @@ fn crd_schema_round_trips_in_every_form() {
 #[test]
 fn list_is_encoded_in_chunks_that_form_one_message() {
     let map = |n: usize| json!({"data": {"n": n.to_string(), "x": "x".repeat(3000)}});
-    let prefix =
-        r#"{"apiVersion":"v1","kind":"ConfigMapList","metadata":{"resourceVersion":"7"},"items":["#;
-    let items: Vec<String> = (0..60).map(|n| map(n).to_string()).collect();
-    let json = vec![Bytes::from(prefix), Bytes::from(items.join(",") + "]}")];
-    let chunks = encode_list(ApiResponseBody::from_chunks(json));
-    let mut chunks = pin!(chunks);
-    assert!(chunks.as_mut().now_or_never().is_none(), "it yields before the list is complete");
-    let chunks = block_on(chunks).unwrap();
+    let list =
+        json!({"apiVersion": "v1", "kind": "ConfigMapList", "metadata": {"resourceVersion": "7"}});
+    let mut writer = ListWriter::new(&list).unwrap();
+    for n in 0..60 {
+        writer.put_item(&Bytes::from(map(n).to_string())).unwrap();
+        writer.end_chunk_if_full();
+    }
+    let chunks = writer.finish();
     assert!(chunks.len() > 4, "the list is never held in one buffer");
     let decoded = decode(&chunks.concat()).unwrap().object;
     assert_eq!(decoded["metadata"], json!({"resourceVersion": "7"}));

@@ -5,15 +5,14 @@
 
 use std::time::Duration;
 
-use kactor_api::FRONT_PROXY_COMMON_NAME;
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::env::Env;
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose;
 
-use super::derived::DerivedCa;
-use super::{CERTIFICATE_LIFETIME, PkiError, TlsIdentity, base_params, issue};
+use crate::derived::DerivedCa;
+use crate::{CERTIFICATE_LIFETIME, PkiError, TlsIdentity, base_params, issue};
 
+pub const FRONT_PROXY_COMMON_NAME: &str = "front-proxy-client";
 /// How long one certificate is used.
 const REISSUE_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -24,7 +23,7 @@ pub struct FrontProxy {
 }
 
 impl FrontProxy {
-    pub(super) fn new(ca: DerivedCa) -> Self {
+    pub(crate) fn new(ca: DerivedCa) -> Self {
         Self { ca, latest: Mutex::default() }
     }
 
@@ -33,8 +32,7 @@ impl FrontProxy {
         &self.ca.pem
     }
 
-    pub fn identity(&self, env: &Env) -> Result<TlsIdentity, PkiError> {
-        let now = env.wall();
+    pub fn identity(&self, now: Timestamp) -> Result<TlsIdentity, PkiError> {
         let mut latest = self.latest.lock();
         // Also reissue if the clock was set back, because the certificate may not be valid yet.
         let is_current =
@@ -42,7 +40,7 @@ impl FrontProxy {
         if let Some((_, identity)) = latest.as_ref().filter(|it| is_current(it.0)) {
             return Ok(identity.clone());
         }
-        let mut params = base_params(env, FRONT_PROXY_COMMON_NAME, CERTIFICATE_LIFETIME);
+        let mut params = base_params(now, FRONT_PROXY_COMMON_NAME, CERTIFICATE_LIFETIME);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         let identity = issue(params, &self.ca.issuer, FRONT_PROXY_COMMON_NAME)?;
         *latest = Some((now.plus(REISSUE_INTERVAL), identity.clone()));

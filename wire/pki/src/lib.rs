@@ -1,19 +1,18 @@
 //! The cluster's certificate authority, the certificates that it issues, and the service account signing key.
 //!
-//! Only the three things that cannot be recreated are stored on disk: the CA certificate, its key and the service
-//! account signing key (`ca.crt`, `ca.key` and `sa.key` in `DATA/pki`, mode 0600). Serving and admin certificates are
-//! issued at every start (for host certificates see `hosts.rs`), so they have no files that could expire, leak or
-//! disagree with the host's addresses. Invariants: files are written atomically, and an existing key is never replaced,
-//! because clients and nodes trust what it signed. After a rotation, the CAs of `ca_set.rs` supersede the one on disk.
+//! Only three things cannot be recreated: the CA certificate, its key and the service account signing key. Serving and
+//! admin certificates are issued at every start (for host certificates see `hosts.rs`), so they have no files that could
+//! expire, leak or disagree with the host's addresses. After a rotation, the CAs of `ca_set.rs` supersede the first one.
+//!
+//! The crate reads no clock and no file. Keys and serial numbers come from the operating system's random source.
+
+#![forbid(unsafe_code)]
 
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::ClientCas;
 use kactor_protocol::time::Timestamp;
-use kactor_runtime::env::{Disk, Env};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
@@ -22,7 +21,6 @@ use rcgen::{
 mod ca_set;
 mod csr;
 mod derived;
-mod files;
 mod front_proxy;
 mod hosts;
 
@@ -30,16 +28,12 @@ use ca_set::RotatedCas;
 pub use ca_set::{CaPhase, CaSet, HOST_SERVER_NAME};
 pub use csr::ApprovedCsr;
 use derived::{DerivedCa, FRONT_PROXY_CA, KUBELET_CA};
-pub use front_proxy::FrontProxy;
+pub use front_proxy::{FRONT_PROXY_COMMON_NAME, FrontProxy};
 pub use hosts::{
     GrantedUsage, HostCertificate, HostCsr, HostKey, RequestedUsage, allows_server_auth,
     ip_addresses, is_admin_certificate, is_api_name, is_signed_by, key_hash, private_key_hash,
     request_key_hash, validity,
 };
-
-const CA_CERT: &str = "ca.crt";
-const CA_KEY: &str = "ca.key";
-const TOKEN_KEY: &str = "sa.key";
 
 const CA_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
 /// The lifetime of issued certificates, the same as kubeadm's. Serving and host certificates are renewed after two
@@ -96,22 +90,10 @@ impl std::fmt::Debug for TlsIdentity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum PkiError {
-    #[error("failed to {action} {path}")]
-    Disk {
-        action: &'static str,
-        path: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
-    #[error(
-        "{dir} contains the cluster's ca.crt but {missing} is missing; copy it from another control \
-             host or from a backup"
-    )]
-    Incomplete { dir: PathBuf, missing: &'static str },
-    #[error("{path} is not valid PEM: {reason}; restore it from a backup of the data directory")]
-    Unreadable { path: PathBuf, reason: String },
     #[error("this host does not have the private key of one of the cluster's CAs")]
     MissingCaKey,
+    #[error("{0}")]
+    InvalidCaCertificate(rcgen::Error),
     #[error("invalid certificate signing request: {reason}")]
     InvalidCsr { reason: String },
     #[error("failed to issue a certificate for {subject}")]
@@ -120,6 +102,32 @@ pub enum PkiError {
         #[source]
         source: rcgen::Error,
     },
+}
+
+/// A P-256 key pair.
+pub struct PrivateKey(KeyPair);
+
+impl PrivateKey {
+    /// `subject` names the key's owner in an error.
+    pub fn generate(subject: &str) -> Result<Self, PkiError> {
+        let key = KeyPair::generate();
+        key.map(Self).map_err(|source| PkiError::Issue { subject: subject.to_owned(), source })
+    }
+
+    pub fn from_pem(pem: &str) -> Result<Self, rcgen::Error> {
+        KeyPair::from_pem(pem).map(Self)
+    }
+
+    pub fn pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+}
+
+/// The CAs that aggregated API servers verify the API server's clients and its front proxy with.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientCas {
+    pub client_ca: String,
+    pub front_proxy_ca: String,
 }
 
 /// The loaded CA and token key.
@@ -140,65 +148,23 @@ impl Pki {
         Self { lifetime: lifetime.min(CA_LIFETIME), ..self }
     }
 
-    /// Loads the CA from `dir`, or creates and stores a new one if there is none.
-    ///
-    /// This syncs files, so poll it only where blocking is allowed (`Executor::Blocking`, or before the executors start
-    /// serving).
-    pub async fn open(env: &Env, dir: &Path) -> Result<Self, PkiError> {
-        let disk = &*env.disk;
-        if !disk.exists(&dir.join(CA_CERT)) {
-            return Self::create(env, dir).await;
-        }
-        match [CA_KEY, TOKEN_KEY].into_iter().find(|it| !disk.exists(&dir.join(it))) {
-            None => Self::load(disk, dir),
-            Some(missing) => Err(PkiError::Incomplete { dir: dir.to_path_buf(), missing }),
-        }
-    }
-
-    fn load(disk: &dyn Disk, dir: &Path) -> Result<Self, PkiError> {
-        let ca_pem = files::read(disk, &dir.join(CA_CERT))?;
-        let ca_key = load_key(disk, &dir.join(CA_KEY))?;
-        let token_key = load_key(disk, &dir.join(TOKEN_KEY))?;
-        let kubelet_ca = DerivedCa::derive(&KUBELET_CA, &ca_key, &ca_pem)?;
-        let front_proxy = derive_front_proxy(&ca_key, &ca_pem)?;
-        let ca = Issuer::from_ca_cert_pem(&ca_pem, ca_key).map_err(|source| {
-            PkiError::Unreadable { path: dir.join(CA_CERT), reason: source.to_string() }
-        })?;
-        let lifetime = CERTIFICATE_LIFETIME;
+    pub fn new(
+        ca_pem: String,
+        ca_key: PrivateKey,
+        token_key: PrivateKey,
+    ) -> Result<Self, PkiError> {
+        let kubelet_ca = DerivedCa::derive(&KUBELET_CA, &ca_key.0, &ca_pem)?;
+        let front_proxy = derive_front_proxy(&ca_key.0, &ca_pem)?;
+        let ca =
+            Issuer::from_ca_cert_pem(&ca_pem, ca_key.0).map_err(PkiError::InvalidCaCertificate)?;
+        let (token_key, lifetime) = (token_key.0, CERTIFICATE_LIFETIME);
         Ok(Self { ca_pem, ca, kubelet_ca, front_proxy, token_key, lifetime, rotation: None })
     }
 
-    /// Creates the CA. Its certificate is renamed into place last, so while that file is missing, nothing trusts the CA
-    /// yet. Existing keys are kept: either the last start was killed during creation, or the certificate was lost, in
-    /// which case a new certificate for the same key is valid for everyone who trusts the old one.
-    async fn create(env: &Env, dir: &Path) -> Result<Self, PkiError> {
-        let issue_error =
-            |source| PkiError::Issue { subject: "the cluster's CA".to_owned(), source };
-        let load_or_generate = |name: &str| match env.disk.exists(&dir.join(name)) {
-            true => load_key(&*env.disk, &dir.join(name)),
-            false => KeyPair::generate().map_err(issue_error),
-        };
-        let key = load_or_generate(CA_KEY)?;
-        let token_key = load_or_generate(TOKEN_KEY)?;
-        let mut params = base_params(env, "kactor-ca", CA_LIFETIME);
-        params.not_before = to_datetime(CA_NOT_BEFORE);
-        mark_as_ca(&mut params);
-        let certificate = params.self_signed(&key).map_err(issue_error)?;
-        let ca_pem = certificate.pem();
-        files::write_all(
-            env,
-            dir,
-            &[
-                (CA_KEY, &key.serialize_pem()),
-                (TOKEN_KEY, &token_key.serialize_pem()),
-                (CA_CERT, &ca_pem),
-            ],
-        )
-        .await?;
-        let kubelet_ca = DerivedCa::derive(&KUBELET_CA, &key, &ca_pem)?;
-        let front_proxy = derive_front_proxy(&key, &ca_pem)?;
-        let (ca, lifetime) = (Issuer::new(params, key), CERTIFICATE_LIFETIME);
-        Ok(Self { ca_pem, ca, kubelet_ca, front_proxy, token_key, lifetime, rotation: None })
+    /// Returns the self-signed certificate of a cluster's first CA, in PEM.
+    pub fn first_ca_certificate(now: Timestamp, key: &PrivateKey) -> Result<String, PkiError> {
+        let certificate = ca_set::ca_params(now, "kactor-ca").self_signed(&key.0);
+        Ok(certificate.map_err(ca_set::ca_error)?.pem())
     }
 
     /// The trusted CA certificates, starting with the one that signs, as used in `kube-root-ca.crt`.
@@ -237,18 +203,22 @@ impl Pki {
     }
 
     /// Issues the API's serving certificate.
-    pub fn issue_serving(&self, env: &Env, names: &ServingNames) -> Result<TlsIdentity, PkiError> {
-        self.issue_serving_with_names(env, names, &[])
+    pub fn issue_serving(
+        &self,
+        now: Timestamp,
+        names: &ServingNames,
+    ) -> Result<TlsIdentity, PkiError> {
+        self.issue_serving_with_names(now, names, &[])
     }
 
     /// Like `issue_serving`, with additional DNS names.
     pub fn issue_serving_with_names(
         &self,
-        env: &Env,
+        now: Timestamp,
         names: &ServingNames,
         extra_dns_names: &[String],
     ) -> Result<TlsIdentity, PkiError> {
-        let mut params = base_params(env, "kube-apiserver", self.lifetime);
+        let mut params = base_params(now, "kube-apiserver", self.lifetime);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let mut dns: Vec<String> = ["localhost", "kubernetes", "kubernetes.default"]
             .into_iter()
@@ -274,11 +244,11 @@ impl Pki {
     /// Issues the serving certificate of a node's kubelet API.
     pub fn issue_node_serving(
         &self,
-        env: &Env,
+        now: Timestamp,
         node: &str,
         addresses: &[IpAddr],
     ) -> Result<TlsIdentity, PkiError> {
-        let mut params = base_params(env, &format!("system:node:{node}"), self.lifetime);
+        let mut params = base_params(now, &format!("system:node:{node}"), self.lifetime);
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         params.subject_alt_names = node
@@ -294,20 +264,20 @@ impl Pki {
     /// Issues a client certificate for `subject`.
     pub fn issue_client(
         &self,
-        env: &Env,
+        now: Timestamp,
         subject: &CertificateSubject,
     ) -> Result<TlsIdentity, PkiError> {
-        self.issue_client_with_lifetime(env, subject, CERTIFICATE_LIFETIME)
+        self.issue_client_with_lifetime(now, subject, CERTIFICATE_LIFETIME)
     }
 
     /// Like `issue_client`, with the given lifetime.
     pub fn issue_client_with_lifetime(
         &self,
-        env: &Env,
+        now: Timestamp,
         subject: &CertificateSubject,
         lifetime: Duration,
     ) -> Result<TlsIdentity, PkiError> {
-        let mut params = base_params(env, &subject.user, lifetime);
+        let mut params = base_params(now, &subject.user, lifetime);
         for group in &subject.groups {
             params.distinguished_name.push(DnType::OrganizationName, group.as_str());
         }
@@ -338,17 +308,16 @@ fn derive_front_proxy(ca_key: &KeyPair, ca_pem: &str) -> Result<Arc<FrontProxy>,
     Ok(Arc::new(FrontProxy::new(ca)))
 }
 
-fn base_params(env: &Env, common_name: &str, lifetime: Duration) -> CertificateParams {
+fn base_params(now: Timestamp, common_name: &str, lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut name = DistinguishedName::new();
     name.push(DnType::CommonName, common_name);
     params.distinguished_name = name;
-    let now = env.wall();
     // Limit the backdating, or a certificate that lasts only minutes (in tests) would be due for renewal immediately.
     params.not_before = to_datetime(now.minus(BACKDATE.min(lifetime / 8)));
     params.not_after = to_datetime(now.plus(lifetime));
     // 63 bits, so that the DER integer is positive and at most 8 bytes.
-    params.serial_number = Some(SerialNumber::from(env.random_u64() >> 1));
+    params.serial_number = Some(SerialNumber::from(random_u64() >> 1));
     params
 }
 
@@ -367,12 +336,9 @@ fn to_datetime(timestamp: Timestamp) -> time::OffsetDateTime {
     time::OffsetDateTime::from_unix_timestamp(seconds).unwrap_or(time::OffsetDateTime::UNIX_EPOCH)
 }
 
-fn load_key(disk: &dyn Disk, path: &Path) -> Result<KeyPair, PkiError> {
-    let pem = files::read(disk, path)?;
-    KeyPair::from_pem(&pem).map_err(|source| PkiError::Unreadable {
-        path: path.to_path_buf(),
-        reason: source.to_string(),
-    })
+fn random_u64() -> u64 {
+    let random = ring::rand::generate(&ring::rand::SystemRandom::new());
+    u64::from_le_bytes(random.expect("the operating system provides random bytes").expose())
 }
 
 #[cfg(test)]

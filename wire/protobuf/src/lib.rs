@@ -5,15 +5,20 @@
 //! from `descriptors`. `decode` and `encode` use them to walk a message or JSON text, on top of the untyped `wire`
 //! format.
 
+#![forbid(unsafe_code)]
+
 mod decode;
 mod descriptors;
 mod encode;
 mod envelope;
+pub mod fuzz;
 mod list_encoder;
 mod wire;
 
+pub use decode::ProtobufError;
 pub use descriptors::supports;
-pub use envelope::{decode, encode, encode_list, encode_text, encode_watch_frame};
+pub use encode::EncodeError;
+pub use envelope::{DecodedBody, ListWriter, decode, encode, encode_text, encode_watch_frame};
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 

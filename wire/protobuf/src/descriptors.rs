@@ -80,7 +80,7 @@ pub(super) enum FieldType {
 pub(super) struct TypeIndex(usize);
 
 pub(super) static TYPES: LazyLock<Vec<ProtoDescriptor>> = LazyLock::new(|| {
-    let packed = include_bytes!("../../data/protobuf.json.deflate");
+    let packed = include_bytes!("../data/protobuf.json.deflate");
     let mut text = Vec::new();
     flate2::read::DeflateDecoder::new(&packed[..])
         .read_to_end(&mut text)

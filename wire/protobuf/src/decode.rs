@@ -9,8 +9,8 @@ use base64::engine::general_purpose::STANDARD;
 use kactor_json::{Map, Number, Value, json};
 use time::OffsetDateTime;
 
-use super::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
-use super::wire::{self, WireValue};
+use crate::descriptors::{Cardinality, FieldDescriptor, FieldType, ProtoDescriptor};
+use crate::wire::{self, WireValue};
 
 const DEPTH_MAX: usize = 64;
 /// Maximum number of warnings. A body may have a million unknown fields, and a response shows only a few.

@@ -8,7 +8,7 @@
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, SerialNumber};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use super::{CA_LIFETIME, CA_NOT_BEFORE, PkiError, mark_as_ca, to_datetime, validity};
+use crate::{CA_LIFETIME, CA_NOT_BEFORE, PkiError, mark_as_ca, to_datetime, validity};
 
 /// The PKCS #8 encoding of an Ed25519 key (RFC 8410), without the 32 key bytes.
 const ED25519_PKCS8_PREFIX: [u8; 16] =
@@ -16,17 +16,17 @@ const ED25519_PKCS8_PREFIX: [u8; 16] =
 
 /// The purpose of a derived CA: its name, and the HKDF info that makes its key unique. Changing the info would change
 /// the key.
-pub(super) struct CaPurpose {
+pub(crate) struct CaPurpose {
     name: &'static str,
     info: &'static [u8],
 }
 
-pub(super) const KUBELET_CA: CaPurpose =
+pub(crate) const KUBELET_CA: CaPurpose =
     CaPurpose { name: "kactor-kubelet-ca", info: b"the authority of kubelets' servers, 1" };
-pub(super) const FRONT_PROXY_CA: CaPurpose =
+pub(crate) const FRONT_PROXY_CA: CaPurpose =
     CaPurpose { name: "front-proxy-ca", info: b"the authority of the front proxy, 1" };
 
-pub(super) struct DerivedCa {
+pub(crate) struct DerivedCa {
     pub pem: String,
     pub issuer: Issuer<'static, KeyPair>,
 }
@@ -56,7 +56,7 @@ fn derive_key(secret: &[u8], info: &[u8]) -> Vec<u8> {
 }
 
 /// Derives the key that encrypts rotated keys in the store. Changing the info would make them unreadable.
-pub(super) fn derive_keyring_key(ca_key: &KeyPair) -> [u8; 32] {
+pub(crate) fn derive_keyring_key(ca_key: &KeyPair) -> [u8; 32] {
     derive_seed(ca_key.serialized_der(), b"keyring encryption key, 1")
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use kactor_model::well_known::KUBELET_SERVING_SIGNER;
 use kactor_protocol::Timestamp;
-use kactor_runtime::env::Env;
 use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, SanType, SigningKey,
     SubjectPublicKeyInfo,
@@ -19,7 +18,7 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
-use super::{Pki, PkiError, base_params, to_datetime, validity};
+use crate::{Pki, PkiError, base_params, to_datetime, validity};
 
 /// No CA has this name, so it cannot be confused with the issuer.
 const PLACEHOLDER_SUBJECT: &str = "as requested";
@@ -41,7 +40,7 @@ pub struct ApprovedCsr<'a> {
 impl Pki {
     /// Returns the certificate in PEM. Kubelet serving certificates are issued by the kubelet CA, all others by the
     /// cluster CA.
-    pub fn issue_for_csr(&self, env: &Env, csr: &ApprovedCsr<'_>) -> Result<String, PkiError> {
+    pub fn issue_for_csr(&self, now: Timestamp, csr: &ApprovedCsr<'_>) -> Result<String, PkiError> {
         let invalid = |reason: String| PkiError::InvalidCsr { reason };
         let (_, pem) =
             parse_x509_pem(csr.request.as_bytes()).map_err(|error| invalid(error.to_string()))?;
@@ -52,8 +51,8 @@ impl Pki {
         let key = SubjectPublicKeyInfo::from_der(info.subject_pki.raw)
             .map_err(|error| invalid(error.to_string()))?;
 
-        let mut params = base_params(env, PLACEHOLDER_SUBJECT, csr.lifetime);
-        let (not_before, not_after) = validity_period(env.wall(), csr.lifetime);
+        let mut params = base_params(now, PLACEHOLDER_SUBJECT, csr.lifetime);
+        let (not_before, not_after) = validity_period(now, csr.lifetime);
         (params.not_before, params.not_after) = (to_datetime(not_before), to_datetime(not_after));
         if let Some((_, not_after)) = validity(&self.ca_pem) {
             params.not_after = params.not_after.min(to_datetime(not_after));
@@ -228,9 +227,7 @@ nsm2qtfopuxcXkAG/rQFuORYtsG8ISu6ntFkwzFOza37oExq
 
     #[test]
     fn certificate_has_requested_subject_and_approved_usages() {
-        let dir = tempfile::tempdir().unwrap();
-        let env = Env::host();
-        let pki = futures::executor::block_on(Pki::open(&env, dir.path())).unwrap();
+        let (now, pki) = (crate::tests::NOW, crate::tests::new_pki());
         let usages = ["client auth", "digital signature"].map(str::to_owned);
         let lifetime = Duration::from_secs(3600);
         for (signer, ca) in [
@@ -238,7 +235,7 @@ nsm2qtfopuxcXkAG/rQFuORYtsG8ISu6ntFkwzFOza37oExq
             ("kubernetes.io/kubelet-serving", pki.kubelet_ca.pem.as_str()),
         ] {
             let csr = ApprovedCsr { request: JANE_CSR, signer, usages: &usages, lifetime };
-            let issued = read(&pki.issue_for_csr(&env, &csr).unwrap());
+            let issued = read(&pki.issue_for_csr(now, &csr).unwrap());
             let (issued, ca) = (issued.parse_x509().unwrap(), read(ca));
             let ca = ca.parse_x509().unwrap();
             assert_eq!(issued.subject().to_string(), "O=dev, O=ops, CN=jane");
@@ -252,7 +249,7 @@ nsm2qtfopuxcXkAG/rQFuORYtsG8ISu6ntFkwzFOza37oExq
             let names = &issued.subject_alternative_name().unwrap().unwrap().value.general_names;
             assert_eq!(names, &[GeneralName::RFC822Name("jane@example.com")]);
             let expires_at = u64::try_from(issued.validity().not_after.timestamp()).unwrap();
-            let seconds_left = expires_at - env.wall().seconds();
+            let seconds_left = expires_at - now.seconds();
             assert!((3500..=3600).contains(&seconds_left), "{seconds_left}");
         }
         for (requested_seconds, valid) in
@@ -260,13 +257,13 @@ nsm2qtfopuxcXkAG/rQFuORYtsG8ISu6ntFkwzFOza37oExq
         {
             let lifetime = Duration::from_secs(requested_seconds);
             let csr = ApprovedCsr { request: JANE_CSR, signer: "", usages: &usages, lifetime };
-            let issued = read(&pki.issue_for_csr(&env, &csr).unwrap());
+            let issued = read(&pki.issue_for_csr(now, &csr).unwrap());
             let validity = issued.parse_x509().unwrap().validity().clone();
             assert_eq!(validity.not_after.timestamp() - validity.not_before.timestamp(), valid);
         }
         let forged = JANE_CSR.replace("amFuZTB2", "amFuYTB2"); // Changes the CN to "jana", which invalidates the signature.
         let csr = ApprovedCsr { request: &forged, signer: "", usages: &usages, lifetime };
-        let error = pki.issue_for_csr(&env, &csr).unwrap_err();
+        let error = pki.issue_for_csr(now, &csr).unwrap_err();
         assert!(matches!(error, PkiError::InvalidCsr { .. }), "{error}");
     }
 }
