@@ -5,7 +5,6 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use kactor_host::executable_pages;
 use kactor_runtime::env::{Env, Executor};
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(30);
@@ -14,9 +13,6 @@ const BLOCKING_EXECUTORS: [Executor; 4] = [Executor::Blocking; 4];
 
 /// Must run on the main thread, whose heap no executor can trim.
 pub async fn trim_periodically(env: &Env) -> Infallible {
-    env.sleep(TRIM_INTERVAL).await;
-    trim_all_heaps(env).await;
-    executable_pages::unmap();
     loop {
         env.sleep(TRIM_INTERVAL).await;
         trim_all_heaps(env).await;

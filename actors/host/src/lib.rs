@@ -13,7 +13,6 @@ pub mod config;
 pub mod control;
 pub mod data_dir;
 pub mod dataplane;
-pub mod executable_pages;
 mod file_monitor;
 pub mod format;
 pub mod host_facts;

@@ -36,17 +36,26 @@ pub fn peak_mb(pids: &[u32]) -> f64 {
     megabytes(pids, "status", "VmHWM:")
 }
 
-/// The proportional set size, which counts shared pages once. memfd files count in full, whether or not their pages are
-/// mapped, so that this includes the shims' copy of the binary on a host without overlayfs.
+/// The proportional set size, which counts shared pages once.
 pub fn proportional_mb(pids: &[u32]) -> f64 {
+    private_mb(pids) + mapped_files_mb(pids)
+}
+
+/// What the kernel cannot drop. memfd files count in full, whether or not their pages are mapped, so that this includes
+/// the shims' copy of the binary on a host without overlayfs.
+pub fn private_mb(pids: &[u32]) -> f64 {
     let descriptors =
         pids.iter().flat_map(|pid| std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten());
     let memfds = descriptors.map(|it| it.path()).filter(|it| {
         std::fs::read_link(it).is_ok_and(|target| target.to_string_lossy().starts_with("/memfd:"))
     });
     let memfd_bytes: u64 = memfds.filter_map(|it| Some(it.metadata().ok()?.len())).sum();
-    megabytes(pids, "smaps_rollup", "Pss:") - megabytes(pids, "smaps_rollup", "Pss_Shmem:")
-        + memfd_bytes as f64 / 1e6
+    megabytes(pids, "smaps_rollup", "Pss_Anon:") + memfd_bytes as f64 / 1e6
+}
+
+/// The resident pages of mapped files, counted once. On an idle host, nearly all belong to the binary.
+pub fn mapped_files_mb(pids: &[u32]) -> f64 {
+    megabytes(pids, "smaps_rollup", "Pss_File:")
 }
 
 pub fn written_bytes(pids: &[u32]) -> u64 {

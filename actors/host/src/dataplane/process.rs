@@ -328,7 +328,6 @@ impl DataplaneProcess {
     async fn trim_heaps(&self) -> Infallible {
         let trim = self.trim_heap;
         self.env.sleep(TRIM_INTERVAL).await;
-        crate::executable_pages::unmap();
         loop {
             let n_proxy_executors = self.ingress.spec().map_or(0, |_| self.env.http_executors);
             for executor in (0..n_proxy_executors).map(Executor::Http).chain([Executor::Node]) {
