@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
+use kactor_agent::start::NodeBackends;
 use kactor_api::{Api, ApiConfig, ApiOptions, EncryptionKey, Endpoint, ServiceRange};
 use kactor_apiserver::{
     ApiServer, ApiServerConfig, ApiServerLimits, EgressClient, KubeletScraper, Listener,
@@ -42,7 +43,7 @@ use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::network::{bind, cidrs, load_balancer_pool};
 use crate::node::kubelet::{self, KubeletListener, KubeletServer};
-use crate::node::{NodeBackends, create_node_dependencies};
+use crate::node::create_node_dependencies;
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
 use crate::runtime_kind::RuntimeKind;

@@ -24,7 +24,6 @@ use crate::route_table::{
     is_in_networks,
 };
 use crate::sockets;
-use crate::sync::locked;
 use crate::upstreams::Upstreams;
 use crate::url_template::{HostSource, host_source};
 
@@ -145,7 +144,7 @@ impl AuthCheck<'_> {
     async fn resolve(&self, url: &Uri) -> Result<Option<Backend>, AuthError> {
         let (env, now) = (&self.upstreams.env, self.upstreams.env.monotonic());
         let lookup = {
-            let mut last = locked(&self.server.lookup);
+            let mut last = self.server.lookup.lock();
             last.take_if(|it| it.0 <= now);
             let start = || {
                 let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
