@@ -122,6 +122,26 @@ fn damaged_only_voter_is_advised_to_recover_its_learner() {
 }
 
 #[test]
+fn store_that_was_copied_from_another_host_is_rebuilt() {
+    let mut a = TestCluster::start(NodeRuntime::None);
+    let mut b = join(&a, "host-b", "control", NodeRuntime::None);
+    wait_healthy([&a, &b], 1);
+    write(&b, "before");
+    b.kill();
+    a.kill();
+    fs::remove_dir_all(b.data_dir().join("store")).unwrap();
+    let mut copy = std::process::Command::new("cp");
+    copy.arg("-a").arg(a.data_dir().join("store")).arg(b.data_dir());
+    assert!(process::run(&mut copy, "").is_ok());
+    a.restart();
+    b.spawn();
+    wait_healthy([&a, &b], 1);
+    write(&b, "after");
+    assert!(is_stored(&a, "after"), "each host acts as the only voter");
+    assert!(is_stored(&b, "before"));
+}
+
+#[test]
 fn single_host_restores_snapshot_as_advised_and_keeps_pod_and_volume() {
     let Some(mut cluster) = crate::containers::container_cluster() else { return };
     let Some(kubectl) = kactor_tests::harness::kubectl::newest_kubectl(&cluster) else { return };
