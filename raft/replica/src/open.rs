@@ -15,7 +15,8 @@ use kactor_runtime::env::Disk;
 
 use crate::data_dir::{DataDirError, read_identity, was_started};
 use crate::journal::{Journal, JournalError, JournalEvidence, RecoveredLog};
-use crate::record::LogIdRecord;
+use crate::record::{LogIdRecord, PayloadRecord};
+use crate::replica::ReplicaConfig;
 use crate::state_db::{CheckpointMeta, LoadedCheckpoint, StateDb, StateDbError};
 use crate::{installed_snapshot, journal_end};
 
@@ -112,6 +113,31 @@ where
 fn has_other_voters(disk: &dyn Disk, dir: &Path, meta: &CheckpointMeta) -> bool {
     let local_id = read_identity(disk, dir).ok().flatten().map(|it| it.replica);
     meta.membership.voters.iter().flatten().any(|id| Some(*id) != local_id)
+}
+
+/// Rejects a store that was copied from another member's host. Two hosts would act as one replica, and if that is the
+/// only voter, both would accept writes. A host that is no member under its name may just have been renamed.
+pub(crate) fn check_owner(
+    config: &ReplicaConfig,
+    checkpoint: Option<&LoadedCheckpoint>,
+    recovered: &RecoveredLog,
+) -> Result<(), DataDirError> {
+    let in_journal = recovered.entries.values().rev().find_map(|it| match &it.payload {
+        PayloadRecord::Membership(membership) => Some(membership),
+        PayloadRecord::Blank | PayloadRecord::Command(_) => None,
+    });
+    let Some(membership) = in_journal.or(checkpoint.map(|it| &it.meta.membership)) else {
+        return Ok(());
+    };
+    let hosts = &membership.addresses;
+    let is_member = !config.host.is_empty() && hosts.values().any(|it| *it == config.host);
+    match hosts.get(&config.identity.replica) {
+        Some(owner) if is_member && !owner.is_empty() && *owner != config.host => {
+            let reason = format!("it is a copy of the store of host {owner}");
+            Err(DataDirError::Corrupt { path: config.dir.clone(), reason })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that everything purged from the journal is in the state machine database.
