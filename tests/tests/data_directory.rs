@@ -99,6 +99,20 @@ fn missing_store_does_not_bootstrap_a_new_cluster() {
 }
 
 #[test]
+fn store_with_only_its_identity_does_not_start_empty() {
+    let cluster = stopped_cluster();
+    let store = cluster.data_dir().join("store");
+    for name in ["journal", "applied"] {
+        fs::remove_dir_all(store.join(name)).unwrap();
+    }
+    for name in ["journal-end", "boots"] {
+        fs::remove_file(store.join(name)).unwrap();
+    }
+    let result = process::run(&mut cluster.up_command(), "");
+    assert!(!result.is_ok() && result.stderr.contains("has lost data"), "{}", result.combined());
+}
+
+#[test]
 fn damaged_or_missing_identity_is_restored_from_its_copy() {
     let mut cluster = stopped_cluster();
     let identity = cluster.data_dir().join("store/identity");
