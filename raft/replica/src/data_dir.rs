@@ -126,6 +126,11 @@ pub(crate) fn was_started(disk: &dyn Disk, dir: &Path) -> bool {
     disk.exists(&dir.join("boots"))
 }
 
+/// Returns whether the identity has its copy, which is also written only after the journal was opened.
+pub(crate) fn has_identity_copy(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.exists(&dir.join(IDENTITY_COPY_FILE))
+}
+
 /// Reads a single-record file: magic, format, record, checksum. Returns `None` if the file does not exist.
 pub(crate) fn read_record<T: DeserializeOwned>(
     disk: &dyn Disk,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use kactor_runtime::env::Disk;
 
-use crate::data_dir::{DataDirError, read_identity, was_started};
+use crate::data_dir::{DataDirError, has_identity_copy, read_identity, was_started};
 use crate::journal::{Journal, JournalError, JournalEvidence, RecoveredLog};
 use crate::record::{LogIdRecord, PayloadRecord};
 use crate::replica::ReplicaConfig;
@@ -71,7 +71,7 @@ where
     let last_applied = last_applied(checkpoint);
     let evidence = JournalEvidence {
         applied_index: last_applied.map(|it| it.index),
-        was_started: was_started(disk.as_ref(), dir),
+        was_started: was_started(disk.as_ref(), dir) || has_identity_copy(disk.as_ref(), dir),
         end: journal_end::read(disk.as_ref(), dir)?,
     };
     let journal_dir = dir.join("journal");
