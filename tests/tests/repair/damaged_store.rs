@@ -298,3 +298,22 @@ fn damaged_event_is_neither_served_nor_saved() {
     assert_eq!(host.wait_exit().code(), Some(1));
     assert!(host.stderr().contains("versions: it is truncated"), "{}", host.stderr());
 }
+
+#[test]
+fn host_that_has_applied_nothing_saves_no_snapshot() {
+    let mut a = TestCluster::start(NodeRuntime::None);
+    let mut b = join(&a, "host-b", "control", NodeRuntime::None);
+    wait_healthy([&a, &b], 1);
+    let file = b.dir().join("saved");
+    fs::write(&file, "an earlier snapshot").unwrap();
+    b.kill();
+    a.kill();
+    // There is no checkpoint yet, and no leader says which entries of the journal are committed.
+    b.spawn();
+    wait_until("the snapshot is refused", || {
+        let saved = b.kactor(&["snapshot", "save", "--force", file.to_str().unwrap()]);
+        assert!(!saved.is_ok(), "{}", saved.combined());
+        if saved.stderr.contains("would be empty") { Ok(()) } else { Err(saved.combined()) }
+    });
+    assert_eq!(fs::read(&file).unwrap(), b"an earlier snapshot");
+}
