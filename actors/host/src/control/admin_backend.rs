@@ -102,6 +102,11 @@ impl AdminBackend for ControlAdminBackend {
                 .map_err(|it| error_chain(&it))?;
             let deadline = self.system.deadline(READ_INDEX_TIMEOUT);
             let is_current = self.store.read_index(deadline).await.is_ok();
+            if !is_current && self.store.revision().0 == 0 {
+                let message = "the snapshot would be empty, because this host has had no quorum since it started; \
+                               `kactor status` says what to do";
+                return Err(message.into());
+            }
             let chunks =
                 encode_snapshot(&self.store, &self.dir, host_flags(&self.config), is_current);
             let chunks = chunks.map_err(|it| error_chain(&it))?;
