@@ -129,6 +129,19 @@ fn damaged_or_missing_identity_is_restored_from_its_copy() {
 }
 
 #[test]
+fn small_files_that_the_disk_cannot_read_count_as_damaged() {
+    let mut cluster = stopped_cluster();
+    for name in ["identity", "journal-end", "boots", "applied/current"] {
+        let path = cluster.data_dir().join("store").join(name);
+        fs::remove_file(&path).unwrap();
+        // Reading the start of this file fails with EIO, like reading a bad sector.
+        std::os::unix::fs::symlink("/proc/self/mem", &path).unwrap();
+        cluster.restart();
+        cluster.kill();
+    }
+}
+
+#[test]
 fn rejects_corrupt_identity_without_modifying_it() {
     let cluster = stopped_cluster();
     let identity = cluster.data_dir().join("store/identity");
