@@ -142,9 +142,12 @@ pub(crate) fn read_record<T: DeserializeOwned>(
     }
     let file = disk.open(path, OpenMode::Read).map_err(io_error("opening", path))?;
     let mut bytes = vec![0; RECORD_BYTES_MAX];
-    let n_read = file.read_at(0, &mut bytes).map_err(io_error("reading", path))?;
-    let bytes = &bytes[..n_read];
     let corrupt = |reason: &str| DataDirError::Corrupt { path: path.into(), reason: reason.into() };
+    let n_read = file.read_at(0, &mut bytes).map_err(|error| match error.raw_os_error() {
+        Some(libc::EIO) => corrupt("the disk cannot read it"),
+        _ => io_error("reading", path)(error),
+    })?;
+    let bytes = &bytes[..n_read];
     if bytes.len() < HEADER_BYTES + 4 || &bytes[..8] != magic {
         let name = path.file_name().unwrap_or_default().display();
         return Err(corrupt(&format!("not a valid {name} file")));

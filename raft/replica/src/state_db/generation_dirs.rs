@@ -38,6 +38,10 @@ pub(super) fn read_current(dir: &Path) -> Result<Option<u64>, StateDbError> {
     let path = dir.join(CURRENT_FILE);
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        // A bad sector is damage like any other.
+        Err(error) if error.raw_os_error() == Some(libc::EIO) => {
+            Err(io_error("reading", &path)(io::Error::new(io::ErrorKind::InvalidData, error)))
+        }
         Err(error) => Err(io_error("reading", &path)(error)),
         Ok(text) => {
             let invalid = |it| io::Error::new(io::ErrorKind::InvalidData, it);
