@@ -115,3 +115,23 @@ fn earlier_operations_do_not_apply_to_the_restored_cluster() {
         assert!(backup.join(marker.strip_prefix(dir.root()).unwrap()).exists(), "{marker:?}");
     }
 }
+
+#[test]
+fn failed_restore_blocks_a_start_only_after_an_interrupted_one() {
+    let runtime = HostRuntime::with_http_executors(1);
+    let mut snapshot = snapshot("127.0.0.1:9143");
+    // Staging fails when it reads this file.
+    let content = Bytes::from_static(b"not JSON");
+    snapshot.header.keys.push(KeyFile { name: CA_FILE.to_owned(), content });
+    for was_interrupted in [false, true] {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        if was_interrupted {
+            std::fs::create_dir_all(dir.restore_staging_dir().join("store")).unwrap();
+        }
+        let restored = restore(runtime.env(), &dir, &snapshot, ClusterState::new());
+        assert!(runtime.block_on(restored).unwrap().is_err());
+        assert_eq!(dir.check_not_interrupted().is_err(), was_interrupted);
+        assert!(!dir.restore_staging_dir().join("store").exists());
+    }
+}
