@@ -117,25 +117,29 @@ async fn restore(
         eprintln!("kactor: failed to repair this host's files; continuing: {error:#}");
     }
     let staging_dir = dir.restore_staging_dir();
-    if staging_dir.exists() {
-        std::fs::remove_dir_all(&staging_dir).with_context(|| {
-            format!("failed to remove {}, left by an earlier restore", staging_dir.display())
+    // The directory stays, because it keeps `up` from starting with what an interrupted restore has left in place.
+    let was_interrupted = staging_dir.exists();
+    if was_interrupted {
+        empty_dir(&staging_dir).with_context(|| {
+            format!("failed to empty {}, left by an earlier restore", staging_dir.display())
         })?;
     }
+    // For a failure before anything was moved. It leaves `up` as it was: able to start, or blocked.
+    let abandon = |error: anyhow::Error| {
+        let _ = match was_interrupted {
+            true => empty_dir(&staging_dir),
+            false => std::fs::remove_dir_all(&staging_dir),
+        };
+        error.context(format!("nothing was restored, and {} is unchanged", dir.root().display()))
+    };
     let staged = build_staging_dir(env, &staging_dir, snapshot, state).await;
-    let state = match staged.and_then(|it| {
+    let staged = staged.and_then(|it| {
         keep_newer_cas(dir, &staging_dir)?;
         sync_staged(&staging_dir).map(|()| it)
-    }) {
+    });
+    let state = match staged {
         Ok(state) => state,
-        Err(error) => {
-            // Nothing has been moved yet, so remove the staging directory to let `up` start as before. After a power
-            // cut it would remain and block `up`.
-            let _ = std::fs::remove_dir_all(&staging_dir);
-            let context =
-                format!("nothing was restored, and {} is unchanged", dir.root().display());
-            return Err(error.context(context));
-        }
+        Err(error) => return Err(abandon(error)),
     };
     let backup = move_aside(env, dir)?;
     move_into_place(dir, &staging_dir)?;
@@ -149,6 +153,18 @@ async fn restore(
     Ok(RestoreOutcome { revision: state.revision().0, epoch: state.restore_epoch(), backup })
 }
 
+fn empty_dir(dir: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            std::fs::remove_dir_all(entry.path())?;
+        } else {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
 /// Builds the new store and keys in the staging directory.
 async fn build_staging_dir(
     env: &Env,
@@ -156,7 +172,9 @@ async fn build_staging_dir(
     snapshot: &SnapshotFileInfo,
     mut state: ClusterState,
 ) -> anyhow::Result<ClusterState> {
-    create_private_dir(staging_dir)?;
+    if !staging_dir.exists() {
+        create_private_dir(staging_dir)?;
+    }
     let store = staging_dir.join("store");
     let identity = ReplicaIdentity {
         cluster: env.random_uuid(),
