@@ -222,3 +222,20 @@ async fn restore_without_space_keeps_existing_cluster() {
     host.cluster.restart();
     assert_intact(&mut RestConnection::open(&access).await.unwrap(), &[0]).await;
 }
+
+#[test]
+fn restore_that_cannot_move_a_mounted_store_keeps_existing_cluster() {
+    let Some(mut host) = SmallDiskHost::start() else { return };
+    let file = host.cluster.dir().join("saved");
+    let file = file.to_str().unwrap();
+    assert!(host.cluster.kactor(&["snapshot", "save", file]).is_ok());
+    host.cluster.kill();
+    // This mount is detached together with the disk.
+    let store = host.cluster.data_dir().join("store");
+    assert!(process::run(Command::new("mount").arg("--bind").arg(&store).arg(&store), "").is_ok());
+    let restored = host.cluster.kactor(&["snapshot", "restore", file, "--force", "--yes"]);
+    for expected in ["is a mount point", "nothing was restored"] {
+        assert!(restored.stderr.contains(expected), "{}", restored.combined());
+    }
+    host.cluster.restart();
+}
