@@ -91,8 +91,16 @@ fn copy_if_exists(file: &Path, target_dir: &Path) -> anyhow::Result<()> {
 
 /// Durably moves a file or directory whose contents are durable already.
 pub fn move_durably(from: &Path, to: &Path) -> anyhow::Result<()> {
-    durable::rename_synced(from, to)
-        .with_context(|| format!("failed to move {} to {}", from.display(), to.display()))
+    match durable::rename_synced(from, to) {
+        Err(error) if error.kind() == std::io::ErrorKind::ResourceBusy => bail!(
+            "cannot move {} aside, because it is a mount point; unmount it and try again. To keep kactor's data on \
+             a separate disk, mount the whole data directory",
+            from.display()
+        ),
+        moved => {
+            moved.with_context(|| format!("failed to move {} to {}", from.display(), to.display()))
+        }
+    }
 }
 
 pub fn sync_dir(dir: &Path) -> anyhow::Result<()> {

@@ -141,7 +141,12 @@ async fn restore(
         Ok(state) => state,
         Err(error) => return Err(abandon(error)),
     };
-    let backup = move_aside(env, dir)?;
+    let existing = existing_entries(dir);
+    let backup = match move_aside(env, dir) {
+        Ok(backup) => backup,
+        Err(error) if existing_entries(dir) == existing => return Err(abandon(error)),
+        Err(error) => return Err(error),
+    };
     move_into_place(dir, &staging_dir)?;
     reset_to_single_host(dir)?;
     adopt_cluster(dir, snapshot)?;
