@@ -268,6 +268,19 @@ fn leader_with_a_damaged_event_steps_down() {
 }
 
 #[test]
+fn damaged_event_is_deleted_as_advised() {
+    let host = TestCluster::start(NodeRuntime::None);
+    create_damaged_event(&host);
+    let error = send(&host, &RestRequest::get(EVENTS)).unwrap_err();
+    assert!(error.contains("default/ev"), "{error}");
+    let option = "ignoreStoreReadErrorWithClusterBreakingPotential=true";
+    wait_problem(&host, option);
+    send(&host, &RestRequest::delete(&format!("{EVENTS}/ev?{option}"))).unwrap();
+    send(&host, &RestRequest::get(EVENTS)).unwrap();
+    assert!(!exists(&host, &format!("{EVENTS}/ev")));
+}
+
+#[test]
 fn damaged_event_is_neither_served_nor_saved() {
     let mut host = TestCluster::start(NodeRuntime::None);
     let versions = create_damaged_event(&host);
