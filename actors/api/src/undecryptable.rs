@@ -1,4 +1,5 @@
-//! Finds and deletes the objects that cannot be decrypted. One of them makes every list of its kind fail.
+//! Finds and deletes the objects that cannot be decrypted. One of them makes every list of its kind fail. So does an
+//! Event that is damaged on this host's disk, which can be deleted in the same way.
 //!
 //! The deletion follows Kubernetes (KEP-3926, registry/generic/registry/corrupt_obj_deleter.go). It skips finalizers
 //! and admission, which need the object, so it has its own authorization verb and refuses a readable object.
@@ -67,7 +68,7 @@ impl Transaction for UnsafeDelete<'_> {
     async fn plan(&self) -> Result<(WritePlan, String), Status> {
         let stored = self.api.store().get(self.key);
         let stored = stored.ok_or_else(|| Status::not_found(self.kind, self.key.name()))?;
-        if !self.api.keyring().is_undecryptable(&stored) {
+        if stored.verify_body().is_ok() && !self.api.keyring().is_undecryptable(&stored) {
             return Err(invalid_option(
                 "is exclusively used to delete corrupt object(s), try again by removing this option",
             ));

@@ -111,7 +111,9 @@ impl StorageDamage {
             };
             let remedy = "keep kactor running, because it repairs the file once the damaged Events and old versions \
                           have expired. If kactor stops before that and does not start, restore a snapshot with \
-                          `kactor snapshot restore FILE --force`";
+                          `kactor snapshot restore FILE --force`. If a list of Events fails, delete the Event that its \
+                          error names with `kubectl delete --raw \
+                          '/api/v1/namespaces/NS/events/NAME?ignoreStoreReadErrorWithClusterBreakingPotential=true'`";
             (findings.database.clone().unwrap_or_else(found_by_reader), remedy)
         } else {
             return None;
