@@ -129,6 +129,24 @@ fn damaged_or_missing_identity_is_restored_from_its_copy() {
 }
 
 #[test]
+fn identity_of_another_host_is_rejected_until_it_is_removed() {
+    let (mut cluster, other) = (stopped_cluster(), stopped_cluster());
+    for name in ["store/identity", "store/identity-copy"] {
+        let path = cluster.data_dir().join(name);
+        let original = fs::read(&path).unwrap();
+        fs::copy(other.data_dir().join(name), &path).unwrap();
+        let stderr = failed_start(&cluster);
+        for part in ["identity-copy", "Remove the file that came from another host"] {
+            assert!(stderr.contains(part), "{part:?} is not in {stderr}");
+        }
+        fs::remove_file(&path).unwrap();
+        cluster.restart();
+        cluster.kill();
+        assert_eq!(fs::read(&path).unwrap(), original);
+    }
+}
+
+#[test]
 fn small_files_that_the_disk_cannot_read_count_as_damaged() {
     let mut cluster = stopped_cluster();
     for name in ["identity", "journal-end", "boots", "applied/current"] {
