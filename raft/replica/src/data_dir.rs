@@ -47,6 +47,12 @@ pub enum DataDirError {
         path.display()
     )]
     OtherCluster { path: PathBuf, found: String, expected: String },
+    #[error(
+        "the file `identity` in {} names {identity}, but `identity-copy` names {copy}; nothing was changed. Remove \
+         the file that came from another host, and kactor restores it from the other one",
+        dir.display()
+    )]
+    ConflictingIdentities { dir: PathBuf, identity: String, copy: String },
     #[error("{} has format {found}, but this kactor supports up to {DATA_FORMAT}; nothing was changed. Use a \
          newer kactor", path.display())]
     UnsupportedFormat { path: PathBuf, found: u32 },
@@ -75,19 +81,25 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> D
 
 /// Reads the directory's identity, from its copy if necessary. Returns `None` for a new directory.
 pub fn read_identity(disk: &dyn Disk, dir: &Path) -> Result<Option<ReplicaIdentity>, DataDirError> {
-    let identity = read_record(disk, &dir.join(IDENTITY_FILE), MAGIC);
+    let identity = read_record::<ReplicaIdentity>(disk, &dir.join(IDENTITY_FILE), MAGIC);
     let is_lost = match &identity {
         Ok(found) => found.is_none(),
         Err(error) => error.is_corruption(),
     };
-    // Without `boots`, a directory that has also lost its journal would start as an empty replica.
-    if is_lost
-        && was_started(disk, dir)
-        && let Ok(Some(copy)) = read_record(disk, &dir.join(IDENTITY_COPY_FILE), MAGIC)
-    {
-        return Ok(Some(copy));
+    let copy: Option<ReplicaIdentity> =
+        read_record(disk, &dir.join(IDENTITY_COPY_FILE), MAGIC).ok().flatten();
+    match (identity, copy) {
+        // Without `boots`, a directory that has also lost its journal would start as an empty replica.
+        (_, Some(copy)) if is_lost && was_started(disk, dir) => Ok(Some(copy)),
+        // Nothing in the directory shows which one is right, and the wrong one would act as another replica.
+        (Ok(Some(identity)), Some(copy)) if identity != copy => {
+            let describe =
+                |it: ReplicaIdentity| format!("replica {} of cluster {}", it.replica, it.cluster);
+            let (identity, copy) = (describe(identity), describe(copy));
+            Err(DataDirError::ConflictingIdentities { dir: dir.to_owned(), identity, copy })
+        }
+        (identity, _) => identity,
     }
-    identity
 }
 
 /// Writes a running replica's `identity` to the identity file and its copy where they are missing or damaged. Returns
