@@ -292,7 +292,8 @@ mod tests {
             if has_boots {
                 std::fs::write(temp.path().join("boots"), "").unwrap();
             }
-            runtime.block_on(repair_identity(&disk, temp.path(), &own)).unwrap().unwrap();
+            let repaired = runtime.block_on(repair_identity(&disk, temp.path(), &own)).unwrap();
+            assert_eq!(repaired.is_ok(), expected == Some(&own), "{stored:?} {has_boots}");
             for path in &paths {
                 let found = read_record::<ReplicaIdentity>(disk.as_ref(), path, MAGIC).unwrap();
                 assert_eq!(found.as_ref(), expected, "{stored:?} {has_boots}");

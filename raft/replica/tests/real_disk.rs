@@ -225,6 +225,27 @@ fn background_check_reports_damage_and_repairs_the_database() {
 }
 
 #[test]
+fn background_check_reports_an_identity_that_it_cannot_repair() {
+    let runtime = HostRuntime::with_http_executors(1);
+    let env = runtime.env().clone();
+    let temp = tempfile::tempdir().unwrap();
+    let test = async {
+        let replica = start(&env, temp.path(), "c1").await;
+        let problem = || replica.store().status().problem.unwrap_or_default();
+        // A file cannot replace a directory.
+        let copy = temp.path().join("identity-copy");
+        std::fs::create_dir(&copy).unwrap();
+        replica.check_storage().await;
+        assert!(problem().contains("identity-copy"), "{}", problem());
+        std::fs::remove_dir(&copy).unwrap();
+        replica.check_storage().await;
+        assert_eq!(problem(), "");
+        replica.stop().await;
+    };
+    runtime.block_on(test).unwrap();
+}
+
+#[test]
 fn checkpoint_that_finds_a_damaged_file_rewrites_the_database_from_memory() {
     let runtime = HostRuntime::with_http_executors(1);
     let env = runtime.env().clone();
