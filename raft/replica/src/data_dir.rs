@@ -116,7 +116,8 @@ pub async fn repair_identity(
     let is_own_dir = found.iter().flatten().any(|it| it == identity)
         || (found.iter().all(Option::is_none) && was_started(disk.as_ref(), dir));
     if !is_own_dir {
-        return Ok(None);
+        let reason = "it was emptied or replaced while kactor was running".to_owned();
+        return Err(DataDirError::Corrupt { path: dir.to_owned(), reason });
     }
     let mut damage = None;
     for (name, stored) in names.into_iter().zip(found) {

@@ -505,6 +505,7 @@ impl Log for RaftLog {
                     })
                 })
                 .or_else(|| self.replication_problem(&current_metrics))
+                .or_else(|| self.progress.damage.identity_problem())
                 .or_else(|| self.progress.damage.repaired_problem()),
         };
         LogStatus {

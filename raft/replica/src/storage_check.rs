@@ -58,6 +58,7 @@ impl Replica {
 
     /// Verifies the stored data once, without pauses. Damage is reported in the store's status.
     pub async fn check_storage(&self) {
+        self.log().verify_identity().await;
         self.log().verify_storage(Duration::ZERO).await;
     }
 }
@@ -67,13 +68,20 @@ impl RaftLog {
         let (disk, dir) = (self.env.disk.clone(), self.disk_space.dir.clone());
         let identity = ReplicaIdentity { cluster: self.cluster.to_string(), replica: self.id.0 };
         let repair = async move { repair_identity(&disk, &dir, &identity).await };
-        match self.env.blocking(repair).await {
-            Some(Ok(Some(damage))) => self.progress.damage.record_repaired(damage),
-            Some(Err(error)) => {
-                let error = kactor_protocol::ErrorChain(&error);
-                tracing::warn!(%error, "failed to check the store's identity");
+        let Some(result) = self.env.blocking(repair).await else { return };
+        let damage = &self.progress.damage;
+        match result {
+            Ok(repaired) => {
+                damage.record_identity_check(None);
+                if let Some(repaired) = repaired {
+                    damage.record_repaired(repaired);
+                }
             }
-            Some(Ok(None)) | None => {}
+            Err(error) => {
+                let error = kactor_protocol::ErrorChain(&error).to_string();
+                tracing::warn!(%error, "failed to repair the store's identity");
+                damage.record_identity_check(Some(error));
+            }
         }
     }
 

@@ -24,6 +24,8 @@ pub(crate) struct StorageDamage {
 struct Findings {
     database: Option<String>,
     journal: Option<String>,
+    /// Why the last check could not restore the identity file or its copy.
+    identity: Option<String>,
     /// The database is damaged, but none of the bodies that a rewrite would copy from it.
     is_repair_due: bool,
     /// Damage that is gone. It is still reported for a while, because the disk may be failing.
@@ -56,6 +58,10 @@ impl StorageDamage {
             (Some(purged), None) => findings.repaired = Some(purged),
             _ => {}
         }
+    }
+
+    pub fn record_identity_check(&self, failure: Option<String>) {
+        self.findings().identity = failure;
     }
 
     /// Returns whether the database is damaged and a rewrite is not known to succeed.
@@ -126,6 +132,15 @@ impl StorageDamage {
         };
         Some(format!(
             "the store is damaged on this host's disk: {damage}. {CHECK_DISK}, and {remedy}"
+        ))
+    }
+
+    /// Describes a failure to restore the identity file or its copy.
+    pub fn identity_problem(&self) -> Option<String> {
+        let failure = self.findings().identity.clone()?;
+        Some(format!(
+            "the store's identity cannot be repaired on this host's disk: {failure}. {CHECK_DISK}, and save a \
+             snapshot before you stop kactor"
         ))
     }
 
