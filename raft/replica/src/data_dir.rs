@@ -301,4 +301,19 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn identity_and_its_copy_have_the_golden_bytes() {
+        let runtime = HostRuntime::with_http_executors(1);
+        let (disk, temp) = (runtime.env().disk.clone(), tempfile::tempdir().unwrap());
+        let identity = ReplicaIdentity { cluster: "c1".to_owned(), replica: 7 };
+        runtime.block_on(claim(&disk, temp.path(), &identity)).unwrap().unwrap();
+        runtime.block_on(repair_identity(&disk, temp.path(), &identity)).unwrap().unwrap();
+        let mut expected = b"KACTDATA\x01\x00\x00\x00".to_vec();
+        expected.extend_from_slice(include_bytes!("../tests/golden/identity.bin"));
+        expected.extend_from_slice(&crc32c::crc32c(&expected).to_le_bytes());
+        for name in ["identity", "identity-copy"] {
+            assert_eq!(std::fs::read(temp.path().join(name)).unwrap(), expected, "{name}");
+        }
+    }
 }
