@@ -126,19 +126,15 @@ fn store_that_was_copied_from_another_host_is_rebuilt() {
     let mut a = TestCluster::start(NodeRuntime::None);
     let mut b = join(&a, "host-b", "control", NodeRuntime::None);
     wait_healthy([&a, &b], 1);
-    write(&b, "before");
     b.kill();
     a.kill();
     fs::remove_dir_all(b.data_dir().join("store")).unwrap();
     let mut copy = std::process::Command::new("cp");
     copy.arg("-a").arg(a.data_dir().join("store")).arg(b.data_dir());
     assert!(process::run(&mut copy, "").is_ok());
-    a.restart();
+    // Otherwise this host would act as the only voter too.
     b.spawn();
-    wait_healthy([&a, &b], 1);
-    write(&b, "after");
-    assert!(is_stored(&a, "after"), "each host acts as the only voter");
-    assert!(is_stored(&b, "before"));
+    wait_problem(&b, "is rebuilding its store");
 }
 
 #[test]
