@@ -326,3 +326,16 @@ fn host_that_has_applied_nothing_saves_no_snapshot() {
     });
     assert_eq!(fs::read(&file).unwrap(), b"an earlier snapshot");
 }
+
+#[test]
+fn running_host_whose_store_was_removed_saves_its_state() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    write(&host, "kept");
+    fs::remove_dir_all(host.data_dir().join("store")).unwrap();
+    let file = host.dir().join("saved").display().to_string();
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    host.kill();
+    follow_advice(&mut host, &format!("kactor snapshot restore {file} --force"));
+    host.restart();
+    assert!(is_stored(&host, "kept"));
+}
