@@ -252,7 +252,8 @@ impl SnapshotScheduler {
         if !self.config.recipients.is_empty() {
             writer.encrypt_to(&self.config.recipients)?;
         }
-        for chunk in encode_snapshot(&self.store, &self.data_dir, host_flags(&self.host), true)? {
+        let flags = host_flags(&self.host);
+        for chunk in encode_snapshot(&self.store, &self.cluster, &self.data_dir, flags, true)? {
             let free_bytes = self.env.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
             ensure!(
                 free_bytes >= FREE_BYTES_MIN,

@@ -107,8 +107,8 @@ impl AdminBackend for ControlAdminBackend {
                                `kactor status` says what to do";
                 return Err(message.into());
             }
-            let chunks =
-                encode_snapshot(&self.store, &self.dir, host_flags(&self.config), is_current);
+            let (cluster, flags) = (self.records.cluster(), host_flags(&self.config));
+            let chunks = encode_snapshot(&self.store, cluster, &self.dir, flags, is_current);
             let chunks = chunks.map_err(|it| error_chain(&it))?;
             Ok(Box::pin(futures::stream::iter(chunks)) as ByteStream)
         })

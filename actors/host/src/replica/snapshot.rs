@@ -5,7 +5,6 @@ use std::path::Path;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use kactor_protocol::ids::Revision;
-use kactor_replica::data_dir::read_identity;
 use kactor_replica::snapshot_file::{self, KeyFile, SnapshotFileHeader};
 use kactor_store::Store;
 
@@ -25,23 +24,22 @@ pub const TLS_SAN_SETTING: &str = "tls_san";
 pub const SHARED_FLAG_PREFIX: &str = "--";
 
 /// Streams a snapshot of the store's current state. `settings` holds the flags that the host was started with.
+/// Nothing is read from the store's directory, because the state in memory may be the only copy that is left.
 pub fn encode_snapshot(
     store: &Store,
+    cluster: &str,
     dir: &DataDir,
     mut settings: Vec<(String, String)>,
     is_current: bool,
 ) -> anyhow::Result<snapshot_file::SnapshotFileEncoder> {
     let env = store.env();
-    let identity = read_identity(env.disk.as_ref(), &dir.store())?;
-    let identity =
-        identity.with_context(|| format!("{} contains no cluster", dir.root().display()))?;
     let saved = SavedSettings::read(dir)?;
     let tls_sans: Vec<String> = saved.tls_sans.iter().map(ToString::to_string).collect();
     settings.push((CLUSTER_DOMAIN_SETTING.to_owned(), saved.cluster_domain));
     settings.push((TLS_SAN_SETTING.to_owned(), tls_sans.join(",")));
     let header = SnapshotFileHeader {
         kactor_version: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster: identity.cluster,
+        cluster: cluster.to_owned(),
         saved_at: env.wall(),
         is_current,
         revision: Revision(0),

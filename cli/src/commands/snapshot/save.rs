@@ -104,7 +104,7 @@ fn save_stopped(dir: &DataDir, file: &Path) -> anyhow::Result<SnapshotFileInfo> 
             eprintln!("kactor: {problem}");
         }
         let mut writer = SnapshotFileWriter::create(file)?.with_decoding();
-        for chunk in encode_snapshot(&store, dir, cidrs, is_current)? {
+        for chunk in encode_snapshot(&store, running.cluster(), dir, cidrs, is_current)? {
             writer.write(&chunk)?;
         }
         let snapshot = writer.finish().await.map(|it| it.info);
