@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixListener;
+use std::path::PathBuf;
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::{RestRequest, busybox, wait_until};
@@ -199,4 +200,41 @@ fn status_reports_damage_in_the_image_store() {
         if status.contains("index.json was missing or damaged") { Ok(()) } else { Err(status) }
     });
     assert!(host.run(&["image", "list"]).contains("busybox"));
+}
+
+/// Returns whether a process has this argument.
+fn has_process(argument: &str) -> bool {
+    fs::read_dir("/proc").unwrap().flatten().any(|entry| {
+        let command = fs::read(entry.path().join("cmdline")).unwrap_or_default();
+        command.split(|it| *it == 0).any(|it| it == argument.as_bytes())
+    })
+}
+
+/// Starts a pod whose first container instance has the returned argument, and returns the pod's directory too.
+fn start_marked_pod(host: &DiskHost, name: &str, number: u32) -> (String, PathBuf) {
+    let mark = format!("9{number}{}", std::process::id());
+    let script = format!("mkdir /out/{name} && exec sleep {mark}; exec sleep 100000");
+    host.create("pods", &host.pod(name, busybox::IMAGE, &script, None));
+    let pod = host.wait_pod(name, "runs", |it| is_ready(it) && has_process(&mark));
+    let uid = pod["metadata"]["uid"].as_str().unwrap();
+    (mark, host.cluster.data_dir().join("pods/pods").join(uid))
+}
+
+#[test]
+fn container_with_a_lost_record_does_not_run_twice() {
+    let Some(mut host) = DiskHost::start() else { return };
+    let pods = [("a", 1), ("b", 2), ("c", 3)];
+    let pods = pods.map(|(name, number)| (name, start_marked_pod(&host, name, number)));
+    host.cluster.kill();
+    let [a, b, c] = pods.each_ref().map(|(_, (_, dir))| dir.join("containers/main.0"));
+    fs::write(a.join("state.json"), "").unwrap();
+    fs::remove_file(b.join("state.json")).unwrap();
+    fs::remove_file(c.join("container.json")).unwrap();
+    host.cluster.restart();
+    for (name, (mark, _)) in &pods {
+        host.wait_pod(name, "has restarted", |it| {
+            is_ready(it) && it["status"]["containerStatuses"][0]["restartCount"] == 1
+        });
+        assert!(!has_process(mark), "the first instance of {name} still runs");
+    }
 }
