@@ -128,6 +128,7 @@ impl EmbeddedDriverInner {
         if layout.dir.exists() {
             self.remove_container(&spec.id)?; // Left over from a crash before its record was written.
         }
+        self.kill_unrecorded_attempt(&spec.id)?;
         let _gc_guard = self.images.block_gc();
         let resolved = self.images.find(&spec.image).map_err(|it| driver_error(&spec.image, it))?;
         let image =

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
-use kactor_drivers::{ContainerId, DriverError, QosCgroup, SandboxId};
+use kactor_drivers::{ContainerId, ContainerState, DriverError, QosCgroup, SandboxId};
 use kactor_images::rootfs;
 use kactor_runtime::env::tree;
 
@@ -36,6 +36,29 @@ impl EmbeddedDriverInner {
         let pod = self.layout.pod(id);
         remove_pod(&pod, id, &self.hierarchy, &self.node_id)?;
         self.unsaved_exits.remove_matching(|it| it.sandbox == *id);
+        Ok(())
+    }
+
+    /// Kills the attempt before `id` if it still runs although its records say otherwise, because one of them is
+    /// missing or damaged. Two instances of a container would share its ports and volumes.
+    pub(super) fn kill_unrecorded_attempt(&self, id: &ContainerId) -> Result<(), DriverError> {
+        let Some(attempt) = id.attempt.checked_sub(1) else { return Ok(()) };
+        let previous = ContainerId { attempt, ..id.clone() };
+        let state = self.container(&previous)?.map(|it| it.state);
+        if matches!(state, Some(ContainerState::Running { .. })) {
+            return Ok(());
+        }
+        for class in QOS_CLASSES {
+            let pod_cgroup = pod_path(&self.node_id, class, &id.sandbox);
+            let cgroup = format!("{pod_cgroup}/{}", container_dir_name(&previous));
+            if !self.hierarchy.pids(&cgroup).is_empty() {
+                tracing::warn!(
+                    container = %previous,
+                    "killing the processes of a container that is not recorded as running"
+                );
+                destroy_cgroup(&self.hierarchy, &cgroup)?;
+            }
+        }
         Ok(())
     }
 
