@@ -306,3 +306,49 @@ fn damaged_index_is_restored_from_its_copy() {
     let error = ImageStore::open(dir.path(), ImageStoreLimits::default()).err().unwrap();
     assert!(error.to_string().contains("move the file away"), "{error}");
 }
+
+/// The index as 6c6b7c95 writes it, and with its optional checksum. These files never change.
+const INDEX: &str = include_str!("index.1.json");
+const INDEX_WITH_CHECKSUM: &str = include_str!("index.1-checksum.json");
+
+#[test]
+fn index_and_its_copy_have_the_golden_format() {
+    let expected: StoreIndex = serde_json::from_str(INDEX).unwrap();
+    for name in ["index.json", "index.copy.json"] {
+        for text in [INDEX, INDEX_WITH_CHECKSUM] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join(name), text.trim_end()).unwrap();
+            assert_eq!(index_file::load(dir.path()).unwrap().0, expected);
+            for written in ["index.json", "index.copy.json"] {
+                let written = fs::read_to_string(dir.path().join(written)).unwrap();
+                assert_eq!(written, INDEX_WITH_CHECKSUM.trim_end());
+            }
+        }
+    }
+    // Earlier versions parse the file in this way.
+    assert_eq!(serde_json::from_str::<StoreIndex>(INDEX_WITH_CHECKSUM).unwrap(), expected);
+}
+
+#[test]
+fn altered_or_unreadable_index_is_restored() {
+    let intact = INDEX_WITH_CHECKSUM.trim_end();
+    let expected: StoreIndex = serde_json::from_str(INDEX).unwrap();
+    for change in [
+        Some(("app:3", "app:2")),
+        Some(("library/app:3", "librarx/app:3")),
+        Some((r#""version":1"#, r#""version":3"#)),
+        None,
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let index = dir.path().join("index.json");
+        fs::write(dir.path().join("index.copy.json"), intact).unwrap();
+        match change {
+            Some((from, to)) => fs::write(&index, intact.replace(from, to)).unwrap(),
+            // Reading a link to itself fails, as reading a bad sector does.
+            None => std::os::unix::fs::symlink(&index, &index).unwrap(),
+        }
+        let (loaded, damage) = index_file::load(dir.path()).unwrap();
+        assert_eq!((&loaded, damage.is_some()), (&expected, true), "{change:?}");
+        assert_eq!(fs::read_to_string(&index).unwrap(), intact, "{change:?}");
+    }
+}
