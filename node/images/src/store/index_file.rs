@@ -2,6 +2,9 @@
 //!
 //! The names of imported images exist nowhere else, and garbage collection removes what the index lacks. The copy is
 //! used only if the index is missing or damaged, because earlier versions do not update it.
+//!
+//! The first field, `checksum`, is the digest of the file's text without that field. It is optional, because earlier
+//! versions ignore it and do not write it.
 
 use std::path::Path;
 use std::{fs, io};
@@ -9,12 +12,15 @@ use std::{fs, io};
 use kactor_runtime::env::durable::{self, FileAccess};
 
 use super::StoreIndex;
+use crate::digest::Digest;
 use crate::error::{ImageError, IoContext};
 use crate::manifest;
 
 const FILE: &str = "index.json";
 const COPY: &str = "index.copy.json";
 const DESCRIPTION: &str = "the image store's index.json";
+/// The text before the value of the checksum.
+const CHECKSUM_PREFIX: &str = r#"{"checksum":""#;
 
 /// Returns the index and a description of its damage, and repairs whichever of the two files is damaged.
 pub(super) fn load(root: &Path) -> Result<(StoreIndex, Option<String>), ImageError> {
@@ -27,7 +33,7 @@ pub(super) fn load(root: &Path) -> Result<(StoreIndex, Option<String>), ImageErr
         }
         (Ok(Some(index)), _) => (index, false),
         (Ok(None), None) => return Ok((StoreIndex::default(), None)),
-        (Ok(None) | Err(ImageError::Malformed { .. }), Some(copy)) => (copy.clone(), true),
+        (Ok(None) | Err(_), Some(copy)) => (copy.clone(), true),
         (Err(error), _) => return Err(error),
     };
     if index.version > 1 {
@@ -39,19 +45,21 @@ pub(super) fn load(root: &Path) -> Result<(StoreIndex, Option<String>), ImageErr
     if let Some(damage) = &damage {
         tracing::warn!("{damage}");
     }
-    if is_restored || copy.as_ref() != Some(&index) {
+    let bytes = encode(&index);
+    let is_current = |name: &str| fs::read(root.join(name)).is_ok_and(|it| it == bytes);
+    if !(is_current(FILE) && is_current(COPY)) {
         let _ = save(root, &index); // A full disk must not prevent the start. The next change writes both files.
     }
     Ok((index, damage))
 }
 
-/// Whether every name refers to a listed manifest. The file has no checksum, but this reveals an altered digest.
+/// Whether every name refers to a listed manifest. This reveals an altered digest in a file without a checksum.
 fn is_consistent(index: &StoreIndex) -> bool {
     index.tags.values().chain(index.digests.values()).all(|it| index.manifests.contains(it))
 }
 
 pub(super) fn save(root: &Path, index: &StoreIndex) -> Result<(), ImageError> {
-    let (path, copy, bytes) = (root.join(FILE), root.join(COPY), manifest::serialize(index));
+    let (path, copy, bytes) = (root.join(FILE), root.join(COPY), encode(index));
     durable::replace(&path, &bytes, FileAccess::Everyone)
         .io_context(|| format!("writing {}", path.display()))?;
     if durable::replace(&copy, &bytes, FileAccess::Everyone).is_err() {
@@ -60,9 +68,26 @@ pub(super) fn save(root: &Path, index: &StoreIndex) -> Result<(), ImageError> {
     Ok(())
 }
 
+fn encode(index: &StoreIndex) -> Vec<u8> {
+    let text = manifest::serialize(index);
+    let mut bytes = format!("{CHECKSUM_PREFIX}{}\",", Digest::of(&text)).into_bytes();
+    bytes.extend(text.iter().skip(1)); // The prefix has the opening brace.
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Result<StoreIndex, String> {
+    if let Some(rest) = String::from_utf8_lossy(bytes).strip_prefix(CHECKSUM_PREFIX) {
+        let (checksum, fields) = rest.split_once("\",").unwrap_or_default();
+        if Digest::of(["{", fields].concat().as_bytes()).as_str() != checksum {
+            return Err("checksum mismatch".to_owned());
+        }
+    }
+    serde_json::from_slice(bytes).map_err(|it| it.to_string())
+}
+
 fn read(path: &Path) -> Result<Option<StoreIndex>, ImageError> {
     match fs::read(path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| {
+        Ok(bytes) => decode(&bytes).map(Some).map_err(|error| {
             let reason = format!(
                 "{error}; move the file away, restart the host, and import again the images that were imported"
             );
