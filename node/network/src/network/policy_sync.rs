@@ -333,3 +333,57 @@ impl NodeNetwork {
         is_done
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kactor_json::json;
+    use kactor_protocol::Timestamp;
+    use kactor_runtime::env::{BoxFuture, Clock, Env, HostRuntime};
+
+    use super::*;
+    use crate::network::NetworkConfig;
+
+    /// A clock on which every sleep ends at once.
+    #[derive(Default)]
+    struct SkippingClock(Mutex<Duration>);
+
+    impl Clock for SkippingClock {
+        fn wall(&self) -> Timestamp {
+            Timestamp::EPOCH
+        }
+
+        fn monotonic(&self) -> Duration {
+            *self.0.lock().unwrap()
+        }
+
+        fn sleep_until(&self, at: Duration) -> BoxFuture<()> {
+            assert!(at < Duration::from_secs(3600), "the wait never ends");
+            *self.0.lock().unwrap() = at;
+            Box::pin(std::future::ready(()))
+        }
+    }
+
+    #[test]
+    fn wait_for_rules_that_are_never_applied_fails() {
+        let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+        let env = Env { clock: Arc::new(SkippingClock::default()), ..runtime.env().clone() };
+        let config = NetworkConfig {
+            node_id: "0123abcd".to_owned(),
+            node_name: "n1".to_owned(),
+            service_cidr: "10.96.0.0/16".to_owned(),
+            service_cidr6: None,
+            domain: "cluster.local".to_owned(),
+            data_dir: dir.path().to_owned(),
+            resolvers: vec![],
+            cni: None,
+        };
+        let network = NodeNetwork::new(env, config).unwrap();
+        let subjects = json!({"Subjects": {"uid": {"policies": ["default/deny"], "ports": []}}});
+        network.policy_sync.apply_change("subjects", Some(&subjects)).unwrap();
+        network.started.store(true, Ordering::SeqCst); // No task writes the rules.
+        network.request_sync();
+        let result = runtime.block_on(network.wait_for_policy_rules("uid")).unwrap();
+        let message = result.unwrap_err().message();
+        assert!(message.contains("has not applied"), "{message}");
+    }
+}
