@@ -22,6 +22,10 @@ pub(super) enum NodeNetworkError {
         "the pod's NetworkPolicies have not arrived from the control plane; the pod starts once they have"
     )]
     PoliciesUnknown,
+    #[error(
+        "the node has not applied the pod's NetworkPolicies; if this persists, restart kactor on the node"
+    )]
+    PoliciesNotApplied,
     #[error("invalid pod CIDR")]
     InvalidPodCidr(#[source] CidrError),
     #[error("the pod CIDR {pod_cidr} overlaps the Service CIDR {service_cidr}")]

@@ -33,6 +33,8 @@ use crate::policies::{self, PolicyCache, PolicyRules};
 /// How long a pod waits for its policies before the attempt to connect it fails, and for its rules before it starts
 /// on a host that cannot enforce them.
 const POLICY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many times a pod waits that long for its rules. Only an attempt that fails is reported as a problem of the node.
+const RULE_WAITS_MAX: u32 = 6;
 
 /// The state of NetworkPolicy syncing.
 #[derive(Default)]
@@ -296,7 +298,7 @@ impl NodeNetwork {
     }
 
     /// Waits until the kernel enforces the policies of a pod that already has its address, or until the node has
-    /// reported that it cannot enforce them.
+    /// reported that it cannot enforce them. Fails if neither happens in time.
     pub(super) async fn wait_for_policy_rules(
         &self,
         pod_uid: &str,
@@ -306,7 +308,7 @@ impl NodeNetwork {
         }
         let generation = self.routes_and_policies_generation.load(Ordering::SeqCst);
         let mut applied = self.policy_sync.applied.subscribe();
-        loop {
+        for _ in 0..RULE_WAITS_MAX {
             let enforced = async {
                 let _ = applied.wait_for(|it| *it >= generation).await;
             };
@@ -324,6 +326,7 @@ impl NodeNetwork {
                 return Ok(());
             }
         }
+        Err(NodeNetworkError::PoliciesNotApplied)
     }
 
     async fn completes_in_time(&self, work: impl Future<Output = ()> + Send) -> bool {
