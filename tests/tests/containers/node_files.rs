@@ -238,3 +238,15 @@ fn container_with_a_lost_record_does_not_run_twice() {
         assert!(!has_process(mark), "the first instance of {name} still runs");
     }
 }
+
+#[test]
+fn deleted_pod_with_a_missing_record_is_stopped() {
+    let Some(host) = DiskHost::start() else { return };
+    let (mark, dir) = start_marked_pod(&host, "a", 4);
+    fs::remove_file(dir.join("sandbox.json")).unwrap();
+    host.delete("pods/a");
+    wait_until("its process and its directory are gone", || {
+        let left = (has_process(&mark), dir.exists());
+        if left == (false, false) { Ok(()) } else { Err(format!("{left:?}")) }
+    });
+}
