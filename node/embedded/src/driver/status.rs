@@ -42,6 +42,10 @@ impl EmbeddedDriverInner {
     pub(super) fn sandbox(&self, id: &SandboxId) -> Result<Option<SandboxStatus>, DriverError> {
         let pod = self.layout.pod(id);
         let (record, mut is_damaged) = match records::inspect(&pod.sandbox_json())? {
+            // A shim runs only while its record exists. The second look excludes a sandbox that was created meanwhile.
+            StoredRecord::Missing if is_shim_alive(&pod) && !pod.sandbox_json().exists() => {
+                (placeholder_sandbox(id), true)
+            }
             StoredRecord::Missing => return Ok(None),
             StoredRecord::Damaged => (placeholder_sandbox(id), true),
             StoredRecord::Intact(record) => (record, false),
