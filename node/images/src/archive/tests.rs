@@ -165,3 +165,21 @@ proptest::proptest! {
         let _ = try_import(&bytes); // Must not panic.
     }
 }
+
+#[test]
+fn importing_again_repairs_an_unpacked_layer() {
+    let files = [
+        ("layer.tar", layer()),
+        ("c.json", config(&[&layer()])),
+        ("manifest.json", docker_manifest(&["layer.tar"])),
+    ];
+    let bytes = tarball(&files, &[]);
+    let (_dir, store, imported) = try_import(&bytes);
+    imported.unwrap();
+    let image = store.find("app:1").unwrap().unwrap();
+    let file = store.layer_dirs(&image).unwrap().remove(0).join("bin/hello");
+    std::fs::write(&file, "").unwrap();
+    import_from(&store, bytes.as_slice()).unwrap();
+    store.layer_dirs(&image).unwrap();
+    assert_eq!(std::fs::read(&file).unwrap(), b"#!");
+}
