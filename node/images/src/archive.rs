@@ -48,7 +48,11 @@ pub fn import_from(store: &ImageStore, tarball: impl Read) -> Result<Vec<Image>,
             "the tarball contains neither manifest.json (docker save) nor index.json (OCI layout)";
         return Err(ImageError::NotAnImage { reason: reason.to_owned() });
     };
-    store.register(&images)
+    let imported = store.register(&images)?;
+    for (manifest, _) in &images {
+        store.compare_layers_at_next_use(manifest)?;
+    }
+    Ok(imported)
 }
 
 /// The tarball's files as blobs, and its links, by path.

@@ -5,7 +5,7 @@
 //! is replaced, and kept as `<hex>.damaged` for the containers that may still run on it. An earlier version removes
 //! these two entries as garbage, so they never describe a layer that it has unpacked.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -51,6 +51,15 @@ impl ImageStore {
             dirs.push(dir);
         }
         Ok(dirs)
+    }
+
+    /// Has an image's unpacked layers compared with their blobs again, since the disk can damage a synced layer too.
+    pub(crate) fn compare_layers_at_next_use(&self, manifest: &Digest) -> Result<(), ImageError> {
+        for chain_id in self.resolve(manifest)?.config.rootfs.chain_ids() {
+            let marker = self.root.join(DIR).join(chain_id.hex()).with_extension(SYNCED_EXTENSION);
+            let _ = fs::remove_file(marker); // A layer that was never used has none.
+        }
+        Ok(())
     }
 
     /// A blob that cannot be read counts as a difference. Unpacking it then reports the cause.
