@@ -121,7 +121,7 @@ impl IngressProxy {
     }
 
     pub(crate) fn config(&self) -> Arc<ActiveConfig> {
-        locked(&self.shards[0].config).clone()
+        self.shards[0].config.lock().clone()
     }
 
     pub(crate) fn batcher(&self, executor: u8) -> &WriteBatcher {
@@ -140,7 +140,7 @@ impl IngressProxy {
         replacements: &Replacements,
         client: Arc<ClientConnection>,
     ) -> impl Future<Output = Result<ProxyResponse, Infallible>> + use<> {
-        let config = locked(&self.shards[usize::from(client.executor)].config).clone();
+        let config = self.shards[usize::from(client.executor)].config.lock().clone();
         let (head, body) = request.into_parts();
         let is_http1 = head.version != Version::HTTP_2;
         let request = ProxyRequest::new(head, replacements, &client, &config.settings);

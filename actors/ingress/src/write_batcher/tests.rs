@@ -34,7 +34,7 @@ where
 /// Writes until the send buffer is full and data stays queued. Returns the number of bytes written.
 async fn fill(socket: &mut BatchedSocket) -> usize {
     let mut n_written = 0;
-    while locked(&socket.writer.queued).is_empty() {
+    while socket.writer.queued.lock().is_empty() {
         n_written += socket.write(&[1; WRITE_BYTES_MAX]).await.unwrap();
         drop(socket.batcher.0.reserve_many(BATCH_WRITES_MAX).await.unwrap());
     }

@@ -356,12 +356,12 @@ mod tests {
         }
 
         fn monotonic(&self) -> Duration {
-            *self.0.lock().unwrap()
+            *self.0.lock()
         }
 
         fn sleep_until(&self, at: Duration) -> BoxFuture<()> {
             assert!(at < Duration::from_secs(3600), "the wait never ends");
-            *self.0.lock().unwrap() = at;
+            *self.0.lock() = at;
             Box::pin(std::future::ready(()))
         }
     }
