@@ -81,7 +81,6 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 mod tests {
 
     use kactor_json::{Value, json};
-    use parking_lot::Mutex;
 
     use super::*;
 
@@ -112,7 +111,7 @@ mod tests {
         let logger = tracing_subscriber::fmt()
             .with_ansi(false)
             .fmt_fields(EscapedFields)
-            .with_writer(Mutex::new(file.reopen().unwrap()))
+            .with_writer(std::sync::Arc::new(file.reopen().unwrap()))
             .finish();
         let text = "\x1b[2J\nforged\r";
         tracing::subscriber::with_default(logger, || tracing::warn!(path = %text, "{text}"));

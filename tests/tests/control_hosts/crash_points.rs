@@ -424,7 +424,7 @@ fn recovers_acknowledged_writes_from_every_crash_point() {
         }
     });
     let (mut total, mut failures) = (CrashReport::default(), String::new());
-    for (name, report) in reports.into_inner().unwrap() {
+    for (name, report) in reports.into_inner() {
         if !report.failures.is_empty() {
             failures.push_str(&format_report(name, &report));
         }

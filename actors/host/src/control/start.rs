@@ -42,8 +42,8 @@ use crate::config::{HostConfig, config_summary};
 use crate::dataplane::Dataplane;
 use crate::file_monitor::FileMonitor;
 use crate::network::{bind, cidrs, load_balancer_pool};
-use crate::node::kubelet::{self, KubeletListener, KubeletServer};
 use crate::node::create_node_dependencies;
+use crate::node::kubelet::{self, KubeletServer};
 use crate::rejoin::RejoinSignal;
 use crate::replica::RunningStore;
 use crate::runtime_kind::RuntimeKind;
@@ -66,10 +66,10 @@ impl ControlHost {
         let socket = bind(config.listen)?;
         let (host, keys) = OpenHost::open(env, config, service_range, &socket).await?;
         let services = host.start_services(keys).await?;
-        let Services { api, dataplane, .. } = &services;
+        let (api, dataplane) = (services.api.clone(), services.dataplane.clone());
         let api_server = host.create_api_server(&services);
-        let root_ca = share_cas_with_api(&host.pki, api, &api_server);
-        let (listener, ipv6_listener, rejoin) = host.serve(socket, api, &api_server)?;
+        let root_ca = share_cas_with_api(&host.pki, &api, &api_server);
+        let (listener, ipv6_listener, rejoin) = host.serve(socket, &api, &api_server)?;
         let OpenHost { pki, local_host, replica, records, addresses, .. } = host;
         let kubeconfig_issuer =
             AdminKubeconfigIssuer::new(env, &pki, listener.address(), CERTIFICATE_LIFETIME);
@@ -85,10 +85,10 @@ impl ControlHost {
                 )
             })
             .transpose()?;
+        let container_runtime = services.container_runtime();
         services.ca_rotation.start()?;
         let kubelet = kubelet_server.as_ref().map(|it| it.endpoint.clone());
         let LocalControlHost { system, connections, .. } = local_host;
-        let container_runtime = services.container_runtime();
         let startup = PostBootstrap {
             dataplane: dataplane.clone(),
             system: system.clone(),
@@ -113,7 +113,7 @@ impl ControlHost {
             node: services.node.zip(kubelet_server),
         };
         let startup_error = spawn_bootstrap(env, startup, services.key_proof, services.ready);
-        let Services { api, dataplane, audit, history, .. } = services;
+        let Services { audit, history, .. } = services;
         Ok(Self {
             system,
             api_server,
