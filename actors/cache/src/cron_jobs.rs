@@ -43,9 +43,9 @@ pub struct CronJob {
     pub starting_deadline_seconds: Option<i64>,
     pub concurrency: Concurrency,
     pub is_suspended: bool,
-    /// `successfulJobsHistoryLimit`; `None` means no limit.
+    #[doc(hidden)] // Read it with `successful_jobs_history_limit`.
     pub successful_kept: Option<i64>,
-    /// `failedJobsHistoryLimit`; `None` means no limit.
+    #[doc(hidden)] // Read it with `failed_jobs_history_limit`.
     pub failed_kept: Option<i64>,
     /// The raw `spec.jobTemplate`.
     pub job_template: Value,
@@ -75,6 +75,16 @@ impl CronJob {
                 last_successful: json::time(body, "/status/lastSuccessfulTime"),
             },
         }
+    }
+
+    /// `successfulJobsHistoryLimit`; `None` means no limit.
+    pub fn successful_jobs_history_limit(&self) -> Option<i64> {
+        self.successful_kept
+    }
+
+    /// `failedJobsHistoryLimit`; `None` means no limit.
+    pub fn failed_jobs_history_limit(&self) -> Option<i64> {
+        self.failed_kept
     }
 }
 

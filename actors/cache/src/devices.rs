@@ -29,7 +29,7 @@ pub struct DeviceId {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceClaim {
     pub meta: Arc<Meta>,
-    /// `spec.devices`: the device requests and constraints. The field's name is part of the scheduler plugin API.
+    #[doc(hidden)] // Read it with `device_spec`.
     pub wishes: Value,
     /// `status.allocation`; null until the claim is allocated.
     pub allocation: Value,
@@ -72,6 +72,11 @@ impl ResourceClaim {
             pool: json::text(it, "/pool").to_owned(),
             name: json::text(it, "/device").to_owned(),
         })
+    }
+
+    /// `spec.devices`: the device requests and constraints.
+    pub fn device_spec(&self) -> &Value {
+        &self.wishes
     }
 }
 

@@ -80,8 +80,7 @@ pub struct Job {
     pub active_deadline_seconds: Option<i64>,
     pub ttl_seconds_after_finished: Option<i64>,
     pub is_suspended: bool,
-    /// Whether a terminating pod is replaced only after it has terminated (`podReplacementPolicy: Failed`). The field's
-    /// name is part of the scheduler plugin API.
+    #[doc(hidden)] // Read it with `replaces_only_failed_pods`.
     pub waits_for_the_end: bool,
     /// Whether the pods have `restartPolicy: OnFailure`.
     pub restarts_on_failure: bool,
@@ -132,6 +131,11 @@ impl Job {
         ["Complete", "Failed"]
             .into_iter()
             .find_map(|it| self.condition(it).filter(|condition| condition.is_true()))
+    }
+
+    /// Whether a terminating pod is replaced only after it has terminated (`podReplacementPolicy: Failed`).
+    pub fn replaces_only_failed_pods(&self) -> bool {
+        self.waits_for_the_end
     }
 }
 

@@ -18,7 +18,6 @@ mod deprecated;
 pub mod devices;
 pub mod disks;
 pub mod events;
-mod field_names;
 pub mod fixture;
 pub mod flow_schemas;
 #[cfg(feature = "reflector")]

@@ -40,9 +40,9 @@ pub struct PersistentVolumeClaim {
     /// Whether `dataSource` or `dataSourceRef` is set.
     pub has_source: bool,
     pub phase: String,
-    /// `status.accessModes`: the access modes of the bound volume.
+    #[doc(hidden)] // Read it with `bound_access_modes`.
     pub held_modes: Vec<String>,
-    /// The current and target VolumeAttributesClass names in the status.
+    #[doc(hidden)] // Read it with `status_attributes_classes`.
     pub held_attributes_classes: Vec<String>,
 }
 
@@ -88,6 +88,16 @@ impl PersistentVolumeClaim {
 
     pub fn selected_node(&self) -> Option<&str> {
         self.meta.annotation(SELECTED_NODE).filter(|it| !it.is_empty())
+    }
+
+    /// `status.accessModes`: the access modes of the bound volume.
+    pub fn bound_access_modes(&self) -> &[String] {
+        &self.held_modes
+    }
+
+    /// The current and target VolumeAttributesClass names in the status.
+    pub fn status_attributes_classes(&self) -> &[String] {
+        &self.held_attributes_classes
     }
 }
 

@@ -60,12 +60,11 @@ pub struct PersistentVolume {
     /// Whether `volumeMode` is `Block`.
     pub is_block: bool,
     pub attributes_class: Option<String>,
-    /// `spec.claimRef`: the PVC to which the volume is bound or pre-bound.
+    #[doc(hidden)] // Read it with `claim_ref`.
     pub holder: Option<ClaimRef>,
     pub reclaim: ReclaimPolicy,
     pub phase: String,
-    /// The CSI driver and volume handle, for CSI and iSCSI volumes. The field's name is part of the scheduler plugin
-    /// API.
+    #[doc(hidden)] // Read it with `csi_source`.
     pub driven: Option<CsiVolumeSource>,
     /// The required node affinity, of which one term must match; `None` means all nodes.
     node_terms: Option<Vec<NodeTerm>>,
@@ -152,6 +151,16 @@ impl PersistentVolume {
 
     fn supports_modes(&self, modes: &[String]) -> bool {
         modes.iter().all(|it| self.access_modes.contains(it))
+    }
+
+    /// `spec.claimRef`: the PVC to which the volume is bound or pre-bound.
+    pub fn claim_ref(&self) -> Option<&ClaimRef> {
+        self.holder.as_ref()
+    }
+
+    /// The CSI driver and volume handle, for CSI and iSCSI volumes.
+    pub fn csi_source(&self) -> Option<&CsiVolumeSource> {
+        self.driven.as_ref()
     }
 }
 

@@ -63,14 +63,14 @@ pub struct Pod {
     /// `status.startTime`
     pub started: Option<Timestamp>,
     pub restarts: i64,
-    /// How the pod's containers terminated.
+    #[doc(hidden)] // Read it with `termination`.
     pub ending: PodTermination,
     /// The PVC templates of the pod's generic ephemeral volumes.
     pub claim_templates: Vec<ClaimTemplate>,
-    /// `status.resourceClaimStatuses`: the ResourceClaims generated for this pod.
+    #[doc(hidden)] // Read it with `resource_claim_statuses`.
     pub made_claims: Vec<Value>,
     pub container_requests: Vec<ContainerRequests>,
-    /// The pod-level `spec.resources.requests`.
+    #[doc(hidden)] // Read it with `pod_level_requests`.
     pub own_requests: Resources,
 }
 
@@ -168,6 +168,21 @@ impl Pod {
             return Some(Timestamp::EPOCH);
         };
         self.ready_since().map(|it| it.plus(std::time::Duration::from_secs(seconds)))
+    }
+
+    /// How the pod's containers terminated.
+    pub fn termination(&self) -> &PodTermination {
+        &self.ending
+    }
+
+    /// `status.resourceClaimStatuses`: the ResourceClaims generated for this pod.
+    pub fn resource_claim_statuses(&self) -> &[Value] {
+        &self.made_claims
+    }
+
+    /// The pod-level `spec.resources.requests`.
+    pub fn pod_level_requests(&self) -> &Resources {
+        &self.own_requests
     }
 }
 

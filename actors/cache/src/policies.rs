@@ -13,8 +13,7 @@ use crate::workloads::IntOrPercent;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterRole {
     pub meta: Arc<Meta>,
-    /// The selectors of `aggregationRule`; `None` if the role is not aggregated. The field's name is part of the
-    /// scheduler plugin API.
+    #[doc(hidden)] // Read it with `aggregation_selectors`.
     pub gathers: Option<Vec<Selector>>,
     /// The raw rules, for comparison with the desired ones.
     pub rules: Vec<Value>,
@@ -31,6 +30,11 @@ impl ClusterRole {
             gathers: body.get("aggregationRule").filter(|it| it.is_object()).map(selectors),
             rules: json::list(body, "/rules").to_vec(),
         }
+    }
+
+    /// The selectors of `aggregationRule`; `None` if the role is not aggregated.
+    pub fn aggregation_selectors(&self) -> Option<&[Selector]> {
+        self.gathers.as_deref()
     }
 }
 

@@ -112,7 +112,7 @@ pub struct PodSpec {
     /// Required node affinity terms, of which one must match. If `demands_affinity` is set, an empty list matches no
     /// node.
     pub required_nodes: Vec<NodeTerm>,
-    /// Whether the pod has a required node affinity.
+    #[doc(hidden)] // Read it with `has_required_node_affinity`.
     pub demands_affinity: bool,
     pub preferred_nodes: Vec<NodeTerm>,
     pub required_affinity: Vec<PodTerm>,
@@ -218,6 +218,11 @@ impl PodSpec {
     /// The single node that the required node affinity names. DaemonSets pin their pods this way.
     pub fn named_node(&self) -> Option<&str> {
         self.required_nodes.iter().find_map(NodeTerm::named_node)
+    }
+
+    /// Whether the pod has a required node affinity.
+    pub fn has_required_node_affinity(&self) -> bool {
+        self.demands_affinity
     }
 }
 

@@ -22,7 +22,7 @@ pub struct StorageClass {
     pub mount_options: Vec<String>,
     /// The reclaim policy of provisioned volumes.
     pub reclaim: String,
-    /// Whether `volumeBindingMode` is `WaitForFirstConsumer`.
+    #[doc(hidden)] // Read it with `waits_for_first_consumer`.
     pub is_delayed: bool,
     /// `allowedTopologies`. One term must match on all of its (label, values) pairs.
     topologies: Vec<Vec<(String, Vec<String>)>>,
@@ -57,6 +57,11 @@ impl StorageClass {
         let is_allowed = self.topologies.is_empty()
             || self.topologies.iter().any(|it| it.iter().all(matches_label));
         !self.provisioner.is_empty() && self.provisioner != NO_PROVISIONER && is_allowed
+    }
+
+    /// Whether `volumeBindingMode` is `WaitForFirstConsumer`.
+    pub fn waits_for_first_consumer(&self) -> bool {
+        self.is_delayed
     }
 }
 

@@ -11,21 +11,31 @@ use crate::quantity;
 use crate::selector::Selector;
 use crate::table::Projected;
 
-/// CSIDriver. The names of this type and its fields are part of the scheduler plugin API.
+/// CSIDriver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StorageDriver {
     pub meta: Arc<Meta>,
-    /// `spec.attachRequired`: whether the driver's volumes need a VolumeAttachment.
+    #[doc(hidden)] // Read it with `requires_attach`.
     pub is_attached: bool,
-    /// `spec.storageCapacity`: volumes are provisioned only where a CSIStorageCapacity reports enough space.
+    #[doc(hidden)] // Read it with `reports_capacity`.
     pub tells_capacity: bool,
 }
 
 impl StorageDriver {
     pub fn parse(meta: Arc<Meta>, body: &Value) -> Self {
         let required = json::find(body, "/spec/attachRequired").and_then(Value::as_bool);
-        let tells_capacity = json::is_true(body, "/spec/storageCapacity");
-        Self { meta, is_attached: required.unwrap_or(true), tells_capacity }
+        let reports_capacity = json::is_true(body, "/spec/storageCapacity");
+        Self { meta, is_attached: required.unwrap_or(true), tells_capacity: reports_capacity }
+    }
+
+    /// `spec.storageCapacity`: volumes are provisioned only where a CSIStorageCapacity reports enough space.
+    pub fn reports_capacity(&self) -> bool {
+        self.tells_capacity
+    }
+
+    /// `spec.attachRequired`: whether the driver's volumes need a VolumeAttachment.
+    pub fn requires_attach(&self) -> bool {
+        self.is_attached
     }
 }
 

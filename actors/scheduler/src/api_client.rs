@@ -97,7 +97,7 @@ impl SchedulerClient {
     ) -> Result<Revision, (usize, Status)> {
         let mut last_revision = Revision::default();
         let mut previous_key: Option<&Key> = None;
-        for (n_applied, it) in request.changes.iter().enumerate() {
+        for (n_applied, it) in request.patches.iter().enumerate() {
             let mut resource = Resource::new(it.key.group(), "v1", it.key.resource());
             if !it.key.namespace().is_empty() {
                 resource = resource.in_namespace(it.key.namespace());

@@ -53,10 +53,17 @@ pub enum ScheduleResult {
 pub struct EvaluationState {
     /// The position at which the next search starts, in node name order.
     next_start_index: usize,
-    /// The number of nodes on which filters were evaluated.
+    #[doc(hidden)] // Read it with `n_evaluated`.
     pub n_found: u64,
     /// The number of nodes that reused the result of an equivalent node or pod.
     pub n_reused: u64,
+}
+
+impl EvaluationState {
+    /// The number of nodes on which filters were evaluated.
+    pub fn n_evaluated(&self) -> u64 {
+        self.n_found
+    }
 }
 
 /// Returns the pod's nominated node if it fits there, otherwise the best node, or else each node's rejection.

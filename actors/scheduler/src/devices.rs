@@ -57,9 +57,16 @@ impl<'a> DeviceInventory<'a> {
 pub struct SliceDevice<'a> {
     pub id: DeviceId,
     pub slice: &'a ResourceSlice,
-    /// The nodes on which the device is available.
+    #[doc(hidden)] // Read it with `availability`.
     pub reach: &'a DeviceAvailability,
     pub device: &'a Value,
+}
+
+impl SliceDevice<'_> {
+    /// The nodes on which the device is available.
+    pub fn availability(&self) -> &DeviceAvailability {
+        self.reach
+    }
 }
 
 impl DeviceCache {

@@ -20,9 +20,9 @@ use crate::framework::{PendingPod, QueueingHint, SCORE_MAX};
 pub use crate::deprecated::{Opinion, Residents, said_well};
 
 /// The plugin name reported for nodes that an extender rejected.
-pub const EXTENDER: &str = "Extender";
+pub(crate) const EXTENDER: &str = "Extender";
 /// The scheduler does not know what an extender's decision depends on, so any cluster event may change that decision.
-pub const HINTS: &[QueueingHint] = &[
+pub(crate) const HINTS: &[QueueingHint] = &[
     QueueingHint::NodeAdded,
     QueueingHint::NodeChanged,
     QueueingHint::PodLeft,
@@ -43,7 +43,7 @@ pub struct Extender {
     pub bind: String,
     pub weight: i64,
     pub timeout: Duration,
-    /// `nodeCacheCapable`: the extender receives node names instead of Node objects.
+    #[doc(hidden)] // Read it with `is_node_cache_capable`.
     pub knows_nodes: bool,
     /// `ignorable`: pods are scheduled without the extender if it fails.
     pub is_ignorable: bool,
@@ -83,6 +83,11 @@ impl Extender {
         let items: Vec<&Value> = nodes.iter().filter_map(|it| node_objects.get(&**it)).collect();
         json!({"Pod": pod, "Nodes": {"metadata": {}, "items": items}, "NodeNames": null})
     }
+
+    /// `nodeCacheCapable`: the extender receives node names instead of Node objects.
+    pub fn is_node_cache_capable(&self) -> bool {
+        self.knows_nodes
+    }
 }
 
 /// The combined filter and prioritize results of the extenders called so far.
@@ -91,7 +96,7 @@ pub struct ExtenderResult {
     /// The nodes that no extender rejected.
     pub nodes: Vec<Arc<str>>,
     /// The rejected nodes, each with the reason.
-    pub refused: BTreeMap<Arc<str>, String>,
+    pub rejected: BTreeMap<Arc<str>, String>,
     /// Scores to add to the plugins' scores.
     pub scores: BTreeMap<Arc<str>, i64>,
 }
@@ -130,7 +135,7 @@ impl ExtenderResult {
             let reason = reason.filter(|it| !it.is_empty()).map(str::to_owned);
             let reason =
                 reason.unwrap_or_else(|| format!("node(s) were filtered out by {}", extender.url));
-            self.refused.insert(node, reason);
+            self.rejected.insert(node, reason);
         }
         Ok(())
     }
@@ -156,7 +161,7 @@ impl ExtenderResult {
 }
 
 /// Returns the response's `Error` field as an error, if it is set.
-pub fn check_response_error(response: &Value) -> Result<(), String> {
+pub(crate) fn check_response_error(response: &Value) -> Result<(), String> {
     match field(response, "Error").as_str() {
         None | Some("") => Ok(()),
         Some(error) => Err(error.to_owned()),
@@ -201,7 +206,7 @@ pub(crate) mod tests {
 
     fn describe(result: &ExtenderResult) -> String {
         let rejected: Vec<String> =
-            result.refused.iter().map(|(node, error)| format!("{node}: {error}")).collect();
+            result.rejected.iter().map(|(node, error)| format!("{node}: {error}")).collect();
         format!("{}; {}", result.nodes.join(" "), rejected.join(", "))
     }
 

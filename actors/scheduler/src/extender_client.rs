@@ -70,7 +70,7 @@ impl SchedulerClient {
         query: &PreemptionQuery,
     ) -> Result<Vec<PreemptionCandidate>, String> {
         let pod = self.get_or_list(pod_resource(&query.pod)).await.map_err(|it| it.message)?;
-        let (mut candidates, mut victim_pods) = (query.candidates().to_vec(), BTreeMap::new());
+        let (mut candidates, mut victim_pods) = (query.candidates.clone(), BTreeMap::new());
         for it in &query.extenders {
             if candidates.is_empty() {
                 break;
@@ -82,7 +82,7 @@ impl SchedulerClient {
                 .call(it, &it.preempt, &it.build_preemption_args(&pod, &candidates, &victim_pods))
                 .await;
             let response = response
-                .and_then(|response| it.parse_preemption_response(&response, query.pods_by_node()));
+                .and_then(|response| it.parse_preemption_response(&response, &query.pods_by_node));
             match response.map_err(|error| format!("extender {}: {error}", it.url)) {
                 Ok(remaining) => candidates = remaining,
                 Err(error) if it.is_ignorable => {

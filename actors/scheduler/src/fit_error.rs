@@ -15,7 +15,7 @@ const NODES_LISTED_MAX: usize = 3;
 /// Why no node fits a pod: each node's rejection, and the plugins involved.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FitError {
-    /// A reason that applies to the pod on all nodes.
+    #[doc(hidden)] // Read it with `pod_level_reason`.
     pub of_pod: Option<String>,
     pub by_node: Vec<NodeRejection>,
     pub plugins: BTreeSet<&'static str>,
@@ -56,6 +56,15 @@ impl FitError {
             *counts.entry(it.plugin).or_insert(0) += 1;
         }
         counts
+    }
+
+    /// A reason that applies to the pod on all nodes.
+    pub fn pod_level_reason(&self) -> Option<&str> {
+        self.of_pod.as_deref()
+    }
+
+    pub(crate) fn pod_level_reason_mut(&mut self) -> &mut Option<String> {
+        &mut self.of_pod
     }
 }
 

@@ -53,8 +53,7 @@ pub struct PendingPod {
     pub spec: Arc<PodSpec>,
     /// The pod's creation time.
     pub created: Timestamp,
-    /// The default spread selectors: those of the pod's Services and owner. The default topology spread constraints
-    /// count the pods that these match.
+    #[doc(hidden)] // Read it with `default_spread_selectors`.
     pub kin: Vec<Selector>,
 }
 
@@ -77,6 +76,16 @@ impl PendingPod {
         let has_default_spread = !self.default_spread_selectors().is_empty();
         let default_keys = [HOSTNAME, ZONE].into_iter().filter(move |_| has_default_spread);
         terms.chain(spread).chain(default_keys)
+    }
+
+    /// The default spread selectors: those of the pod's Services and owner. The default topology spread constraints
+    /// count the pods that these match.
+    pub fn default_spread_selectors(&self) -> &[Selector] {
+        &self.kin
+    }
+
+    pub(crate) fn take_default_spread_selectors(&mut self) -> Vec<Selector> {
+        std::mem::take(&mut self.kin)
     }
 }
 
@@ -280,9 +289,9 @@ pub struct PreBindPatch {
     pub key: Key,
     pub patch: Value,
     pub subresource: Option<&'static str>,
-    /// The PVC to which this patch binds the volume.
+    #[doc(hidden)] // Read it with `bound_claim`.
     pub promises: Option<Key>,
-    /// The devices that this patch allocates to the ResourceClaim.
+    #[doc(hidden)] // Read it with `allocated_devices`.
     pub takes: Vec<DeviceId>,
 }
 
@@ -297,6 +306,26 @@ impl PreBindPatch {
             promises: None,
             takes: Vec::new(),
         }
+    }
+
+    /// The PVC to which this patch binds the volume.
+    pub fn bound_claim(&self) -> Option<&Key> {
+        self.promises.as_ref()
+    }
+
+    /// The devices that this patch allocates to the ResourceClaim.
+    pub fn allocated_devices(&self) -> &[DeviceId] {
+        &self.takes
+    }
+
+    #[must_use]
+    pub fn with_bound_claim(self, claim: Key) -> Self {
+        Self { promises: Some(claim), ..self }
+    }
+
+    #[must_use]
+    pub fn with_allocated_devices(self, devices: Vec<DeviceId>) -> Self {
+        Self { takes: devices, ..self }
     }
 }
 

@@ -15,7 +15,6 @@ pub mod devices;
 pub mod extender;
 #[cfg(feature = "shell")]
 mod extender_client;
-mod field_names;
 pub mod fit_error;
 pub mod framework;
 pub mod metrics;

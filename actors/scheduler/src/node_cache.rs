@@ -50,7 +50,7 @@ pub struct NodeInfoCache {
     pub labels: Vec<Labels>,
     pub taints: Vec<Vec<Taint>>,
     pub is_unschedulable: Vec<bool>,
-    /// Whether the node supports local PVs. This field, `herds` and `looks` keep their old names for the plugin API.
+    #[doc(hidden)] // Read it with `supports_local_volumes`.
     pub keeps_folders: Vec<bool>,
     /// The node's `status.declaredFeatures`.
     pub features: Vec<Vec<String>>,
@@ -62,9 +62,9 @@ pub struct NodeInfoCache {
     /// The number of non-terminating pods per node, grouped by namespace and labels. Most pods are replicas, so there
     /// are few groups.
     pod_counts: BTreeMap<LabelSetKey, BTreeMap<usize, i64>>,
-    /// The pod groups: placed pods grouped by fingerprint, for inter-pod affinity and spreading.
+    #[doc(hidden)] // Read it with `pod_groups`.
     pub herds: PodGroups,
-    /// The node equivalence classes as of the last `refresh_node_classes`.
+    #[doc(hidden)] // Read it with `node_classes`.
     pub looks: NodeClasses,
     /// Nodes that changed since the last `refresh_node_classes`.
     dirty_nodes: BTreeSet<usize>,
@@ -390,6 +390,21 @@ impl NodeInfoCache {
             self.by_priority.remove(&pod.spec.priority);
         }
         self.herds.remove(pod, index, &self.labels[index]);
+    }
+
+    /// The pod groups: placed pods grouped by fingerprint, for inter-pod affinity and spreading.
+    pub fn pod_groups(&self) -> &PodGroups {
+        &self.herds
+    }
+
+    /// The node equivalence classes as of the last `refresh_node_classes`.
+    pub fn node_classes(&self) -> &NodeClasses {
+        &self.looks
+    }
+
+    /// Whether the node supports local PVs.
+    pub fn supports_local_volumes(&self, node: usize) -> bool {
+        self.keeps_folders[node]
     }
 }
 

@@ -27,7 +27,7 @@ pub type DomainCounts = BTreeMap<Box<str>, i64>;
 
 #[derive(Debug)]
 pub struct PodGroup {
-    /// A representative pod of the group. The name `one` is part of the plugin API.
+    #[doc(hidden)] // Read it with `representative`.
     pub one: PlacedPod,
     nodes: BTreeMap<usize, i64>,
     domains: BTreeMap<Box<str>, DomainCounts>,
@@ -52,6 +52,11 @@ impl PodGroup {
             }
         }
         self.domains.insert(topology_key.into(), domains);
+    }
+
+    /// A representative pod of the group.
+    pub fn representative(&self) -> &PlacedPod {
+        &self.one
     }
 }
 

@@ -108,7 +108,7 @@ impl PodRequest {
             Self::PreBind(mut request) => {
                 let result = client.apply_patches(&request).await;
                 let result = result.map_err(|(n_applied, status)| {
-                    request.changes.drain(..n_applied);
+                    request.patches.drain(..n_applied);
                     status
                 });
                 PodOutcome::PreBind { request, result }

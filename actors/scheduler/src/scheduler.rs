@@ -6,8 +6,6 @@
 //! the node was chosen. So only one transaction per node is in flight (`binding.rs`). Other pods queue behind it, and
 //! when their turn comes, the filters run again on that node only. A conflict is handled the same way.
 //! This lets several schedulers run concurrently, as in Omega: the one that loses a race rechecks that node.
-//!
-//! Some public fields and variants keep old names for the plugin API; their comments say what they hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,7 +75,7 @@ pub enum SchedulingOutcome {
         pod: Key,
         uid: Uid,
         /// Why each node was rejected.
-        refusals: FitError,
+        fit_error: FitError,
         /// The node on which other pods are being preempted for this pod.
         nominated: Option<Arc<str>>,
     },
@@ -114,19 +112,19 @@ pub struct SchedulerStep {
     /// Bindings to the same node are adjacent and have the same precondition, so they belong in one transaction.
     pub binds: Vec<BindRequest>,
     /// PreBind patches, which precede their pods' bindings.
-    pub changes: Vec<PreBindRequest>,
+    pub pre_binds: Vec<PreBindRequest>,
     pub preemptions: Vec<PreemptRequest>,
     /// The filter and prioritize calls to send to extenders.
-    pub inquiries: Vec<ExtenderQuery>,
+    pub extender_queries: Vec<ExtenderQuery>,
     /// The preempt calls to send to extenders.
-    pub room_inquiries: Vec<PreemptionQuery>,
+    pub preemption_queries: Vec<PreemptionQuery>,
     /// The scheduling outcomes to report as pod conditions and Events.
-    pub told: Vec<SchedulingOutcome>,
-    /// For an unschedulable pod in `told`, the equivalent pods that share its outcome. Always empty with up to 100
+    pub outcomes: Vec<SchedulingOutcome>,
+    /// For an unschedulable pod in `outcomes`, the equivalent pods that share its outcome. Always empty with up to 100
     /// nodes.
-    pub twins: BTreeMap<Key, Vec<(Key, Uid)>>,
+    pub equivalent_pods: BTreeMap<Key, Vec<(Key, Uid)>>,
     /// The top scores for the pods that were assigned a node.
-    pub compared: Vec<TopScores>,
+    pub top_scores: Vec<TopScores>,
     /// When to step again even if nothing changes.
     pub next: Option<Duration>,
 }
@@ -326,7 +324,7 @@ impl Scheduler {
         };
         for pending_pod in pending_pods {
             let (may_reuse_result, n_outcomes) =
-                (self.may_reuse_result(&pending_pod), step.outcomes().len());
+                (self.may_reuse_result(&pending_pod), step.outcomes.len());
             if may_reuse_result
                 && self.reject_if_equivalent(&pending_pod, &rejected_pods, &mut step)
             {
@@ -343,7 +341,7 @@ impl Scheduler {
                 self.queue.remove(&pending_pod.key);
             }
             rejected_pods
-                .record(&pending_pod, step.outcomes().get(n_outcomes).filter(|_| may_reuse_result));
+                .record(&pending_pod, step.outcomes.get(n_outcomes).filter(|_| may_reuse_result));
         }
         let next = [
             self.queue.next_deadline(),
@@ -387,7 +385,7 @@ impl Scheduler {
                     self.handle_unschedulable(pending_pod, fit_error, None, step);
                 } else if !best.is_empty() {
                     let best = self.with_node_names(&best);
-                    step.top_scores_mut().push(TopScores { pod: pending_pod.key.clone(), best });
+                    step.top_scores.push(TopScores { pod: pending_pod.key.clone(), best });
                 }
             }
             NoFeasibleNode(fit_error) => {
@@ -428,18 +426,13 @@ impl Scheduler {
         match preemption {
             Some(request) => step.preemptions.push(request),
             None => {
-                step.changes.extend(self.deallocate_claim(pending_pod, &fit_error));
+                step.pre_binds.extend(self.deallocate_claim(pending_pod, &fit_error));
                 self.queue.mark_unschedulable(&pending_pod.key, fit_error.plugins.clone());
             }
         }
         let nominated = self.nodes.nominated.node_of(&pending_pod.key).cloned();
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.outcomes_mut().push(SchedulingOutcome::Unschedulable {
-            pod,
-            uid,
-            refusals: fit_error,
-            nominated,
-        });
+        step.outcomes.push(SchedulingOutcome::Unschedulable { pod, uid, fit_error, nominated });
     }
 
     /// Forgets an assumed pod and requeues the pods that may now fit.

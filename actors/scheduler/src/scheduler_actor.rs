@@ -237,14 +237,13 @@ impl SchedulerActor {
             ));
         }
         self.context.metrics.set_pending_pods(self.scheduler.queue_counts());
-        // These fields keep their old names in the plugin API.
         let SchedulerStep {
-            changes: pre_binds,
-            inquiries: extender_queries,
-            room_inquiries: preemption_queries,
-            compared: top_scores,
-            told: outcomes,
-            twins: equivalent_pods,
+            pre_binds,
+            extender_queries,
+            preemption_queries,
+            top_scores,
+            outcomes,
+            equivalent_pods,
             ..
         } = step;
         pre_binds.into_iter().for_each(|it| self.send(PodRequest::PreBind(it)));
@@ -420,7 +419,7 @@ impl SchedulerActor {
                 self.explain_event(&event);
                 self.context.events.record_unique(&self.reporter_of(&pod), &event);
             }
-            SchedulingOutcome::Unschedulable { pod, uid, refusals: fit_error, nominated } => {
+            SchedulingOutcome::Unschedulable { pod, uid, fit_error, nominated } => {
                 let (message, by_node) = (fit_error.to_string(), fit_error.describe_by_node());
                 let equivalent_pods = equivalent_pods.get(&pod).into_iter().flatten().cloned();
                 for (pod, uid) in [(pod.clone(), uid)].into_iter().chain(equivalent_pods) {

@@ -24,7 +24,7 @@ impl Scheduler {
             match client.apply_patches(&request).await {
                 Ok(revision) => self.finish_pre_bind(&request, Some(revision)),
                 Err((n_applied, status)) => {
-                    request.changes.drain(..n_applied);
+                    request.patches.drain(..n_applied);
                     self.finish_pre_bind(&request, None);
                     failures.push((request.pod, status.message));
                 }

@@ -139,11 +139,9 @@ fn schedule_with_args(plugin: &str, args: &Value, fixture_text: &str) -> String 
         fixture.cache().objects().cloned().map(ObjectChange::added).collect();
     scheduler.apply_changes(&changes, fixture.cache());
     let step = scheduler.step(fixture.cache(), Duration::from_secs(1));
-    match (&step.binds[..], step.outcomes()) {
+    match (&step.binds[..], &step.outcomes[..]) {
         ([bind], []) => bind.node.to_string(),
-        ([], [SchedulingOutcome::Unschedulable { refusals: fit_error, .. }]) => {
-            fit_error.to_string()
-        }
+        ([], [SchedulingOutcome::Unschedulable { fit_error, .. }]) => fit_error.to_string(),
         other => panic!("{other:?}"),
     }
 }

@@ -73,9 +73,8 @@ impl Extender {
                 return Err(format!("expected at least one victim pod on node {name:?}"));
             }
             let n_violations = field(entry, "NumPDBViolations").as_u64().unwrap_or(0);
-            // `n_budgets_broken` is the plugin API's name for `NumPDBViolations`.
-            let n_budgets_broken = usize::try_from(n_violations).unwrap_or(usize::MAX);
-            candidates.push(PreemptionCandidate { node: node.clone(), victims, n_budgets_broken });
+            let n_pdb_violations = usize::try_from(n_violations).unwrap_or(usize::MAX);
+            candidates.push(PreemptionCandidate::new(node.clone(), victims, n_pdb_violations));
         }
         Ok(candidates)
     }
@@ -94,11 +93,7 @@ mod tests {
 
     #[test]
     fn args_have_uids_or_pod_objects() {
-        let candidates = [PreemptionCandidate {
-            node: "a".into(),
-            victims: vec![pod("x")],
-            n_budgets_broken: 1,
-        }];
+        let candidates = [PreemptionCandidate::new("a".into(), vec![pod("x")], 1)];
         let victim_pods = BTreeMap::from([(Uid::from("x"), json!({"kind": "Pod"}))]);
         let args = extender().build_preemption_args(&json!(1), &candidates, &victim_pods);
         let by_uid = json!({"a": {"Pods": [{"UID": "x"}], "NumPDBViolations": 1}});

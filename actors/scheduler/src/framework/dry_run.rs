@@ -27,13 +27,23 @@ pub struct PreemptionContext<'a> {
     pub profile: &'a Profile,
     pub pod: &'a PendingPod,
     pub nodes: &'a mut NodeInfoCache,
-    /// The cluster cache.
+    #[doc(hidden)] // Read it with `cache`.
     pub view: &'a ClusterCache,
-    /// The fit error: why each node was rejected.
+    #[doc(hidden)] // Read it with `fit_error`.
     pub refusals: &'a FitError,
 }
 
-impl PreemptionContext<'_> {
+impl<'a> PreemptionContext<'a> {
+    pub(crate) fn new(
+        profile: &'a Profile,
+        pod: &'a PendingPod,
+        nodes: &'a mut NodeInfoCache,
+        cache: &'a ClusterCache,
+        fit_error: &'a FitError,
+    ) -> Self {
+        Self { profile, pod, nodes, view: cache, refusals: fit_error }
+    }
+
     pub fn dry_run(&mut self, node: usize) -> NodeDryRun<'_> {
         NodeDryRun::begin(self.profile, self.pod, self.nodes, node)
     }
@@ -46,13 +56,20 @@ impl PreemptionContext<'_> {
         victims: &[Key],
         n_pdb_violations: usize,
     ) -> PreemptionCandidate {
-        let uid_of = |key: &Key| Some((key.clone(), self.view.pods().get(key)?.meta.uid.clone()));
+        let uid_of =
+            |key: &Key| Some((key.clone(), self.cache().pods().get(key)?.meta.uid.clone()));
         let victims = victims.iter().filter_map(uid_of).collect();
-        PreemptionCandidate {
-            node: self.nodes.name(node).clone(),
-            victims,
-            n_budgets_broken: n_pdb_violations,
-        }
+        PreemptionCandidate::new(self.nodes.name(node).clone(), victims, n_pdb_violations)
+    }
+
+    /// The cluster cache.
+    pub fn cache(&self) -> &'a ClusterCache {
+        self.view
+    }
+
+    /// Why each node was rejected.
+    pub fn fit_error(&self) -> &'a FitError {
+        self.refusals
     }
 }
 
@@ -61,8 +78,19 @@ impl PreemptionContext<'_> {
 pub struct PreemptionCandidate {
     pub node: Arc<str>,
     pub victims: Vec<(Key, Uid)>,
-    /// The number of victims that violate a PodDisruptionBudget.
+    #[doc(hidden)] // Read it with `n_pdb_violations`.
     pub n_budgets_broken: usize,
+}
+
+impl PreemptionCandidate {
+    pub fn new(node: Arc<str>, victims: Vec<(Key, Uid)>, n_pdb_violations: usize) -> Self {
+        Self { node, victims, n_budgets_broken: n_pdb_violations }
+    }
+
+    /// The number of victims that violate a PodDisruptionBudget.
+    pub fn n_pdb_violations(&self) -> usize {
+        self.n_budgets_broken
+    }
 }
 
 /// The result of PostFilter. Reasons use kube-scheduler's wording.

@@ -177,11 +177,9 @@ impl PreBind for DynamicResources {
                 patches.push(add_finalizer_patch(&claim.meta));
             }
             let status = json!({"allocation": allocation.allocation, "reservedFor": reserved_for_with(claim, pod)});
-            patches.push(PreBindPatch {
-                // The devices that the patch allocates.
-                takes: allocation.devices,
-                ..status_patch(&claim.meta, &status)
-            });
+            patches.push(
+                status_patch(&claim.meta, &status).with_allocated_devices(allocation.devices),
+            );
         }
         for claim in claims.allocated.iter().filter(|it| !it.is_reserved_for(&pod.uid)) {
             patches.push(status_patch(

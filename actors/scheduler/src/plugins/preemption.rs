@@ -227,9 +227,9 @@ fn waits_for_victims(context: &PreemptionContext<'_>) -> bool {
     }
     let mut lower_priority_pods =
         context.nodes.pods[node].values().filter(|it| it.spec.priority < context.pod.spec.priority);
-    // `context.view` is the cluster cache.
+    // `context.cache()` is the cluster cache.
     lower_priority_pods.any(|it| {
-        it.is_terminating && context.view.pods().get(&it.key).is_some_and(|it| is_preempted(it))
+        it.is_terminating && context.cache().pods().get(&it.key).is_some_and(|it| is_preempted(it))
     })
 }
 
@@ -262,7 +262,7 @@ fn select_victims(
     context: &mut PreemptionContext<'_>,
     node: usize,
 ) -> Result<NodeVictims, Vec<String>> {
-    let cache = context.view;
+    let cache = context.cache();
     let priority = context.pod.spec.priority;
     let potential_victims =
         context.nodes.pods[node].values().filter(|it| it.spec.priority < priority);

@@ -379,11 +379,7 @@ fn pre_bind_volume(
         "metadata": {"annotations": {BOUND_BY_CONTROLLER: "yes"}},
         "spec": {"claimRef": claim_ref(&claim.meta)},
     });
-    Some(PreBindPatch {
-        // The PVC to which the patch binds the volume.
-        promises: Some(claim.meta.key.clone()),
-        ..PreBindPatch::new(&volume.meta, patch)
-    })
+    Some(PreBindPatch::new(&volume.meta, patch).with_bound_claim(claim.meta.key.clone()))
 }
 
 fn claim_ref(claim: &Meta) -> Value {

@@ -55,7 +55,7 @@ impl Scheduler {
         self.queue.mark_unschedulable(&pending_pod.key, plugins.clone());
         self.evaluation_state.n_reused += self.nodes.n_nodes() as u64;
         let equivalent = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.equivalent_pods_mut().entry(evaluated_pod.key.clone()).or_default().push(equivalent);
+        step.equivalent_pods.entry(evaluated_pod.key.clone()).or_default().push(equivalent);
         true
     }
 }
@@ -64,9 +64,7 @@ impl RejectedPods {
     /// Records a pod's outcome. Anything but a plain rejection may have changed a node, and so clears the list.
     pub(super) fn record(&mut self, pending_pod: &PendingPod, outcome: Option<&SchedulingOutcome>) {
         match outcome {
-            Some(SchedulingOutcome::Unschedulable {
-                refusals: fit_error, nominated: None, ..
-            }) => {
+            Some(SchedulingOutcome::Unschedulable { fit_error, nominated: None, .. }) => {
                 if self.0.len() < REJECTED_PODS_MAX {
                     self.0.push((pending_pod.clone(), fit_error.plugins.clone()));
                 }

@@ -40,15 +40,8 @@ impl Scheduler {
         let counts = fit_error.by_plugin().into_iter();
         let mut lines: Vec<String> =
             counts.map(|(plugin, n)| format!("{plugin} rejects {n} of {n_nodes} nodes")).collect();
-        let nodes = &mut self.nodes;
-        let mut context = PreemptionContext {
-            profile: &profile,
-            pod: &pending_pod,
-            nodes,
-            view: cache,
-            // Why each node was filtered out.
-            refusals: &fit_error,
-        };
+        let mut context =
+            PreemptionContext::new(&profile, &pending_pod, &mut self.nodes, cache, &fit_error);
         lines.extend(explain_preemption(&mut context));
         Some(lines)
     }

@@ -138,7 +138,7 @@ impl Scheduler {
         };
         self.extender_calls.filter_calls.insert(pending_pod.uid.clone(), call);
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.extender_queries_mut().push(ExtenderQuery { pod, uid, extenders, nodes });
+        step.extender_queries.push(ExtenderQuery { pod, uid, extenders, nodes });
     }
 
     /// Stores the extenders' result, which the next step acts on.
@@ -231,7 +231,7 @@ impl Scheduler {
             self.queue.remove(&pending_pod.key);
             return;
         };
-        let ExtenderResult { nodes, refused: rejected, scores: extender_scores } = result;
+        let ExtenderResult { nodes, rejected, scores: extender_scores } = result;
         if nodes.is_empty() {
             let fit_error = add_extender_rejections(fit_error, rejected);
             return self.run_post_filter(&profile, pending_pod, cache, fit_error, step);

@@ -23,9 +23,9 @@ pub struct PreemptionQuery {
     pub uid: Uid,
     pub extenders: Vec<Arc<Extender>>,
     /// The preemption candidates: nodes, each with its victims.
-    pub rooms: Vec<PreemptionCandidate>,
+    pub candidates: Vec<PreemptionCandidate>,
     /// The pods that run on the candidate nodes.
-    pub residents: PodsByNode,
+    pub pods_by_node: PodsByNode,
 }
 
 pub(super) struct PendingPreemptCall {
@@ -59,12 +59,12 @@ impl Scheduler {
         let call =
             PendingPreemptCall { pod: pod.clone(), fit_error, n_cluster_events, response: None };
         self.extender_calls.preempt_calls.insert(pending_pod.uid.clone(), call);
-        step.preemption_queries_mut().push(PreemptionQuery {
+        step.preemption_queries.push(PreemptionQuery {
             pod,
             uid,
             extenders,
-            rooms: candidates,
-            residents: pods_by_node,
+            candidates,
+            pods_by_node,
         });
     }
 

@@ -24,7 +24,7 @@ pub struct PreBindRequest {
     pub uid: Uid,
     pub node: Arc<str>,
     /// The patches to send.
-    pub changes: Vec<PreBindPatch>,
+    pub patches: Vec<PreBindPatch>,
 }
 
 /// An assumed pod that waits for PreBind.
@@ -73,7 +73,7 @@ impl Scheduler {
             }
         }
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        step.changes.push(PreBindRequest { pod, uid, node: node.clone(), changes: patches });
+        step.pre_binds.push(PreBindRequest { pod, uid, node: node.clone(), patches });
     }
 
     fn run_pre_bind(&self, pending_pod: &PendingPod, node: &str) -> PreBindStatus {
@@ -125,7 +125,7 @@ impl Scheduler {
     ) -> Option<PreBindRequest> {
         let patches = vec![deallocate_blocking_claim(pending_pod, &self.nodes, fit_error)?];
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
-        Some(PreBindRequest { pod, uid, node: Arc::from(""), changes: patches }) // The pod is not assumed on any node.
+        Some(PreBindRequest { pod, uid, node: Arc::from(""), patches }) // The pod is not assumed on any node.
     }
 
     /// The earliest PreBind timeout.
@@ -137,14 +137,14 @@ impl Scheduler {
     /// before the failure have been removed from the request, so they stay assumed until the cache shows them.
     pub fn finish_pre_bind(&mut self, request: &PreBindRequest, applied_at: Option<Revision>) {
         if applied_at.is_none() {
-            let assumed = request.changes.iter().filter(|it| it.bound_claim().is_some());
+            let assumed = request.patches.iter().filter(|it| it.bound_claim().is_some());
             assumed.for_each(|it| self.nodes.storage.forget(it.key.name()));
             let devices = &mut self.nodes.storage.devices;
-            request.changes.iter().for_each(|it| devices.forget(&it.key));
+            request.patches.iter().for_each(|it| devices.forget(&it.key));
             let has_assumption = |it: &PreBindPatch| {
                 it.bound_claim().is_some() || !it.allocated_devices().is_empty()
             };
-            if request.changes.iter().any(has_assumption) {
+            if request.patches.iter().any(has_assumption) {
                 self.requeue_for(QueueingHint::StorageChanged);
             }
         }
@@ -203,8 +203,8 @@ mod tests {
         /// Steps, and returns the single PreBind request. The step must not bind.
         fn next_request(&mut self) -> PreBindRequest {
             let mut step = self.step();
-            assert!(step.binds.is_empty() && step.changes.len() == 1, "{step:?}");
-            step.changes.remove(0)
+            assert!(step.binds.is_empty() && step.pre_binds.len() == 1, "{step:?}");
+            step.pre_binds.remove(0)
         }
     }
 
@@ -213,13 +213,13 @@ mod tests {
         let mut harness = Harness::new("sc/s provisioner=x/y wait-for-consumer");
         let request = harness.next_request();
         let node = request.node.to_string();
-        let annotations = &request.changes[0].patch["metadata"]["annotations"];
+        let annotations = &request.patches[0].patch["metadata"]["annotations"];
         assert_eq!(annotations["volume.kubernetes.io/selected-node"], node.as_str());
         let revision = harness.apply_line(&format!("{CLAIM} selected-node={node}"));
         assert!(harness.step().binds.is_empty(), "the patch is still in flight");
         harness.scheduler.finish_pre_bind(&request, Some(revision));
         let step = harness.step();
-        assert!(step.binds.is_empty() && step.changes.is_empty(), "{step:?}");
+        assert!(step.binds.is_empty() && step.pre_binds.is_empty(), "{step:?}");
         harness.apply_line(&format!("pv/v node={node} claim=default/data@uid-pvc-data"));
         harness.apply_line(&format!("{CLAIM} selected-node={node} bound=v"));
         let binds = harness.step().binds;
@@ -233,11 +233,11 @@ mod tests {
             "sc/s provisioner=kubernetes.io/no-provisioner wait-for-consumer\npv/v class=s size=1Gi mode=ReadWriteOnce phase=Available node=b",
         );
         let request = harness.next_request();
-        assert_eq!((&*request.node, request.changes[0].key.name()), ("b", "v"));
-        assert_eq!(request.changes[0].patch["spec"]["claimRef"]["uid"], "uid-pvc-data");
+        assert_eq!((&*request.node, request.patches[0].key.name()), ("b", "v"));
+        assert_eq!(request.patches[0].patch["spec"]["claimRef"]["uid"], "uid-pvc-data");
         harness.apply_line("pvc/other class=s size=1Gi mode=ReadWriteOnce");
         harness.apply_line("pod/q claim=other");
-        let outcomes = std::mem::take(harness.step().outcomes_mut());
+        let outcomes = harness.step().outcomes;
         assert_eq!(outcomes.len(), 1, "the volume is assumed for the first PVC: {outcomes:?}");
     }
 
@@ -246,7 +246,7 @@ mod tests {
     fn local_volume_requires_supporting_node() {
         let mut harness = Harness::new("sc/s provisioner=kactor.dev/folder wait-for-consumer");
         let step = harness.step();
-        assert!(step.changes.is_empty() && step.outcomes().len() == 1, "{step:?}");
+        assert!(step.pre_binds.is_empty() && step.outcomes.len() == 1, "{step:?}");
         harness.apply_line(r#"node/b .metadata.annotations={"kactor.dev/folders":"/data"}"#);
         assert_eq!(&*harness.next_request().node, "b");
     }
@@ -267,10 +267,11 @@ mod tests {
             let mut harness = Harness::new(&format!(
                 "{WITH_CAPACITY_TRACKING}\ncapacity/k class=s node=b size=500Mi"
             ));
-            assert_eq!(harness.step().outcomes().len(), 1);
+            assert_eq!(harness.step().outcomes.len(), 1);
             harness.apply_line(change);
             let step = harness.step();
-            let actual = (step.outcomes().len() + step.changes.len() == 1, step.changes.len() == 1);
+            let actual =
+                (step.outcomes.len() + step.pre_binds.len() == 1, step.pre_binds.len() == 1);
             assert_eq!(actual, (is_retried, is_placed), "{change}");
         }
     }
@@ -287,7 +288,7 @@ mod tests {
         harness.apply_line("pod/q claim=other");
         let step = harness.step();
         assert!(
-            step.changes.is_empty() && step.outcomes().len() == 1,
+            step.pre_binds.is_empty() && step.outcomes.len() == 1,
             "only q is unschedulable: {step:?}"
         );
         harness.apply_line("pv/v node=b claim=default/data@uid-pvc-data");
@@ -303,7 +304,7 @@ mod tests {
         let request = harness.next_request();
         let revision = harness.apply_line(&format!("{CLAIM} selected-node={}", request.node));
         harness.scheduler.finish_pre_bind(&request, Some(revision));
-        assert!(harness.step().changes.is_empty());
+        assert!(harness.step().pre_binds.is_empty());
         harness.apply_line(CLAIM); // The provisioner removes the selected node.
         harness.next_request();
     }
@@ -321,18 +322,18 @@ pod/s .spec.resourceClaims=[{"name":"g","resourceClaimName":"y"}]"#;
     fn assumed_devices_are_not_allocated_twice() {
         let mut harness = Harness::new(DEVICES);
         let mut step = harness.step();
-        let changes = step.changes.iter().flat_map(|it| &it.changes);
+        let changes = step.pre_binds.iter().flat_map(|it| &it.patches);
         let allocated: Vec<&str> =
             changes.flat_map(|it| it.allocated_devices()).map(|it| it.name.as_str()).collect();
         assert_eq!(allocated, ["1", "2"], "q and r share a claim");
         let n_allocated = |harness: &Harness| {
             harness.scheduler.node_cache().storage.devices.allocated_devices().len()
         };
-        let mut request = step.changes.remove(0);
-        let applied_patches = std::mem::take(&mut request.changes);
+        let mut request = step.pre_binds.remove(0);
+        let applied_patches = std::mem::take(&mut request.patches);
         harness.scheduler.finish_pre_bind(&request, None);
         assert_eq!(n_allocated(&harness), 2, "patches applied before the failure stay assumed");
-        request.changes = applied_patches;
+        request.patches = applied_patches;
         harness.scheduler.finish_pre_bind(&request, None);
         assert_eq!(n_allocated(&harness), 1);
     }
@@ -352,7 +353,7 @@ pod/s .spec.resourceClaims=[{"name":"g","resourceClaimName":"y"}]"#;
             ));
             let step = harness.step();
             assert!(step.binds.is_empty());
-            assert_eq!(step.changes.len(), expected, "{step:?}");
+            assert_eq!(step.pre_binds.len(), expected, "{step:?}");
         }
     }
 }

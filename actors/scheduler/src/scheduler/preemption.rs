@@ -52,15 +52,8 @@ impl Scheduler {
         if !extenders.is_empty() && self.extender_calls.defer_if_busy(pending_pod) {
             return;
         }
-        let nodes = &mut self.nodes;
-        // The plugin API calls the cache `view` and the filter failures `refusals`.
-        let mut context = PreemptionContext {
-            profile,
-            pod: pending_pod,
-            nodes,
-            view: cache,
-            refusals: &fit_error,
-        };
+        let mut context =
+            PreemptionContext::new(profile, pending_pod, &mut self.nodes, cache, &fit_error);
         let result = if extenders.is_empty() {
             plugin.preempt(&mut context)
         } else {

@@ -74,8 +74,7 @@ impl Harness {
         let mut outcomes = Vec::new();
         for _ in 0..500 {
             let step = self.step();
-            // `told` is the plugin API's name for the step's outcomes.
-            outcomes.extend(step.told);
+            outcomes.extend(step.outcomes);
             if step.binds.is_empty() {
                 return outcomes;
             }
@@ -115,9 +114,7 @@ fn binds_until_full_and_reports_the_rest() {
     let messages: Vec<_> = outcomes
         .iter()
         .filter_map(|it| match it {
-            SchedulingOutcome::Unschedulable { refusals: fit_error, .. } => {
-                Some(fit_error.to_string())
-            }
+            SchedulingOutcome::Unschedulable { fit_error, .. } => Some(fit_error.to_string()),
             SchedulingOutcome::Bound { .. } => None,
         })
         .collect();
@@ -132,7 +129,7 @@ fn retries_unschedulable_pod_when_capacity_frees_up() {
     let mut harness = Harness::new("node/a cpu=1\npod/x cpu=1 node=a\npod/p cpu=1");
     harness.settle();
     assert_eq!(harness.node_of("pod/p"), None);
-    assert!(harness.step().outcomes().is_empty(), "the pod is not retried without an event");
+    assert!(harness.step().outcomes.is_empty(), "the pod is not retried without an event");
     harness.delete("pod/x");
     harness.settle();
     assert_eq!(harness.node_of("pod/p").as_deref(), Some("a"));

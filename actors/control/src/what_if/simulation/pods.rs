@@ -38,8 +38,8 @@ impl Simulation {
         loop {
             let mut step = self.scheduler.step(&self.cache, self.scheduler_clock);
             let (pre_binds, binds) =
-                (std::mem::take(&mut step.changes), std::mem::take(&mut step.binds));
-            if step.outcomes().is_empty() && pre_binds.is_empty() && binds.is_empty() {
+                (std::mem::take(&mut step.pre_binds), std::mem::take(&mut step.binds));
+            if step.outcomes.is_empty() && pre_binds.is_empty() && binds.is_empty() {
                 return Ok(());
             }
             self.record_unschedulable(step);
@@ -51,10 +51,9 @@ impl Simulation {
 
     /// A preemption is reported but not carried out.
     fn record_unschedulable(&mut self, step: SchedulerStep) {
-        // `told` has the scheduling outcomes, and `twins` maps a pod to the equivalent pods that share its outcome.
-        let SchedulerStep { told: outcomes, twins: equivalent_pods, .. } = step;
+        let SchedulerStep { outcomes, equivalent_pods, .. } = step;
         for outcome in outcomes {
-            if let SchedulingOutcome::Unschedulable { pod, refusals: fit_error, .. } = outcome {
+            if let SchedulingOutcome::Unschedulable { pod, fit_error, .. } = outcome {
                 let equivalent =
                     equivalent_pods.get(&pod).into_iter().flatten().map(|it| it.0.clone());
                 let reason = fit_error.to_string();

@@ -42,12 +42,7 @@ impl Harness {
         };
         let candidates =
             candidates.split(", ").filter_map(|it| it.split_once(": ")).map(|(node, names)| {
-                PreemptionCandidate {
-                    node: node.into(),
-                    victims: names.split(' ').map(pod).collect(),
-                    // The number of PodDisruptionBudget violations.
-                    n_budgets_broken: 0,
-                }
+                PreemptionCandidate::new(node.into(), names.split(' ').map(pod).collect(), 0)
             });
         self.scheduler.finish_preemption_query(query, Ok(candidates.collect()));
         self.scheduler.step(self.fixture.cache(), self.now)
@@ -76,7 +71,7 @@ impl Harness {
         let (accepted, rejected): (Vec<_>, Vec<_>) = query.nodes.iter().cloned().partition(accepts);
         let result = ExtenderResult {
             nodes: accepted,
-            refused: rejected.into_iter().map(|it| (it, "full".to_owned())).collect(),
+            rejected: rejected.into_iter().map(|it| (it, "full".to_owned())).collect(),
             scores: nodes.iter().map(|it| (Arc::from(it.0), it.1)).collect(),
         };
         self.scheduler.finish_extender_query(query, Ok(result));
@@ -95,8 +90,8 @@ fn cluster() -> String {
 }
 
 fn fit_error_messages(step: &SchedulerStep) -> Vec<String> {
-    let messages = step.outcomes().iter().filter_map(|it| match it {
-        SchedulingOutcome::Unschedulable { refusals: fit_error, .. } => Some(fit_error.to_string()),
+    let messages = step.outcomes.iter().filter_map(|it| match it {
+        SchedulingOutcome::Unschedulable { fit_error, .. } => Some(fit_error.to_string()),
         SchedulingOutcome::Bound { .. } => None,
     });
     messages.collect()
@@ -107,7 +102,9 @@ fn schedules_other_pods_during_call_and_applies_scores() {
     let mut harness = Harness::new(&cluster());
     let step = harness.step();
     assert_eq!(step.binds.iter().map(|it| it.pod.name()).collect::<Vec<_>>(), ["plain"]);
-    let [query] = step.extender_queries() else { panic!("expected one extender query: {step:?}") };
+    let [query] = &step.extender_queries[..] else {
+        panic!("expected one extender query: {step:?}")
+    };
     assert_eq!(query.nodes.iter().map(|it| &**it).collect::<Vec<_>>(), ["a", "b"]);
     assert_eq!(harness.step(), SchedulerStep::default(), "the pod waits for the response");
     // The other pod's binding may be in flight on the same node; the GPU pod is assumed there regardless.
@@ -119,37 +116,37 @@ fn schedules_other_pods_during_call_and_applies_scores() {
 #[test]
 fn reports_extender_rejection_and_retries_on_any_event() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().extender_queries_mut().remove(0);
+    let query = harness.step().extender_queries.remove(0);
     let messages = fit_error_messages(&harness.respond(&query, &[]));
     assert_eq!(messages.len(), 1);
     assert!(
         messages[0].starts_with("0/3 nodes are available: 1 Insufficient a.com/gpu, 2 full."),
         "{messages:?}"
     );
-    assert!(harness.step().extender_queries().is_empty());
+    assert!(harness.step().extender_queries.is_empty());
     let change = harness.fixture.apply_line("pod/other node=c");
     harness.scheduler.apply_changes(&[change], harness.fixture.cache());
-    assert_eq!(harness.step().extender_queries().len(), 1);
+    assert_eq!(harness.step().extender_queries.len(), 1);
 }
 
 #[test]
 fn retries_failed_extender_after_backoff() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().extender_queries_mut().remove(0);
+    let query = harness.step().extender_queries.remove(0);
     harness
         .scheduler
         .finish_extender_query(&query, Err("extender http://x: no such host".to_owned()));
     let step = harness.scheduler.step(harness.fixture.cache(), harness.now);
     let messages = fit_error_messages(&step);
     assert!(messages[0].contains("2 extender http://x: no such host"), "{messages:?}");
-    assert!(step.extender_queries().is_empty() && step.next.is_some(), "{step:?}");
-    assert_eq!(harness.step().extender_queries().len(), 1);
+    assert!(step.extender_queries.is_empty() && step.next.is_some(), "{step:?}");
+    assert_eq!(harness.step().extender_queries.len(), 1);
 }
 
 #[test]
 fn rechecks_capacity_after_response() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().extender_queries_mut().remove(0);
+    let query = harness.step().extender_queries.remove(0);
     let change = harness.fixture.apply_line(&format!("pod/other node=b {GPU_REQUEST}"));
     harness.scheduler.apply_changes(&[change], harness.fixture.cache());
     harness.respond(&query, &[("a", 0), ("b", 10_000)]);
@@ -160,9 +157,9 @@ fn rechecks_capacity_after_response() {
 #[test]
 fn does_not_miss_events_during_call() {
     let mut harness = Harness::new(&cluster());
-    let query = harness.step().extender_queries_mut().remove(0);
+    let query = harness.step().extender_queries.remove(0);
     harness.apply_line(&format!("node/d {GPU_ALLOCATABLE}"));
-    let n_new_queries = harness.respond(&query, &[]).extender_queries().len();
+    let n_new_queries = harness.respond(&query, &[]).extender_queries.len();
     assert_eq!(n_new_queries, 1);
 }
 
@@ -194,9 +191,9 @@ fn preempts_accepted_victims_only_if_pod_still_fits() {
     ] {
         let mut harness = Harness::with_preempt_extender(FULL_CLUSTER);
         let step = harness.step();
-        let [query] = step.preemption_queries() else { panic!("{step:?}") };
+        let [query] = &step.preemption_queries[..] else { panic!("{step:?}") };
         assert!(step.preemptions.is_empty(), "no pod is preempted before the response");
-        assert_eq!((query.candidates().len(), query.pods_by_node()["a"].len()), (2, 2));
+        assert_eq!((query.candidates.len(), query.pods_by_node["a"].len()), (2, 2));
         if !concurrent_change.is_empty() {
             harness.apply_line(concurrent_change);
         }
@@ -212,7 +209,7 @@ fn preempts_accepted_victims_only_if_pod_still_fits() {
 fn concurrent_preemptors_get_different_nodes() {
     let mut harness =
         Harness::with_preempt_extender(&format!("{FULL_CLUSTER}\npod/q cpu=1 .spec.priority=5"));
-    let queries = std::mem::take(harness.step().preemption_queries_mut());
+    let queries = harness.step().preemption_queries;
     let candidates =
         queries.iter().map(|it| describe_preemption(&harness.accept_victims(it, "a: x, b: y")));
     assert_eq!(candidates.collect::<Vec<_>>(), ["a: x", "b: y"]);
@@ -221,13 +218,13 @@ fn concurrent_preemptors_get_different_nodes() {
 #[test]
 fn does_not_preempt_when_extender_fails() {
     let mut harness = Harness::with_preempt_extender(FULL_CLUSTER);
-    let query = harness.step().preemption_queries_mut().remove(0);
+    let query = harness.step().preemption_queries.remove(0);
     harness
         .scheduler
         .finish_preemption_query(&query, Err("extender http://x: no such host".to_owned()));
     let step = harness.scheduler.step(harness.fixture.cache(), harness.now);
     assert_eq!(describe_preemption(&step), "extender http://x: no such host");
-    assert_eq!(harness.step().preemption_queries().len(), 1, "the call is retried after a backoff");
+    assert_eq!(harness.step().preemption_queries.len(), 1, "the call is retried after a backoff");
 }
 
 #[test]
@@ -235,7 +232,7 @@ fn limits_concurrent_calls_and_defers_the_rest() {
     let extra_pods: String =
         (0..IN_FLIGHT_MAX).map(|n| format!("\npod/p{n} cpu=1 .spec.priority=5")).collect();
     let mut harness = Harness::with_preempt_extender(&format!("{FULL_CLUSTER}{extra_pods}"));
-    let queries = std::mem::take(harness.step().preemption_queries_mut());
+    let queries = harness.step().preemption_queries;
     assert_eq!(queries.len(), IN_FLIGHT_MAX);
-    assert_eq!(harness.accept_victims(&queries[0], "").preemption_queries().len(), 1);
+    assert_eq!(harness.accept_victims(&queries[0], "").preemption_queries.len(), 1);
 }

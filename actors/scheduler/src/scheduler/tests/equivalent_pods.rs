@@ -11,7 +11,7 @@ fn cluster(pods: &str) -> Harness {
 }
 
 fn evaluated_pods(step: &SchedulerStep) -> Vec<&str> {
-    let unschedulable = step.outcomes().iter().filter_map(|it| match it {
+    let unschedulable = step.outcomes.iter().filter_map(|it| match it {
         SchedulingOutcome::Unschedulable { pod, .. } => Some(pod.name()),
         SchedulingOutcome::Bound { .. } => None,
     });
@@ -19,7 +19,7 @@ fn evaluated_pods(step: &SchedulerStep) -> Vec<&str> {
 }
 
 fn equivalent_pairs(step: &SchedulerStep) -> Vec<(&str, &str)> {
-    let groups = step.equivalent_pods().iter();
+    let groups = step.equivalent_pods.iter();
     groups
         .flat_map(|(evaluated, others)| {
             others.iter().map(move |it| (it.0.name(), evaluated.name()))

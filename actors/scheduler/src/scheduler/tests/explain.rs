@@ -41,7 +41,7 @@ fn explains_rejections_and_preemption() {
 fn reports_top_scores_highest_first() {
     let nodes: String = (1..=7).map(|n| format!("node/n{n} cpu={n}\n")).collect();
     let step = Harness::new(&format!("{nodes}pod/p cpu=1")).step();
-    let [scores] = step.top_scores() else { panic!("{step:?}") };
+    let [scores] = &step.top_scores[..] else { panic!("{step:?}") };
     assert_eq!(scores.best.len(), 5);
     assert!(scores.best.is_sorted_by(|a, b| a.1 >= b.1), "{scores}");
     assert_eq!(*scores.best[0].0, *step.binds[0].node);

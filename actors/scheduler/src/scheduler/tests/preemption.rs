@@ -9,8 +9,8 @@ fn describe_preemption(cluster: &str) -> String {
         let victims: Vec<&str> = request.victims.iter().map(|it| it.0.name()).collect();
         return format!("{}: {}", request.node, victims.join(" "));
     }
-    match step.outcomes() {
-        [SchedulingOutcome::Unschedulable { refusals: fit_error, nominated: None, .. }] => {
+    match &step.outcomes[..] {
+        [SchedulingOutcome::Unschedulable { fit_error, nominated: None, .. }] => {
             fit_error.to_string()
         }
         other => panic!("{other:?}"),
@@ -81,16 +81,16 @@ fn waits_for_victims_before_preempting_again() {
     let [request] = &step.preemptions[..] else { panic!("{step:?}") };
     assert_eq!(request.victims[0].2, 4, "the generation for the victim's condition");
     assert!(
-        matches!(step.outcomes(), [SchedulingOutcome::Unschedulable { nominated: Some(it), .. }] if &**it == "a")
+        matches!(&step.outcomes[..], [SchedulingOutcome::Unschedulable { nominated: Some(it), .. }] if &**it == "a")
     );
-    assert!(harness.step().outcomes().is_empty(), "the pod waits for the request to finish");
+    assert!(harness.step().outcomes.is_empty(), "the pod waits for the request to finish");
     harness.apply_line(
         r#"pod/x cpu=1 node=a deleting=9 .status.conditions=[{"type":"DisruptionTarget","status":"True","reason":"PreemptionByScheduler"}]"#,
     );
     harness.scheduler.finish_preemption(request);
     let step = harness.step();
     assert!(step.preemptions.is_empty());
-    let [SchedulingOutcome::Unschedulable { refusals: fit_error, .. }] = step.outcomes() else {
+    let [SchedulingOutcome::Unschedulable { fit_error, .. }] = &step.outcomes[..] else {
         panic!("{step:?}")
     };
     let reason = "not eligible due to a terminating pod on the nominated node.";
