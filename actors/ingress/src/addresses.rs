@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use kactor_cache::{ClusterCache, json};
+use kactor_cache::ClusterCache;
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use crate::shared_address::{self, ServingNodes};
 use crate::workers::find_node;

@@ -1,8 +1,8 @@
 //! Builds status conditions. `lastTransitionTime` only changes when the status does. Performs no I/O.
 
-use kactor_cache::json;
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::Timestamp;
-use serde_json::{Value, json};
 
 /// The desired content of one condition.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,11 +14,11 @@ use kactor_cache::events::writer::EventWriter;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_cache::reflector::SharedCache;
 use kactor_cache::{Condition, EndpointSlice, Node, Object, ObjectChange};
+use kactor_json::{Value, json};
 use kactor_protocol::store::Key;
 use kactor_protocol::{EnvelopeId, Revision, TraceId};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
-use serde_json::{Value, json};
 
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::gateway_services;

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use kactor_api::{Operation, PatchType};
 use kactor_cache::ClusterCache;
+use kactor_json::{Value, json};
 use kactor_model::well_known::{GATEWAY_ANNOTATION, METALLB_IPS_ANNOTATION};
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use crate::gateway_api::{AddressRequest, SERVICE_PREFIX};
 use crate::routes::GATEWAY_GROUP;

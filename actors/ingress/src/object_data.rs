@@ -5,8 +5,8 @@ use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kactor_json::Value;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use crate::route_table::KeyPair;
 use crate::tls::{self, ServerCertificate};
@@ -30,10 +30,12 @@ impl ReferencedData {
         };
         let entries = object["data"].as_object().into_iter().flatten();
         let mut data = Self::new(
-            entries.clone().filter_map(|(name, value)| Some((name.clone(), decode(value)?))),
+            entries.clone().filter_map(|(name, value)| Some((name.to_string(), decode(value)?))),
         );
-        data.binary_keys =
-            entries.map(|it| it.0.clone()).filter(|it| !data.entries.contains_key(it)).collect();
+        data.binary_keys = entries
+            .map(|it| it.0.to_string())
+            .filter(|it| !data.entries.contains_key(it))
+            .collect();
         data
     }
 

@@ -9,12 +9,12 @@ use kactor_api::{
 };
 use kactor_cache::events::EventWrite;
 use kactor_cache::events::writer::{EventWriteFn, EventWriteResult};
-use kactor_cache::json;
 use kactor_cache::reflector::SharedCache;
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
 use kactor_runtime::env::BoxFuture;
-use serde_json::{Value, json};
 
 /// The name of the actor and of its service account in kube-system, and the reporting component of Events.
 pub(crate) const NAME: &str = "ingress-controller";
@@ -38,7 +38,7 @@ pub(crate) async fn read(
     let options = Options { resource_version: Some("0".to_owned()), ..Options::default() };
     call_api(api, TraceId::NONE, operation, target, options, None)
         .await
-        .map(|it| it.object.to_json().to_serde())
+        .map(|it| it.object.to_json())
 }
 
 /// Lists all objects of one of the resources that the controller watches.
@@ -93,8 +93,15 @@ pub(crate) fn event_sink(api: &Api) -> EventWriteFn {
                     (Operation::Patch(PatchType::Merge), resource(&key, "v1"), patch)
                 }
             };
-            match call_api(&api, TraceId::NONE, operation, target, Options::default(), Some(body))
-                .await
+            match call_api(
+                &api,
+                TraceId::NONE,
+                operation,
+                target,
+                Options::default(),
+                Some(body.into()),
+            )
+            .await
             {
                 Ok(_) => EventWriteResult::Written,
                 Err(status) if status.code == 404 => EventWriteResult::NotFound,
@@ -117,7 +124,7 @@ async fn call_api(
         resource,
         operation,
         options,
-        body: body.map(|it| Body::Json(it.into())),
+        body: body.map(Body::Json),
         deadline: Deadline::after(api.env().monotonic(), REQUEST_TIMEOUT),
     })
     .await

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use http::StatusCode;
+use kactor_cache::ClusterCache;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
-use kactor_cache::{ClusterCache, json};
+use kactor_json::Value;
+use kactor_model::json;
 pub use kactor_model::well_known::INGRESS_CONTROLLER as CONTROLLER;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use self::backends::{BackendPort, NamespaceSlices};
 use crate::config::ProxyConfig;

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use kactor_api::{Api, Body, Caller, Operation, Options, PatchType, Request, Resource, User};
 use kactor_cache::{ClusterCache, EndpointSlice, Service};
+use kactor_json::{Value, json};
 use kactor_model::well_known::{ENDPOINT_SLICE_MANAGED_BY_LABEL, SERVICE_NAME_LABEL};
 use kactor_protocol::store::Key;
 use kactor_protocol::{Deadline, TraceId};
-use serde_json::{Value, json};
 
 use crate::gateway_api::SERVICE_PREFIX;
 use crate::requests;
@@ -109,7 +109,10 @@ fn plan_service_slices(
             slice.endpoints.first().and_then(|it| it["nodeName"].as_str()).unwrap_or_default();
         let is_lost = nodes.is_leader && !nodes.ready.contains(node);
         let (operation, body) = match desired.remove(&name) {
-            Some(it) if it["endpoints"] == json!(slice.endpoints) && it["ports"] == slice.ports => {
+            Some(it)
+                if it["endpoints"] == json!(slice.endpoints)
+                    && it["ports"] == json!(slice.ports) =>
+            {
                 continue;
             }
             Some(it) => (Operation::Patch(PatchType::Merge), Some(it)),
@@ -164,7 +167,7 @@ pub(crate) async fn write(
         resource: if operation == Operation::Create { objects } else { objects.named(&name) },
         operation,
         options: Options::default(),
-        body: body.map(|it| Body::Json(it.into())),
+        body: body.map(Body::Json),
         deadline: Deadline::after(api.env().monotonic(), WRITE_TIMEOUT),
     };
     if let Err(status) = api.handle(request).await {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kactor_json::Value;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 /// Whether applying the merge patch would leave the status unchanged.
 pub(crate) fn is_applied(current: &Value, patch: &Value) -> bool {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use kactor_api::{Api, Status};
 use kactor_cache::leader::{BatchItem, LeaderRequest};
+use kactor_json::Value;
 use kactor_protocol::TraceId;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use crate::requests;
 use crate::shared_address::{self, ObjectWrite};

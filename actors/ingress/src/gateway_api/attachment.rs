@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use http::StatusCode;
-use kactor_cache::json;
+use kactor_json::Value;
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::backend_tls::BackendTlsPolicies;
 use super::backends::{BackendResolver, error_status};

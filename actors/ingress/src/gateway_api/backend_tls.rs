@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kactor_cache::json;
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::fields;
 use super::references::resolve_ca_bundle;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use http::StatusCode;
-use kactor_cache::json;
+use kactor_json::Value;
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::backend_tls::BackendTlsPolicies;
 use super::references::{Reference, ReferenceError};
@@ -35,7 +35,7 @@ pub(super) fn error_status(kind: RouteKind) -> StatusCode {
 impl BackendResolver<'_, '_> {
     /// An unresolved reference keeps its share of the traffic, which gets errors instead of going to other backends.
     pub fn resolve(&mut self, reference: &Value) -> Backend {
-        let weight = json::int(reference, "/weight").and_then(|it| u32::try_from(it).ok());
+        let weight = json::integer(reference, "/weight").and_then(|it| u32::try_from(it).ok());
         let weight = weight.unwrap_or(1);
         let backend = self.try_resolve(reference, weight).unwrap_or_else(|error| {
             self.unresolved
@@ -54,7 +54,7 @@ impl BackendResolver<'_, '_> {
         let inputs = self.translation.inputs;
         let from = (self.kind.name(), self.namespace);
         let reference = Reference::parse(inputs, from, value, &["Service"])?;
-        let port = json::int(value, "/port").unwrap_or(0);
+        let port = json::integer(value, "/port").unwrap_or(0);
         let not_found = || reference.unusable(&format!("TCP port {port}"));
         let service = reference.key().ok_or_else(not_found)?;
         let (endpoints, protocol) =

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kactor_cache::{ClusterCache, json};
+use kactor_cache::ClusterCache;
+use kactor_json::Value;
+use kactor_model::json;
 use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::translation::{ApiObject, Translation};
 use crate::conditions::DesiredCondition;

@@ -4,8 +4,8 @@
 //! implemented. Any other field is either ignored with a warning or, where it may restrict access, prevents the
 //! enclosing rule or object from being served.
 
-use kactor_cache::json;
-use serde_json::Value;
+use kactor_json::Value;
+use kactor_model::json;
 
 use super::translation::{ApiObject, Translation};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use http::header::HOST;
 use http::{HeaderName, HeaderValue, StatusCode};
-use kactor_cache::json;
-use serde_json::Value;
+use kactor_json::Value;
+use kactor_model::json;
 
 use super::backends::BackendResolver;
 use super::fields::RestrictingField;
@@ -127,7 +127,7 @@ pub(super) fn apply_timeouts(route: &mut Route, timeouts: &Value) -> Result<(), 
 }
 
 fn number<T: TryFrom<i64>>(value: &Value, pointer: &str) -> Option<T> {
-    json::int(value, pointer).and_then(|it| T::try_from(it).ok())
+    json::integer(value, pointer).and_then(|it| T::try_from(it).ok())
 }
 
 fn path_rewrite(config: &Value) -> Result<Option<PathRewrite>, RuleError> {

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kactor_cache::{ClusterCache, json};
+use kactor_cache::ClusterCache;
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::listeners::GatewayListener;
 use super::references::resolve_key_pair;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use kactor_cache::{ClusterCache, Selector, json};
+use kactor_cache::{ClusterCache, Selector};
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
@@ -267,7 +268,7 @@ pub(crate) fn allows_namespace(
         "All" => true,
         "Same" => gateway_namespace == namespace,
         "Selector" => {
-            let selector = Selector::parse(allowed.get("selector"));
+            let selector = Selector::parse(Some(&allowed["selector"].to_serde()));
             let key = Key::new("", "namespaces", "", namespace).ok();
             let namespace = key.and_then(|it| cache.namespaces().get(&it));
             namespace.is_some_and(|it| selector.matches(&it.meta.labels))

@@ -1,8 +1,8 @@
 //! Resolves references to Services, Secrets and ConfigMaps, and checks those across namespaces against ReferenceGrants.
 
-use kactor_cache::json;
+use kactor_json::Value;
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::translation::{GROUP, GatewayInputs, Translation};
 use crate::conditions::DesiredCondition;

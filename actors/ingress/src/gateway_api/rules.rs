@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use kactor_cache::json;
-use serde_json::Value;
+use kactor_json::Value;
+use kactor_model::json;
 
 use super::backends::{BackendResolver, error_status};
 use super::fields;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use http::{HeaderMap, HeaderName, Uri};
-use kactor_cache::{fixture, json};
+use kactor_cache::fixture;
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::translation::GROUP;
 use super::*;

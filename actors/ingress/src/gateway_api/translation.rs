@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use kactor_cache::ClusterCache;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
-use kactor_cache::{ClusterCache, json};
+use kactor_json::{Value, json};
+use kactor_model::json;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use serde_json::{Value, json};
 
 use super::dedicated::DedicatedOutput;
 use crate::conditions::{DesiredCondition, conditions};
@@ -145,7 +146,7 @@ impl<'a> Translation<'a> {
         for it in desired.iter().filter(|it| !it.message.is_empty() && it.kind != "Programmed") {
             self.warn(object, it.reason, it.message.clone());
         }
-        let generation = json::int(object.value, "/metadata/generation").unwrap_or(0);
+        let generation = json::integer(object.value, "/metadata/generation").unwrap_or(0);
         conditions(json::list(current, "/conditions"), desired, generation, self.inputs.now)
     }
 

@@ -8,7 +8,6 @@ use ipnet::IpNet;
 use kactor_cache::events::EventSeverity;
 use kactor_cache::{ClusterCache, EndpointSlice, ServicePort, json};
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::RoutingInputs;
 use crate::config::ServiceAddresses;
@@ -210,9 +209,8 @@ fn endpoints(slice: &EndpointSlice, port: &str, condition: &str) -> Vec<SocketAd
     let port = json::list(&slice.ports, "").iter().find(|it| json::text(it, "/name") == port);
     let number = port.and_then(|it| json::int(it, "/port")).and_then(|it| u16::try_from(it).ok());
     let Some(number) = number else { return Vec::new() };
-    let has_condition = |it: &&Value| it["conditions"][condition] != false;
-    let address = |it: &Value| it["addresses"][0].as_str()?.parse::<IpAddr>().ok();
-    let addresses = slice.endpoints.iter().filter(has_condition).filter_map(address);
+    let endpoints = slice.endpoints.iter().filter(|it| it["conditions"][condition] != false);
+    let addresses = endpoints.filter_map(|it| it["addresses"][0].as_str()?.parse::<IpAddr>().ok());
     let addresses = addresses.map(|it| it.to_canonical()).filter(is_allowed_backend);
     addresses.map(|it| SocketAddr::new(it, number)).collect()
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kactor_cache::json;
+use kactor_json::Value;
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::backends::BackendPort;
 use super::ingress_hosts::{HostClaims, ListenerClaim, ListenerProtocol};

@@ -1,8 +1,8 @@
 //! Decides which Ingresses belong to this controller, and explains why the others are not served.
 
 use kactor_cache::events::EventSeverity;
-use kactor_cache::json;
-use serde_json::Value;
+use kactor_json::Value;
+use kactor_model::json;
 
 use super::{CONTROLLER, RoutingObjects, name};
 

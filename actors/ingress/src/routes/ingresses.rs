@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
 use kactor_cache::events::EventSeverity;
-use kactor_cache::json;
+use kactor_json::Value;
+use kactor_model::json;
 use kactor_protocol::store::Key;
-use serde_json::Value;
 
 use super::backends::{self, BackendPort};
 use super::ingress_classes::{class_of, explain_unmanaged, is_managed};
@@ -511,7 +511,7 @@ impl IngressBuilder<'_> {
         let service = (self.key.namespace(), json::text(spec, "/service/name"));
         let port = match json::opt_text(spec, "/service/port/name") {
             Some(name) => BackendPort::Name(name),
-            None => BackendPort::Number(json::int(spec, "/service/port/number").unwrap_or(0)),
+            None => BackendPort::Number(json::integer(spec, "/service/port/number").unwrap_or(0)),
         };
         (
             self.resolve(service, port, "requests get 503"),

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, Method, Uri};
 use kactor_cache::fixture;
-use serde_json::json;
+use kactor_json::json;
 
 use super::*;
 use crate::route_table::{RouteRequest, RouteTable};

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use kactor_cache::events::EventSeverity;
 use kactor_cache::fixture;
+use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use kactor_runtime::env::{Env, Executor, HostRuntime};
-use serde_json::{Value, json};
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 

@@ -1,6 +1,6 @@
 //! Which Ingress gets a host, a path and a certificate, and what the Events say about it.
 
-use serde_json::json;
+use kactor_json::json;
 
 use super::backend::MockBackend;
 use super::harness::{Cluster, HOST_ADDRESS, run, service_backend};

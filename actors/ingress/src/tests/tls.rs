@@ -160,7 +160,7 @@ fn x509_v1_certificate_works_where_it_is_not_verified() {
         let any_client =
             [("auth-tls-secret", "default/ca"), ("auth-tls-verify-client", "optional_no_ca")];
         cluster.ingress("old", "old.test/", "web", &any_client)["spec"]["tls"] =
-            serde_json::json!([{ "secretName": "old" }]);
+            kactor_json::json!([{ "secretName": "old" }]);
         let site = cluster.serve(&env);
         for version in ["1.2", "1.3"] {
             let arguments = ["--no-insecure", "--cacert", &file, "-E", &file, "--tls-max", version];
