@@ -8,10 +8,6 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
-// Deprecated scheduler plugin names: `ServerPlace` is now `ServiceReference`.
-#[allow(deprecated)]
-pub use crate::deprecated::ServerPlace;
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiService {
     pub meta: Arc<Meta>,

@@ -9,10 +9,6 @@ use crate::json;
 use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
-// Deprecated scheduler plugin names: `Names` is now `CrdNames`.
-#[allow(deprecated)]
-pub use crate::deprecated::Names;
-
 /// The cached fields of a CRD.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Definition {

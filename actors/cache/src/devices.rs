@@ -9,10 +9,6 @@ use crate::meta::{Labels, Meta};
 use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
-// Deprecated scheduler plugin names: `Reach` is now `DeviceAvailability`.
-#[allow(deprecated)]
-pub use crate::deprecated::Reach;
-
 /// Annotation on a ResourceClaim generated from a template: the name of its entry in the pod's `spec.resourceClaims`.
 pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 /// Finalizer on an allocated ResourceClaim.

@@ -4,10 +4,6 @@ use serde_json::Value;
 
 use crate::json;
 
-// Deprecated scheduler plugin names: `Disk` is now `InlineDisk`.
-#[allow(deprecated)]
-pub use crate::deprecated::Disk;
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InlineDisk {
     /// The disk's identifier, prefixed with its volume type.

@@ -99,12 +99,6 @@ pub fn key_of(object_ref: &str) -> Key {
     parse_object_ref(object_ref).0
 }
 
-/// The previous name of `format_key`, kept for the tests of scheduler plugins.
-#[deprecated(note = "renamed to `format_key`")]
-pub fn short(key: &Key) -> String {
-    format_key(key)
-}
-
 /// Formats a key as `rs/web` or `pod/shop/web-a`. The namespace `default` is omitted.
 pub fn format_key(key: &Key) -> String {
     let kind = attributes::KINDS
@@ -170,6 +164,3 @@ fn split_attributes(line: &str) -> Vec<String> {
     attributes.retain(|it| !it.is_empty());
     attributes
 }
-
-#[deprecated(note = "renamed to `ClusterFixture`")]
-pub type World = ClusterFixture;

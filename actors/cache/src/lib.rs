@@ -6,6 +6,8 @@
 //! controllers need; complete objects stay in the store. The crate uses no clock and no IO, except for the `reflector`
 //! and `leader` modules, which watch the store.
 
+#![warn(unreachable_pub)]
+
 pub mod api_services;
 pub mod autoscalers;
 pub mod certificate_requests;
@@ -14,7 +16,6 @@ pub mod controller_revisions;
 pub mod cron_jobs;
 pub mod daemon_sets;
 pub mod definitions;
-mod deprecated;
 pub mod devices;
 pub mod disks;
 pub mod events;
@@ -38,6 +39,7 @@ pub mod persistent_volumes;
 mod pod_changes;
 pub mod pods;
 pub mod policies;
+mod released;
 pub mod resource_quotas;
 pub mod scheduling;
 pub mod selector;
@@ -87,10 +89,4 @@ pub use table::{Projected, Table};
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};
 
-// Deprecated scheduler plugin names: `Changed` is now `ObjectChange`, `Current` is now `CurrentValue`,
-// `Reign` is now `LeaderEpoch`, `ending` is now `termination`.
-#[allow(deprecated)]
-pub use crate::deprecated::{Changed, Current, Reign, ending};
 
-#[deprecated(note = "renamed to `ClusterCache`")]
-pub type ClusterView = ClusterCache;

@@ -11,11 +11,6 @@ use crate::meta::Meta;
 use crate::selector::Selector;
 use crate::table::Projected;
 
-// Deprecated scheduler plugin names: `Group` is now `AddressGroup`, `Groups` is now `AddressGroups`,
-// `Namespaces` is now `NamespaceScope`.
-#[allow(deprecated)]
-pub use crate::deprecated::{Group, Groups, Namespaces};
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkPolicy {
     pub meta: Arc<Meta>,

@@ -15,10 +15,6 @@ use crate::quantity::Resources;
 use crate::scheduling::NodeTerm;
 use crate::table::Projected;
 
-// Former names of `CsiVolumeSource`, `ClaimRef`, `VolumeTopology` and `ReclaimPolicy`, kept for scheduler plugins.
-#[allow(deprecated)]
-pub use crate::deprecated::{DrivenBy, Holder, Place, Reclaim};
-
 /// The CSI driver name that stands in for `iscsi` volumes, which nodes attach themselves (see `iscsi` in
 /// `kactor-volumes`).
 pub const ISCSI_ATTACHER: &str = "iscsi.kactor.dev";

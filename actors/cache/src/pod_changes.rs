@@ -32,11 +32,11 @@ pub(crate) struct PodChangeLog {
 }
 
 impl PodChangeLog {
-    pub fn starting_after(revision: Revision) -> Self {
+    pub(crate) fn starting_after(revision: Revision) -> Self {
         Self { changes: VecDeque::new(), complete_after: revision }
     }
 
-    pub fn push(&mut self, change: PodChange, n_pods: usize) {
+    pub(crate) fn push(&mut self, change: PodChange, n_pods: usize) {
         while self.changes.len() >= (n_pods * CHANGES_PER_POD_MAX).clamp(CHANGES_MIN, CHANGES_MAX)
             && let Some(oldest) = self.changes.pop_front()
         {
@@ -45,7 +45,10 @@ impl PodChangeLog {
         self.changes.push_back(change);
     }
 
-    pub fn after(&self, revision: Revision) -> Option<impl ExactSizeIterator<Item = &PodChange>> {
+    pub(crate) fn after(
+        &self,
+        revision: Revision,
+    ) -> Option<impl ExactSizeIterator<Item = &PodChange>> {
         let first = self.changes.partition_point(|it| it.revision <= revision);
         (revision >= self.complete_after).then(|| self.changes.range(first..))
     }

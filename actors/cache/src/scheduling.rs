@@ -18,10 +18,6 @@ pub use kactor_model::Toleration;
 pub use kactor_model::node_affinity::NodeTerm;
 pub use kactor_model::well_known::{HOSTNAME_LABEL as HOSTNAME, ZONE_LABEL as ZONE};
 
-// Deprecated scheduler plugin names: `Unsatisfiable` is now `UnsatisfiableAction`.
-#[allow(deprecated)]
-pub use crate::deprecated::Unsatisfiable;
-
 /// The CPU and memory that scoring (but not filtering) assumes for a container that requests none (kube-scheduler's
 /// DefaultMilliCPURequest and DefaultMemoryRequest).
 const SCORING_CPU_DEFAULT: i64 = 100;

@@ -7,10 +7,6 @@ use serde_json::Value;
 
 use crate::json;
 
-// Deprecated scheduler plugin names: `Ending` is now `PodTermination`, `Exit` is now `ContainerExitCode`.
-#[allow(deprecated)]
-pub use crate::deprecated::{Ending, Exit};
-
 /// A container that terminated and was not restarted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerExitCode {

@@ -13,10 +13,6 @@ use crate::meta::{Condition, Labels, Meta};
 use crate::selector::Selector;
 use crate::table::Projected;
 
-// Deprecated scheduler plugin names: `Strategy` is now `DeploymentStrategy`.
-#[allow(deprecated)]
-pub use crate::deprecated::Strategy;
-
 /// `spec.template`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodTemplate {

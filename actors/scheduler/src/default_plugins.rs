@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::plugins::affinity::InterPodAffinity;
-use crate::plugins::dynamic_resources::DynamicResources;
-use crate::plugins::images::ImageLocality;
-use crate::plugins::node::{
+use crate::builtin_plugins::affinity::InterPodAffinity;
+use crate::builtin_plugins::dynamic_resources::DynamicResources;
+use crate::builtin_plugins::images::ImageLocality;
+use crate::builtin_plugins::node::{
     NodeAffinity, NodeDeclaredFeatures, NodePorts, NodeUnschedulable, TaintToleration,
 };
-use crate::plugins::preemption::DefaultPreemption;
-use crate::plugins::resources::{NodeResourcesBalancedAllocation, NodeResourcesFit};
-use crate::plugins::spread::PodTopologySpread;
-use crate::plugins::volume_limits::NodeVolumeLimits;
-use crate::plugins::volumes::{VolumeBinding, VolumeRestrictions, VolumeZone};
-use crate::plugins::{DefaultBinder, PrioritySort};
-use crate::profile::{DEFAULT_SCHEDULER, PluginConfig, PluginRegistry, Profile};
+use crate::builtin_plugins::preemption::DefaultPreemption;
+use crate::builtin_plugins::resources::{NodeResourcesBalancedAllocation, NodeResourcesFit};
+use crate::builtin_plugins::spread::PodTopologySpread;
+use crate::builtin_plugins::volume_limits::NodeVolumeLimits;
+use crate::builtin_plugins::volumes::{VolumeBinding, VolumeRestrictions, VolumeZone};
+use crate::builtin_plugins::{DefaultBinder, PrioritySort};
+use crate::plugin::profile::{DEFAULT_SCHEDULER, PluginConfig, PluginRegistry, Profile};
 
 impl Default for PluginRegistry {
     fn default() -> Self {

@@ -12,8 +12,8 @@ use kactor_protocol::{Deadline, Uid};
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;
-use crate::dry_run::PreemptionCandidate;
-use crate::extender::{Extender, ExtenderResult, check_response_error};
+use crate::extender_api::{Extender, ExtenderResult, check_response_error};
+use crate::plugin::dry_run::PreemptionCandidate;
 use crate::scheduler::{BindRequest, ExtenderQuery, PreemptionQuery};
 
 impl SchedulerClient {

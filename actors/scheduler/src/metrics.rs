@@ -8,10 +8,6 @@ use kactor_cache::ClusterCache;
 use kactor_metrics::{Histogram, MetricType, MetricsPage};
 use parking_lot::{Mutex, MutexGuard};
 
-// Deprecated scheduler plugin names: `Figures` is now `SchedulerMetrics`, `Tried` is now `AttemptResult`.
-#[allow(deprecated)]
-pub use crate::deprecated::{Figures, Tried};
-
 const PENDING_PODS_METRIC: &str = "scheduler_pending_pods";
 const ATTEMPTS_METRIC: &str = "scheduler_schedule_attempts_total";
 const PREEMPTIONS_METRIC: &str = "scheduler_preemption_attempts_total";

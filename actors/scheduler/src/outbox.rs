@@ -15,7 +15,7 @@ pub(crate) struct Outbox<K, T> {
 }
 
 impl<K: Ord + Clone, T> Outbox<K, T> {
-    pub fn new(max_in_flight: usize) -> Self {
+    pub(crate) fn new(max_in_flight: usize) -> Self {
         Self {
             queue: BTreeMap::new(),
             positions: BTreeMap::new(),
@@ -26,32 +26,32 @@ impl<K: Ord + Clone, T> Outbox<K, T> {
     }
 
     /// Queues a request. It replaces a queued request with the same key and keeps that position.
-    pub fn put(&mut self, key: K, request: T) {
+    pub(crate) fn put(&mut self, key: K, request: T) {
         self.last_position += 1;
         let position = *self.positions.entry(key.clone()).or_insert(self.last_position);
         self.queue.insert(position, (key, request));
     }
 
-    pub fn forget(&mut self, key: &K) {
+    pub(crate) fn forget(&mut self, key: &K) {
         if let Some(position) = self.positions.remove(key) {
             self.queue.remove(&position);
         }
     }
 
     /// Drops all queued requests. Requests in flight must still call `finish`.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.queue.clear();
         self.positions.clear();
     }
 
     /// Takes the oldest request if a slot is free. The slot is in use until `finish`.
-    pub fn take(&mut self) -> Option<T> {
+    pub(crate) fn take(&mut self) -> Option<T> {
         self.take_batch(|_| 1)
     }
 
     /// Like `take`, for an entry that holds `len` requests. Each uses a slot until its own `finish`, so the limit can
     /// be exceeded by less than one batch.
-    pub fn take_batch(&mut self, len: fn(&T) -> usize) -> Option<T> {
+    pub(crate) fn take_batch(&mut self, len: fn(&T) -> usize) -> Option<T> {
         if self.n_used_slots >= self.n_slots {
             return None;
         }
@@ -61,7 +61,7 @@ impl<K: Ord + Clone, T> Outbox<K, T> {
         Some(request)
     }
 
-    pub fn finish(&mut self) {
+    pub(crate) fn finish(&mut self) {
         self.n_used_slots = self.n_used_slots.saturating_sub(1);
     }
 }

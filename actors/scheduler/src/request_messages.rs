@@ -12,8 +12,8 @@ use kactor_protocol::{LeaderEpoch, Revision, Timestamp, TraceId, Uid};
 use serde_json::Value;
 
 use crate::api_client::SchedulerClient;
-use crate::dry_run::PreemptionCandidate;
-use crate::extender::ExtenderResult;
+use crate::extender_api::ExtenderResult;
+use crate::plugin::dry_run::PreemptionCandidate;
 use crate::scheduler::{
     BindOutcome, BindRequest, ExtenderQuery, PreBindRequest, PreemptRequest, PreemptionQuery,
 };

@@ -16,15 +16,15 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 use serde_json::Value;
 
-use crate::config::SchedulerConfiguration;
-use crate::cycle::{self, EvaluationState, NoFeasibleNode, ScheduleResult};
-use crate::extender::{self, EXTENDER, Extender};
-use crate::fit_error::{FitError, NodeRejection};
-use crate::framework::{PendingPod, QueueingHint, Verdict};
-use crate::node_cache::{ALLOCATION_RESOURCE, NodeInfoCache};
-use crate::profile::Profile;
-use crate::queue::SchedulingQueue;
-use crate::storage::StorageCache;
+use crate::configuration::SchedulerConfiguration;
+use crate::extender_api::{self, EXTENDER, Extender};
+use crate::plugin::fit_error::{FitError, NodeRejection};
+use crate::plugin::profile::Profile;
+use crate::plugin::{PendingPod, QueueingHint, Verdict};
+use crate::scheduling_cycle::{self, EvaluationState, NoFeasibleNode, ScheduleResult};
+use crate::scheduling_queue::SchedulingQueue;
+use crate::state::node_cache::{ALLOCATION_RESOURCE, NodeInfoCache};
+use crate::state::storage::StorageCache;
 
 mod binding;
 mod equivalent_pods;
@@ -41,12 +41,6 @@ pub use extender_calls::ExtenderQuery;
 pub use extender_preemption::PreemptionQuery;
 pub use pre_bind::PreBindRequest;
 pub use preemption::PreemptRequest;
-
-// Deprecated scheduler plugin names: `ChangeRequest` is now `PreBindRequest`, `Compared` is now `TopScores`,
-// `Inquiry` is now `ExtenderQuery`, `RoomInquiry` is now `PreemptionQuery`, `Step` is now `SchedulerStep`,
-// `Told` is now `SchedulingOutcome`.
-#[allow(deprecated)]
-pub use crate::deprecated::{ChangeRequest, Compared, Inquiry, RoomInquiry, Step, Told};
 
 /// Wraps a pod's scheduling attempt, and may skip it.
 type AttemptWrapper<'a> = dyn Fn(&Pod, &mut dyn FnMut()) + 'a;

@@ -28,15 +28,15 @@ use kactor_runtime::{ActorStartError, current_trace, with_trace};
 use serde_json::{Value, json};
 
 use crate::api_client::SchedulerClient;
-use crate::config::SchedulerConfiguration;
+use crate::configuration::SchedulerConfiguration;
 use crate::metrics::{AttemptResult, SchedulerMetrics};
-use crate::node_cache::ALLOCATION_RESOURCE;
 use crate::outbox::Outbox;
-use crate::profile::DEFAULT_SCHEDULER;
+use crate::plugin::profile::DEFAULT_SCHEDULER;
 use crate::request_messages::{PodOutcome, PodRequest, RequestFinished, SendRequest};
 use crate::scheduler::{
     BindOutcome, BindRequest, PreemptRequest, Scheduler, SchedulerStep, SchedulingOutcome,
 };
+use crate::state::node_cache::ALLOCATION_RESOURCE;
 use crate::throttle;
 
 const NAME: &str = "scheduler";

@@ -63,19 +63,22 @@ pub(super) struct TableIndexes {
 }
 
 impl TableIndexes {
-    pub fn get(&self, key: &Key) -> Option<ObjectSlot> {
+    pub(super) fn get(&self, key: &Key) -> Option<ObjectSlot> {
         self.by_key.get(key).copied()
     }
 
-    pub fn all(&self) -> Slots<'_> {
+    pub(super) fn all(&self) -> Slots<'_> {
         slots(Some(&self.by_key))
     }
 
-    pub fn descending_from(&self, key: &Key) -> impl Iterator<Item = ObjectSlot> {
+    pub(super) fn descending_from(&self, key: &Key) -> impl Iterator<Item = ObjectSlot> {
         self.by_key.range::<Key, _>(..=key).rev().map(|it| *it.1)
     }
 
-    pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = ObjectSlot> {
+    pub(super) fn in_namespace<'a>(
+        &'a self,
+        namespace: &'a str,
+    ) -> impl Iterator<Item = ObjectSlot> {
         // A table holds a single resource, so the first key has the prefix of all keys.
         let start = self.by_key.keys().next().map_or_else(String::new, |first| {
             Key::namespace_prefix(first.group(), first.resource(), namespace)
@@ -86,28 +89,28 @@ impl TableIndexes {
             .map(|(_, slot)| *slot)
     }
 
-    pub fn owned_by(&self, uid: &Uid) -> Slots<'_> {
+    pub(super) fn owned_by(&self, uid: &Uid) -> Slots<'_> {
         slots(self.by_owner.get(uid))
     }
 
-    pub fn on_node(&self, node: &str) -> Slots<'_> {
+    pub(super) fn on_node(&self, node: &str) -> Slots<'_> {
         slots(self.by_node.get(node))
     }
 
-    pub fn referring_to(&self, namespace: &str, referent: &str) -> Slots<'_> {
+    pub(super) fn referring_to(&self, namespace: &str, referent: &str) -> Slots<'_> {
         slots(self.by_referent.get(&(namespace.into(), referent.into())))
     }
 
-    pub fn terminal(&self) -> impl ExactSizeIterator<Item = ObjectSlot> {
+    pub(super) fn terminal(&self) -> impl ExactSizeIterator<Item = ObjectSlot> {
         self.terminal.values().copied()
     }
 
-    pub fn nodes(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &str> {
         self.by_node.keys().map(AsRef::as_ref)
     }
 
     /// Returns candidates for the selector, by looking up whichever required label matches the fewest objects.
-    pub fn with_rarest_label(&self, namespace: &str, selector: &Selector) -> Slots<'_> {
+    pub(super) fn with_rarest_label(&self, namespace: &str, selector: &Selector) -> Slots<'_> {
         let labels = selector.equalities().iter();
         let with_label =
             labels.map(|(label, value)| self.by_label.get(&label_key(namespace, label, value)));
@@ -115,7 +118,7 @@ impl TableIndexes {
     }
 
     /// Indexes the object in `slot`. `before` describes its previous version, if there is one.
-    pub fn update(
+    pub(super) fn update(
         &mut self,
         slot: ObjectSlot,
         before: Option<IndexedFields<'_>>,
@@ -156,7 +159,7 @@ impl TableIndexes {
         }
     }
 
-    pub fn remove(&mut self, fields: &IndexedFields<'_>) {
+    pub(super) fn remove(&mut self, fields: &IndexedFields<'_>) {
         let key = &fields.meta.key;
         self.by_key.remove(key);
         for owner in &fields.meta.owners {

@@ -10,8 +10,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::{Deadline, HostId, Incarnation, TraceId};
 use kactor_runtime::LocalDelivery;
 use kactor_runtime::env::HostRuntime;
-use kactor_scheduler::SchedulerConfiguration;
-use kactor_scheduler::extender::Extender;
+use kactor_scheduler::{Extender, SchedulerConfiguration};
 use kactor_store::{InMemoryLog, Store};
 
 use super::*;

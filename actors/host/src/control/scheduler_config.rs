@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use kactor_scheduler::config::{API_VERSION, KIND};
+use kactor_scheduler::configuration::{API_VERSION, KIND};
 use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
 use kactor_scheduler_gpu::Gpu;
 

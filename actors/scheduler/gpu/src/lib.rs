@@ -1,17 +1,15 @@
 //! An example of a scheduler plugin in its own crate. It places pods on nodes with the requested GPU type, and prefers
 //! the fullest node.
 //!
-//! It uses only the public API of `kactor-scheduler`. The binary registers it, and a profile uses it if the
+//! It uses only `kactor_scheduler::plugin`. The binary registers it, and a profile uses it if the
 //! `KubeSchedulerConfiguration` enables `Gpu`.
 
 use std::sync::Arc;
 
-use kactor_scheduler::arguments::{self, ConfigFieldError};
-use kactor_scheduler::framework::{
-    PendingPod, PerClassFilter, PerClassScore, PreFilterResult, PreScoreResult, QueueingHint,
-    SCORE_MAX,
+use kactor_scheduler::plugin::{
+    ConfigFieldError, Filter, NodeInfoCache, PendingPod, PerClassFilter, PerClassScore, Plugin,
+    PreFilterResult, PreScoreResult, QueueingHint, SCORE_MAX, Score, Verdict, arguments,
 };
-use kactor_scheduler::{Filter, NodeInfoCache, Plugin, Score, Verdict};
 use serde::Deserialize;
 use serde_json::Value;
 

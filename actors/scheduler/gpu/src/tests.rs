@@ -1,8 +1,9 @@
 //! Tests of node selection and unschedulable messages for GPU pods.
 
-use kactor_cache::{ObjectChange, fixture};
-use kactor_scheduler::cycle::{EvaluationState, NoFeasibleNode, ScheduleResult, schedule_pod};
-use kactor_scheduler::{PluginRegistry, SchedulerConfiguration};
+use kactor_scheduler::plugin::testing::{
+    EvaluationState, NoFeasibleNode, ObjectChange, PluginRegistry, ScheduleResult,
+    SchedulerConfiguration, fixture, schedule_pod,
+};
 use serde_json::json;
 
 use super::*;

@@ -12,8 +12,8 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 
 use super::{BindOutcome, BindRequest, Scheduler, SchedulerStep, SchedulingOutcome};
-use crate::cycle;
-use crate::framework::{PendingPod, Verdict};
+use crate::plugin::{PendingPod, Verdict};
+use crate::scheduling_cycle;
 
 /// Maximum number of bindings in one transaction.
 const BATCH_SIZE_MAX: usize = 64;

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use kactor_protocol::Uid;
 
 use super::{Scheduler, SchedulerStep, SchedulingOutcome};
-use crate::cycle::FEASIBLE_NODES_MIN;
-use crate::framework::PendingPod;
-use crate::profile::Profile;
+use crate::plugin::PendingPod;
+use crate::plugin::profile::Profile;
+use crate::scheduling_cycle::FEASIBLE_NODES_MIN;
 
 /// Maximum number of distinct unschedulable pods remembered per step; each pod is compared with all of them.
 const REJECTED_PODS_MAX: usize = 8;

@@ -8,9 +8,9 @@ use kactor_cache::ClusterCache;
 use kactor_protocol::store::Key;
 
 use super::{Scheduler, TopScores};
-use crate::cycle::{self, NoFeasibleNode, ScheduleResult};
-use crate::dry_run::PreemptionContext;
-use crate::plugins::preemption::explain_preemption;
+use crate::builtin_plugins::preemption::explain_preemption;
+use crate::plugin::dry_run::PreemptionContext;
+use crate::scheduling_cycle::{self, NoFeasibleNode, ScheduleResult};
 
 impl Scheduler {
     /// Returns lines of explanation, or `None` if the pod does not exist, has a node or uses another scheduler.

@@ -15,12 +15,12 @@ use kactor_protocol::store::Key;
 
 use super::extender_preemption::PendingPreemptCall;
 use super::{Scheduler, SchedulerStep};
-use crate::cycle::{self, ScoredNodes};
-use crate::dry_run::NodeDryRun;
-use crate::extender::{EXTENDER, Extender, ExtenderResult};
-use crate::fit_error::{FitError, NodeRejection};
-use crate::framework::{PendingPod, Verdict};
-use crate::profile::Profile;
+use crate::extender_api::{EXTENDER, Extender, ExtenderResult};
+use crate::plugin::dry_run::NodeDryRun;
+use crate::plugin::fit_error::{FitError, NodeRejection};
+use crate::plugin::profile::Profile;
+use crate::plugin::{PendingPod, Verdict};
+use crate::scheduling_cycle::{self, ScoredNodes};
 
 /// Maximum number of pods with extender calls in flight. Each request may contain hundreds of Node objects.
 const IN_FLIGHT_MAX: usize = 16;
@@ -58,12 +58,12 @@ pub(super) struct ExtenderCalls {
 }
 
 impl ExtenderCalls {
-    pub fn new(extenders: Vec<Arc<Extender>>) -> Self {
+    pub(super) fn new(extenders: Vec<Arc<Extender>>) -> Self {
         Self { extenders, ..Self::default() }
     }
 
     /// The extenders that filter or prioritize nodes for this pod.
-    pub fn node_extenders(&self, pod: &PendingPod) -> Vec<Arc<Extender>> {
+    pub(super) fn node_extenders(&self, pod: &PendingPod) -> Vec<Arc<Extender>> {
         self.extenders
             .iter()
             .filter(|it| it.evaluates_nodes() && it.is_interested(pod))
@@ -72,7 +72,7 @@ impl ExtenderCalls {
     }
 
     /// The extenders that take part in preemption for this pod.
-    pub fn preemption_extenders(&self, pod: &PendingPod) -> Vec<Arc<Extender>> {
+    pub(super) fn preemption_extenders(&self, pod: &PendingPod) -> Vec<Arc<Extender>> {
         let extenders = self.extenders.iter();
         extenders.filter(|it| !it.preempt.is_empty() && it.is_interested(pod)).cloned().collect()
     }
@@ -83,7 +83,7 @@ impl ExtenderCalls {
 
     /// Returns `true` if no call can start for this pod now. At the in-flight limit, the pod is queued for a later
     /// step.
-    pub fn defer_if_busy(&mut self, pod: &PendingPod) -> bool {
+    pub(super) fn defer_if_busy(&mut self, pod: &PendingPod) -> bool {
         if self.filter_calls.contains_key(&pod.uid) || self.preempt_calls.contains_key(&pod.uid) {
             return true;
         }
@@ -94,12 +94,12 @@ impl ExtenderCalls {
     }
 
     /// Requests an immediate step if deferred pods can proceed.
-    pub fn next_deadline(&self) -> Option<Duration> {
+    pub(super) fn next_deadline(&self) -> Option<Duration> {
         (!self.is_full() && !self.deferred.is_empty()).then_some(Duration::ZERO)
     }
 
     /// The extender that binds this pod, if any.
-    pub fn binder_of(&self, pod: &PendingPod) -> Option<Arc<Extender>> {
+    pub(super) fn binder_of(&self, pod: &PendingPod) -> Option<Arc<Extender>> {
         self.extenders.iter().find(|it| !it.bind.is_empty() && it.is_interested(pod)).cloned()
     }
 }

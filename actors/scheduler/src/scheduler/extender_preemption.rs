@@ -7,11 +7,11 @@ use kactor_cache::ClusterCache;
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
 
-use crate::dry_run::{CandidateFound, NodeDryRun, PreemptionCandidate, PreemptionResult};
-use crate::extender::{Extender, PodsByNode};
-use crate::fit_error::FitError;
-use crate::framework::{PendingPod, Verdict};
-use crate::profile::Profile;
+use crate::extender_api::{Extender, PodsByNode};
+use crate::plugin::dry_run::{CandidateFound, NodeDryRun, PreemptionCandidate, PreemptionResult};
+use crate::plugin::fit_error::FitError;
+use crate::plugin::profile::Profile;
+use crate::plugin::{PendingPod, Verdict};
 use crate::scheduler::{Scheduler, SchedulerStep};
 
 const NO_CANDIDATE: &str = "no candidate node for preemption";

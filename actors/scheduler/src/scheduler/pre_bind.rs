@@ -11,11 +11,11 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 
 use super::{Scheduler, SchedulerStep};
-use crate::fit_error::FitError;
-use crate::framework::{
+use crate::builtin_plugins::dynamic_resources::deallocate_blocking_claim;
+use crate::plugin::fit_error::FitError;
+use crate::plugin::{
     PendingPod, PreBind, PreBindFailed, PreBindPatch, PreBindPending, PreBindStatus, QueueingHint,
 };
-use crate::plugins::dynamic_resources::deallocate_blocking_claim;
 
 /// The patches to apply before a pod is bound.
 #[derive(Debug, Clone, PartialEq)]
@@ -166,7 +166,7 @@ mod tests {
     use kactor_cache::fixture::{self, ClusterFixture};
 
     use super::*;
-    use crate::profile::Profile;
+    use crate::plugin::profile::Profile;
 
     const CLAIM: &str = "pvc/data class=s size=1Gi mode=ReadWriteOnce";
 

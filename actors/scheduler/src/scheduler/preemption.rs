@@ -7,10 +7,10 @@ use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
 
 use super::{Scheduler, SchedulerStep};
-use crate::dry_run::{CandidateFound, NoCandidate, PreemptionContext, PreemptionResult};
-use crate::fit_error::FitError;
-use crate::framework::{PendingPod, QueueingHint};
-use crate::profile::Profile;
+use crate::plugin::dry_run::{CandidateFound, NoCandidate, PreemptionContext, PreemptionResult};
+use crate::plugin::fit_error::FitError;
+use crate::plugin::profile::Profile;
+use crate::plugin::{PendingPod, QueueingHint};
 
 /// The API writes of one preemption. The pod is not retried before they complete.
 #[derive(Debug, Clone, PartialEq)]

@@ -4,9 +4,9 @@ use kactor_cache::ObjectChange;
 use kactor_cache::fixture::{self, ClusterFixture};
 
 use super::*;
-use crate::config::SchedulerConfiguration;
-use crate::dry_run::PreemptionCandidate;
-use crate::extender::tests::extender;
+use crate::configuration::SchedulerConfiguration;
+use crate::extender_api::tests::extender;
+use crate::plugin::dry_run::PreemptionCandidate;
 use crate::scheduler::{PreemptionQuery, SchedulingOutcome};
 
 struct Harness {

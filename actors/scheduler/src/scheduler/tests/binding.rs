@@ -3,8 +3,8 @@
 use parking_lot::Mutex;
 
 use super::*;
-use crate::framework::{Bind, Plugin, Reserve};
-use crate::profile::{DEFAULT_SCHEDULER, PluginConfig, PluginRegistry};
+use crate::plugin::profile::{DEFAULT_SCHEDULER, PluginConfig, PluginRegistry};
+use crate::plugin::{Bind, Plugin, Reserve};
 
 #[derive(Default)]
 struct RecordingPlugin(Mutex<Vec<String>>);
