@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use program::{BpfInstruction, DeviceRule, DeviceType, MKNOD, READ, WRITE};
 
@@ -162,25 +163,19 @@ fn load(instructions: &[BpfInstruction]) -> io::Result<OwnedFd> {
     };
     // Before Linux 5.11, programs count against RLIMIT_MEMLOCK, whose default a few containers exhaust. Restore the
     // limit afterward, because later containers inherit it from the shim.
-    let mut original = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    let unlimited = libc::rlimit { rlim_cur: libc::RLIM_INFINITY, rlim_max: libc::RLIM_INFINITY };
-    // SAFETY: all pointers outlive the calls, and the kernel copies and verifies the instructions.
-    let (fd, error) = unsafe {
-        let has_original = libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut original) == 0;
-        libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const unlimited);
-        let fd =
-            libc::syscall(libc::SYS_bpf, PROGRAM_LOAD, &raw const attr, size_of::<BpfLoadAttr>());
-        let error = io::Error::last_os_error();
-        if has_original {
-            libc::setrlimit(libc::RLIMIT_MEMLOCK, &raw const original);
-        }
-        (fd, error)
+    let original = getrlimit(Resource::Memlock);
+    let _ = setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None });
+    // SAFETY: `attr` and what it points to outlive the call, and the kernel copies and verifies the instructions.
+    let fd = unsafe {
+        libc::syscall(libc::SYS_bpf, PROGRAM_LOAD, &raw const attr, size_of::<BpfLoadAttr>())
     };
-    match RawFd::try_from(fd) {
+    let program = match RawFd::try_from(fd) {
         // SAFETY: the descriptor was just created and has no other owner.
         Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
-        _ => Err(error),
-    }
+        _ => Err(io::Error::last_os_error()),
+    };
+    let _ = setrlimit(Resource::Memlock, original);
+    program
 }
 
 fn attach(program: &OwnedFd, cgroup: &Path) -> io::Result<()> {

@@ -132,8 +132,7 @@ impl EmbeddedDriver {
     /// Starts the driver and watches the existing shims. Fails with an explanation if root, a recent kernel or cgroups
     /// are missing.
     pub fn start(config: EmbeddedConfig, env: Env) -> Result<Self, DriverError> {
-        // SAFETY: geteuid has no preconditions.
-        if unsafe { libc::geteuid() } != 0 {
+        if !rustix::process::geteuid().is_root() {
             let reason =
                 "the embedded runtime needs root: start kactor as root, or with --runtime hollow";
             return Err(DriverError::Runtime {

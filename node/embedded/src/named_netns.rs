@@ -3,13 +3,14 @@
 //! The entry is a second mount of the namespace that the shim has pinned (bind-mounted) in the pod's run directory.
 //! Pods created by earlier releases have no such entry.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::ptr::null;
+
+use rustix::io::Errno;
+use rustix::mount::{MountPropagationFlags, mount_bind, mount_bind_recursive, mount_change};
 
 use crate::layout::PodLayout;
 
@@ -37,7 +38,7 @@ pub fn create(pod: &PodLayout) -> io::Result<()> {
     make_dir_shared()?;
     let entry = path(pod);
     File::create(&entry)?;
-    mount(&pod.namespace("net"), &entry, libc::MS_BIND)
+    Ok(mount_bind(pod.namespace("net"), &entry)?)
 }
 
 /// Makes the directory a shared mount, as `ip netns` and containerd do. If one of them did so later, its recursive bind
@@ -47,22 +48,10 @@ fn make_dir_shared() -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let lock = File::open(dir)?;
     lock.lock()?;
-    let share = || mount(dir, dir, libc::MS_SHARED | libc::MS_REC);
+    let share = || mount_change(dir, MountPropagationFlags::SHARED | MountPropagationFlags::REC);
     match share() {
         // The directory is not a mount point yet.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            mount(dir, dir, libc::MS_BIND | libc::MS_REC).and_then(|()| share())
-        }
-        other => other,
-    }
-}
-
-fn mount(source: &Path, target: &Path, flags: libc::c_ulong) -> io::Result<()> {
-    let source = CString::new(source.as_os_str().as_bytes())?;
-    let target = CString::new(target.as_os_str().as_bytes())?;
-    // SAFETY: both paths are NUL-terminated and outlive the call; these flags need no type and no options.
-    match unsafe { libc::mount(source.as_ptr(), target.as_ptr(), null(), flags, null()) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
+        Err(Errno::INVAL) => Ok(mount_bind_recursive(dir, dir).and_then(|()| share())?),
+        other => Ok(other?),
     }
 }

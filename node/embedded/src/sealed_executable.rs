@@ -6,12 +6,12 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use kactor_images::elf;
 use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
 mod overlay;
 
@@ -57,36 +57,25 @@ impl SealedExecutable {
 
     /// Copies the executable without its debug sections.
     fn copy_and_seal(&self) -> io::Result<File> {
-        const SEALS: i32 =
-            libc::F_SEAL_WRITE | libc::F_SEAL_SHRINK | libc::F_SEAL_GROW | libc::F_SEAL_SEAL;
-        let mut memfd = File::from(new_memfd()?);
+        let mut memfd = new_memfd()?;
         let mut source = &self.source;
         source.rewind()?;
         io::copy(&mut source.take(self.loaded_bytes), &mut memfd)?;
         clear_section_table(&memfd)?;
-        // SAFETY: the descriptor is open; F_ADD_SEALS takes an integer.
-        if unsafe { libc::fcntl(memfd.as_raw_fd(), libc::F_ADD_SEALS, SEALS) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        fcntl_add_seals(
+            &memfd,
+            SealFlags::WRITE | SealFlags::SHRINK | SealFlags::GROW | SealFlags::SEAL,
+        )?;
         Ok(memfd)
     }
 }
 
-fn new_memfd() -> io::Result<OwnedFd> {
-    const FLAGS: u32 = libc::MFD_CLOEXEC | libc::MFD_ALLOW_SEALING;
-    // SAFETY: the name is NUL-terminated. MFD_EXEC is requested where supported (Linux 6.3), and is the default on
-    // older kernels.
-    let fd = unsafe {
-        match libc::memfd_create(c"kactor-shim".as_ptr(), FLAGS | libc::MFD_EXEC) {
-            fd if fd >= 0 => fd,
-            _ => libc::memfd_create(c"kactor-shim".as_ptr(), FLAGS),
-        }
+fn new_memfd() -> io::Result<File> {
+    let create = |flags| {
+        memfd_create(c"kactor-shim", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING | flags)
     };
-    match fd {
-        // SAFETY: the descriptor was just created and has no other owner.
-        0.. => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
-        _ => Err(io::Error::last_os_error()),
-    }
+    // MFD_EXEC is requested where supported (Linux 6.3), and is the default on older kernels.
+    Ok(create(MemfdFlags::EXEC).or_else(|_| create(MemfdFlags::empty()))?.into())
 }
 
 /// Clears the ELF header's references to the section table, which was cut off.

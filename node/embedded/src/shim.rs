@@ -13,11 +13,15 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use nix::sys::signalfd::SignalFd;
+use rustix::fs::Mode;
+use rustix::process::{WaitOptions, WaitStatus};
 
 use crate::layout::{ContainerLayout, PodLayout, read_json};
 use crate::protocol::wire::{FrameReader, frame, send};
@@ -91,7 +95,7 @@ struct Shim {
     layout: PodLayout,
     config: ShimConfig,
     listener: UnixListener,
-    signals: OwnedFd,
+    signals: SignalFd,
     clients: BTreeMap<u64, ShimClient>,
     next_client_id: u64,
     containers: BTreeMap<String, ShimContainer>,
@@ -145,8 +149,7 @@ impl Shim {
             return Err(io::Error::other(message));
         }
         // Use runc's umask for containers and their mount points, not the one inherited from kactor's parent process.
-        // SAFETY: the call takes an integer and affects only this process.
-        unsafe { libc::umask(0o022) };
+        rustix::process::umask(Mode::from(0o022));
         process::become_subreaper();
         process::set_name(c"kactor-shim");
         process::join_cgroups(&launch.cgroups)?;
@@ -221,7 +224,7 @@ impl Shim {
         }
     }
 
-    fn poll_set(&self) -> PollSet {
+    fn poll_set(&self) -> PollSet<'_> {
         let mut set = PollSet::default();
         set.add_readable(self.signals.as_fd(), PollEvent::Signals);
         set.add_readable(self.listener.as_fd(), PollEvent::Listener);
@@ -313,24 +316,17 @@ impl Shim {
         let orphaned =
             self.execs.iter().filter(|(_, it)| it.client_id == id && it.kill_on_disconnect);
         for (pid, _) in orphaned {
-            // SAFETY: `kill` takes only integers. The PID is an unreaped child, so neither it nor its process group
-            // (libcontainer gives each process its own session) can have been reused.
-            unsafe {
-                libc::kill(-*pid, libc::SIGKILL);
-                libc::kill(*pid, libc::SIGKILL);
-            }
+            // The PID is an unreaped child, so neither it nor its process group (libcontainer gives each process its
+            // own session) can have been reused.
+            let _ = process::kill(-*pid, libc::SIGKILL);
+            let _ = process::kill(*pid, libc::SIGKILL);
         }
     }
 
     /// Reaps all exited children.
     fn reap(&mut self) -> io::Result<()> {
-        loop {
-            let mut status = 0;
-            // SAFETY: `status` is writable and outlives the call.
-            let pid = unsafe { libc::waitpid(-1, &raw mut status, libc::WNOHANG) };
-            if pid <= 0 {
-                return Ok(());
-            }
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            let pid = pid.as_raw_pid();
             if Some(pid) == self.pause_pid {
                 return Err(io::Error::other(
                     "the pause process exited, which terminated the whole pod",
@@ -352,6 +348,7 @@ impl Shim {
                 self.notify_exit(&name, &exit);
             }
         }
+        Ok(())
     }
 
     fn notify_exit(&mut self, name: &str, exit: &ProcessExit) {
@@ -378,8 +375,7 @@ impl Shim {
 /// Acquires the shim lock. Retries, because the agent takes it briefly to check whether a shim is running.
 fn acquire_lock(lock: &File) -> io::Result<()> {
     for _ in 0..100 {
-        // SAFETY: the descriptor is open.
-        if unsafe { libc::flock(lock.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
+        if lock.try_lock().is_ok() {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -387,9 +383,9 @@ fn acquire_lock(lock: &File) -> io::Result<()> {
     Err(io::Error::other("another shim is already running for this pod"))
 }
 
-fn decode_wait_status(status: i32) -> ProcessExit {
-    let signal = libc::WIFSIGNALED(status).then(|| libc::WTERMSIG(status));
-    let code = signal.map_or_else(|| libc::WEXITSTATUS(status), |it| 128 + it);
+fn decode_wait_status(status: WaitStatus) -> ProcessExit {
+    let signal = status.terminating_signal();
+    let code = signal.map_or_else(|| status.exit_status().unwrap_or_default(), |it| 128 + it);
     ProcessExit { finished_ms: now_ms(), code, signal, oom_killed: false }
 }
 
@@ -402,16 +398,4 @@ fn exit_on_panic() {
 fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     let (reader, writer) = io::pipe()?;
     Ok((reader.into(), writer.into()))
-}
-
-fn set_nonblocking(fd: RawFd) -> io::Result<()> {
-    // SAFETY: the descriptor is open; both commands take integers.
-    let result = unsafe {
-        let flags = libc::fcntl(fd, libc::F_GETFL);
-        libc::fcntl(fd, libc::F_SETFL, flags | libc::O_NONBLOCK)
-    };
-    match result {
-        0.. => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
 }

@@ -47,8 +47,7 @@ fn visible_files(root: &Path) -> [bool; 5] {
 
 #[test]
 fn whiteouts_hide_lower_layer_files() {
-    // SAFETY: geteuid has no preconditions.
-    if unsafe { libc::geteuid() } != 0 {
+    if !rustix::process::geteuid().is_root() {
         return kactor_skip::skip("mounting needs root");
     }
     let dir = tempfile::tempdir().unwrap();

@@ -16,6 +16,7 @@ use kactor_images::build::image_from_files;
 use kactor_images::busybox::{self, BUSYBOX};
 use kactor_images::{ImageStore, ImageStoreLimits};
 use kactor_runtime::env::{Env, HostRuntime};
+use rustix::process::{Pid, Signal, kill_process};
 
 #[path = "suite/cgroup_mounts.rs"]
 mod cgroup_mounts;
@@ -26,8 +27,7 @@ mod shim_processes;
 
 /// Returns why this host cannot run the suite, if it cannot.
 fn skip_reason() -> Option<String> {
-    // SAFETY: geteuid has no preconditions.
-    if unsafe { libc::geteuid() } != 0 {
+    if !rustix::process::geteuid().is_root() {
         return Some("requires root".to_owned());
     }
     if !Path::new(BUSYBOX).exists() {
@@ -94,8 +94,7 @@ async fn assert_sigterm_stops_containers_gracefully(
     driver.start_container(&id).await.unwrap();
     wait_for_log("ready").await;
     let shim = pid_of_shim(node_id, "sigterm").expect("the pod has a shim");
-    // SAFETY: `kill` takes only integers.
-    assert_eq!(unsafe { libc::kill(shim, libc::SIGTERM) }, 0);
+    kill_process(Pid::from_raw(shim).unwrap(), Signal::TERM).unwrap();
     wait_for_log("bye").await;
 }
 

@@ -149,9 +149,9 @@ pub(crate) trait IoContext<T> {
     fn io_context(self, context: impl FnOnce() -> String) -> Result<T, ImageError>;
 }
 
-impl<T> IoContext<T> for io::Result<T> {
+impl<T, E: Into<io::Error>> IoContext<T> for Result<T, E> {
     fn io_context(self, context: impl FnOnce() -> String) -> Result<T, ImageError> {
-        self.map_err(|source| ImageError::io(context(), source))
+        self.map_err(|source| ImageError::io(context(), source.into()))
     }
 }
 

@@ -250,14 +250,13 @@ impl LayerUnpacker<'_> {
     /// Creates parent directories that have no entry in this layer. They get the metadata from the lower layers, or
     /// else owner root and mode 0755.
     fn create_parents(&mut self, dir: &Path) -> io::Result<()> {
-        const DIR: i32 = libc::O_PATH | libc::O_DIRECTORY;
-        if self.root.open_at(dir, DIR).is_ok() {
+        if self.root.open_dir(dir).is_ok() {
             return Ok(());
         }
         let mut path = PathBuf::new();
         for component in dir.iter() {
             path.push(component);
-            if self.root.open_at(&path, DIR).is_ok() {
+            if self.root.open_dir(&path).is_ok() {
                 continue;
             }
             let metadata = match self.find_in_lower(&path)? {

@@ -15,6 +15,7 @@ pub mod export;
 pub mod keyring;
 pub mod layer;
 pub mod manifest;
+pub mod mount_tree;
 pub mod node_credentials;
 pub mod platform;
 pub mod pull_failure;

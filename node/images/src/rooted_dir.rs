@@ -4,12 +4,17 @@
 //! resolves each path with `openat2(RESOLVE_IN_ROOT)`, which keeps symlinks and `..` inside. The last component is
 //! accessed through the parent's descriptor without following it.
 
-use std::ffi::{CString, OsStr, OsString};
+use std::ffi::{CStr, CString, OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
+
+use rustix::fs::{
+    Dev, FileType, Mode, OFlags, ResolveFlags, mkdirat, mknodat, openat2, readlinkat,
+};
+use rustix::io::Errno;
 
 /// A directory that all paths are resolved within, like a chroot.
 pub struct RootedDir {
@@ -71,38 +76,24 @@ impl RootedDir {
     }
 
     /// Opens `path`, resolving symlinks within the root.
-    pub fn open_at(&self, path: &Path, flags: i32) -> io::Result<OwnedFd> {
+    pub fn open_at(&self, path: &Path, flags: OFlags) -> io::Result<OwnedFd> {
         let path = match path.as_os_str().is_empty() {
             true => Path::new("."),
             false => path,
         };
         let path = c_string(path.as_os_str())?;
-        // SAFETY: `open_how` is plain data, and all zeros is its documented default.
-        let mut how: libc::open_how = unsafe { std::mem::zeroed() };
-        how.flags = (flags | libc::O_CLOEXEC) as u64;
-        how.resolve = libc::RESOLVE_IN_ROOT | libc::RESOLVE_NO_MAGICLINKS;
+        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
         loop {
-            // SAFETY: `path` is NUL-terminated and `how` is a valid `open_how` of the given size. Both outlive the
-            // call.
-            let fd = unsafe {
-                libc::syscall(
-                    libc::SYS_openat2,
-                    self.dir.as_raw_fd(),
-                    path.as_ptr(),
-                    std::ptr::from_ref(&how),
-                    size_of::<libc::open_how>(),
-                )
-            };
-            if fd >= 0 {
-                // SAFETY: the descriptor was just opened and has no other owner.
-                return Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) });
-            }
-            let error = io::Error::last_os_error();
-            // EAGAIN means that a rename raced with the lookup.
-            if !matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN)) {
-                return Err(error);
+            match openat2(&self.dir, &path, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
+                Err(Errno::INTR | Errno::AGAIN) => {} // EAGAIN means that a rename raced with the lookup.
+                result => return Ok(result?),
             }
         }
+    }
+
+    /// Opens a directory with `O_PATH`, resolving symlinks within the root.
+    pub fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
+        self.open_at(path, OFlags::PATH | OFlags::DIRECTORY)
     }
 
     /// Opens the parent directory of `path`, creating it if needed, and returns it with the last component.
@@ -114,19 +105,18 @@ impl RootedDir {
 
     /// Creates missing directories. Existing ones, including symlinks to directories, are kept.
     pub fn create_dir_all(&self, path: &Path) -> io::Result<OwnedFd> {
-        const DIR: i32 = libc::O_PATH | libc::O_DIRECTORY;
-        match self.open_at(path, DIR) {
-            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
+        match self.open_dir(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => return other,
         }
         let mut current_path = PathBuf::new();
-        let mut dir = self.open_at(&current_path, DIR)?;
+        let mut dir = self.open_dir(&current_path)?;
         for component in path.iter() {
             current_path.push(component);
-            dir = match self.open_at(&current_path, DIR) {
-                Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {
+            dir = match self.open_dir(&current_path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     create_dir(&dir, &c_string(component)?, 0o755)?;
-                    self.open_at(&current_path, DIR)?
+                    self.open_dir(&current_path)?
                 }
                 other => other?,
             };
@@ -151,7 +141,7 @@ impl RootedDir {
                     let Some(target) = self.link_target(&resolved)? else { continue };
                     n_links += 1;
                     if n_links > LINKS_MAX {
-                        return Err(io::Error::from_raw_os_error(libc::ELOOP));
+                        return Err(Errno::LOOP.into());
                     }
                     resolved.pop();
                     pending.extend(reversed(&target));
@@ -163,48 +153,32 @@ impl RootedDir {
 
     /// Returns `None` if `path` is missing or is not a symlink.
     fn link_target(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        let file = match self.open_at(path, libc::O_PATH | libc::O_NOFOLLOW) {
+        let file = match self.open_at(path, OFlags::PATH | OFlags::NOFOLLOW) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             other => File::from(other?),
         };
         if !file.metadata()?.is_symlink() {
             return Ok(None);
         }
-        let mut target = vec![0_u8; PATH_BYTES_MAX];
-        // SAFETY: the descriptor is open, the path is NUL-terminated, and the buffer is writable for the given length.
-        let length = unsafe {
-            libc::readlinkat(
-                file.as_raw_fd(),
-                c"".as_ptr(),
-                target.as_mut_ptr().cast(),
-                target.len(),
-            )
-        };
-        let length = usize::try_from(length).map_err(|_| io::Error::last_os_error())?;
-        Ok(Some(PathBuf::from(OsStr::from_bytes(&target[..length]))))
+        let target = readlinkat(&file, c"", Vec::new())?;
+        Ok(Some(PathBuf::from(OsStr::from_bytes(target.as_bytes()))))
     }
 
     /// Creates a file or device node and its parent directories, unless the path already exists.
     pub fn create_node(
         &self,
         path: &Path,
-        mode: libc::mode_t,
-        device: libc::dev_t,
+        kind: FileType,
+        mode: u32,
+        device: Dev,
     ) -> io::Result<()> {
         let (parent, name) = self.open_parent(path)?;
-        // SAFETY: the descriptor is open; the name is NUL-terminated and outlives the call.
-        match unsafe { libc::mknodat(parent.as_raw_fd(), name.as_ptr(), mode, device) } {
-            0 => Ok(()),
-            _ => match io::Error::last_os_error() {
-                error if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-                error => Err(error),
-            },
-        }
+        allow_existing(mknodat(&parent, &name, kind, Mode::from(mode), device))
     }
 
     /// Reads a small regular file. Returns `None` if it is missing or is not a regular file.
     pub fn read(&self, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
-        let file = match self.open_at(path, libc::O_RDONLY | libc::O_NONBLOCK) {
+        let file = match self.open_at(path, OFlags::RDONLY | OFlags::NONBLOCK) {
             Ok(fd) => File::from(fd),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
@@ -226,15 +200,14 @@ pub(crate) fn c_string(name: &OsStr) -> io::Result<CString> {
 }
 
 /// `mkdirat` that succeeds if the name already exists.
-pub(crate) fn create_dir(parent: &OwnedFd, name: &CString, mode: u32) -> io::Result<()> {
-    // SAFETY: the name is NUL-terminated and outlives the call.
-    let result = unsafe { libc::mkdirat(parent.as_raw_fd(), name.as_ptr(), mode) };
+pub(crate) fn create_dir(parent: &OwnedFd, name: &CStr, mode: u32) -> io::Result<()> {
+    allow_existing(mkdirat(parent, name, Mode::from(mode)))
+}
+
+fn allow_existing(result: Result<(), Errno>) -> io::Result<()> {
     match result {
-        0 => Ok(()),
-        _ => match io::Error::last_os_error() {
-            error if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            error => Err(error),
-        },
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -292,7 +265,7 @@ mod tests {
             assert_eq!(rooted.resolve(Path::new(path)).unwrap(), Path::new(expected), "{path}");
         }
         let error = rooted.resolve(Path::new("/loop/x")).unwrap_err();
-        assert_eq!(error.raw_os_error(), Some(libc::ELOOP));
+        assert_eq!(Errno::from_io_error(&error), Some(Errno::LOOP));
     }
 
     #[test]

@@ -7,8 +7,10 @@ use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, UnmountFlags};
 
 use crate::error::{ImageError, IoContext};
 use crate::layer::WhiteoutMode;
@@ -85,12 +87,8 @@ fn unmount_all(root: &Path) -> Result<(), ImageError> {
         match unmount(root) {
             Ok(()) => {} // Repeat, because mounts can be stacked.
             // The path is not mounted, or does not exist.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOENT)) => {
-                return Ok(());
-            }
-            Err(error) => {
-                return Err(ImageError::io(format!("unmounting {}", root.display()), error));
-            }
+            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
+            error => return error.io_context(|| format!("unmounting {}", root.display())),
         }
     }
 }
@@ -109,7 +107,9 @@ fn try_overlay(
     let layers = match store.layer_dirs(image) {
         Ok(layers) if !layers.is_empty() => layers,
         // This process is not permitted to create whiteout devices.
-        Err(ImageError::Io { source, .. }) if source.raw_os_error() == Some(libc::EPERM) => {
+        Err(ImageError::Io { source, .. })
+            if Errno::from_io_error(&source) == Some(Errno::PERM) =>
+        {
             tracing::warn!(error = %source, "failed to unpack the image for overlayfs; copying the layers instead");
             return Ok(false);
         }
@@ -206,22 +206,11 @@ fn create_dir(dir: &Path) -> Result<(), ImageError> {
 }
 
 fn mount_overlay(target: &Path, options: &str) -> io::Result<()> {
-    let target = CString::new(target.as_os_str().as_bytes())?;
     let options = CString::new(options)?;
-    let fs_type = c"overlay".as_ptr();
-    // SAFETY: all strings are NUL-terminated and outlive the call.
-    match unsafe { libc::mount(fs_type, target.as_ptr(), fs_type, 0, options.as_ptr().cast()) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    Ok(rustix::mount::mount(c"overlay", target, c"overlay", MountFlags::empty(), &*options)?)
 }
 
-fn unmount(target: &Path) -> io::Result<()> {
-    let target = CString::new(target.as_os_str().as_bytes())?;
-    // SAFETY: the path is NUL-terminated and outlives the call. The unmount is lazy, so that a lingering process does
-    // not block the pod's removal.
-    match unsafe { libc::umount2(target.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+/// Unmounts lazily, so that a lingering process does not block the pod's removal.
+fn unmount(target: &Path) -> Result<(), Errno> {
+    rustix::mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
 }

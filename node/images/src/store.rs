@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -632,13 +631,8 @@ impl Drop for BlobWriter<'_> {
 fn free_bytes(path: &Path) -> Result<u64, ImageError> {
     let context = || format!("checking the free space at {}", path.display());
     let file = File::open(path).io_context(context)?;
-    // SAFETY: `statvfs` is plain data, and the kernel fills it before it is read.
-    let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the descriptor is open and `stat` is writable; both outlive the call.
-    match unsafe { libc::fstatvfs(file.as_raw_fd(), &raw mut stat) } {
-        0 => Ok(stat.f_bavail.saturating_mul(stat.f_frsize)),
-        _ => Err(ImageError::io(context(), io::Error::last_os_error())),
-    }
+    let stat = rustix::fs::fstatvfs(&file).io_context(context)?;
+    Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
 #[cfg(test)]

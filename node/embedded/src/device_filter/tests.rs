@@ -111,8 +111,7 @@ fn leaves_cgroup_v1_rules_to_libcontainer() {
 
 /// Returns the cgroup v2 mount point, or `None` after reporting a skip.
 fn cgroup_v2_root() -> Option<&'static Path> {
-    // SAFETY: geteuid has no preconditions.
-    if unsafe { libc::geteuid() } != 0 {
+    if !rustix::process::geteuid().is_root() {
         kactor_skip::skip("loading BPF programs needs root");
         return None;
     }

@@ -5,15 +5,14 @@
 //! such as dockerd declare a volume to get an ordinary file system.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::CString;
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::{ContainerSpec, DriverError, Mount, MountSource, Propagation};
 use kactor_images::rooted_dir::RootedDir;
+use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::layout::ContainerLayout;
 
@@ -116,11 +115,7 @@ fn copy_entry(source: &Path, target: &Path, metadata: &Metadata) -> io::Result<(
     if metadata.is_file() {
         io::copy(&mut File::open(source)?, &mut File::create_new(target)?)?;
     } else if metadata.file_type().is_fifo() {
-        let path = CString::new(target.as_os_str().as_bytes())?;
-        // SAFETY: the path is NUL-terminated and outlives the call.
-        if unsafe { libc::mkfifo(path.as_ptr(), 0o600) } != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        mkfifoat(CWD, target, Mode::from(0o600))?;
     } else {
         return Ok(()); // Layers contain no devices or sockets.
     }

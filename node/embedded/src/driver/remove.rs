@@ -4,16 +4,17 @@
 //! Relies only on directories and cgroups, so it needs neither a shim nor in-memory state. All operations are
 //! idempotent, and all block.
 
-use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
 use kactor_drivers::{ContainerId, ContainerState, DriverError, QosCgroup, SandboxId};
 use kactor_images::rootfs;
 use kactor_runtime::env::tree;
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::EmbeddedDriverInner;
 use super::status::is_shim_alive;
@@ -160,9 +161,8 @@ fn destroy_cgroup(hierarchy: &Hierarchy, path: &str) -> Result<(), DriverError> 
                 }
             }
         }
-        for pid in pids.into_iter().filter(|it| *it > 1) {
-            // SAFETY: `kill` takes only integers.
-            unsafe { libc::kill(pid, libc::SIGKILL) };
+        for pid in pids.into_iter().filter(|it| *it > 1).filter_map(Pid::from_raw) {
+            let _ = kill_process(pid, Signal::KILL); // The process may have exited.
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -171,19 +171,14 @@ fn destroy_cgroup(hierarchy: &Hierarchy, path: &str) -> Result<(), DriverError> 
 }
 
 fn unmount(path: &Path) -> Result<(), DriverError> {
-    let context = || format!("unmounting {}", path.display());
-    let name = CString::new(path.as_os_str().as_bytes())
-        .map_err(|it| DriverError::io(context(), it.into()))?;
     loop {
-        // SAFETY: the path is NUL-terminated and outlives the call.
-        if unsafe { libc::umount2(name.as_ptr(), libc::MNT_DETACH | libc::UMOUNT_NOFOLLOW) } == 0 {
-            continue; // Mounts can be stacked.
+        match rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+            Ok(()) => {} // Mounts can be stacked.
+            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
+            Err(error) => {
+                return Err(DriverError::io(format!("unmounting {}", path.display()), error.into()));
+            }
         }
-        let error = io::Error::last_os_error();
-        return match error.raw_os_error() {
-            Some(libc::EINVAL | libc::ENOENT) => Ok(()),
-            _ => Err(DriverError::io(context(), error)),
-        };
     }
 }
 
@@ -238,8 +233,7 @@ mod tests {
 
     #[test]
     fn remove_dir_keeps_the_content_of_mounts() {
-        // SAFETY: geteuid has no preconditions.
-        if unsafe { libc::geteuid() } != 0 {
+        if !rustix::process::geteuid().is_root() {
             return kactor_skip::skip("requires root");
         }
         let temp = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
 //! Exec and attach sessions: wraps the file descriptors sent by the shim as async streams.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -9,6 +9,7 @@ use futures::FutureExt;
 use kactor_drivers::{
     ContainerId, DriverError, ExecExit, ExecSession, SessionWindow, Stdin, WindowSize,
 };
+use rustix::termios::{Winsize, tcsetwinsize};
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -83,12 +84,9 @@ struct PtyMaster {
 impl SessionWindow for PtyMaster {
     fn resize(&self, size: WindowSize) -> Result<(), DriverError> {
         let WindowSize { columns, rows } = size;
-        let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-        // SAFETY: the descriptor is open and `size` is a valid `winsize`.
-        match unsafe { libc::ioctl(self.master.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) } {
-            0 => Ok(()),
-            _ => Err(DriverError::io("resizing the terminal", io::Error::last_os_error())),
-        }
+        let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+        tcsetwinsize(&self.master, size)
+            .map_err(|it| DriverError::io("resizing the terminal", it.into()))
     }
 }
 
@@ -99,16 +97,9 @@ struct AsyncDescriptor {
 
 impl AsyncDescriptor {
     fn new(fd: OwnedFd) -> io::Result<Self> {
-        // SAFETY: the descriptor is open; both commands take integers.
-        let result = unsafe {
-            let flags = libc::fcntl(fd.as_raw_fd(), libc::F_GETFL);
-            libc::fcntl(fd.as_raw_fd(), libc::F_SETFL, flags | libc::O_NONBLOCK)
-        };
-        match result {
-            // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped, and always refers to the same one.
-            0.. => Ok(Self { fd: unsafe { AsyncFd::register(fd) }? }),
-            _ => Err(io::Error::last_os_error()),
-        }
+        rustix::io::ioctl_fionbio(&fd, true)?;
+        // SAFETY: an `OwnedFd` keeps its descriptor open until it is dropped, and always refers to the same one.
+        Ok(Self { fd: unsafe { AsyncFd::register(fd) }? })
     }
 }
 
@@ -121,13 +112,7 @@ impl AsyncRead for AsyncDescriptor {
         loop {
             let mut guard = ready!(self.fd.poll_read_ready(context))?;
             let buffer = out.initialize_unfilled();
-            let result = guard.try_io(|it| {
-                let fd = it.get_ref().as_fd().as_raw_fd();
-                // SAFETY: `buffer` is writable for the given length.
-                let n = unsafe { libc::read(fd, buffer.as_mut_ptr().cast(), buffer.len()) };
-                usize::try_from(n).map_err(|_| io::Error::last_os_error())
-            });
-            match result {
+            match guard.try_io(|it| Ok(rustix::io::read(it.get_ref(), &mut *buffer)?)) {
                 Ok(Ok(n)) => {
                     out.advance(n);
                     return Poll::Ready(Ok(()));
@@ -152,13 +137,7 @@ impl AsyncWrite for AsyncDescriptor {
     ) -> Poll<io::Result<usize>> {
         loop {
             let mut guard = ready!(self.fd.poll_write_ready(context))?;
-            let result = guard.try_io(|it| {
-                let fd = it.get_ref().as_fd().as_raw_fd();
-                // SAFETY: the slice is valid for the given length.
-                let n = unsafe { libc::write(fd, bytes.as_ptr().cast(), bytes.len()) };
-                usize::try_from(n).map_err(|_| io::Error::last_os_error())
-            });
-            match result {
+            match guard.try_io(|it| Ok(rustix::io::write(it.get_ref(), bytes)?)) {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(result) => return Poll::Ready(result),
                 Err(_would_block) => {}

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -162,11 +161,8 @@ fn list_dir(dir: &Path) -> Result<Vec<String>, DriverError> {
 
 /// Returns whether the pod's shim is running. The shim holds a lock, which the kernel releases when it exits.
 pub fn is_shim_alive(pod: &PodLayout) -> bool {
-    let Ok(lock) = File::open(pod.lock_file()) else {
-        return false;
-    };
-    // SAFETY: the descriptor is open. If the lock is acquired, closing the descriptor releases it.
-    unsafe { libc::flock(lock.as_raw_fd(), libc::LOCK_SH | libc::LOCK_NB) != 0 }
+    // If the lock is acquired, closing the file releases it.
+    File::open(pod.lock_file()).is_ok_and(|lock| lock.try_lock_shared().is_err())
 }
 
 fn container_status(

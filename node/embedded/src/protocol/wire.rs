@@ -1,10 +1,16 @@
-//! Sends and receives frames and file descriptors on a Unix socket. This is the only unsafe part of the protocol.
+//! Sends and receives frames and file descriptors on a Unix socket.
 //!
 //! `FrameReader` buffers at most one frame, and the caller decides when to read.
 
 use std::collections::VecDeque;
-use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd};
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
 
 use super::{DESCRIPTORS_MAX, FRAME_BYTES_MAX};
 
@@ -16,14 +22,21 @@ pub struct FrameReader {
     is_eof: bool,
 }
 
-/// Size of the control buffer for `DESCRIPTORS_MAX` descriptors, in words so that it is aligned for `cmsghdr`.
-const CONTROL_WORDS: usize = 8;
+const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX));
 
 impl FrameReader {
     /// Reads once. Returns `Ok(false)` at the end of the stream. The caller handles `WouldBlock`.
     pub fn fill(&mut self, socket: BorrowedFd<'_>) -> io::Result<bool> {
         let mut buffer = [0_u8; 4096];
-        let n = receive(socket.as_raw_fd(), &mut buffer, &mut self.descriptors)?;
+        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let data = &mut [IoSliceMut::new(&mut buffer)];
+        let n = recvmsg(socket, data, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
+        for message in control.drain() {
+            if let RecvAncillaryMessage::ScmRights(descriptors) = message {
+                self.descriptors.extend(descriptors);
+            }
+        }
         self.bytes.extend_from_slice(&buffer[..n]);
         self.is_eof = n == 0;
         Ok(n > 0)
@@ -67,67 +80,10 @@ pub fn send(
     descriptors: &[BorrowedFd<'_>],
 ) -> io::Result<usize> {
     assert!(descriptors.len() <= DESCRIPTORS_MAX);
-    let mut control = [0_u64; CONTROL_WORDS];
-    let mut iov = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
-    // SAFETY: `msghdr` is plain data, and its fields are set below.
-    let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = &raw mut iov;
-    message.msg_iovlen = 1;
+    let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
+    let mut control = SendAncillaryBuffer::new(&mut space);
     if !descriptors.is_empty() {
-        let raw: Vec<RawFd> = descriptors.iter().map(|it| it.as_raw_fd()).collect();
-        let n_bytes =
-            u32::try_from(size_of_val(raw.as_slice())).expect("at most three descriptors");
-        message.msg_control = control.as_mut_ptr().cast();
-        // SAFETY: CMSG_SPACE and CMSG_LEN only compute sizes. The control buffer is aligned, zeroed and larger than
-        // needed for `DESCRIPTORS_MAX` descriptors (24 + 16 bytes), so it contains the first header and its data.
-        unsafe {
-            message.msg_controllen = libc::CMSG_SPACE(n_bytes) as _;
-            let header = libc::CMSG_FIRSTHDR(&raw const message);
-            (*header).cmsg_level = libc::SOL_SOCKET;
-            (*header).cmsg_type = libc::SCM_RIGHTS;
-            (*header).cmsg_len = libc::CMSG_LEN(n_bytes) as _;
-            std::ptr::copy_nonoverlapping(
-                raw.as_ptr().cast::<u8>(),
-                libc::CMSG_DATA(header),
-                n_bytes as usize,
-            );
-        }
+        control.push(SendAncillaryMessage::ScmRights(descriptors));
     }
-    // SAFETY: `message` points to buffers that outlive the call.
-    let n = unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL) };
-    usize::try_from(n).map_err(|_| io::Error::last_os_error())
-}
-
-fn receive(
-    socket: RawFd,
-    out: &mut [u8],
-    descriptors: &mut VecDeque<OwnedFd>,
-) -> io::Result<usize> {
-    let mut control = [0_u64; CONTROL_WORDS];
-    let mut iov = libc::iovec { iov_base: out.as_mut_ptr().cast(), iov_len: out.len() };
-    // SAFETY: `msghdr` is plain data, and the relevant fields are set below.
-    let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = &raw mut iov;
-    message.msg_iovlen = 1;
-    message.msg_control = control.as_mut_ptr().cast();
-    message.msg_controllen = size_of_val(&control) as _;
-    // SAFETY: `message` points to buffers that outlive the call.
-    let n = unsafe { libc::recvmsg(socket, &raw mut message, libc::MSG_CMSG_CLOEXEC) };
-    let n = usize::try_from(n).map_err(|_| io::Error::last_os_error())?;
-    // SAFETY: the kernel filled the control buffer and its length, and the CMSG macros stay within it. Each descriptor
-    // in an SCM_RIGHTS message is new and has no other owner.
-    unsafe {
-        let mut header = libc::CMSG_FIRSTHDR(&raw const message);
-        while !header.is_null() {
-            if (*header).cmsg_level == libc::SOL_SOCKET && (*header).cmsg_type == libc::SCM_RIGHTS {
-                let n_bytes = (*header).cmsg_len as usize - libc::CMSG_LEN(0) as usize;
-                let data = libc::CMSG_DATA(header).cast::<RawFd>();
-                for index in 0..n_bytes / size_of::<RawFd>() {
-                    descriptors.push_back(OwnedFd::from_raw_fd(data.add(index).read_unaligned()));
-                }
-            }
-            header = libc::CMSG_NXTHDR(&raw const message, header);
-        }
-    }
-    Ok(n)
+    Ok(sendmsg(socket, &[IoSlice::new(bytes)], &mut control, SendFlags::NOSIGNAL)?)
 }

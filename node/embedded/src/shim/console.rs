@@ -1,9 +1,11 @@
 //! Terminals: libcontainer opens a PTY inside the container and sends its master over a socket.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+
+use rustix::termios::{Winsize, tcsetwinsize};
 
 use crate::protocol::wire::FrameReader;
 
@@ -47,10 +49,6 @@ impl Drop for ConsoleSocket {
 }
 
 pub fn resize(master: &OwnedFd, columns: u16, rows: u16) -> io::Result<()> {
-    let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
-    // SAFETY: the descriptor is open and `size` is a valid `winsize`.
-    match unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+    Ok(tcsetwinsize(master, size)?)
 }

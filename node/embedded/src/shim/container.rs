@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 
 use kactor_protocol::ErrorChain;
@@ -14,6 +14,7 @@ use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::syscall::syscall::SyscallType;
+use rustix::io::{Errno, ioctl_fionbio};
 use serde_json::Value;
 
 use super::console::ConsoleSocket;
@@ -23,7 +24,7 @@ use super::log::{ContainerLogWriter, LineBuffer};
 use super::mount_plan::{HOOK_FLAG, has_dev_volume, runtime_spec};
 use super::poll::{PollEvent, PollSet, is_writable};
 use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
-use super::{now_ms, pipe, process, set_nonblocking};
+use super::{now_ms, pipe, process};
 use crate::cgroups::parse_keyed_value;
 use crate::device_filter;
 use crate::layout::{ContainerLayout, read_json, write_json, write_record};
@@ -243,7 +244,7 @@ impl ShimContainer {
     }
 
     fn add_stream(&mut self, reader: OwnedFd, output: OutputKind) -> io::Result<()> {
-        set_nonblocking(reader.as_raw_fd())?;
+        ioctl_fionbio(&reader, true)?;
         let line = LineBuffer::default();
         self.streams.push(OutputStream {
             reader,
@@ -311,8 +312,8 @@ impl ShimContainer {
     /// Sends the stop signal to the container's init process.
     pub fn stop(&self) {
         if let Some(pid) = self.pid() {
-            // SAFETY: `kill` takes only integers. The PID is an unreaped child, so it cannot have been reused.
-            unsafe { libc::kill(pid, self.launch.stop_signal) };
+            // The PID is an unreaped child, so it cannot have been reused.
+            let _ = process::kill(pid, self.launch.stop_signal);
         }
     }
 
@@ -321,8 +322,7 @@ impl ShimContainer {
         for cgroup in &self.launch.cgroups {
             let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
             for pid in text.lines().filter_map(|it| it.parse::<i32>().ok()).filter(|it| *it > 1) {
-                // SAFETY: `kill` takes only integers.
-                unsafe { libc::kill(pid, signal) };
+                let _ = process::kill(pid, signal); // The process may have exited.
             }
         }
     }
@@ -365,7 +365,7 @@ impl ShimContainer {
         self.is_unsaved
     }
 
-    pub fn add_to_poll_set(&self, set: &mut PollSet) {
+    pub fn add_to_poll_set<'a>(&'a self, set: &mut PollSet<'a>) {
         for (index, stream) in self.streams.iter().enumerate().filter(|(_, it)| !it.is_eof) {
             let blocking_pipe = stream.blocked_on.and_then(|it| self.client_pipe(it, stream.kind));
             match blocking_pipe {
@@ -424,11 +424,10 @@ impl ShimContainer {
             return None;
         }
         let mut buffer = [0_u8; CHUNK_BYTES];
-        let n = match io::Read::read(&mut File::from(stream.reader.try_clone().ok()?), &mut buffer)
-        {
+        let n = match rustix::io::read(&stream.reader, &mut buffer) {
             Ok(n) => n,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Some(0),
+            Err(Errno::AGAIN) => return None,
+            Err(Errno::INTR) => return Some(0),
             Err(_) => 0, // EIO means that the last process has closed the terminal.
         };
         let name = stream.kind.name();
@@ -440,8 +439,9 @@ impl ShimContainer {
         self.log.append(name, &mut stream.line, &buffer[..n]);
         for attached in &mut self.attached {
             let client_end = attached.pipe_mut(stream.kind);
+            // A write of at most PIPE_BUF bytes is atomic.
             let is_closed =
-                client_end.as_ref().is_some_and(|it| write_once(it, &buffer[..n]).is_err());
+                client_end.as_ref().is_some_and(|it| rustix::io::write(it, &buffer[..n]).is_err());
             if is_closed {
                 *client_end = None;
             }
@@ -467,12 +467,12 @@ impl ShimContainer {
             (true, _) => self.stdin.as_ref().map(OwnedFd::try_clone).transpose()?,
         };
         let (stdout, stdout_writer) = pipe()?;
-        set_nonblocking(stdout_writer.as_raw_fd())?;
+        ioctl_fionbio(&stdout_writer, true)?;
         let (stderr, stderr_writer) = match terminal {
             true => (None, None),
             false => {
                 let (reader, writer) = pipe()?;
-                set_nonblocking(writer.as_raw_fd())?;
+                ioctl_fionbio(&writer, true)?;
                 (Some(reader), Some(writer))
             }
         };
@@ -503,16 +503,6 @@ impl AttachedClient {
     }
 }
 
-/// Writes a chunk of at most PIPE_BUF bytes, which is atomic.
-fn write_once(pipe_fd: &OwnedFd, bytes: &[u8]) -> io::Result<()> {
-    // SAFETY: the slice is valid for the given length.
-    let n = unsafe { libc::write(pipe_fd.as_raw_fd(), bytes.as_ptr().cast(), bytes.len()) };
-    match n {
-        0.. => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
 pub fn set_oom_score(pid: i32, score: i32) -> io::Result<()> {
     fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string())
 }
@@ -525,7 +515,8 @@ pub fn read_existing_record(layout: &ContainerLayout) -> Option<ShimRecord> {
 /// Resets the CPU affinity. kactor may be pinned to the reserved CPUs; children inherit that, and since Linux 6.2 it
 /// also applies within their cpusets.
 fn reset_cpu_affinity() -> io::Result<()> {
-    let all_cpus = [u64::MAX; 128]; // One bit for each CPU of the largest kernel configuration.
+    // One bit for each CPU of the largest kernel configuration. rustix's `CpuSet` holds only 1,024.
+    let all_cpus = [u64::MAX; 128];
     // SAFETY: the kernel reads the given number of bytes from the mask, which outlives the call.
     match unsafe {
         libc::syscall(libc::SYS_sched_setaffinity, 0, size_of_val(&all_cpus), all_cpus.as_ptr())

@@ -7,9 +7,9 @@
 use std::fmt::{self, Write as _};
 use std::fs::File;
 use std::io::{Read, Seek, Write};
-use std::os::fd::FromRawFd;
 use std::sync::OnceLock;
 
+use rustix::fs::{MemfdFlags, memfd_create};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -21,11 +21,8 @@ static ERROR_LOG: OnceLock<File> = OnceLock::new();
 
 /// Starts capturing errors. Without a memfd, they are discarded.
 pub fn start_capture() {
-    // SAFETY: the name is NUL-terminated.
-    let fd = unsafe { libc::memfd_create(c"kactor-errors".as_ptr(), libc::MFD_CLOEXEC) };
-    if fd >= 0 {
-        // SAFETY: the descriptor was just created and has no other owner.
-        let _ = ERROR_LOG.set(unsafe { File::from_raw_fd(fd) }); // Set only once, at startup.
+    if let Ok(memfd) = memfd_create(c"kactor-errors", MemfdFlags::CLOEXEC) {
+        let _ = ERROR_LOG.set(memfd.into()); // Set only once, at startup.
         let _ = tracing::subscriber::set_global_default(ErrorLogSubscriber);
     }
 }

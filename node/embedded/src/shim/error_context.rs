@@ -2,7 +2,12 @@
 
 use std::io;
 
-pub fn with_context(action: impl std::fmt::Display) -> impl FnOnce(io::Error) -> io::Error {
+pub fn with_context<E: Into<io::Error>>(
+    action: impl std::fmt::Display,
+) -> impl FnOnce(E) -> io::Error {
     let action = action.to_string();
-    move |error| io::Error::new(error.kind(), format!("{action}: {error}"))
+    move |error| {
+        let error = error.into();
+        io::Error::new(error.kind(), format!("{action}: {error}"))
+    }
 }

@@ -17,7 +17,10 @@ use std::path::PathBuf;
 
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
+use nix::sys::signal::SigSet;
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 
+use super::process::{die_with_parent, exit};
 use crate::protocol::{ContainerLaunchConfig, SeccompMode};
 use crate::seccomp::{self, SockFilter};
 
@@ -62,6 +65,7 @@ impl CommandExecutor {
         let args = process.and_then(|it| it.args().as_ref()).cloned().unwrap_or_default();
         let args: Result<Vec<CString>, _> = args.into_iter().map(CString::new).collect();
         let args = args.map_err(|it| to_message(it.into()))?;
+        // Allocate now, because the seccomp filter may forbid it.
         let mut pointers: Vec<*const libc::c_char> = args.iter().map(|it| it.as_ptr()).collect();
         pointers.push(std::ptr::null());
         let path =
@@ -69,12 +73,9 @@ impl CommandExecutor {
         if let Some(start_signal_fd) = self.start_signal_fd {
             wait_for_start_signal(start_signal_fd).map_err(to_message)?;
         }
-        // SAFETY: the request takes an integer and affects only this process.
-        if self.sets_controlling_terminal && unsafe { libc::ioctl(0, libc::TIOCSCTTY, 0) } != 0 {
-            return Err(format!(
-                "failed to set the controlling terminal: {}",
-                io::Error::last_os_error()
-            ));
+        if self.sets_controlling_terminal {
+            let to_message = |it| format!("failed to set the controlling terminal: {it}");
+            rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).map_err(to_message)?;
         }
         reset_process_state();
         if let Some(filter) = self.filter(process) {
@@ -117,8 +118,7 @@ impl Executor for CommandExecutor {
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
         let Err(reason) = self.execute(spec.process().as_ref());
         let _ = io::stderr().write_all(format!("{reason}\n").as_bytes()); // If the write fails, the exit code still reports the failure.
-        // SAFETY: exits without running destructors, whose descriptors may already be closed.
-        unsafe { libc::_exit(EXEC_FAILED) }
+        exit(EXEC_FAILED)
     }
 }
 
@@ -153,22 +153,19 @@ const DEFAULT_ACTION: [u64; 4] = [0; 4];
 /// Resets the signal mask and dispositions inherited from the shim or its ancestors (`nohup`, a service manager), and
 /// makes the process die with the shim.
 fn reset_process_state() {
-    // SAFETY: `sigemptyset` initializes the set before use. The calls affect only this process, and the action outlives
-    // them.
-    unsafe {
-        let mut empty_set: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut empty_set);
-        libc::sigprocmask(libc::SIG_SETMASK, &raw const empty_set, std::ptr::null_mut());
-        // Use the raw system call: libc refuses to change its internal signals 32 and 33, which some ancestors leave
-        // ignored.
-        for signal in 1..=LAST_SIGNAL {
-            let (size, old) = (size_of::<u64>(), std::ptr::null_mut::<u64>());
-            libc::syscall(libc::SYS_rt_sigaction, signal, DEFAULT_ACTION.as_ptr(), old, size);
-        }
-        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
-        // kactor's allocator disables transparent huge pages, and the command would inherit that.
-        libc::prctl(libc::PR_SET_THP_DISABLE, 0_u64, 0_u64, 0_u64, 0_u64);
+    let _ = SigSet::empty().thread_set_mask();
+    // Use the raw system call: libc refuses to change its internal signals 32 and 33, which some ancestors leave
+    // ignored.
+    for signal in 1..=LAST_SIGNAL {
+        let (size, old) = (size_of::<u64>(), std::ptr::null_mut::<u64>());
+        // SAFETY: the action outlives the call, and installs no handler.
+        unsafe {
+            libc::syscall(libc::SYS_rt_sigaction, signal, DEFAULT_ACTION.as_ptr(), old, size)
+        };
     }
+    die_with_parent();
+    // kactor's allocator disables transparent huge pages, and the command would inherit that.
+    let _ = rustix::thread::disable_transparent_huge_pages(false);
 }
 
 /// Resolves the command using the PATH of its own environment. Errors use runc's wording.
@@ -211,11 +208,7 @@ fn check_executable(path: PathBuf) -> Result<PathBuf, &'static str> {
     if metadata.is_dir() {
         return Err("is a directory");
     }
-    let name =
-        CString::new(path.as_os_str().as_bytes()).map_err(|_| "no such file or directory")?;
-    // SAFETY: the name is NUL-terminated. AT_EACCESS checks the effective IDs, as exec does.
-    match unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), libc::X_OK, libc::AT_EACCESS) } {
-        0 => Ok(path),
-        _ => Err("permission denied"),
-    }
+    // AT_EACCESS checks the effective IDs, as exec does.
+    accessat(CWD, &path, Access::EXEC_OK, AtFlags::EACCESS).map_err(|_| "permission denied")?;
+    Ok(path)
 }

@@ -12,6 +12,8 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
+use rustix::process::{WaitOptions, setsid, wait};
+
 use super::error_context::with_context;
 use super::launcher::{LAUNCHER_FLAG, report_error};
 use super::process;
@@ -26,9 +28,7 @@ pub const GUARD_FLAG: &str = "--guard";
 const POD_NAME_BYTES_MAX: usize = 255;
 
 pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
-    let (Ok(socket), Ok(sealed)) =
-        (process::take_stream(io::stdin()), process::take_stream(io::stdout()))
-    else {
+    let (Ok(socket), Ok(sealed)) = (process::take_stdin(), process::take_stdout()) else {
         return ExitCode::FAILURE;
     };
     let socket = UnixStream::from(socket);
@@ -36,17 +36,13 @@ pub fn main(pods_dir: &str, cgroup: &str) -> ExitCode {
         return report_error(&socket, &error);
     }
     drop(socket); // The main kactor process must read EOF when the launcher exits.
-    // SAFETY: a null status pointer is allowed. No signal handler can interrupt the call.
-    while unsafe { libc::wait(std::ptr::null_mut()) } > 0 {}
+    while wait(WaitOptions::empty()).is_ok() {} // No signal handler can interrupt the call.
     ExitCode::SUCCESS
 }
 
 fn start(socket: &UnixStream, sealed: File, pods_dir: &str, cgroup: &str) -> io::Result<()> {
-    // SAFETY: setsid has no preconditions.
-    if unsafe { libc::setsid() } < 0 {
-        return Err(with_context("creating a session")(io::Error::last_os_error()));
-    }
-    if process::fork()?.is_some() {
+    setsid().map_err(with_context("creating a session"))?;
+    if process::fork().map_err(with_context("forking"))?.is_some() {
         process::exit(0); // init adopts the guard, which must outlive kactor.
     }
     process::set_name(c"kactor-guard");

@@ -10,6 +10,9 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
+use rustix::process::{WaitOptions, setpgid, wait};
+
+use super::error_context::with_context;
 use super::poll::{self, PollEvent, PollSet};
 use super::process;
 use crate::protocol::wire::FrameReader;
@@ -25,15 +28,14 @@ pub struct LaunchRequest {
 /// Serves the driver, and calls `run_shim` in a new process for each request.
 pub fn main(pods_dir: &str, run_shim: impl FnOnce(LaunchRequest) -> ExitCode) -> ExitCode {
     process::set_name(c"kactor-launcher");
-    let Ok(socket) = process::take_stream(io::stdin()).map(UnixStream::from) else {
+    let Ok(socket) = process::take_stdin().map(UnixStream::from) else {
         return ExitCode::FAILURE;
     };
     process::set_arguments(&[LAUNCHER_FLAG, pods_dir]);
     match serve(&socket) {
         Ok(Some(mut request)) => {
             drop(socket);
-            // SAFETY: the call takes integers and affects only this process.
-            unsafe { libc::setpgid(0, 0) };
+            let _ = setpgid(None, None);
             process::set_arguments(&["--pod", &request.pod_dir]);
             match request.progress.write_all(&[1]) {
                 Ok(()) => run_shim(request),
@@ -64,7 +66,7 @@ fn serve(socket: &UnixStream) -> io::Result<Option<LaunchRequest>> {
             while let Some(body) = reader.next_frame()? {
                 let pod_dir = String::from_utf8(body).map_err(io::Error::other)?;
                 let progress = reader.take_descriptor().ok_or(io::ErrorKind::InvalidData)?.into();
-                if process::fork()?.is_none() {
+                if process::fork().map_err(with_context("forking"))?.is_none() {
                     return Ok(Some(LaunchRequest { pod_dir, progress }));
                 }
             }
@@ -75,10 +77,10 @@ fn serve(socket: &UnixStream) -> io::Result<Option<LaunchRequest>> {
 /// Reaps the children that have exited, and returns whether any are left.
 fn reap_children() -> bool {
     loop {
-        // SAFETY: a null status pointer is allowed.
-        let pid = unsafe { libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) };
-        if pid <= 0 {
-            return pid == 0;
+        match wait(WaitOptions::NOHANG) {
+            Ok(Some(_)) => {}
+            Ok(None) => return true,
+            Err(_) => return false,
         }
     }
 }

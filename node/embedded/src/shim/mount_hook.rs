@@ -7,28 +7,27 @@
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use kactor_images::mount_tree::{MountAttributes, clone_tree, set_attributes};
 use kactor_images::rooted_dir::RootedDir;
 use kactor_runtime::env::durable;
 use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
 use libcontainer::rootfs::utils::{is_bind, parse_mount};
 use libcontainer::syscall::linux::MountAttr;
+use rustix::fs::{FileType, OFlags, makedev};
+use rustix::mount::{MountFlags, MoveMountFlags, UnmountFlags, mount, move_mount, unmount};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
 use super::error_context::with_context;
 use super::mount_plan::{is_hook_device, is_hook_mount};
-use super::namespaces::{join_user_namespace, mount};
+use super::namespaces::join_user_namespace;
 use crate::layout::{ContainerLayout, read_json};
 
-// linux/mount.h
-const OPEN_TREE_CLONE: libc::c_int = 1;
-const MOVE_MOUNT_BY_DESCRIPTORS: libc::c_int = 0x04 | 0x40;
-const AT_RECURSIVE: libc::c_int = 0x8000;
 /// For these flags, `MS_*` and `MOUNT_ATTR_*` have the same values.
 const ATTRIBUTES: u64 = libc::MS_RDONLY | libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
 
@@ -113,8 +112,7 @@ fn join_namespaces(pid: u64) -> io::Result<()> {
     let user_namespace = PathBuf::from(format!("/proc/{pid}/ns/user"));
     let has_user_namespace =
         fs::metadata(&user_namespace)?.ino() != fs::metadata("/proc/self/ns/user")?.ino();
-    // SAFETY: the descriptor is open, and this process has one thread.
-    check_syscall(unsafe { libc::setns(mount_namespace.as_raw_fd(), libc::CLONE_NEWNS) }.into())?;
+    move_into_link_name_space(mount_namespace.as_fd(), Some(LinkNameSpaceType::Mount))?;
     if has_user_namespace { join_user_namespace(&user_namespace) } else { Ok(()) }
 }
 
@@ -127,13 +125,10 @@ struct ContainerRoot {
 impl ContainerRoot {
     /// Removes libcontainer's entries that conflict with volumes at or directly in /dev.
     fn prepare_dev(&self, mounts: &[Mount]) -> io::Result<()> {
-        let dev = self.files.open_at(Path::new("dev"), libc::O_PATH | libc::O_DIRECTORY)?;
+        let dev = self.files.open_dir(Path::new("dev"))?;
         let dev = path_of(&dev).canonicalize()?;
         if mounts.iter().any(|it| it.destination() == Path::new("/dev")) {
-            let path = c_path(&dev)?;
-            // SAFETY: the path is NUL-terminated and outlives the call.
-            return check_syscall(unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) }.into())
-                .map(drop);
+            return Ok(unmount(&dev, UnmountFlags::DETACH)?);
         }
         // libcontainer names this link `kcore` instead of `core`.
         if dev.join("kcore").is_symlink() {
@@ -156,7 +151,7 @@ impl ContainerRoot {
         let dirs = paths.flat_map(|it| it.ancestors().skip(1));
         // /dev/shm is not mounted yet; /dev/pts and /dev/mqueue hold no devices of the spec.
         for dir in dirs.filter(|it| it.components().count() > 2) {
-            let dir = self.files.open_at(dir, libc::O_PATH | libc::O_DIRECTORY)?;
+            let dir = self.files.open_dir(dir)?;
             fs::set_permissions(path_of(&dir), fs::Permissions::from_mode(0o755))?;
         }
         Ok(())
@@ -165,7 +160,7 @@ impl ContainerRoot {
     /// Ensures that /dev/null exists. libcontainer requires it, and a volume at /dev may lack it.
     fn ensure_dev_null(&self) -> io::Result<()> {
         let null = Path::new("/dev/null");
-        match self.files.open_at(null, libc::O_PATH) {
+        match self.files.open_at(null, OFlags::PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 attach_mount(&clone_tree(null, false)?, &self.mount_point(null, false)?)
             }
@@ -181,25 +176,20 @@ impl ContainerRoot {
             let target = self.mount_point(spec_mount.destination(), true)?;
             let kind = CString::new(spec_mount.typ().clone().unwrap_or_default())?;
             let data = CString::new(options.data.join(","))?;
-            return mount(
-                source,
-                &path_of(&target),
-                Some(&kind),
-                options.flags.bits(),
-                Some(&data),
-            )
-            .map(|()| None);
+            let flags = u32::try_from(options.flags.bits()).map_err(io::Error::other)?;
+            mount(source, path_of(&target), &kind, MountFlags::from_bits_retain(flags), &*data)?;
+            return Ok(None);
         }
         let is_recursive = spec_mount.options().iter().flatten().any(|it| it == "rbind");
         let mount_fd = clone_tree(source, is_recursive).map_err(with_context(source.display()))?;
         let is_dir = fs::metadata(path_of(&mount_fd))?.is_dir();
         attach_mount(&mount_fd, &self.mount_point(spec_mount.destination(), is_dir)?)?;
         // Set propagation after attaching, because attaching makes a mount shared if its parent is shared.
-        for (propagation, flags) in
+        for (propagation, is_recursive) in
             spec_mount.options().iter().flatten().filter_map(|it| propagation(it))
         {
-            let attributes = MountAttr { attr_set: 0, attr_clr: 0, propagation, userns_fd: 0 };
-            set_attributes(&mount_fd, &attributes, flags)?;
+            let attributes = MountAttributes { propagation, ..MountAttributes::default() };
+            set_attributes(&mount_fd, &attributes, is_recursive)?;
         }
         Ok(Some(mount_fd))
     }
@@ -207,13 +197,13 @@ impl ContainerRoot {
     /// Opens a mount point, following symlinks within the root and creating it if it is missing.
     fn mount_point(&self, destination: &Path, is_dir: bool) -> io::Result<OwnedFd> {
         let path = self.files.resolve(destination)?;
-        if self.files.open_at(&path, libc::O_PATH).is_err() {
+        if self.files.open_at(&path, OFlags::PATH).is_err() {
             match is_dir {
                 true => drop(self.files.create_dir_all(&path)?),
-                false => self.files.create_node(&path, libc::S_IFREG | 0o644, 0)?,
+                false => self.files.create_node(&path, FileType::RegularFile, 0o644, 0)?,
             }
         }
-        let target = self.files.open_at(&path, libc::O_PATH)?;
+        let target = self.files.open_at(&path, OFlags::PATH)?;
         let actual = fs::read_link(path_of(&target))?;
         check_location(destination, actual.strip_prefix(&self.path).map_err(io::Error::other)?)?;
         match (is_dir, fs::metadata(path_of(&target))?.is_dir()) {
@@ -229,15 +219,15 @@ impl ContainerRoot {
 
     fn create_device(&self, device: &LinuxDevice) -> io::Result<()> {
         let kind = match device.typ() {
-            LinuxDeviceType::B => libc::S_IFBLK,
-            LinuxDeviceType::P => libc::S_IFIFO,
-            _ => libc::S_IFCHR,
+            LinuxDeviceType::B => FileType::BlockDevice,
+            LinuxDeviceType::P => FileType::Fifo,
+            _ => FileType::CharacterDevice,
         };
         let number = |it: i64| u32::try_from(it).map_err(io::Error::other);
-        let id = libc::makedev(number(device.major())?, number(device.minor())?);
+        let id = makedev(number(device.major())?, number(device.minor())?);
         let path = self.files.resolve(device.path())?;
-        self.files.create_node(&path, kind, id)?;
-        let node = self.files.open_at(&path, libc::O_PATH)?;
+        self.files.create_node(&path, kind, 0, id)?;
+        let node = self.files.open_at(&path, OFlags::PATH)?;
         if fs::metadata(path_of(&node))?.rdev() != id {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -247,14 +237,14 @@ impl ContainerRoot {
     }
 }
 
-/// Returns the propagation type that a mount option sets, and the flags for setting it.
-fn propagation(option: &str) -> Option<(u64, libc::c_int)> {
-    let (name, flags) = option.strip_prefix('r').map_or((option, 0), |it| (it, AT_RECURSIVE));
+/// Returns the propagation type that a mount option sets, and whether it applies to submounts too.
+fn propagation(option: &str) -> Option<(u64, bool)> {
+    let (name, is_recursive) = option.strip_prefix('r').map_or((option, false), |it| (it, true));
     match name {
-        "private" => Some((libc::MS_PRIVATE, flags)),
-        "slave" => Some((libc::MS_SLAVE, flags)),
-        "shared" => Some((libc::MS_SHARED, flags)),
-        "unbindable" => Some((libc::MS_UNBINDABLE, flags)),
+        "private" => Some((libc::MS_PRIVATE, is_recursive)),
+        "slave" => Some((libc::MS_SLAVE, is_recursive)),
+        "shared" => Some((libc::MS_SHARED, is_recursive)),
+        "unbindable" => Some((libc::MS_UNBINDABLE, is_recursive)),
         _ => None,
     }
 }
@@ -276,9 +266,17 @@ fn check_location(destination: &Path, actual: &Path) -> io::Result<()> {
 fn apply_mount_options(mount_fd: &OwnedFd, spec_mount: &Mount) -> io::Result<()> {
     let options = parse_mount(spec_mount).map_err(io::Error::other)?;
     let attr_set = options.flags.bits() & ATTRIBUTES;
-    let attributes = MountAttr { attr_set, attr_clr: 0, propagation: 0, userns_fd: 0 };
-    let result = set_attributes(mount_fd, &attributes, 0).and_then(|()| {
-        options.rec_attr.map_or(Ok(()), |it| set_attributes(mount_fd, &it, AT_RECURSIVE))
+    let attributes = MountAttributes { attr_set, ..MountAttributes::default() };
+    let result = set_attributes(mount_fd, &attributes, false).and_then(|()| {
+        let Some(MountAttr { attr_set, attr_clr, propagation, userns_fd }) = options.rec_attr
+        else {
+            return Ok(());
+        };
+        set_attributes(
+            mount_fd,
+            &MountAttributes { attr_set, attr_clr, propagation, userns_fd },
+            true,
+        )
     });
     result.map_err(with_context(format_args!(
         "failed to set the options of {:?}",
@@ -286,64 +284,13 @@ fn apply_mount_options(mount_fd: &OwnedFd, spec_mount: &Mount) -> io::Result<()>
     )))
 }
 
-fn clone_tree(source: &Path, is_recursive: bool) -> io::Result<OwnedFd> {
-    let path = c_path(source)?;
-    let flags = OPEN_TREE_CLONE | libc::O_CLOEXEC | if is_recursive { AT_RECURSIVE } else { 0 };
-    // SAFETY: the path is NUL-terminated and outlives the call.
-    let fd = check_syscall(unsafe {
-        libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags)
-    })?;
-    let fd = i32::try_from(fd).map_err(io::Error::other)?;
-    // SAFETY: the kernel has just returned this descriptor, so nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
-}
-
 fn attach_mount(mount_fd: &OwnedFd, target: &OwnedFd) -> io::Result<()> {
-    let (tree_fd, target_fd, empty) = (mount_fd.as_raw_fd(), target.as_raw_fd(), c"".as_ptr());
-    // SAFETY: both descriptors are open and the path is NUL-terminated.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_move_mount,
-            tree_fd,
-            empty,
-            target_fd,
-            empty,
-            MOVE_MOUNT_BY_DESCRIPTORS,
-        )
-    };
-    check_syscall(result).map(drop)
-}
-
-fn set_attributes(
-    mount_fd: &OwnedFd,
-    attributes: &MountAttr,
-    flags: libc::c_int,
-) -> io::Result<()> {
-    // SAFETY: the descriptor is open, the path is NUL-terminated, and `attributes` is a `struct mount_attr` of the
-    // given size.
-    let result = unsafe {
-        libc::syscall(
-            libc::SYS_mount_setattr,
-            mount_fd.as_raw_fd(),
-            c"".as_ptr(),
-            libc::AT_EMPTY_PATH | flags,
-            std::ptr::from_ref(attributes),
-            size_of::<MountAttr>(),
-        )
-    };
-    check_syscall(result).map(drop)
+    let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
+    Ok(move_mount(mount_fd, c"", target, c"", flags)?)
 }
 
 fn path_of(file: &OwnedFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
-}
-
-fn c_path(path: &Path) -> io::Result<CString> {
-    Ok(CString::new(path.as_os_str().as_bytes())?)
-}
-
-fn check_syscall(result: libc::c_long) -> io::Result<libc::c_long> {
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
 }
 
 #[cfg(test)]

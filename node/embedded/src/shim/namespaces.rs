@@ -4,14 +4,21 @@
 //! shim itself stays in the host's namespaces. The network namespace starts empty, and the caller configures it. A
 //! shared PID namespace needs a process: the pause process is its PID 1, reaps orphans, and dies with the shim.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use nix::sched::{CloneFlags, unshare};
+use nix::sys::signal::{SigSet, Signal};
+use rustix::mount::{MountFlags, mount, mount_bind};
+use rustix::process::{Gid, Pid, Uid, WaitOptions, wait, waitpid};
+use rustix::thread::{
+    LinkNameSpaceType, move_into_link_name_space, set_thread_res_gid, set_thread_res_uid,
+};
+
 use super::error_context::with_context;
+use super::process;
 use crate::layout::PodLayout;
 use crate::protocol::{IDS_PER_POD, NamespaceOwner, PidScope, ShimConfig};
 
@@ -43,9 +50,13 @@ pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
     }
     match config.pid {
         PidScope::Pod => {
-            let pause_pid = start_pause().map_err(with_context("starting the pause process"))?;
+            let forked = process::fork_into_pid_namespace();
+            let Some(pause_pid) = forked.map_err(with_context("starting the pause process"))?
+            else {
+                run_pause()
+            };
             bind(&PathBuf::from(format!("/proc/{pause_pid}/ns/pid")), &layout.namespace("pid"))?;
-            Ok(Some(pause_pid))
+            Ok(Some(pause_pid.as_raw_pid()))
         }
         PidScope::Container | PidScope::Host => Ok(None),
     }
@@ -54,21 +65,16 @@ pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
 fn create_and_pin(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -> io::Result<()> {
     let (mut status_reader, status_writer) = io::pipe()?;
     let (done_reader, done_writer) = io::pipe()?;
-    // SAFETY: this process is single-threaded, so the child may run any code.
-    let child = unsafe { libc::fork() };
-    if child < 0 {
-        return Err(with_context("forking to create the namespaces")(io::Error::last_os_error()));
-    }
-    if child == 0 {
+    let Some(child) = process::fork().map_err(with_context("forking to create the namespaces"))?
+    else {
         drop((status_reader, done_writer));
         let outcome = unshare_namespaces(layout, config, kinds);
         // Report "ok" or the error to the parent.
         let status = outcome.err().map(|it| it.to_string()).unwrap_or_else(|| "ok".to_owned());
         let _ = io::Write::write_all(&mut { status_writer }, status.as_bytes());
         let _ = { done_reader }.read(&mut [0]); // Returns when the parent has pinned the namespaces, or died.
-        // SAFETY: exits the child without running the parent's destructors.
-        unsafe { libc::_exit(0) }
-    }
+        process::exit(0)
+    };
     drop((status_writer, done_reader));
     let mut status = [0_u8; 1024];
     let n = status_reader.read(&mut status)?;
@@ -81,13 +87,12 @@ fn create_and_pin(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -> io
         message => Err(io::Error::other(String::from_utf8_lossy(message).into_owned())),
     };
     drop(done_writer);
-    // SAFETY: waits for our own child, and a null status pointer is allowed.
-    unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) };
+    let _ = waitpid(Some(child), WaitOptions::empty());
     result
 }
 
 /// Writes the child's UID and GID maps, if it has just created a user namespace.
-fn write_id_maps(child: i32, config: &ShimConfig, kinds: &[&str]) -> io::Result<()> {
+fn write_id_maps(child: Pid, config: &ShimConfig, kinds: &[&str]) -> io::Result<()> {
     let Some(id_base) = config.userns_host_id_base.filter(|_| kinds.contains(&"user")) else {
         return Ok(());
     };
@@ -98,16 +103,13 @@ fn write_id_maps(child: i32, config: &ShimConfig, kinds: &[&str]) -> io::Result<
     Ok(())
 }
 
-/// Joins the pod's user namespace as its root. The process must be single-threaded.
+/// Joins the pod's user namespace as its root. The process must be single-threaded, because only the
+/// calling thread changes its IDs.
 pub(super) fn join_user_namespace(namespace: &Path) -> io::Result<()> {
     let namespace = File::open(namespace)?;
-    // SAFETY: the descriptor is open. The calls take integers and affect only this process.
-    let succeeded = unsafe {
-        libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWUSER) == 0
-            && libc::setresgid(0, 0, 0) == 0
-            && libc::setresuid(0, 0, 0) == 0
-    };
-    if succeeded { Ok(()) } else { Err(io::Error::last_os_error()) }
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::User))?;
+    set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT)?;
+    Ok(set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT)?)
 }
 
 /// Creates and configures the namespaces. Runs in the child.
@@ -118,26 +120,18 @@ fn unshare_namespaces(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -
             .map_err(with_context("joining the pod's user namespace"))?;
     }
     let flags = kinds.iter().map(|it| match *it {
-        "user" => libc::CLONE_NEWUSER,
-        "net" => libc::CLONE_NEWNET,
-        "uts" => libc::CLONE_NEWUTS,
-        _ => libc::CLONE_NEWIPC,
+        "user" => CloneFlags::CLONE_NEWUSER,
+        "net" => CloneFlags::CLONE_NEWNET,
+        "uts" => CloneFlags::CLONE_NEWUTS,
+        _ => CloneFlags::CLONE_NEWIPC,
     });
-    // SAFETY: `unshare` takes only flags and affects only this process.
-    if unsafe { libc::unshare(flags.fold(0, |combined, it| combined | it)) } != 0 {
-        return Err(
-            with_context("creating namespaces (requires root)")(io::Error::last_os_error()),
-        );
-    }
+    unshare(flags.collect()).map_err(with_context("creating namespaces (requires root)"))?;
     if creates_user_namespace {
         return Ok(());
     }
     if kinds.contains(&"uts") {
-        let name = config.hostname.as_bytes();
-        // SAFETY: `name` is valid for the given length.
-        if unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) } != 0 {
-            return Err(with_context("setting the hostname")(io::Error::last_os_error()));
-        }
+        rustix::system::sethostname(config.hostname.as_bytes())
+            .map_err(with_context("setting the hostname"))?;
     }
     for (name, value) in &config.sysctls {
         let file = Path::new("/proc/sys").join(name.replace('.', "/"));
@@ -148,61 +142,25 @@ fn unshare_namespaces(layout: &PodLayout, config: &ShimConfig, kinds: &[&str]) -
 
 fn bind(source: &Path, target: &Path) -> io::Result<()> {
     File::create(target).map_err(with_context(format_args!("creating {}", target.display())))?;
-    mount(source, target, None, libc::MS_BIND, None)
-        .map_err(with_context(format_args!("pinning {}", source.display())))
+    mount_bind(source, target).map_err(with_context(format_args!("pinning {}", source.display())))
 }
 
 fn mount_shm(target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
-    let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
-    mount(Path::new("shm"), target, Some(c"tmpfs"), flags, Some(SHM_OPTIONS))
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    mount(c"shm", target, c"tmpfs", flags, SHM_OPTIONS)
         .map_err(with_context("mounting the pod's /dev/shm"))
 }
 
-pub(super) fn mount(
-    source: &Path,
-    target: &Path,
-    kind: Option<&std::ffi::CStr>,
-    flags: libc::c_ulong,
-    options: Option<&std::ffi::CStr>,
-) -> io::Result<()> {
-    let source = CString::new(source.as_os_str().as_bytes())?;
-    let target = CString::new(target.as_os_str().as_bytes())?;
-    let kind = kind.map_or(std::ptr::null(), |it| it.as_ptr());
-    let options = options.map_or(std::ptr::null(), |it| it.as_ptr().cast());
-    // SAFETY: all strings are NUL-terminated or null where mount(2) allows it, and outlive the call.
-    match unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind, flags, options) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Forks a child that is PID 1 of a new PID namespace.
-fn start_pause() -> io::Result<i32> {
-    let flags = (libc::CLONE_NEWPID | libc::SIGCHLD) as libc::c_ulong;
-    // SAFETY: `clone` without a stack or shared memory is a fork, and this process is single-threaded.
-    let pid = unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) };
-    match pid {
-        0 => run_pause(),
-        1.. => Ok(i32::try_from(pid).expect("pids fit in 22 bits")),
-        _ => Err(io::Error::last_os_error()),
-    }
-}
-
-/// Reaps orphans until the shim dies.
+/// Reaps orphans until the shim dies. Makes only async-signal-safe calls.
 fn run_pause() -> ! {
-    // SAFETY: these calls are async-signal-safe and take integers, NUL-terminated names and valid locals. The closed
-    // descriptors are copies of the shim's, which this process never uses.
-    unsafe {
-        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
-        libc::prctl(libc::PR_SET_NAME, c"kactor-pause".as_ptr(), 0, 0, 0);
-        libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
-        let mut sigchld_set: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&raw mut sigchld_set);
-        libc::sigaddset(&raw mut sigchld_set, libc::SIGCHLD);
-        loop {
-            while libc::waitpid(-1, std::ptr::null_mut(), libc::WNOHANG) > 0 {}
-            libc::sigwaitinfo(&raw const sigchld_set, std::ptr::null_mut());
-        }
+    process::die_with_parent();
+    process::set_name(c"kactor-pause");
+    // SAFETY: the closed descriptors are copies of the shim's. This function never returns to their owners.
+    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) };
+    let sigchld = SigSet::from(Signal::SIGCHLD);
+    loop {
+        while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {}
+        let _ = sigchld.wait();
     }
 }

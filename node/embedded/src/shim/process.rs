@@ -1,21 +1,44 @@
-//! Operations on the current process, for the shim and its helper processes. All of them are single-threaded.
+//! Process operations for the shim and its helper processes. All of them are single-threaded.
 
 use std::ffi::CStr;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
+
+use rustix::process::{Pid, Signal, getpid, set_child_subreaper, set_parent_process_death_signal};
+use rustix::stdio::{dup2_stdin, dup2_stdout};
 
 use super::error_context::with_context;
 
 /// Returns the child's PID in the parent, and `None` in the child.
-pub fn fork() -> io::Result<Option<i32>> {
+pub fn fork() -> io::Result<Option<Pid>> {
     // SAFETY: this process is single-threaded, so the child may run any code.
-    match unsafe { libc::fork() } {
-        0 => Ok(None),
-        pid @ 1.. => Ok(Some(pid)),
-        _ => Err(with_context("forking")(io::Error::last_os_error())),
+    child_pid(unsafe { libc::fork() }.into())
+}
+
+/// Like `fork`, but the child is PID 1 of a new PID namespace. libc does not know of the child, which must therefore
+/// call only async-signal-safe functions.
+pub fn fork_into_pid_namespace() -> io::Result<Option<Pid>> {
+    let flags = (libc::CLONE_NEWPID | libc::SIGCHLD) as libc::c_ulong;
+    // SAFETY: `clone` without a stack or shared memory is a fork, and this process is single-threaded.
+    child_pid(unsafe { libc::syscall(libc::SYS_clone, flags, 0, 0, 0, 0) })
+}
+
+fn child_pid(result: libc::c_long) -> io::Result<Option<Pid>> {
+    match i32::try_from(result) {
+        Ok(pid @ 0..) => Ok(Pid::from_raw(pid)),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Calls kill(2). A container's stop signal may be a real-time signal, which rustix and nix cannot send safely.
+pub fn kill(pid: i32, signal: i32) -> io::Result<()> {
+    // SAFETY: `kill` takes only integers.
+    match unsafe { libc::kill(pid, signal) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
     }
 }
 
@@ -26,13 +49,15 @@ pub fn exit(code: i32) -> ! {
 }
 
 pub fn set_name(name: &CStr) {
-    // SAFETY: the name is NUL-terminated.
-    unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) };
+    let _ = rustix::thread::set_name(name);
 }
 
 pub fn become_subreaper() {
-    // SAFETY: the call takes integers and affects only this process.
-    unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) };
+    let _ = set_child_subreaper(Some(getpid()));
+}
+
+pub fn die_with_parent() {
+    let _ = set_parent_process_death_signal(Some(Signal::KILL));
 }
 
 pub fn join_cgroups(dirs: &[PathBuf]) -> io::Result<()> {
@@ -42,15 +67,22 @@ pub fn join_cgroups(dirs: &[PathBuf]) -> io::Result<()> {
     })
 }
 
-/// Moves a standard stream to a close-on-exec descriptor, and puts /dev/null in its place.
-pub fn take_stream(stream: impl AsFd) -> io::Result<OwnedFd> {
-    let taken = stream.as_fd().try_clone_to_owned()?;
-    let null = File::options().read(true).write(true).open("/dev/null")?;
-    // SAFETY: both descriptors are open, and remain so.
-    match unsafe { libc::dup2(null.as_raw_fd(), stream.as_fd().as_raw_fd()) } {
-        0.. => Ok(taken),
-        _ => Err(io::Error::last_os_error()),
-    }
+/// Moves stdin to a close-on-exec descriptor, and puts /dev/null in its place.
+pub fn take_stdin() -> io::Result<OwnedFd> {
+    let taken = io::stdin().as_fd().try_clone_to_owned()?;
+    dup2_stdin(open_null()?)?;
+    Ok(taken)
+}
+
+/// Like `take_stdin`, for stdout.
+pub fn take_stdout() -> io::Result<OwnedFd> {
+    let taken = io::stdout().as_fd().try_clone_to_owned()?;
+    dup2_stdout(open_null()?)?;
+    Ok(taken)
+}
+
+fn open_null() -> io::Result<File> {
+    File::options().read(true).write(true).open("/dev/null")
 }
 
 /// Returns the command line up to the first flag, including `argv[0]`.

@@ -15,7 +15,7 @@ use super::error_capture;
 use super::execute::CommandExecutor;
 use super::mount_plan::has_dev_volume;
 use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
-use super::{ExecProcess, ExitSubscription, Shim, pipe};
+use super::{ExecProcess, ExitSubscription, Shim, pipe, process};
 use crate::layout::{read_json, write_json};
 use crate::protocol::{
     ContainerLaunchConfig, KillScope, ShimErrorKind, ShimReply, ShimRequest, VERSION,
@@ -113,15 +113,14 @@ fn kill(
     match (scope, container.pid()) {
         (KillScope::All, _) => container.kill_all(signal),
         (KillScope::InitProcess, Some(pid)) => {
-            // SAFETY: `kill` takes only integers. The PID is an unreaped child, so it cannot have been reused.
-            if unsafe { libc::kill(pid, signal) } != 0 {
-                let error = io::Error::last_os_error();
-                if error.raw_os_error() != Some(libc::ESRCH) {
-                    return Err((
-                        ShimErrorKind::Failed,
-                        format!("failed to send signal {signal}: {error}"),
-                    ));
-                }
+            // The PID is an unreaped child, so it cannot have been reused.
+            if let Err(error) = process::kill(pid, signal)
+                && error.raw_os_error() != Some(libc::ESRCH)
+            {
+                return Err((
+                    ShimErrorKind::Failed,
+                    format!("failed to send signal {signal}: {error}"),
+                ));
             }
         }
         (KillScope::InitProcess, None) => {}

@@ -2,9 +2,10 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{OpenOptionsExt, fchown};
 
+use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, unlockpt};
 use serde_json::Value;
 
 /// Returns the host UID of an OCI `process`. `userns_host_id_base` is the offset of the pod's user namespace.
@@ -26,10 +27,7 @@ pub fn owned_pipe(uid: u32) -> io::Result<(OwnedFd, OwnedFd)> {
 pub fn open_host_pty(uid: u32) -> io::Result<(OwnedFd, [OwnedFd; 3])> {
     let mut options = File::options();
     let master = options.read(true).write(true).custom_flags(libc::O_NOCTTY).open("/dev/ptmx")?;
-    // SAFETY: the descriptor is open.
-    if unsafe { libc::unlockpt(master.as_raw_fd()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    unlockpt(&master)?;
     let master = OwnedFd::from(master);
     let peer = open_peer(&master)?;
     fchown(&peer, Some(uid), None)?;
@@ -42,12 +40,5 @@ pub fn chown_terminal(master: &OwnedFd, uid: u32) -> io::Result<()> {
 }
 
 fn open_peer(master: &OwnedFd) -> io::Result<OwnedFd> {
-    let flags = libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC;
-    // SAFETY: the descriptor is open and the request takes an integer.
-    let fd = unsafe { libc::ioctl(master.as_raw_fd(), libc::TIOCGPTPEER, flags) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the kernel has just returned this descriptor, so nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    Ok(ioctl_tiocgptpeer(master, OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?)
 }

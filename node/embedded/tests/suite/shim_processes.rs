@@ -9,6 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use kactor_drivers::{Driver, SandboxId, SandboxSpec};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::node::{TestNode, wait_until, with_node, with_prepared_node};
 
@@ -22,8 +23,7 @@ fn kill(node: &TestNode, flag: &str) {
     let pids = node.processes(flag);
     assert!(!pids.is_empty(), "no process has {flag}");
     for pid in pids {
-        // SAFETY: `kill` takes only integers.
-        assert_eq!(unsafe { libc::kill(pid, libc::SIGKILL) }, 0);
+        kill_process(Pid::from_raw(pid).unwrap(), Signal::KILL).unwrap();
     }
 }
 
@@ -85,8 +85,7 @@ fn pods_survive_killed_guard_and_launcher() {
         assert_runs_containers(node, &first).await;
 
         // A purge does not rely on the processes to exit by themselves.
-        // SAFETY: `kill` takes only integers.
-        assert_eq!(unsafe { libc::kill(node.processes("--guard")[0], libc::SIGSTOP) }, 0);
+        kill_process(Pid::from_raw(node.processes("--guard")[0]).unwrap(), Signal::STOP).unwrap();
         node.driver.purge().await.unwrap();
         assert_eq!(node.processes(""), [0; 0]);
     });

@@ -7,6 +7,7 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::OFlags;
 use tar::EntryType;
 
 use super::{
@@ -68,7 +69,7 @@ fn has_content(
     [expected, actual]: &mut [Vec<u8>; 2],
 ) -> io::Result<bool> {
     let mut file =
-        File::from(root.open_at(path, libc::O_RDONLY | libc::O_NOFOLLOW | libc::O_NONBLOCK)?);
+        File::from(root.open_at(path, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK)?);
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.len() != size {
         return Ok(false);

@@ -3,8 +3,16 @@
 //! The last path component is never followed: an existing entry is removed first, so that an earlier entry cannot plant
 //! a symlink for a later one to write through.
 
-use std::ffi::{CString, OsString};
+use std::ffi::{CStr, CString, OsString};
 use std::os::fd::{AsRawFd, OwnedFd};
+
+use rustix::fs::{
+    AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags, chmodat,
+    chownat, futimens, linkat, mkdirat, mkfifoat, mknodat, openat, setxattr, statat, symlinkat,
+    unlinkat, utimensat,
+};
+use rustix::io::Errno;
+use rustix::process::geteuid;
 
 use super::*;
 use crate::rooted_dir::{c_string, create_dir};
@@ -47,19 +55,13 @@ pub(super) fn extract_entry(
             remove_at(&dir, &name).io_context(context)?;
             let target = CString::new(link_target)
                 .map_err(|reason| ImageError::malformed(display_path, reason))?;
-            // SAFETY: both strings are NUL-terminated and outlive the call.
-            check_syscall(unsafe {
-                libc::symlinkat(target.as_ptr(), dir.as_raw_fd(), name.as_ptr())
-            })
-            .io_context(context)?;
+            symlinkat(&target, &dir, &name).io_context(context)?;
             return chown(&dir, &name, metadata).io_context(context);
         }
         EntryType::Link => return hard_link(root, &dir, &name, link_target, display_path),
         EntryType::Fifo => {
             remove_at(&dir, &name).io_context(context)?;
-            // SAFETY: the name is NUL-terminated and outlives the call.
-            check_syscall(unsafe { libc::mkfifoat(dir.as_raw_fd(), name.as_ptr(), 0o600) })
-                .io_context(context)?;
+            mkfifoat(&dir, &name, Mode::from(0o600)).io_context(context)?;
         }
         EntryType::Char | EntryType::Block => {
             // Old images contain the usual /dev entries, which the runtime mounts over anyway.
@@ -83,21 +85,17 @@ pub(super) fn extract_entry(
 
 /// Applies the metadata of the entry `./` to the root directory.
 pub(super) fn set_root_metadata(dir: &Path, metadata: &EntryMetadata) -> Result<(), ImageError> {
-    let name = c_string(dir.as_os_str()).io_context(|| "opening the root directory".to_owned())?;
-    // SAFETY: the name is NUL-terminated and outlives the calls.
-    let result = unsafe {
-        if libc::geteuid() == 0 {
-            libc::chown(name.as_ptr(), metadata.uid, metadata.gid);
-        }
-        libc::chmod(name.as_ptr(), metadata.mode)
-    };
-    check_syscall(result).io_context(|| "setting the mode of the root directory".to_owned())
+    if geteuid().is_root() {
+        let _ = std::os::unix::fs::chown(dir, Some(metadata.uid), Some(metadata.gid));
+    }
+    rustix::fs::chmod(dir, Mode::from(metadata.mode))
+        .io_context(|| "setting the mode of the root directory".to_owned())
 }
 
 fn hard_link(
     root: &RootedDir,
     dir: &OwnedFd,
-    name: &CString,
+    name: &CStr,
     link_target: &[u8],
     display_path: &str,
 ) -> Result<(), ImageError> {
@@ -111,54 +109,43 @@ fn hard_link(
         return Err(ImageError::PathEscape { path: display_path.to_owned(), reason });
     };
     let target_dir = target.parent().unwrap_or(Path::new(""));
-    let target_dir_fd =
-        root.open_at(target_dir, libc::O_PATH | libc::O_DIRECTORY).io_context(context)?;
+    let target_dir_fd = root.open_dir(target_dir).io_context(context)?;
     let target_name = c_string(target_name).io_context(context)?;
     if is_same_file(&target_dir_fd, &target_name, dir, name) {
         return Ok(());
     }
     remove_at(dir, name).io_context(context)?;
-    // SAFETY: both names are NUL-terminated and outlive the call. Without AT_SYMLINK_FOLLOW, a symlink is not followed.
-    let result = unsafe {
-        libc::linkat(
-            target_dir_fd.as_raw_fd(),
-            target_name.as_ptr(),
-            dir.as_raw_fd(),
-            name.as_ptr(),
-            0,
-        )
-    };
-    check_syscall(result).io_context(context)
+    // Without AT_SYMLINK_FOLLOW, a symlink is not followed.
+    linkat(&target_dir_fd, &target_name, dir, name, AtFlags::empty()).io_context(context)
 }
 
-fn is_same_file(a_dir: &OwnedFd, a: &CString, b_dir: &OwnedFd, b: &CString) -> bool {
+fn is_same_file(a_dir: &OwnedFd, a: &CStr, b_dir: &OwnedFd, b: &CStr) -> bool {
     match (stat_at(a_dir, a), stat_at(b_dir, b)) {
         (Ok(a), Ok(b)) => a.st_dev == b.st_dev && a.st_ino == b.st_ino,
         _ => false,
     }
 }
 
-fn stat_at(dir: &OwnedFd, name: &CString) -> io::Result<libc::stat> {
-    // SAFETY: `stat` is plain data, and the kernel fills it before it is read.
-    let mut stat: libc::stat = unsafe { std::mem::zeroed() };
-    // SAFETY: the name is NUL-terminated and `stat` is writable; both outlive the call.
-    let result = unsafe {
-        libc::fstatat(dir.as_raw_fd(), name.as_ptr(), &raw mut stat, libc::AT_SYMLINK_NOFOLLOW)
-    };
-    check_syscall(result).map(|()| stat)
+fn stat_at(dir: &OwnedFd, name: &CStr) -> Result<Stat, Errno> {
+    statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)
+}
+
+fn file_type(stat: &Stat) -> FileType {
+    FileType::from_raw_mode(stat.st_mode)
+}
+
+fn is_whiteout(stat: &Stat) -> bool {
+    file_type(stat).is_char_device() && stat.st_rdev == 0
 }
 
 /// Removes the entry unless it is a directory. Returns whether it was a whiteout, in which case lower directories must
 /// stay hidden.
-fn remove_unless_dir(dir: &OwnedFd, name: &CString) -> io::Result<bool> {
+fn remove_unless_dir(dir: &OwnedFd, name: &CStr) -> io::Result<bool> {
     match stat_at(dir, name) {
-        Ok(stat) if stat.st_mode & libc::S_IFMT == libc::S_IFDIR => Ok(false),
-        Ok(stat) => {
-            let is_whiteout = stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == 0;
-            remove_at(dir, name).map(|()| is_whiteout)
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(error),
+        Ok(stat) if file_type(&stat).is_dir() => Ok(false),
+        Ok(stat) => remove_at(dir, name).map(|()| is_whiteout(&stat)),
+        Err(Errno::NOENT) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -166,18 +153,15 @@ fn remove_unless_dir(dir: &OwnedFd, name: &CString) -> io::Result<bool> {
 /// directory, and a dangling symlink must not be followed.
 pub(super) fn create_parent(
     dir: &OwnedFd,
-    name: &CString,
+    name: &CStr,
     metadata: &EntryMetadata,
 ) -> io::Result<()> {
-    let stat = stat_at(dir, name);
-    let is_whiteout =
-        stat.is_ok_and(|it| it.st_mode & libc::S_IFMT == libc::S_IFCHR && it.st_rdev == 0);
-    if is_whiteout {
+    let was_whiteout = stat_at(dir, name).is_ok_and(|it| is_whiteout(&it));
+    if was_whiteout {
         remove_at(dir, name)?;
     }
-    // SAFETY: the name is NUL-terminated and outlives the call.
-    check_syscall(unsafe { libc::mkdirat(dir.as_raw_fd(), name.as_ptr(), 0o700) })?;
-    if is_whiteout {
+    mkdirat(dir, name, Mode::from(0o700))?;
+    if was_whiteout {
         let parent = RootedDir::from(dir.try_clone()?);
         mark_opaque(&parent, Path::new(OsStr::from_bytes(name.to_bytes())))?;
     }
@@ -186,16 +170,16 @@ pub(super) fn create_parent(
 }
 
 pub(super) fn exists(root: &RootedDir, path: &Path) -> bool {
-    root.open_at(path, libc::O_PATH | libc::O_NOFOLLOW).is_ok()
+    root.open_at(path, OFlags::PATH | OFlags::NOFOLLOW).is_ok()
 }
 
 pub(super) fn is_dir(root: &RootedDir, path: &Path) -> bool {
-    root.open_at(path, libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW).is_ok()
+    root.open_at(path, OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW).is_ok()
 }
 
 /// Lists a directory.
 pub(super) fn list_dir(root: &RootedDir, path: &Path) -> io::Result<Vec<OsString>> {
-    let dir = root.open_at(path, libc::O_RDONLY | libc::O_DIRECTORY)?;
+    let dir = root.open_at(path, OFlags::RDONLY | OFlags::DIRECTORY)?;
     let entries = std::fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?;
     entries.map(|it| it.map(|it| it.file_name())).collect()
 }
@@ -206,21 +190,20 @@ pub(super) fn remove(root: &RootedDir, path: &Path) -> io::Result<()> {
 }
 
 /// Removes an entry recursively, without following symlinks. Succeeds if it does not exist.
-fn remove_at(dir: &OwnedFd, name: &CString) -> io::Result<()> {
+fn remove_at(dir: &OwnedFd, name: &CStr) -> io::Result<()> {
     let stat = match stat_at(dir, name) {
         Ok(stat) => stat,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
+        Err(Errno::NOENT) => return Ok(()),
+        Err(error) => return Err(error.into()),
     };
-    if stat.st_mode & libc::S_IFMT == libc::S_IFDIR {
+    if file_type(&stat).is_dir() {
         // /proc/self/fd refers to the directory itself regardless of its path, and the removal follows no symlinks
         // below it.
         let name = std::ffi::OsStr::from_bytes(name.to_bytes());
         let path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())).join(name);
         return kactor_runtime::env::tree::remove(&path);
     }
-    // SAFETY: the name is NUL-terminated and outlives the call.
-    check_syscall(unsafe { libc::unlinkat(dir.as_raw_fd(), name.as_ptr(), 0) })
+    Ok(unlinkat(dir, name, AtFlags::empty())?)
 }
 
 /// Creates an overlayfs whiteout, a 0/0 character device. If this layer already has an entry with that name, the entry
@@ -228,103 +211,67 @@ fn remove_at(dir: &OwnedFd, name: &CString) -> io::Result<()> {
 pub(super) fn create_whiteout(root: &RootedDir, path: &Path) -> io::Result<()> {
     let (dir, name) = root.open_parent(path)?;
     match stat_at(&dir, &name) {
-        Ok(stat) if stat.st_mode & libc::S_IFMT == libc::S_IFDIR => mark_opaque(root, path),
+        Ok(stat) if file_type(&stat).is_dir() => mark_opaque(root, path),
         Ok(_) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // SAFETY: the name is NUL-terminated and outlives the call.
-            check_syscall(unsafe {
-                libc::mknodat(dir.as_raw_fd(), name.as_ptr(), libc::S_IFCHR, 0)
-            })
-        }
-        Err(error) => Err(error),
+        Err(Errno::NOENT) => Ok(mknodat(&dir, &name, FileType::CharacterDevice, Mode::empty(), 0)?),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// Sets the overlayfs xattr `trusted.overlay.opaque`, which hides the directory's contents in lower layers.
 pub(super) fn mark_opaque(root: &RootedDir, path: &Path) -> io::Result<()> {
-    let dir = root.open_at(path, libc::O_PATH | libc::O_DIRECTORY)?;
-    set_xattr_by_fd(&dir, c"trusted.overlay.opaque", b"y")
+    let dir = root.open_dir(path)?;
+    Ok(set_xattr_by_fd(&dir, c"trusted.overlay.opaque", b"y")?)
 }
 
 fn set_xattr(root: &RootedDir, path: &Path, name: &str, value: &[u8]) -> io::Result<()> {
-    let file = root.open_at(path, libc::O_PATH | libc::O_NOFOLLOW)?;
+    let file = root.open_at(path, OFlags::PATH | OFlags::NOFOLLOW)?;
     let name = CString::new(name).map_err(|_| io::ErrorKind::InvalidInput)?;
     match set_xattr_by_fd(&file, &name, value) {
         // Without root or xattr support, continue: the image still runs, but the file lacks the attribute.
-        Err(error) if matches!(error.raw_os_error(), Some(libc::EPERM | libc::EOPNOTSUPP)) => {
-            Ok(())
-        }
-        other => other,
+        Err(Errno::PERM | Errno::OPNOTSUPP) => Ok(()),
+        other => Ok(other?),
     }
 }
 
-fn set_xattr_by_fd(file: &OwnedFd, name: &std::ffi::CStr, value: &[u8]) -> io::Result<()> {
-    let path = CString::new(format!("/proc/self/fd/{}", file.as_raw_fd()))
-        .map_err(|_| io::ErrorKind::InvalidInput)?;
-    // SAFETY: path and name are NUL-terminated, the value is a live slice of the given length.
-    check_syscall(unsafe {
-        libc::setxattr(path.as_ptr(), name.as_ptr(), value.as_ptr().cast(), value.len(), 0)
-    })
+/// fsetxattr(2) rejects `O_PATH` descriptors, so this goes through /proc.
+fn set_xattr_by_fd(file: &OwnedFd, name: &CStr, value: &[u8]) -> Result<(), Errno> {
+    setxattr(format!("/proc/self/fd/{}", file.as_raw_fd()), name, value, XattrFlags::empty())
 }
 
-fn create_file(dir: &OwnedFd, name: &CString) -> io::Result<File> {
-    const FLAGS: i32 =
-        libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL | libc::O_NOFOLLOW | libc::O_CLOEXEC;
-    // SAFETY: the name is NUL-terminated and outlives the call.
-    let fd = unsafe { libc::openat(dir.as_raw_fd(), name.as_ptr(), FLAGS, 0o600) };
-    check_syscall(fd.min(0))?;
-    // SAFETY: the descriptor was just opened and has no other owner.
-    Ok(unsafe { std::os::fd::FromRawFd::from_raw_fd(fd) })
+fn create_file(dir: &OwnedFd, name: &CStr) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    Ok(openat(dir, name, flags, Mode::from(0o600))?.into())
 }
 
 /// Sets the owner if running as root. Otherwise everything belongs to the current user.
-fn chown(dir: &OwnedFd, name: &CString, metadata: &EntryMetadata) -> io::Result<()> {
-    // SAFETY: geteuid has no preconditions; the name is NUL-terminated and outlives the call.
-    let result = unsafe {
-        if libc::geteuid() != 0 {
-            return Ok(());
-        }
-        libc::fchownat(
-            dir.as_raw_fd(),
-            name.as_ptr(),
-            metadata.uid,
-            metadata.gid,
-            libc::AT_SYMLINK_NOFOLLOW,
-        )
-    };
-    check_syscall(result)
+fn chown(dir: &OwnedFd, name: &CStr, metadata: &EntryMetadata) -> io::Result<()> {
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    // `from_raw` would panic on an ID of -1, which a layer may contain and which the kernel takes as "unchanged".
+    let (uid, gid) = (Uid::from_raw_unchecked(metadata.uid), Gid::from_raw_unchecked(metadata.gid));
+    Ok(chownat(dir, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Sets the mode. This follows symlinks, so call it only for an entry that was just created and is not a symlink.
-fn change_mode(dir: &OwnedFd, name: &CString, mode: u32) -> io::Result<()> {
-    // SAFETY: the name is NUL-terminated and outlives the call.
-    check_syscall(unsafe { libc::fchmodat(dir.as_raw_fd(), name.as_ptr(), mode, 0) })
+fn change_mode(dir: &OwnedFd, name: &CStr, mode: u32) -> io::Result<()> {
+    Ok(chmodat(dir, name, Mode::from(mode), AtFlags::empty())?)
 }
 
-fn set_mtime(dir: &OwnedFd, name: &CString, seconds: u64) -> io::Result<()> {
-    let time = libc::timespec { tv_sec: seconds as libc::time_t, tv_nsec: 0 };
-    let times = [time, time];
-    // SAFETY: the name is NUL-terminated, `times` is an array of two; both outlive the call.
-    check_syscall(unsafe {
-        libc::utimensat(dir.as_raw_fd(), name.as_ptr(), times.as_ptr(), libc::AT_SYMLINK_NOFOLLOW)
-    })
+fn set_mtime(dir: &OwnedFd, name: &CStr, seconds: u64) -> io::Result<()> {
+    Ok(utimensat(dir, name, &timestamps(seconds), AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 /// Sets a directory's mtime, unless it has since been removed or is not readable.
 pub(super) fn set_dir_mtime(root: &RootedDir, path: &Path, seconds: u64) -> io::Result<()> {
-    const FLAGS: i32 = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_NOFOLLOW;
-    let Ok(dir) = root.open_at(path, FLAGS) else {
-        return Ok(());
-    };
-    let time = libc::timespec { tv_sec: seconds as libc::time_t, tv_nsec: 0 };
-    let times = [time, time];
-    // SAFETY: the descriptor is open, `times` is an array of two; both outlive the call.
-    check_syscall(unsafe { libc::futimens(dir.as_raw_fd(), times.as_ptr()) })
+    match root.open_at(path, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW) {
+        Ok(dir) => Ok(futimens(&dir, &timestamps(seconds))?),
+        Err(_) => Ok(()),
+    }
 }
 
-fn check_syscall(result: i32) -> io::Result<()> {
-    match result {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+fn timestamps(seconds: u64) -> Timestamps {
+    let time = Timespec { tv_sec: seconds as i64, tv_nsec: 0 };
+    Timestamps { last_access: time, last_modification: time }
 }

@@ -2,12 +2,13 @@
 //!
 //! The lower layers are immutable. Symlinks in the path are not followed, because overlayfs merges directories by name.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CStr;
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
 
 use super::extract::EntryMetadata;
 
@@ -60,27 +61,10 @@ pub(super) fn find(layers: &[PathBuf], path: &Path) -> io::Result<Option<LowerEn
 
 /// Reads an xattr without following symlinks. Returns `None` if it is missing or xattrs are unsupported.
 pub(super) fn get_xattr(path: &Path, name: &CStr) -> io::Result<Option<Vec<u8>>> {
-    let path =
-        CString::new(path.as_os_str().as_bytes()).map_err(|_| io::ErrorKind::InvalidInput)?;
-    let mut value = vec![0_u8; 256]; // Both xattrs that are read here are short.
-    // SAFETY: `path` and `name` are NUL-terminated, and `value` is writable for the given length.
-    let len = unsafe {
-        libc::lgetxattr(path.as_ptr(), name.as_ptr(), value.as_mut_ptr().cast(), value.len())
-    };
-    match usize::try_from(len) {
-        Ok(len) => {
-            value.truncate(len);
-            Ok(Some(value))
-        }
-        Err(_) => match io::Error::last_os_error() {
-            it if matches!(
-                it.raw_os_error(),
-                Some(libc::ENODATA | libc::EOPNOTSUPP | libc::EPERM)
-            ) =>
-            {
-                Ok(None)
-            }
-            error => Err(error),
-        },
+    let mut value = [0_u8; 256]; // Both xattrs that are read here are short.
+    match rustix::fs::lgetxattr(path, name, &mut value) {
+        Ok(len) => Ok(Some(value[..len].to_vec())),
+        Err(Errno::NODATA | Errno::OPNOTSUPP | Errno::PERM) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }

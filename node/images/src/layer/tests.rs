@@ -242,8 +242,7 @@ fn hard_link_to_lower_file_copies_it_up() {
 
 #[test]
 fn overlay_whiteouts_hide_lower_entries() {
-    // SAFETY: geteuid has no preconditions.
-    if unsafe { libc::geteuid() } != 0 {
+    if !rustix::process::geteuid().is_root() {
         return kactor_skip::skip("overlayfs whiteouts need root");
     }
     let (_dir, lower_dirs, upper_dir) =
@@ -288,8 +287,7 @@ fn pax_records_override_header() {
     assert_eq!(std::fs::read(dir.path().join("big")).unwrap(), b"ok");
     assert_eq!(std::fs::read(dir.path().join("after")).unwrap(), b"1");
     assert_eq!(metadata.mtime(), 86_400);
-    // SAFETY: geteuid has no preconditions.
-    if unsafe { libc::geteuid() } == 0 {
+    if rustix::process::geteuid().is_root() {
         assert_eq!((metadata.uid(), metadata.gid()), (300_000, 400_000));
     }
 }
