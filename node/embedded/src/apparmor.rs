@@ -4,10 +4,12 @@
 //! the host lacks AppArmor or `apparmor_parser`. A profile that the pod specifies must be applied, or the container is
 //! not created.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::features::has_apparmor;
 use kactor_drivers::{AppArmorProfile, ContainerSpec, DriverError};
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
 
 const DEFAULT_PROFILE_NAME: &str = "kactor-default";
@@ -26,6 +28,23 @@ pub(crate) struct AppArmorConfinement {
     pub warning: Option<String>,
 }
 
+/// Why a profile is not loaded.
+#[derive(Debug, thiserror::Error)]
+enum AppArmorError {
+    #[error("AppArmor is not enabled on the host")]
+    Disabled,
+    #[error("failed to read {LOADED_PROFILES}")]
+    ListProfiles(#[source] io::Error),
+    #[error("apparmor profile not found {0:?}; load it on this node")]
+    ProfileNotFound(String),
+    #[error("apparmor_parser is missing; install the package apparmor")]
+    ParserMissing,
+    #[error("failed to run apparmor_parser")]
+    RunParser(#[source] io::Error),
+    #[error("apparmor_parser failed: {stderr}")]
+    ParserFailed { stderr: String },
+}
+
 pub(crate) async fn prepare(
     spec: &ContainerSpec,
     env: &Env,
@@ -35,7 +54,7 @@ pub(crate) async fn prepare(
     if !is_required && (!has_apparmor() || find_parser().is_none()) {
         return Ok(AppArmorConfinement::default());
     }
-    match ensure_loaded(name, env).await {
+    match ensure_loaded(name, env).await.map_err(|it| ErrorChain(&it).to_string()) {
         Ok(()) => Ok(AppArmorConfinement { profile: Some(name.to_owned()), warning: None }),
         Err(reason) if is_required => {
             Err(DriverError::Runtime { operation: "failed to apply AppArmor".to_owned(), reason })
@@ -58,30 +77,27 @@ fn profile_name(spec: &ContainerSpec) -> Option<&str> {
 
 /// Loads the default profile if needed, and fails if another profile is not loaded. The result is not cached, because
 /// an administrator can unload a profile (`aa-remove-unknown`).
-async fn ensure_loaded(name: &str, env: &Env) -> Result<(), String> {
+async fn ensure_loaded(name: &str, env: &Env) -> Result<(), AppArmorError> {
     if !has_apparmor() {
-        return Err("AppArmor is not enabled on the host".to_owned());
+        return Err(AppArmorError::Disabled);
     }
-    let loaded = std::fs::read_to_string(LOADED_PROFILES)
-        .map_err(|it| format!("failed to read {LOADED_PROFILES}: {it}"))?;
+    let loaded = std::fs::read_to_string(LOADED_PROFILES).map_err(AppArmorError::ListProfiles)?;
     if is_listed(&loaded, name) {
         return Ok(());
     }
     if name != DEFAULT_PROFILE_NAME {
-        return Err(format!("apparmor profile not found {name:?}; load it on this node"));
+        return Err(AppArmorError::ProfileNotFound(name.to_owned()));
     }
-    let program =
-        find_parser().ok_or("apparmor_parser is missing; install the package apparmor")?;
+    let program = find_parser().ok_or(AppArmorError::ParserMissing)?;
     let args = vec!["--replace".to_owned(), "--skip-cache".to_owned()];
     let command = ProcessSpec { program, args, env: Vec::new(), dir: None };
     let run = env.processes.run(&command, DEFAULT_PROFILE.into(), PARSER_OUTPUT_BYTES_MAX);
-    let output = run.await.map_err(|it| format!("failed to run apparmor_parser: {it}"))?;
+    let output = run.await.map_err(AppArmorError::RunParser)?;
     match output.code {
         Some(0) => Ok(()),
-        _ => Err(format!(
-            "apparmor_parser failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        _ => Err(AppArmorError::ParserFailed {
+            stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        }),
     }
 }
 

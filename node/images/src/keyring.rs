@@ -11,6 +11,7 @@ use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use kactor_drivers::RegistryAuth;
 use kactor_json::{Value, json};
+use kactor_protocol::ErrorChain;
 use serde::Deserialize;
 
 use crate::pull_records::PullCredentials;
@@ -61,6 +62,25 @@ impl PullAttempt {
     }
 }
 
+/// Why a pull secret cannot be read.
+#[derive(Debug, thiserror::Error)]
+enum PullSecretError {
+    #[error("its type is {0:?}, not kubernetes.io/dockerconfigjson")]
+    WrongType(String),
+    #[error("{key} is not valid base64")]
+    Base64 { key: &'static str, source: base64::DecodeError },
+    /// serde's error may quote a password, so only the position is kept.
+    #[error("{key} is not a valid Docker config (line {line}, column {column})")]
+    Malformed { key: &'static str, line: usize, column: usize },
+    #[error("{server}")]
+    Auth { server: String, source: InvalidAuth },
+}
+
+/// The `auth` field of a Docker config cannot be decoded.
+#[derive(Debug, thiserror::Error)]
+#[error("auth must be the base64 of username:password")]
+pub struct InvalidAuth;
+
 /// `~/.docker/config.json`. The legacy `.dockercfg` is just its `auths` map.
 #[derive(Deserialize)]
 struct DockerConfigJson {
@@ -83,26 +103,25 @@ impl PullKeyring {
     pub fn new(secrets: &[Value]) -> Self {
         let mut keyring = Self::default();
         for secret in secrets {
-            if let Err(reason) = keyring.add(secret) {
+            if let Err(error) = keyring.add(secret) {
                 let name = secret["metadata"]["name"].as_str().unwrap_or_default();
-                keyring.errors.push(format!("invalid image pull secret {name}: {reason}"));
+                keyring
+                    .errors
+                    .push(format!("invalid image pull secret {name}: {}", ErrorChain(&error)));
             }
         }
         keyring
     }
 
-    fn add(&mut self, secret: &Value) -> Result<(), String> {
-        let content = |key: &str| {
+    fn add(&mut self, secret: &Value) -> Result<(), PullSecretError> {
+        let content = |key: &'static str| {
             let text = secret["data"][key].as_str().unwrap_or_default();
-            BASE64.decode(text).map_err(|it| format!("{key} is not valid base64: {it}"))
+            BASE64.decode(text).map_err(|source| PullSecretError::Base64 { key, source })
         };
-        // serde's error may quote a password, so report only the position.
-        let malformed = |key: &str, it: serde_json::Error| {
-            format!(
-                "{key} is not a valid Docker config (line {}, column {})",
-                it.line(),
-                it.column()
-            )
+        let malformed = |key, it: serde_json::Error| PullSecretError::Malformed {
+            key,
+            line: it.line(),
+            column: it.column(),
         };
         let auth_entries = match secret["type"].as_str().unwrap_or_default() {
             "kubernetes.io/dockerconfigjson" => {
@@ -114,9 +133,7 @@ impl PullKeyring {
                 let key = ".dockercfg";
                 serde_json::from_slice(&content(key)?).map_err(|it| malformed(key, it))?
             }
-            other => {
-                return Err(format!("its type is {other:?}, not kubernetes.io/dockerconfigjson"));
-            }
+            other => return Err(PullSecretError::WrongType(other.to_owned())),
         };
         let mut result = Ok(());
         for (server, auth_entry) in auth_entries {
@@ -127,7 +144,7 @@ impl PullKeyring {
                         .or_default()
                         .push(PullAttempt::new(auth, secret));
                 }
-                Err(reason) => result = Err(format!("{server}: {reason}")),
+                Err(source) => result = Err(PullSecretError::Auth { server, source }),
             }
         }
         result
@@ -138,7 +155,7 @@ impl PullKeyring {
         let data = json!({ ".dockerconfigjson": BASE64.encode(json) });
         let mut keyring = Self::default();
         let secret = json!({ "type": "kubernetes.io/dockerconfigjson", "data": data });
-        let error = keyring.add(&secret).err();
+        let error = keyring.add(&secret).err().map(|it| ErrorChain(&it).to_string());
         keyring.errors.extend(error.map(|it| it.replace(".dockerconfigjson", "the file")));
         keyring
     }
@@ -188,7 +205,7 @@ pub fn image_matches(pattern: &str, image: &ImageReference) -> bool {
     key_matches(&normalize_key(pattern), &image.name())
 }
 
-fn parse_auth(auth_entry: DockerAuthEntry) -> Result<RegistryAuth, String> {
+fn parse_auth(auth_entry: DockerAuthEntry) -> Result<RegistryAuth, InvalidAuth> {
     let non_empty = |it: Option<String>| it.filter(|it| !it.is_empty());
     let (mut username, mut password) =
         (auth_entry.username.unwrap_or_default(), auth_entry.password.unwrap_or_default());
@@ -211,12 +228,11 @@ fn parse_auth(auth_entry: DockerAuthEntry) -> Result<RegistryAuth, String> {
 }
 
 /// Decodes base64 `username:password`. Trailing newlines from `echo` and NUL padding are removed.
-pub fn decode_auth(auth: &str) -> Result<(String, String), String> {
-    let invalid = "auth must be the base64 of username:password";
+pub fn decode_auth(auth: &str) -> Result<(String, String), InvalidAuth> {
     let encoded: String = auth.chars().filter(|it| !it.is_whitespace()).collect();
-    let decoded = BASE64.decode(encoded).map_err(|_| invalid.to_owned())?;
-    let decoded = String::from_utf8(decoded).map_err(|_| invalid.to_owned())?;
-    let (username, password) = decoded.split_once(':').ok_or(invalid)?;
+    let decoded = BASE64.decode(encoded).map_err(|_| InvalidAuth)?;
+    let decoded = String::from_utf8(decoded).map_err(|_| InvalidAuth)?;
+    let (username, password) = decoded.split_once(':').ok_or(InvalidAuth)?;
     let password = password.trim_end_matches(['\0', '\n', '\r']);
     Ok((username.to_owned(), password.to_owned()))
 }

@@ -164,7 +164,7 @@ impl AuthEntry {
         let (username, password) = match (username, password, identity_token, auth) {
             (Some(username), Some(password), ..) => (username, password),
             (_, _, Some(identity_token), _) => (String::new(), identity_token),
-            (.., Some(auth)) => decode_auth(&auth).map_err(|it| anyhow!(it))?,
+            (.., Some(auth)) => decode_auth(&auth)?,
             (None, None, ..) => return Ok(token.map(|token| RegistryAuth::Bearer { token })),
             _ => bail!("username and password must be given together"),
         };

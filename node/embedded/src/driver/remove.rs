@@ -176,7 +176,10 @@ fn unmount(path: &Path) -> Result<(), DriverError> {
             Ok(()) => {} // Mounts can be stacked.
             Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
             Err(error) => {
-                return Err(DriverError::io(format!("unmounting {}", path.display()), error.into()));
+                return Err(DriverError::io(
+                    format!("unmounting {}", path.display()),
+                    error.into(),
+                ));
             }
         }
     }

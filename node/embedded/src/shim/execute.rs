@@ -15,6 +15,7 @@ use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+use kactor_protocol::ErrorChain;
 use libcontainer::oci_spec::runtime::{Process, Spec};
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::sys::signal::SigSet;
@@ -30,6 +31,31 @@ pub struct CommandExecutor {
     filter: Vec<SockFilter>,
     start_signal_fd: Option<RawFd>,
     sets_controlling_terminal: bool,
+}
+
+/// Why a container's command cannot run, in runc's wording.
+#[derive(Debug, thiserror::Error)]
+enum CommandError {
+    #[error("no process is configured")]
+    NoProcess,
+    #[error("no command specified")]
+    NoCommand,
+    #[error("exec: {0:?}: stat {path}: no such file or directory", path = .0.escape_debug())]
+    Missing(String),
+    #[error("exec: {0:?}: executable file not found in $PATH")]
+    NotInPath(String),
+    #[error("exec: {0:?}: permission denied")]
+    PermissionDenied(String),
+    #[error("exec: {0:?}: not a directory")]
+    NotADirectory(String),
+    #[error("exec: {0:?}: is a directory")]
+    IsADirectory(String),
+    #[error("failed to set the controlling terminal")]
+    ControllingTerminal(#[source] io::Error),
+    #[error("failed to install the seccomp filter")]
+    Seccomp(#[source] io::Error),
+    #[error("exec {}: {}", program.display(), describe(error))]
+    Exec { program: PathBuf, error: io::Error },
 }
 
 /// runc's exit code when execve fails.
@@ -58,34 +84,32 @@ impl CommandExecutor {
     }
 
     /// Executes the command. Returns only on failure.
-    fn execute(&self, process: Option<&Process>) -> Result<Infallible, String> {
+    fn execute(&self, process: Option<&Process>) -> Result<Infallible, CommandError> {
         let program = find_executable(process)?;
-        let to_message =
-            |error: io::Error| format!("exec {}: {}", program.display(), describe(&error));
+        let exec_error = |error| CommandError::Exec { program: program.clone(), error };
         let args = process.and_then(|it| it.args().as_ref()).cloned().unwrap_or_default();
         let args: Result<Vec<CString>, _> = args.into_iter().map(CString::new).collect();
-        let args = args.map_err(|it| to_message(it.into()))?;
+        let args = args.map_err(|it| exec_error(it.into()))?;
         // Allocate now, because the seccomp filter may forbid it.
         let mut pointers: Vec<*const libc::c_char> = args.iter().map(|it| it.as_ptr()).collect();
         pointers.push(std::ptr::null());
         let path =
-            CString::new(program.as_os_str().as_bytes()).map_err(|it| to_message(it.into()))?;
+            CString::new(program.as_os_str().as_bytes()).map_err(|it| exec_error(it.into()))?;
         if let Some(start_signal_fd) = self.start_signal_fd {
-            wait_for_start_signal(start_signal_fd).map_err(to_message)?;
+            wait_for_start_signal(start_signal_fd).map_err(exec_error)?;
         }
         if self.sets_controlling_terminal {
-            let to_message = |it| format!("failed to set the controlling terminal: {it}");
-            rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).map_err(to_message)?;
+            rustix::process::ioctl_tiocsctty(rustix::stdio::stdin())
+                .map_err(|it| CommandError::ControllingTerminal(it.into()))?;
         }
         reset_process_state();
         if let Some(filter) = self.filter(process) {
-            let to_message = |it| format!("failed to install the seccomp filter: {it}");
-            seccomp::install(&filter).map_err(to_message)?;
+            seccomp::install(&filter).map_err(CommandError::Seccomp)?;
         }
         // SAFETY: the path and arguments are NUL-terminated, the array ends with a null pointer, and all outlive the
         // call.
         unsafe { libc::execv(path.as_ptr(), pointers.as_ptr()) };
-        Err(to_message(io::Error::last_os_error()))
+        Err(exec_error(io::Error::last_os_error()))
     }
 
     /// Returns the seccomp filter, or `None` if the container is unconfined.
@@ -108,7 +132,8 @@ impl Executor for CommandExecutor {
     /// Runs inside the container. An error here reaches the agent before the container counts as started.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let process = spec.process().as_ref();
-        find_executable(process).map(drop).map_err(|reason| {
+        find_executable(process).map(drop).map_err(|error| {
+            let reason = error.to_string();
             tracing::error!("{reason}"); // The shim reports the first logged line.
             ExecutorValidationError::ArgValidationError(reason)
         })
@@ -116,8 +141,9 @@ impl Executor for CommandExecutor {
 
     /// Runs the command. The container already counts as started, so a failure goes to its stderr, as in runc.
     fn exec(&self, spec: &Spec) -> Result<(), ExecutorError> {
-        let Err(reason) = self.execute(spec.process().as_ref());
-        let _ = io::stderr().write_all(format!("{reason}\n").as_bytes()); // If the write fails, the exit code still reports the failure.
+        let Err(error) = self.execute(spec.process().as_ref());
+        // If the write fails, the exit code still reports the failure.
+        let _ = io::stderr().write_all(format!("{}\n", ErrorChain(&error)).as_bytes());
         exit(EXEC_FAILED)
     }
 }
@@ -168,47 +194,65 @@ fn reset_process_state() {
     let _ = rustix::thread::disable_transparent_huge_pages(false);
 }
 
-/// Resolves the command using the PATH of its own environment. Errors use runc's wording.
-fn find_executable(process: Option<&Process>) -> Result<PathBuf, String> {
-    let process = process.ok_or("no process is configured")?;
+/// Resolves the command using the PATH of its own environment.
+fn find_executable(process: Option<&Process>) -> Result<PathBuf, CommandError> {
+    let process = process.ok_or(CommandError::NoProcess)?;
     let args = process.args().as_ref();
     let name = args.and_then(|it| it.first()).filter(|it| !it.is_empty());
-    let name = name.ok_or("no command specified")?;
+    let name = name.ok_or(CommandError::NoCommand)?;
     if name.contains('/') {
         // A relative path is resolved against the working directory.
-        return match check_executable(PathBuf::from(name)) {
-            Ok(path) => Ok(path),
-            Err(reason @ "no such file or directory") => {
-                Err(format!("exec: {name:?}: stat {}: {reason}", name.escape_debug()))
-            }
-            Err(reason) => Err(format!("exec: {name:?}: {reason}")),
-        };
+        return check_executable(PathBuf::from(name), name);
     }
     let env = process.env().iter().flatten();
     let path = env.filter_map(|it| it.strip_prefix("PATH=")).next_back().unwrap_or_default();
     let mut denied = false;
     for dir in path.split(':').filter(|it| !it.is_empty()) {
-        match check_executable(PathBuf::from(dir).join(name)) {
+        match check_executable(PathBuf::from(dir).join(name), name) {
             Ok(path) => return Ok(path),
-            Err(reason) => denied |= reason == "permission denied",
+            Err(error) => denied |= matches!(error, CommandError::PermissionDenied(_)),
         }
     }
     match denied {
-        true => Err(format!("exec: {name:?}: permission denied")),
-        false => Err(format!("exec: {name:?}: executable file not found in $PATH")),
+        true => Err(CommandError::PermissionDenied(name.clone())),
+        false => Err(CommandError::NotInPath(name.clone())),
     }
 }
 
-fn check_executable(path: PathBuf) -> Result<PathBuf, &'static str> {
+fn check_executable(path: PathBuf, name: &str) -> Result<PathBuf, CommandError> {
     let metadata = std::fs::metadata(&path).map_err(|error| match error.kind() {
-        io::ErrorKind::PermissionDenied => "permission denied",
-        io::ErrorKind::NotADirectory => "not a directory",
-        _ => "no such file or directory",
+        io::ErrorKind::PermissionDenied => CommandError::PermissionDenied(name.to_owned()),
+        io::ErrorKind::NotADirectory => CommandError::NotADirectory(name.to_owned()),
+        _ => CommandError::Missing(name.to_owned()),
     })?;
     if metadata.is_dir() {
-        return Err("is a directory");
+        return Err(CommandError::IsADirectory(name.to_owned()));
     }
     // AT_EACCESS checks the effective IDs, as exec does.
-    accessat(CWD, &path, Access::EXEC_OK, AtFlags::EACCESS).map_err(|_| "permission denied")?;
+    accessat(CWD, &path, Access::EXEC_OK, AtFlags::EACCESS)
+        .map_err(|_| CommandError::PermissionDenied(name.to_owned()))?;
     Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lookup_errors_use_the_wording_of_runc() {
+        for (name, expected) in [
+            ("", "no command specified"),
+            ("/no/a\tb", r#"exec: "/no/a\tb": stat /no/a\tb: no such file or directory"#),
+            ("/etc", r#"exec: "/etc": is a directory"#),
+            ("/etc/passwd/x", r#"exec: "/etc/passwd/x": not a directory"#),
+            ("/etc/passwd", r#"exec: "/etc/passwd": permission denied"#),
+            ("passwd", r#"exec: "passwd": permission denied"#),
+            ("missing", r#"exec: "missing": executable file not found in $PATH"#),
+        ] {
+            let mut process = Process::default();
+            process.set_args(Some(vec![name.to_owned()]));
+            process.set_env(Some(vec!["PATH=/etc".to_owned()]));
+            assert_eq!(find_executable(Some(&process)).unwrap_err().to_string(), expected);
+        }
+    }
 }

@@ -24,6 +24,14 @@ pub(super) struct TarExtension {
     pub xattrs: Vec<(String, Vec<u8>)>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum PaxError {
+    #[error("a PAX record is truncated or has a wrong length")]
+    Malformed,
+    #[error("the PAX record {key} is not a number")]
+    NotANumber { key: String },
+}
+
 pub(super) fn is_extension(kind: EntryType) -> bool {
     kind.is_pax_local_extensions() || kind.is_gnu_longname() || kind.is_gnu_longlink()
 }
@@ -65,9 +73,9 @@ impl TarExtension {
     }
 
     /// Parses records of the form `LENGTH KEY=VALUE` plus a newline, where the length covers the whole record.
-    fn parse_pax(&mut self, mut bytes: &[u8]) -> Result<(), String> {
+    fn parse_pax(&mut self, mut bytes: &[u8]) -> Result<(), PaxError> {
         while !bytes.is_empty() && bytes[0] != 0 {
-            let invalid = || "a PAX record is truncated or has a wrong length".to_owned();
+            let invalid = || PaxError::Malformed;
             let space = bytes.iter().position(|it| *it == b' ').ok_or_else(invalid)?;
             let len =
                 std::str::from_utf8(&bytes[..space]).ok().and_then(|it| it.parse::<usize>().ok());
@@ -83,7 +91,7 @@ impl TarExtension {
         Ok(())
     }
 
-    fn apply_record(&mut self, key: &str, value: &[u8]) -> Result<(), String> {
+    fn apply_record(&mut self, key: &str, value: &[u8]) -> Result<(), PaxError> {
         let number = || {
             let text = std::str::from_utf8(value).unwrap_or_default();
             // Times may have a fraction. Negative times are clamped to 1970.
@@ -92,7 +100,7 @@ impl TarExtension {
             integer
                 .parse::<u64>()
                 .map(Some)
-                .map_err(|_| format!("the PAX record {key} is not a number"))
+                .map_err(|_| PaxError::NotANumber { key: key.to_owned() })
         };
         match key {
             "path" => self.path = Some(value.to_vec()),
@@ -132,7 +140,7 @@ pub(super) fn numeric_field(
 mod tests {
     use super::*;
 
-    fn read(bytes: &[u8]) -> Result<TarExtension, String> {
+    fn read(bytes: &[u8]) -> Result<TarExtension, PaxError> {
         let mut extension = TarExtension::default();
         extension.parse_pax(bytes).map(|()| extension)
     }
