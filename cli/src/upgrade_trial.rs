@@ -123,7 +123,7 @@ async fn run_trial(mut command: Command, timeout: Duration) -> anyhow::Result<Tr
     unsafe {
         command.pre_exec(|| {
             // With KillMode=process, systemd would leave the child running, and it holds the data directory's lock.
-            libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+            let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
             Ok(())
         });
     }

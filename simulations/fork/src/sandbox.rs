@@ -24,11 +24,7 @@ fn install_filter(flags: libc::c_ulong) -> io::Result<()> {
         instruction(BPF_RET | BPF_K, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
     ];
     let program = sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
-    let (on, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
-    // SAFETY: this option takes only integers.
-    if unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, on, unused, unused, unused) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    rustix::thread::set_no_new_privs(true)?;
     let mode = libc::SECCOMP_SET_MODE_FILTER;
     // SAFETY: `program` and `instructions` outlive the call, and the kernel copies them.
     match unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) } {

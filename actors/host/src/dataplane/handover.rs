@@ -12,9 +12,14 @@
 //! The dataplane process serves cluster DNS and runs the ingress proxy.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
+use rustix::io::Errno;
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::io::Interest;
@@ -37,13 +42,8 @@ pub async fn send(
     sockets: &[OwnedFd],
     state: &HandoverState,
 ) -> io::Result<()> {
-    let descriptors: Vec<RawFd> = sockets.iter().map(AsRawFd::as_raw_fd).collect();
     let stream = connection.stream();
-    let send_sockets = || -> io::Result<usize> {
-        let (data, rights) = ([IoSlice::new(b" ")], [ControlMessage::ScmRights(&descriptors)]);
-        Ok(sendmsg::<()>(stream.as_raw_fd(), &data, &rights, MsgFlags::MSG_NOSIGNAL, None)?)
-    };
-    stream.async_io(Interest::WRITABLE, send_sockets).await?;
+    stream.async_io(Interest::WRITABLE, || send_sockets(stream.as_fd(), sockets)).await?;
     connection.send(state).await
 }
 
@@ -53,23 +53,34 @@ pub async fn request(
 ) -> io::Result<(Vec<OwnedFd>, HandoverState)> {
     connection.send(&DataplaneRequest::Handover).await?;
     let stream = connection.stream();
-    let sockets = stream.async_io(Interest::READABLE, || receive_sockets(stream)).await?;
+    let sockets = stream.async_io(Interest::READABLE, || receive_sockets(stream.as_fd())).await?;
     Ok((sockets, connection.receive().await?))
 }
 
-fn receive_sockets(stream: &impl AsRawFd) -> io::Result<Vec<OwnedFd>> {
-    let (mut byte, mut control) = ([0], nix::cmsg_space!([RawFd; SOCKETS_MAX]));
-    let mut data = [IoSliceMut::new(&mut byte)];
-    let flags = MsgFlags::MSG_CMSG_CLOEXEC;
-    let message = recvmsg::<()>(stream.as_raw_fd(), &mut data, Some(&mut control), flags)?;
+fn send_sockets(stream: BorrowedFd<'_>, sockets: &[OwnedFd]) -> io::Result<usize> {
+    let sockets: Vec<BorrowedFd<'_>> = sockets.iter().map(AsFd::as_fd).collect();
+    let rights = SendAncillaryMessage::ScmRights(&sockets);
+    let mut space = vec![MaybeUninit::uninit(); rights.size()];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(rights);
+    Ok(sendmsg(stream, &[IoSlice::new(b" ")], &mut control, SendFlags::NOSIGNAL)?)
+}
+
+fn receive_sockets(stream: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
+    let (mut byte, mut control) = ([0], RecvAncillaryBuffer::new(&mut space));
+    let message =
+        recvmsg(stream, &mut [IoSliceMut::new(&mut byte)], &mut control, RecvFlags::CMSG_CLOEXEC)?;
     if message.bytes == 0 {
         return Err(ErrorKind::UnexpectedEof.into());
     }
+    if message.flags.contains(ReturnFlags::CTRUNC) {
+        return Err(Errno::NOBUFS.into());
+    }
     let mut sockets = Vec::new();
-    for control_message in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(descriptors) = control_message {
-            // SAFETY: the kernel has just created these descriptors for this process, so they have no other owner.
-            sockets.extend(descriptors.into_iter().map(|it| unsafe { OwnedFd::from_raw_fd(it) }));
+    for control_message in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(descriptors) = control_message {
+            sockets.extend(descriptors);
         }
     }
     Ok(sockets)

@@ -8,13 +8,13 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::os::fd::AsRawFd;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
 use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{ForkResult, Pid, fork, getpid, setsid, write};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::ChildStdin;
 
@@ -35,14 +35,13 @@ impl Processes for HostProcesses {
         if let Some(dir) = &command.dir {
             builder.current_dir(dir);
         }
-        let pid_writer_fd = pid_writer.as_raw_fd();
         // SAFETY: `daemonize` makes only async-signal-safe calls and does not allocate.
-        unsafe { builder.pre_exec(move || daemonize(pid_writer_fd)) };
+        unsafe { builder.pre_exec(move || daemonize(&pid_writer)) };
         let mut intermediate = builder.spawn().map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", command.program.display()))
         })?;
         intermediate.wait()?; // The intermediate process exits right after the second fork.
-        drop(pid_writer); // Otherwise a failed fork would block the read below forever.
+        drop(builder); // Closes `pid_writer`. Otherwise a failed fork would block the read below forever.
         let mut id = [0; 4];
         File::from(pid_reader).read_exact(&mut id)?;
         Ok(u32::from_ne_bytes(id))
@@ -124,22 +123,13 @@ impl Drop for ProcessGroupGuard {
 }
 
 /// Runs in the forked child: creates a new session and forks again. Only the grandchild continues to exec.
-fn daemonize(pid_writer_fd: i32) -> io::Result<()> {
-    // SAFETY: setsid has no preconditions.
-    if unsafe { libc::setsid() } < 0 {
-        return Err(io::Error::last_os_error());
-    }
+fn daemonize(pid_writer: &OwnedFd) -> io::Result<()> {
+    setsid()?;
     // SAFETY: the process has one thread here (it is a fork), and both sides call async-signal-safe functions only.
-    match unsafe { libc::fork() } {
-        -1 => Err(io::Error::last_os_error()),
-        0 => {
-            // SAFETY: getpid has no preconditions.
-            let id = unsafe { libc::getpid() }.to_ne_bytes();
-            // SAFETY: `id` lives through the call; the descriptor is the parent's, open until exec.
-            let n = unsafe { libc::write(pid_writer_fd, id.as_ptr().cast(), id.len()) };
-            if n == id.len() as isize { Ok(()) } else { Err(io::Error::last_os_error()) }
-        }
+    if let ForkResult::Parent { .. } = unsafe { fork() }? {
         // SAFETY: exits this process without running the destructors of the state inherited from its parent.
-        _ => unsafe { libc::_exit(0) },
+        unsafe { libc::_exit(0) }
     }
+    write(pid_writer, &getpid().as_raw().to_ne_bytes())?; // A write of so few bytes to a pipe is atomic.
+    Ok(())
 }

@@ -82,11 +82,6 @@ fn build_filter(args: &SimShowArgs, timeline: &Timeline) -> anyhow::Result<Timel
 }
 
 fn terminal_columns() -> Option<usize> {
-    // SAFETY: all zeroes is a valid `winsize`, and TIOCGWINSZ writes exactly one `winsize`.
-    let size = unsafe {
-        let mut size: libc::winsize = std::mem::zeroed();
-        let result = libc::ioctl(libc::STDOUT_FILENO, libc::TIOCGWINSZ, &raw mut size);
-        (result == 0).then_some(size)
-    };
+    let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok();
     size.map(|it| usize::from(it.ws_col)).filter(|it| *it > 0)
 }

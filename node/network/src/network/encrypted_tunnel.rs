@@ -9,7 +9,6 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +26,7 @@ use kactor_runtime::env::{Env, Executor, TaskHandle};
 use kactor_runtime::watch;
 use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
 use parking_lot::{Mutex, MutexGuard};
+use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
@@ -109,17 +109,9 @@ fn listen(config: &EncryptedTunnelConfig) -> Result<PacketTunnelEndpoint, Packet
     )?;
     // QUIC has just disabled fragmentation. Allow it again, as for VXLAN, so that a path with a small MTU is slow
     // instead of broken.
-    let omit = libc::IP_PMTUDISC_OMIT;
-    let (value, len) = ((&raw const omit).cast(), size_of_val(&omit) as libc::socklen_t);
-    // SAFETY: the socket is open, and the pointer and length refer to `omit`.
-    let result = unsafe {
-        libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, value, len)
-    };
-    if result == 0 {
-        Ok(endpoint)
-    } else {
-        Err(PacketTunnelError::Socket(io::Error::last_os_error()))
-    }
+    set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::OMIT)
+        .map_err(|it| PacketTunnelError::Socket(it.into()))?;
+    Ok(endpoint)
 }
 
 struct NodeExecutorRuntime(Env);

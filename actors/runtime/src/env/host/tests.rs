@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
 use super::HostRuntime;
 use crate::env::{Executor, OpenMode, ProcessSpec};
 
@@ -169,8 +172,7 @@ fn detached_process_is_reparented_and_keeps_running() {
     let pid = runtime.env().processes.spawn_detached(&sleep).unwrap();
     let own_pid = runtime.env().processes.id().to_string();
     let parent = status_of(pid, "PPid").expect("the process should be running");
-    // SAFETY: signals only the process that this test started.
-    assert_eq!(unsafe { libc::kill(pid as i32, libc::SIGKILL) }, 0);
+    kill(Pid::from_raw(pid as i32), Signal::SIGKILL).unwrap();
     assert_ne!(parent, own_pid);
 
     let missing_program = ProcessSpec { program: "/nonexistent/program".into(), ..sleep };
