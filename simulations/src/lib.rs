@@ -2,6 +2,8 @@
 //!
 //! The production code runs in the seeded simulation of `kactor-sim-world`, which this crate re-exports.
 
+#![forbid(unsafe_code)]
+
 pub mod api_exchange;
 mod api_workload;
 pub mod cluster;

@@ -20,6 +20,8 @@ pub struct WorkspaceMember {
     pub dependencies: Vec<String>,
     /// The names of its dependencies of every kind.
     pub all_dependencies: Vec<String>,
+    /// The root files of its library and binaries, relative to the workspace's root.
+    pub crate_roots: Vec<String>,
 }
 
 /// A tracked Rust source file.
@@ -104,6 +106,12 @@ fn member(package: &Value, root: &Path) -> WorkspaceMember {
         all_dependencies: array(&package["dependencies"])
             .iter()
             .filter_map(|it| it["name"].as_str().map(str::to_owned))
+            .collect(),
+        crate_roots: array(&package["targets"])
+            .iter()
+            .filter(|it| matches!(it["kind"][0].as_str(), Some("lib" | "bin" | "proc-macro")))
+            .filter_map(|it| Path::new(it["src_path"].as_str()?).strip_prefix(root).ok())
+            .map(|it| it.display().to_string())
             .collect(),
     }
 }

@@ -252,6 +252,34 @@ fn restricted_names_are_only_used_where_allowed() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
+/// The roots of the crates that may use unsafe code, and what they need it for.
+const UNSAFE_ALLOWED_IN: &[&str] = &[
+    "actors/host/src/lib.rs",      // fork
+    "actors/runtime/src/lib.rs",   // fork, getrandom
+    "cli/src/main.rs",             // signal handlers, pre_exec
+    "node/embedded/src/lib.rs",    // fork, exec, bpf, seccomp
+    "node/images/src/lib.rs",      // mount_setattr
+    "node/network/src/lib.rs",     // TUN devices
+    "node/volumes/src/lib.rs",     // project quotas
+    "raft/replica/src/lib.rs",     // memory-mapped files
+    "simulations/fork/src/lib.rs", // seccomp
+    "tests/allocator/src/lib.rs",  // an allocator
+    "tests/src/lib.rs",            // terminals, TUN devices, intercepted system calls
+];
+
+#[test]
+fn unsafe_code_is_forbidden_except_in_the_listed_crates() {
+    let members = tidy::members(tidy::metadata());
+    let mut without_attribute: Vec<String> =
+        members.into_iter().flat_map(|it| it.crate_roots).collect();
+    without_attribute.retain(|path| {
+        let text = std::fs::read_to_string(tidy::root().join(path)).unwrap();
+        !text.lines().any(|it| it == "#![forbid(unsafe_code)]")
+    });
+    without_attribute.sort();
+    assert_eq!(without_attribute, UNSAFE_ALLOWED_IN, "other crates need `#![forbid(unsafe_code)]`");
+}
+
 /// The module that decides what is synced before a rename, and the two implementations of `Disk` that it calls.
 const RENAMES_ALLOWED_IN: &[&str] = &[
     "actors/runtime/src/env/durable.rs",

@@ -5,6 +5,8 @@
 //! same [`Request`]. A write is planned synchronously against the local state and committed with `Store::propose`.
 //! After a conflict it is planned again against newer state (`commit.rs`).
 
+#![forbid(unsafe_code)]
+
 mod access;
 mod actions;
 pub mod activity;

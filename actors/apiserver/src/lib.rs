@@ -6,6 +6,8 @@
 //! writes state; that is up to kactor-api. rustls is used only in `listener`, `rotation` and `tls*`. `egress` makes the
 //! API server's own outgoing requests.
 
+#![forbid(unsafe_code)]
+
 mod actor_metrics;
 mod admin_backend;
 mod api_server;

@@ -6,6 +6,7 @@
 //! controllers need; complete objects stay in the store. The crate uses no clock and no IO, except for the `reflector`
 //! and `leader` modules, which watch the store.
 
+#![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
 
 pub mod api_services;

@@ -3,6 +3,8 @@
 //! `join_policy` and `membership_policy` are pure functions, `records` stores their data, and the actors do the IO. A
 //! host's permissions follow only from its record, never from what it claims.
 
+#![forbid(unsafe_code)]
+
 pub mod announce_actor;
 pub mod host;
 pub mod hosts_actor;

@@ -4,6 +4,8 @@
 //! and in how the API is served. Nothing that acts on the cluster starts before [`bootstrap`] completes, because
 //! controllers, the scheduler and nodes would be denied by missing RBAC roles and back off.
 
+#![forbid(unsafe_code)]
+
 mod control_plane;
 mod endpoints;
 mod hosts;

@@ -6,6 +6,8 @@
 //!
 //! The `shell` feature enables the modules that need the actor runtime or the API server.
 
+#![forbid(unsafe_code)]
+
 #[cfg(feature = "shell")]
 mod api_client;
 pub mod api_services;

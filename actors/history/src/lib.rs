@@ -6,6 +6,8 @@
 //!                                            -> undo_plan -> undo -> the API, as the caller
 //! ```
 
+#![forbid(unsafe_code)]
+
 mod feed;
 mod frame;
 mod history;

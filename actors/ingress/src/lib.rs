@@ -4,6 +4,8 @@
 //! are pure. `proxy` forwards requests from `listener` (clients) to `upstreams` (backends). `controller` is the IO
 //! layer that `controller_actor` runs when the cluster changes. rustls is only used in `listener` and `tls`.
 
+#![forbid(unsafe_code)]
+
 mod addresses;
 mod annotations;
 mod client;

@@ -8,6 +8,8 @@
 
 #![warn(unreachable_pub)]
 
+#![forbid(unsafe_code)]
+
 #[cfg(feature = "shell")]
 mod api_client;
 mod builtin_plugins;

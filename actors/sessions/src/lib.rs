@@ -7,6 +7,8 @@
 //! the leader, and `lease_actor` renews the nodes' Leases in batches. `streams` and `streams_actor` carry exec, attach,
 //! logs and port-forward to and from the node. `write_limiter` bounds the nodes' concurrent writes.
 
+#![forbid(unsafe_code)]
+
 pub mod call;
 pub mod heartbeats;
 pub mod heartbeats_actor;

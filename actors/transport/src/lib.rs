@@ -4,6 +4,8 @@
 //! address, and what each may send. A certificate grants no permissions. It only authenticates a host, by the key that
 //! the host's name is bound to. A lost connection is reported as `PeerDown`.
 
+#![forbid(unsafe_code)]
+
 mod certificates_actor;
 mod connections_actor;
 mod directory;

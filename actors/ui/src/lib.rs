@@ -1,5 +1,7 @@
 //! The web UI: embeds the files of `web/`, and serves the root cause analysis of `kactor why` to the page.
 
+#![forbid(unsafe_code)]
+
 use kactor_apiserver::{UiFile, UiSessionClient, WebUi};
 use kactor_json::{Value, json};
 use kactor_streams::BoxFuture;

@@ -1,5 +1,7 @@
 //! Finds the root cause of an object's state and what would fix it, by reading objects and Events from the API.
 
+#![forbid(unsafe_code)]
+
 mod admission;
 mod cluster;
 mod conditions;

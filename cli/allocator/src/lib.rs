@@ -6,6 +6,8 @@
 //! mimalloc disables transparent huge pages for the process, because each huge page would add 2 MiB to every container
 //! shim; they are enabled again for containers (`shim/execute.rs`).
 
+#![forbid(unsafe_code)]
+
 pub use mimalloc::collect;
 
 #[global_allocator]

@@ -3,6 +3,8 @@
 //! The decisions about a pod are in `kactor-pod`, and the traits through which the agent reaches the control plane and
 //! the network are in `kactor-interfaces`. The README shows how the modules depend on each other.
 
+#![forbid(unsafe_code)]
+
 pub mod action;
 pub mod agent_actor;
 mod api;

@@ -7,6 +7,8 @@
 //! watch on an unresponsive host restarts on another host instead of hanging. After a failed connection attempt, a host
 //! is tried last for a while.
 
+#![forbid(unsafe_code)]
+
 pub mod balancer;
 mod forward;
 pub mod proxy;

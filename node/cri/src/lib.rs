@@ -5,6 +5,8 @@
 //! everything is on one host, the driver handles these itself. All pod state is stored in sandbox and container
 //! annotations, so a new agent recovers it from the runtime.
 
+#![forbid(unsafe_code)]
+
 mod api;
 mod config;
 mod driver;

@@ -4,6 +4,8 @@
 //! pods and reverses that. `state` records what is staged and published, on disk, so that it survives a restart. Which
 //! pod needs which volume, and the related API objects, are the agent's concern.
 
+#![forbid(unsafe_code)]
+
 mod checkpoint;
 mod driver;
 mod manager;

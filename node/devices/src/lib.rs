@@ -6,6 +6,8 @@
 //! allocations survive a restart (`state`). The agent handles the API objects and applies a container's
 //! `ContainerRunOptions`. `pod_resources` serves the PodResources API.
 
+#![forbid(unsafe_code)]
+
 mod device_manager;
 mod device_pool;
 mod dra_manager;

@@ -4,6 +4,8 @@
 //! pod state is stored in container labels, so a new agent recovers it from dockerd. dockerd stores the containers'
 //! output, and `logs` copies it entry by entry to the CRI log files.
 
+#![forbid(unsafe_code)]
+
 mod config;
 mod driver;
 mod engine;

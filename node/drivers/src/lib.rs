@@ -5,6 +5,8 @@
 //! `status`. Every driver passes the conformance tests in `suite`. A driver never ignores an unsupported field: it
 //! returns an error that names the field.
 
+#![forbid(unsafe_code)]
+
 pub mod capabilities;
 pub mod cgroups;
 pub mod cpu_set;

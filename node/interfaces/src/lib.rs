@@ -3,6 +3,8 @@
 //! They are traits, so that hollow nodes, the simulator and tests can substitute them, and they are in their own crate,
 //! so that `kactor-network` and `kactor-kubelet` do not depend on the agent.
 
+#![forbid(unsafe_code)]
+
 mod control_plane;
 mod disk_usage;
 mod host_network;

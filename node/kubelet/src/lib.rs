@@ -6,6 +6,8 @@
 //! /proc (`sample`, `host_stats`). Reference: kubernetes pkg/kubelet/server and
 //! staging/src/k8s.io/kubelet/pkg/apis/stats/v1alpha1.
 
+#![forbid(unsafe_code)]
+
 pub mod auth;
 mod configz;
 mod disk_usage;

@@ -5,6 +5,8 @@
 //! discovers plugins that register themselves, `checkpoint` persists the node's state about them, and `versioned`
 //! versions those files.
 
+#![forbid(unsafe_code)]
+
 mod authority;
 mod call;
 pub mod checkpoint;

@@ -1,5 +1,7 @@
 //! The node's model of a pod: its spec, its state machine and its status. Nothing here performs I/O or reads a clock.
 
+#![forbid(unsafe_code)]
+
 pub mod action_outcome;
 pub mod admission;
 pub mod allocation;

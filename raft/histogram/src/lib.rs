@@ -1,5 +1,7 @@
 //! The part of the `base2histogram` API that openraft uses, without the original's lookup tables. See README.md.
 
+#![forbid(unsafe_code)]
+
 use std::fmt;
 use std::marker::PhantomData;
 

@@ -3,6 +3,8 @@
 //! `ClusterState::apply(index, Command) -> ApplyResult` is total and deterministic: replicas that applied the same
 //! commands are equal, and no command causes a panic. Snapshot formats and their migrations are in `snapshot.rs`.
 
+#![forbid(unsafe_code)]
+
 mod body_copy;
 mod checksum;
 mod command;

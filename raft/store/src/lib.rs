@@ -4,6 +4,8 @@
 //! Readers take a short read lock and share bytes. Changes are routed by key, so they wake only the matching watchers.
 //! The log is either openraft (`kactor-replica`) or `InMemoryLog`; both use the same apply code.
 
+#![forbid(unsafe_code)]
+
 mod hub;
 mod in_memory_log;
 mod key_index;

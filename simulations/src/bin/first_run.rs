@@ -1,6 +1,8 @@
 //! Prints the trace of the `first_run` simulation for one seed. The determinism test compares the output of two
 //! processes.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 fn main() -> ExitCode {

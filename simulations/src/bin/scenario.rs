@@ -1,5 +1,7 @@
 //! Runs one built-in scenario and prints its result and trace, for the determinism tests.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 use kactor_simulations::scenario::{RunConfig, Scenario, run};

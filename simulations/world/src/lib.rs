@@ -3,6 +3,8 @@
 //! One seed determines the entire run. The code under test is the unmodified production code, running on a simulated
 //! `Env`.
 
+#![forbid(unsafe_code)]
+
 mod clock;
 pub mod disk;
 pub mod duration_range;

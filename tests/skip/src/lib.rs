@@ -3,6 +3,8 @@
 //! Rust's test harness has no way to skip a test at run time: a test that returns early prints `ok`. So a skip is
 //! written straight to standard error, which the harness does not capture, and `tests/run` counts those lines.
 
+#![forbid(unsafe_code)]
+
 use std::io::Write as _;
 
 /// A kernel feature that the CI machine may lack. `tests/vm/run` runs the tests that need one.

@@ -4,6 +4,8 @@
 //! worst-case cost, and `evaluate` runs it on borrowed JSON values within a cost budget. The crate does no IO and its
 //! work is bounded: any input either compiles or returns an error.
 
+#![forbid(unsafe_code)]
+
 mod bindings;
 mod budget;
 mod checked_type;

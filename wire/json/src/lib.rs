@@ -3,6 +3,8 @@
 //! [`Value`] has the interface and the text form of `serde_json::Value`, but is cheaper to build, clone and compare:
 //! short strings are inline, and a [`Map`] is one allocation that its clones share until one of them changes.
 
+#![forbid(unsafe_code)]
+
 // kactor-api includes `arbitrary.rs` too, so that file names this crate as others do.
 #[cfg(test)]
 extern crate self as kactor_json;

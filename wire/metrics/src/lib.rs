@@ -1,5 +1,7 @@
 //! Writes metrics pages in the Prometheus text format.
 
+#![forbid(unsafe_code)]
+
 mod histogram;
 mod page;
 

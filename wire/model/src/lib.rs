@@ -4,6 +4,8 @@
 //! strategies, so the node can use it without depending on `kactor-objects`. Behavior and messages follow Kubernetes
 //! 1.36.
 
+#![forbid(unsafe_code)]
+
 pub mod csi_names;
 pub mod field_error;
 pub mod fuzz;

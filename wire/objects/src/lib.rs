@@ -5,6 +5,8 @@
 //! through the same steps (`writes`). To add a kind, add an entry and its functions. Behavior and messages follow
 //! Kubernetes 1.36.
 
+#![forbid(unsafe_code)]
+
 pub mod admission;
 pub mod admission_cel;
 mod annotations;

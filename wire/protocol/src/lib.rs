@@ -4,6 +4,8 @@
 //! acts on them. Released structs never change (see README.md): bincode cannot skip unknown fields, so a changed struct
 //! must be a new message. Only `codec.rs` uses bincode.
 
+#![forbid(unsafe_code)]
+
 pub mod address;
 pub mod certificates;
 pub mod cluster;

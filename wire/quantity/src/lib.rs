@@ -6,6 +6,8 @@
 //! upstream, so a non-zero request never becomes zero. The canonical form has no fraction and uses the largest suffix
 //! that keeps the number an integer.
 
+#![forbid(unsafe_code)]
+
 use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;

@@ -13,6 +13,8 @@
 //!
 //! Separately, [`packet_tunnel`] carries encrypted pod traffic.
 
+#![forbid(unsafe_code)]
+
 mod connection;
 mod dial;
 mod duplicate_hosts;

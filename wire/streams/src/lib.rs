@@ -7,6 +7,8 @@
 //!
 //! Invariant: a peer cannot make a decoder panic or a buffer grow beyond the `*_MAX` constants.
 
+#![forbid(unsafe_code)]
+
 pub mod fuzz;
 pub mod handshake;
 pub mod node_streams;

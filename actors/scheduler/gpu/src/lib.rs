@@ -4,6 +4,8 @@
 //! It uses only `kactor_scheduler::plugin`. The binary registers it, and a profile uses it if the
 //! `KubeSchedulerConfiguration` enables `Gpu`.
 
+#![forbid(unsafe_code)]
+
 use std::sync::Arc;
 
 use kactor_scheduler::plugin::{

@@ -3,6 +3,8 @@
 //! Nothing in kactor uses this crate, and nothing is added to it except for the old name of a renamed item.
 //! `../gpu/tests/released_names.rs` checks that it is complete.
 
+#![forbid(unsafe_code)]
+
 pub use kactor_cache::{
     ApiService, CertificateRequest, ClusterCache, ClusterCache as ClusterView, ClusterRole,
     Condition, ConfigMap, ControllerRevision, CronJob, CsiNode, CurrentValue,

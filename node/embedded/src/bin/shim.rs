@@ -1,5 +1,7 @@
 //! The shim as a standalone binary. Tests use it because they have no kactor binary to re-execute.
 
+#![forbid(unsafe_code)]
+
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
