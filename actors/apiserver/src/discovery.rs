@@ -303,7 +303,7 @@ fn encode_document(body: &Value) -> EncodedDocument {
     let mut text = serde_json::to_vec(body).expect("a JSON value has only string keys");
     text.push(b'\n');
     let digest = ring::digest::digest(&ring::digest::SHA256, &text);
-    let etag = digest.as_ref().iter().map(|it| format!("{it:02X}")).collect();
+    let etag = hex::encode_upper(digest);
     EncodedDocument { bytes: Bytes::from(text), etag }
 }
 

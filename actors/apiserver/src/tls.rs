@@ -140,9 +140,7 @@ impl ClientCertChecker {
 }
 
 fn credential_id(leaf: &CertificateDer<'_>) -> String {
-    let digest = digest(&SHA256, leaf);
-    let hex: String = digest.as_ref().iter().map(|it| format!("{it:02x}")).collect();
-    format!("X509SHA256={hex}")
+    format!("X509SHA256={}", hex::encode(digest(&SHA256, leaf)))
 }
 
 fn subject(leaf: &CertificateDer<'_>) -> Option<(CertificateSubject, [u8; 32], Timestamp)> {

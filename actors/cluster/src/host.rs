@@ -158,7 +158,7 @@ impl KeyHash {
 
 impl fmt::Display for KeyHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|it| write!(f, "{it:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -172,14 +172,9 @@ impl FromStr for KeyHash {
     type Err = KeyHashError;
 
     fn from_str(text: &str) -> Result<Self, KeyHashError> {
-        let error = || KeyHashError { text: text.chars().take(80).collect() };
-        if text.len() != 64 || !text.bytes().all(|it| it.is_ascii_hexdigit()) {
-            return Err(error());
-        }
         let mut hash = [0; 32];
-        for (index, byte) in hash.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| error())?;
-        }
+        hex::decode_to_slice(text, &mut hash)
+            .map_err(|_| KeyHashError { text: text.chars().take(80).collect() })?;
         Ok(Self(hash))
     }
 }

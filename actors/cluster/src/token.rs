@@ -41,12 +41,12 @@ pub struct JoinTokenError {
 
 impl Token {
     pub fn generate(env: &Env, ca: KeyHash) -> Self {
-        let hex = |n_bytes: usize| {
+        let random_hex = |n_bytes: usize| {
             let mut bytes = vec![0; n_bytes];
             env.entropy.fill(&mut bytes);
-            bytes.iter().map(|it| format!("{it:02x}")).collect()
+            hex::encode(bytes)
         };
-        Self { id: hex(ID_BYTES), secret: hex(SECRET_BYTES), ca }
+        Self { id: random_hex(ID_BYTES), secret: random_hex(SECRET_BYTES), ca }
     }
 
     /// The hash that is stored in the token's record.

@@ -20,8 +20,7 @@ impl Digest {
     }
 
     fn from_hash(hash: &[u8]) -> Self {
-        let hex: String = hash.iter().map(|it| format!("{it:02x}")).collect();
-        Self(format!("sha256:{hex}"))
+        Self(format!("sha256:{}", hex::encode(hash)))
     }
 
     pub fn as_str(&self) -> &str {

@@ -93,9 +93,7 @@ impl NetworkNames {
 }
 
 fn digest(text: &str, len: usize) -> String {
-    let hex: String =
-        Sha256::digest(text.as_bytes()).iter().map(|it| format!("{it:02x}")).collect();
-    hex[..len].to_owned()
+    hex::encode(Sha256::digest(text.as_bytes()))[..len].to_owned()
 }
 
 #[cfg(test)]

@@ -246,7 +246,7 @@ impl SnapshotFileParser {
             let reason = "SHA-256 mismatch, or the end is missing".to_owned();
             return Err(SnapshotContentError::Corrupt { reason });
         }
-        let sha256 = self.file_hash.finalize().iter().map(|it| format!("{it:02x}")).collect();
+        let sha256 = hex::encode(self.file_hash.finalize());
         Ok(SnapshotFileInfo { header, n_bytes, sha256 })
     }
 }

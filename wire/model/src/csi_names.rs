@@ -2,8 +2,6 @@
 //!
 //! Upstream: pkg/volume/csi `getAttachmentName`, pkg/volume/util `GetUniqueVolumeName`.
 
-use std::fmt::Write;
-
 use sha2::{Digest, Sha256};
 
 /// The name of the VolumeAttachment for a volume and a node.
@@ -31,11 +29,7 @@ pub fn split_unique_volume_name(volume: &str) -> Option<(&str, &str)> {
 pub fn hash(strings: &[&str]) -> String {
     let mut hash = Sha256::new();
     strings.iter().for_each(|it| hash.update(it.as_bytes()));
-    let mut hex = String::with_capacity(64);
-    for byte in hash.finalize() {
-        write!(hex, "{byte:02x}").expect("writing to a String cannot fail");
-    }
-    hex
+    hex::encode(hash.finalize())
 }
 
 #[cfg(test)]

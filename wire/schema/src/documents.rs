@@ -252,7 +252,7 @@ impl ApiDocuments {
         for entry in [&aggregated.paths, &aggregated.definitions] {
             hasher.update(serde_json::to_vec(entry).expect("serializing a JSON value cannot fail"));
         }
-        let etag = hex_digest(hasher);
+        let etag = hex::encode_upper(hasher.finalize());
         match previous.filter(|it| it.etag == etag) {
             Some(it) => it.clone(),
             None => self.generate_v2(etag, aggregated, encoding),
@@ -309,11 +309,7 @@ fn hash(kinds: &[ServedKind]) -> String {
     let mut hash = Sha256::new();
     hash.update(&*SOURCES);
     hash.update(serde_json::to_vec(kinds).expect("serializing served kinds cannot fail"));
-    hex_digest(hash)
-}
-
-fn hex_digest(hash: Sha256) -> String {
-    hash.finalize().iter().map(|byte| format!("{byte:02X}")).collect()
+    hex::encode_upper(hash.finalize())
 }
 
 fn group_version_path(group: &str, version: &str) -> String {

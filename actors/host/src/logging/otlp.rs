@@ -265,7 +265,7 @@ mod tests {
         ];
         let mut resource = resource("n1");
         resource.attributes.truncate(1);
-        let hex: String = encode(&resource, spans).iter().map(|it| format!("{it:02x}")).collect();
+        let hex = hex::encode(encode(&resource, spans));
         assert_eq!(hex, include_str!("otlp_request.hex").trim());
     }
 

@@ -70,7 +70,7 @@ pub fn sha256(mut file: impl Read) -> io::Result<String> {
             len => hasher.update(&buffer[..len]),
         }
     }
-    Ok(hasher.finish().as_ref().iter().map(|it| format!("{it:02x}")).collect())
+    Ok(hex::encode(hasher.finish()))
 }
 
 pub(super) fn open(path: &Path) -> anyhow::Result<File> {

@@ -37,7 +37,7 @@ pub(super) struct BackendState {
 /// client connects to.
 pub(super) fn cookie_value(source: &str, endpoint: SocketAddr) -> String {
     let hash = digest(&SHA256, format!("{source} {endpoint}").as_bytes());
-    hash.as_ref()[..12].iter().map(|it| format!("{it:02x}")).collect()
+    hex::encode(&hash.as_ref()[..12])
 }
 
 #[derive(Clone, Copy)]

@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn gratuitous_arp_targets_sender_address() {
         let frame = gratuitous_arp([2, 0, 0, 0, 0, 7], Ipv4Addr::new(192, 0, 2, 65));
-        let hex: String = frame.iter().map(|it| format!("{it:02x}")).collect();
+        let hex = hex::encode(frame);
         assert_eq!(
             hex,
             "ffffffffffff020000000007080600010800060400010200000000\

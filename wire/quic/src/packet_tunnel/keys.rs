@@ -30,12 +30,8 @@ pub struct PublicKey([u8; 32]);
 
 impl PublicKey {
     pub fn parse(text: &str) -> Option<Self> {
-        let digits = text.strip_prefix(TEXT_PREFIX).filter(|it| it.len() == 64)?;
-        let mut digits = digits.chars().map(|it| it.to_digit(16));
         let mut out = [0; 32];
-        for byte in &mut out {
-            *byte = u8::try_from(digits.next()?? << 4 | digits.next()??).ok()?;
-        }
+        hex::decode_to_slice(text.strip_prefix(TEXT_PREFIX)?, &mut out).ok()?;
         Some(Self(out))
     }
 
@@ -47,8 +43,7 @@ impl PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(TEXT_PREFIX)?;
-        self.0.iter().try_for_each(|it| write!(f, "{it:02x}"))
+        write!(f, "{TEXT_PREFIX}{}", hex::encode(self.0))
     }
 }
 

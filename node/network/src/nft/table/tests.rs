@@ -57,10 +57,7 @@ fn encoding_matches_golden_bytes() {
     let mut batch = NftBatch::ipv4();
     write(&rules(), &mut batch);
     let bytes = batch.finish().bytes;
-    let lines: Vec<String> = bytes
-        .chunks(32)
-        .map(|line| line.iter().map(|it| format!("{it:02x}")).collect::<String>())
-        .collect();
+    let lines: Vec<String> = bytes.chunks(32).map(hex::encode).collect();
     expect_file!["golden.txt"].assert_eq(&(lines.join("\n") + "\n"));
 }
 

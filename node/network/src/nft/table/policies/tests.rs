@@ -49,10 +49,7 @@ fn encode(policies: &PolicyRules) -> Vec<u8> {
 
 #[test]
 fn encoding_matches_golden_bytes() {
-    let lines: Vec<String> = encode(&policies())
-        .chunks(32)
-        .map(|line| line.iter().map(|it| format!("{it:02x}")).collect::<String>())
-        .collect();
+    let lines: Vec<String> = encode(&policies()).chunks(32).map(hex::encode).collect();
     expect_file!["golden.txt"].assert_eq(&(lines.join("\n") + "\n"));
 }
 
