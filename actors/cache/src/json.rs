@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use kactor_model::json::segments;
 use kactor_protocol::Timestamp;
+use kactor_protocol::fnv;
 use serde_json::Value;
 
 /// The value at a pointer or at a dotted path. It may be an explicit `null`.
@@ -69,12 +70,10 @@ pub fn canonical(root: &Value) -> Vec<u8> {
 
 /// 64-bit FNV-1a hash, stable across hosts and versions.
 pub fn fingerprint(bytes: &[u8]) -> u64 {
-    extend_fingerprint(0xcbf2_9ce4_8422_2325, bytes)
+    fnv::hash_64(bytes)
 }
 
 /// Continues the hash `previous` with more bytes.
 pub fn extend_fingerprint(previous: u64, bytes: &[u8]) -> u64 {
-    bytes
-        .iter()
-        .fold(previous, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
+    fnv::extend_64(previous, bytes)
 }

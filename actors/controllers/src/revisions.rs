@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use kactor_cache::{ClusterCache, ControllerRevision, PodTemplate};
+use kactor_protocol::fnv;
 use serde_json::json;
 
 use crate::owner::{self, ClaimResult, ControllerRefManager};
@@ -105,10 +106,7 @@ pub(crate) fn template_hash(template: &PodTemplate, collision_count: Option<i64>
     if let Some(count) = collision_count {
         bytes.extend_from_slice(&count.to_le_bytes());
     }
-    let hash = bytes
-        .iter()
-        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
-    owner::safe_encode(hash)
+    owner::safe_encode(fnv::hash_32(&bytes))
 }
 
 /// Deletes the oldest `n_surplus` unused revisions.

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use kactor_protocol::fnv;
 use kactor_runtime::env::durable;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -416,12 +417,7 @@ pub fn is_backup_dir_name(name: &str) -> bool {
 /// Returns a short, stable hash of the data directory's path. It distinguishes the host resources (such as network
 /// interfaces) of several kactor processes on one host.
 pub fn data_dir_id(dir: &DataDir) -> String {
-    // FNV-1a is stable across releases, unlike the standard library's hashers.
-    let path = dir.root().to_string_lossy();
-    let hash = path
-        .bytes()
-        .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    format!("{hash:08x}")
+    format!("{:08x}", fnv::hash_32(dir.root().to_string_lossy().as_bytes()))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kactor_protocol::fnv;
 use kactor_runtime::env::{Env, OpenMode};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -261,9 +262,7 @@ fn simulated_image(reference: &str) -> Image {
     // A realistic ID that is stable for a reference: FNV-1a, spread over 32 bytes.
     let mut id = String::from("sha256:");
     for part in 0_u64..4 {
-        let hash = reference.bytes().fold(0xcbf2_9ce4_8422_2325 ^ part, |hash: u64, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let hash = fnv::extend_64(fnv::OFFSET_BASIS_64 ^ part, reference.as_bytes());
         id.push_str(&format!("{hash:016x}"));
     }
     Image {

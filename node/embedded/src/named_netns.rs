@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, mount_bind, mount_bind_recursive, mount_change};
 
+use kactor_protocol::fnv;
+
 use crate::layout::PodLayout;
 
 const NETNS_DIR: &str = "/run/netns";
@@ -19,11 +21,8 @@ const NETNS_DIR: &str = "/run/netns";
 /// Returns the entry's path. It is derived from the pod's run directory, because several kactor nodes on a host share
 /// `/run/netns` and their static pods may have the same UID.
 pub fn path(pod: &PodLayout) -> PathBuf {
-    // FNV-1a, which unlike the standard library's hasher is the same in every release.
-    let bytes = pod.run_dir.components().flat_map(|it| it.as_os_str().as_bytes());
-    let hash = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-    });
+    let components = pod.run_dir.components().map(|it| it.as_os_str().as_bytes());
+    let hash = components.fold(fnv::OFFSET_BASIS_64, fnv::extend_64);
     Path::new(NETNS_DIR).join(format!("kactor-{hash:016x}"))
 }
 

@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use kactor_protocol::fnv;
 use parking_lot::Mutex;
 
 mod kernel;
@@ -156,8 +157,7 @@ fn clear_limit(projects: &impl ProjectQuotaOps, candidates: &[u32]) -> io::Resul
 /// (FNV-1a) must never change.
 fn candidate_ids(dir: &Path) -> Vec<u32> {
     let name = dir.file_name().unwrap_or_default().as_encoded_bytes();
-    let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-    let hash = |index: u8| [index].iter().chain(name).fold(0x811c_9dc5, step);
+    let hash = |index: u8| fnv::hash_32(&[&[index], name].concat());
     (0..CANDIDATES_MAX).map(|index| FIRST_ID + hash(index) % N_IDS).collect()
 }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kactor_protocol::fnv;
 use kactor_runtime::env::Entropy;
 use parking_lot::Mutex;
 
@@ -17,10 +18,7 @@ pub struct SimRng {
 impl SimRng {
     /// Creates the stream `name` for `seed`.
     pub fn new(seed: u64, name: &str) -> Self {
-        // FNV-1a, which only has to distinguish names.
-        let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let hash = fnv::hash_64(name.as_bytes());
         Self { state: Arc::new(Mutex::new(seed.wrapping_mul(0xd134_2543_de82_ef95) ^ hash)) }
     }
 

@@ -23,6 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_protocol::fnv;
 use parking_lot::{Mutex, MutexGuard};
 
 mod line;
@@ -50,7 +51,7 @@ struct TraceBuffer {
 
 impl Default for TraceBuffer {
     fn default() -> Self {
-        Self { lines: Vec::new(), n_details: 0, n_omitted: 0, hash: 0xcbf2_9ce4_8422_2325 }
+        Self { lines: Vec::new(), n_details: 0, n_omitted: 0, hash: fnv::OFFSET_BASIS_64 }
     }
 }
 
@@ -67,9 +68,7 @@ impl Trace {
     pub fn write(&self, at: Duration, event: impl fmt::Display) {
         let line = format_line(at, event);
         let mut buffer = self.lock();
-        for byte in line.bytes().chain([b'\n']) {
-            buffer.hash = (buffer.hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        }
+        buffer.hash = fnv::extend_64(fnv::extend_64(buffer.hash, line.as_bytes()), b"\n");
         if buffer.lines.len() - buffer.n_details < LINES_MAX {
             buffer.lines.push(line);
         } else {

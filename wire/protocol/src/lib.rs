@@ -11,6 +11,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod codec;
 mod error_chain;
+pub mod fnv;
 pub mod frame;
 pub mod fuzz;
 pub mod ids;

@@ -1,12 +1,11 @@
 //! Shuffle sharding: each flow is dealt a hand of queues, so that a heavy flow rarely fills all queues of another.
 
+use kactor_protocol::fnv;
+
 /// The hash that a flow's hand is dealt from. It is the same on every host.
 pub(crate) fn hash(schema: &str, distinguisher: &str) -> u64 {
     // FNV-1a, followed by the splitmix64 finalizer to improve the low bits.
-    let bytes = schema.bytes().chain([0]).chain(distinguisher.bytes());
-    let mut hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
+    let mut hash = fnv::hash_64(&[schema.as_bytes(), distinguisher.as_bytes()].join(&0));
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     hash ^ (hash >> 31)

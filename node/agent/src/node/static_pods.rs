@@ -11,6 +11,7 @@ use kactor_model::well_known::MIRROR_POD_ANNOTATION;
 use kactor_pod::admission::placement::{NODE_AFFINITY_REASON, NodeConstraints};
 use kactor_pod::spec::Pod;
 use kactor_pod::termination::{NODE_SHUTDOWN_REASON, TERMINATED_REASON};
+use kactor_protocol::fnv;
 
 const CONFIG_HASH_ANNOTATION: &str = "kubernetes.io/config.hash";
 const CONFIG_SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";
@@ -191,9 +192,7 @@ fn string_field<'a>(object: &'a Value, field: &str) -> &'a str {
 
 /// FNV-1a. It must be stable across releases, or an upgrade would restart every static pod.
 fn hash(text: &str) -> String {
-    let offset_basis = 0xcbf2_9ce4_8422_2325_u64;
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
-    format!("{:016x}", text.bytes().fold(offset_basis, step))
+    format!("{:016x}", fnv::hash_64(text.as_bytes()))
 }
 
 #[cfg(test)]
