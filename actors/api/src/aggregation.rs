@@ -10,6 +10,7 @@ use kactor_json::{Value, json};
 use kactor_objects::json;
 use kactor_objects::status::{Status, StatusReason};
 use kactor_protocol::time::Deadline;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::IgnoredAny;
 
 use crate::api::Api;
@@ -248,13 +249,7 @@ fn error_status(response: &EgressResponse) -> Status {
 
 /// Percent-encodes a path segment or a query value.
 fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'-' | b'.' | b'_' | b'~' | b'*' => out.push(char::from(byte)),
-            it if it.is_ascii_alphanumeric() => out.push(char::from(it)),
-            it => out.push_str(&format!("%{it:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'*');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -6,8 +6,7 @@
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-
-use crate::route_table::push_escaped;
+use percent_encoding::percent_encode_byte;
 
 const PLACEHOLDER: u8 = b'_';
 /// Maximum replacements in one target. Further bytes are left for hyper to validate.
@@ -108,7 +107,7 @@ impl Replacements {
         let mut escaped = String::new();
         for &byte in &raw {
             match needs_escape(byte) {
-                true => push_escaped(&mut escaped, byte),
+                true => escaped.push_str(percent_encode_byte(byte)),
                 false => escaped.push(char::from(byte)),
             }
         }

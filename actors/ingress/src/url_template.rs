@@ -3,8 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use http::Uri;
-
-use crate::route_table::push_escaped;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 /// The variables that stand for the request's host.
 const HOST_VARIABLES: [&str; 3] = ["$host", "$http_host", "$best_http_host"];
@@ -60,14 +59,9 @@ pub(crate) fn expand(template: &str, variables: &Variables<'_>) -> Option<String
 
 /// Escapes everything but the unreserved characters of RFC 3986.
 pub(crate) fn escape(text: &[u8]) -> String {
-    let mut escaped = String::new();
-    for &byte in text {
-        match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            true => escaped.push(char::from(byte)),
-            false => push_escaped(&mut escaped, byte),
-        }
-    }
-    escaped
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    percent_encode(text, ESCAPED).to_string()
 }
 
 /// Returns the URL for a sample request, if the template gives an HTTP or HTTPS URL.

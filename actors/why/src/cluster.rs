@@ -4,6 +4,7 @@ use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
 use parking_lot::Mutex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// The most objects that are read from one list.
 pub(crate) const LIST_ITEMS_MAX: usize = 500;
@@ -67,7 +68,9 @@ impl<'a> ApiResourceType<'a> {
 
 /// Percent-encodes a path segment or a query value.
 fn encode(text: &str) -> String {
-    form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 pub(crate) enum Lookup {

@@ -14,6 +14,7 @@ use kactor_runtime::env::Env;
 use kactor_streams::query::Query;
 use kactor_volumes::confined_dir::{ConfinedDir, proc_fd_path};
 use nix::errno::Errno;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::error::KubeletApiError;
 use crate::reply::{self, KubeletResponse};
@@ -146,14 +147,9 @@ fn render(path: &NodeLogPath, listing: &DirectoryListing) -> String {
 
 /// Also encodes colons, so that a name cannot become a URL scheme.
 fn percent_encode(name: &str) -> String {
-    let mut encoded = String::new();
-    for byte in name.bytes() {
-        match byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
-            true => encoded.push(char::from(byte)),
-            false => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+    utf8_percent_encode(name, ESCAPED).to_string()
 }
 
 /// Also escapes control characters, because `kubectl get --raw` prints the page to a terminal.

@@ -1,5 +1,7 @@
 //! URL query parsing. Parameters are decoded once and keep their order and repetitions (`command=ls&command=-l`).
 
+use percent_encoding::percent_decode_str;
+
 /// Name-value pairs. The size limit of the request head bounds their number.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query {
@@ -59,32 +61,11 @@ pub enum PlusDecoding {
 
 /// Percent-decodes `text`. Invalid escapes are left as they are; invalid UTF-8 becomes U+FFFD.
 pub fn decode(text: &str, plus: PlusDecoding) -> String {
-    if !text.contains(['%', '+']) {
-        return text.to_owned();
-    }
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&first, after)) = rest.split_first() {
-        rest = after;
-        match first {
-            b'+' if plus == PlusDecoding::Space => out.push(b' '),
-            b'%' => match parse_escape(after) {
-                Some(byte) => {
-                    out.push(byte);
-                    rest = &after[2..];
-                }
-                None => out.push(b'%'),
-            },
-            byte => out.push(byte),
-        }
-    }
-    String::from_utf8(out)
-        .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
-}
-
-fn parse_escape(after: &[u8]) -> Option<u8> {
-    let digit = |index: usize| after.get(index).and_then(|it| char::from(*it).to_digit(16));
-    u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+    let text = match plus {
+        PlusDecoding::Space if text.contains('+') => &text.replace('+', " "),
+        _ => text,
+    };
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 #[cfg(test)]

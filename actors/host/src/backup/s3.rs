@@ -13,6 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use kactor_apiserver::{system_roots_pem, tls_client_config};
 use kactor_cluster::host::KeyHash;
 use kactor_runtime::env::Env;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -321,11 +322,9 @@ impl S3Client {
 
 /// Percent-encodes all but slashes and the unreserved characters of RFC 3986, as the signature requires.
 fn encode_path(key: &str) -> String {
-    let encode_byte = |it: u8| match it.is_ascii_alphanumeric() || b"/-._~".contains(&it) {
-        true => char::from(it).to_string(),
-        false => format!("%{it:02X}"),
-    };
-    key.bytes().map(encode_byte).collect()
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+    utf8_percent_encode(key, ESCAPED).to_string()
 }
 
 /// Removes the query from the URL in an error, because it contains the signature and the session token.

@@ -6,8 +6,9 @@ use std::time::Duration;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use ipnet::IpNet;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use crate::route_table::{Pattern, PatternScope, ValueMatch, push_escaped};
+use crate::route_table::{Pattern, PatternScope, ValueMatch};
 use crate::url_template;
 
 const SECONDS_MAX: u32 = 366 * 24 * 3600;
@@ -110,13 +111,8 @@ pub(super) fn path(text: &str) -> Parsed<String> {
 
 pub(super) fn rewrite_target(text: &str) -> Parsed<String> {
     let expected = ExpectedFormat("a path whose only variables are the capture groups $1 to $9");
-    let mut target = String::new();
-    for byte in printable(text)?.bytes() {
-        match byte.is_ascii_graphic() {
-            true => target.push(char::from(byte)),
-            false => push_escaped(&mut target, byte),
-        }
-    }
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b' ');
+    let target = utf8_percent_encode(&printable(text)?, ESCAPED).to_string();
     let mut variables = target.split('$').skip(1);
     let is_valid = target.starts_with(['/', '$'])
         && !target.contains('#')

@@ -5,18 +5,14 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::percent_encode_byte;
+
 /// Certificate authorities fetch ACME challenges over plain HTTP, before the host has a certificate.
 pub const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
 /// Whether the byte needs no percent-encoding in a canonical path.
 fn is_literal(byte: u8) -> bool {
     matches!(byte, b'!' | b'$' | b'&'..=b';' | b'=' | b'@'..=b'[' | b']' | b'_' | b'a'..=b'z' | b'~')
-}
-
-pub fn push_escaped(text: &mut String, byte: u8) {
-    const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-    text.push('%');
-    text.extend([byte >> 4, byte & 15].map(|it| char::from(DIGITS[usize::from(it)])));
 }
 
 /// Decodes escapes, merges slashes, and escapes the bytes that need it. Returns `None` for a malformed escape or NUL.
@@ -35,7 +31,7 @@ pub fn canonical_path(path: &str) -> Option<Cow<'_, str>> {
             0 => return None,
             b'/' if canonical.ends_with('/') => {}
             _ if is_literal(byte) => canonical.push(char::from(byte)),
-            _ => push_escaped(&mut canonical, byte),
+            _ => canonical.push_str(percent_encode_byte(byte)),
         }
     }
     Some(Cow::Owned(canonical))

@@ -1,5 +1,7 @@
 //! URLs, parsed like Go's `net/url`.
 
+use percent_encoding::percent_decode_str;
+
 #[derive(Debug, PartialEq, Eq)]
 pub struct Url {
     pub(crate) scheme: String,
@@ -96,18 +98,11 @@ fn check_host(host: &str) -> Result<(), String> {
 
 /// Percent-decodes a string. Returns `None` if a `%` is not followed by two hex digits.
 pub(crate) fn unescape(text: &str, is_query: bool) -> Option<String> {
-    let mut out = Vec::with_capacity(text.len());
-    let mut bytes = text.bytes();
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'%' => {
-                let high = char::from(bytes.next()?).to_digit(16)?;
-                let low = char::from(bytes.next()?).to_digit(16)?;
-                out.push((high * 16 + low) as u8);
-            }
-            b'+' if is_query => out.push(b' '),
-            other => out.push(other),
-        }
+    let starts_with_two_digits =
+        |it: &str| it.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(starts_with_two_digits) {
+        return None;
     }
-    Some(String::from_utf8_lossy(&out).into_owned())
+    let text = if is_query { &text.replace('+', " ") } else { text };
+    Some(percent_decode_str(text).decode_utf8_lossy().into_owned())
 }
