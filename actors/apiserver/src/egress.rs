@@ -14,8 +14,7 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Body;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use kactor_api::egress::{
     EgressAddress, EgressResponse, EgressTarget, ExtensionRequest, ExtensionServer,
     RESPONSE_BYTES_MAX, SendError,
@@ -26,6 +25,7 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::TraceId;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::http::connect_http1;
 use parking_lot::Mutex;
 
 use crate::api_server::ApiServer;
@@ -355,14 +355,10 @@ impl EgressState {
     }
 
     async fn handshake(&self, stream: Box<dyn Duplex>) -> Result<HttpConnection, RequestError> {
-        let result = http1::handshake(TokioIo::new(stream)).await;
-        let (connection, connection_task) = result?;
-        self.env.spawn(Executor::Http(0), async move {
-            if let Err(error) = connection_task.await {
-                tracing::debug!(error = %ErrorChain(&error), "egress connection closed with an error");
-            }
-        });
-        Ok(connection)
+        let log_error = |error: hyper::Error| {
+            tracing::debug!(error = %ErrorChain(&error), "egress connection closed with an error");
+        };
+        Ok(connect_http1(&self.env, Executor::Http(0), stream, log_error).await?)
     }
 
     fn take_idle(&self, target: &PoolKey) -> Option<HttpConnection> {

@@ -20,6 +20,7 @@ use kactor_api::{Resource, Status, StatusReason};
 use kactor_json::json;
 use kactor_objects::status::GroupResource;
 use kactor_protocol::ErrorChain;
+use kactor_runtime::http::connect_http1;
 use kactor_streams::DialRequest;
 
 use crate::api_server::ApiServer;
@@ -168,16 +169,13 @@ pub(crate) async fn forward(
     (uri, host): (Uri, HeaderValue),
     connection: Box<dyn Duplex>,
 ) -> Result<Reply, Status> {
-    let (mut sender, connection_task) =
-        hyper::client::conn::http1::handshake(TokioIo::new(connection))
-            .await
-            .map_err(unreachable)?;
     let executor = http_request.connection.executor;
-    api_server.env.spawn(executor, async move {
-        if let Err(error) = connection_task.with_upgrades().await {
-            tracing::debug!(error = %ErrorChain(&error), "proxied connection closed with an error");
-        }
-    });
+    let log_error = |error: hyper::Error| {
+        tracing::debug!(error = %ErrorChain(&error), "proxied connection closed with an error");
+    };
+    let mut sender = connect_http1(&api_server.env, executor, connection, log_error)
+        .await
+        .map_err(unreachable)?;
     let is_upgrade = http_request.headers.contains_key(UPGRADE);
     let body =
         http_request.body.take().map_or_else(|| Either::Right(Empty::<Bytes>::new()), Either::Left);

@@ -16,10 +16,10 @@ use futures::{FutureExt, StreamExt, stream};
 use http::header::HOST;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use kactor_api::{MetricsSource, NodeUsage};
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::http::connect_http1;
 use kactor_streams::NodeStreams;
 use parking_lot::Mutex;
 
@@ -134,12 +134,8 @@ impl KubeletScraper {
     async fn fetch(&self, node: &str) -> Result<String, ScrapeError> {
         let nodes = self.nodes.upgrade().ok_or("this host is shutting down")?;
         let connection = nodes.open_kubelet(node.to_owned()).await?;
-        let io = TokioIo::new(duplex(connection));
-        let (mut sender, connection_task) = hyper::client::conn::http1::handshake(io).await?;
-        self.env.spawn(Executor::Control, async move {
-            // Connection errors are reported through the request.
-            let _ = connection_task.await;
-        });
+        let mut sender =
+            connect_http1(&self.env, Executor::Control, duplex(connection), drop).await?;
         let request = Request::get("/metrics/resource").header(HOST, "kubelet");
         let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
         if response.status() != StatusCode::OK {

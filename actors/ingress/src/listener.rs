@@ -20,6 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::http::HyperExecutor;
 use kactor_runtime::watch;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -32,7 +33,6 @@ use crate::proxy::IngressProxy;
 use crate::request_line::Replacements;
 use crate::route_table::Entrypoint;
 use crate::sockets;
-use crate::upstreams::HyperExecutor;
 
 mod client_stream;
 mod handshake;
@@ -252,10 +252,7 @@ impl AcceptLoop {
     }
 
     async fn serve_http(&self, stream: ClientStream, client: &Arc<ClientConnection>) {
-        let builder = http_builder(HyperExecutor {
-            env: self.env.clone(),
-            executor: Executor::Http(client.executor),
-        });
+        let builder = http_builder(HyperExecutor::new(&self.env, Executor::Http(client.executor)));
         let service = service_fn(|request: Request<Incoming>| {
             let replacements = if request.version() == Version::HTTP_2 {
                 client.scanner().stop();

@@ -19,6 +19,7 @@ use hyper::client::conn::{TrySendError, http2};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::http::HyperExecutor;
 use parking_lot::Mutex;
 
 pub(crate) use self::connect::{Stream, UpstreamEndpoint, connect};
@@ -190,8 +191,7 @@ impl Upstreams {
         endpoint: UpstreamEndpoint<'_>,
     ) -> io::Result<http2::SendRequest<RequestBody>> {
         let stream = connect(&self.env, &self.batcher, endpoint).await?;
-        let mut builder =
-            http2::Builder::new(HyperExecutor { env: self.env.clone(), executor: self.executor });
+        let mut builder = http2::Builder::new(HyperExecutor::new(&self.env, self.executor));
         builder
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)
@@ -320,21 +320,5 @@ impl Drop for UpstreamBody {
         {
             pool.check_in(connection);
         }
-    }
-}
-
-/// Runs hyper's background tasks on an `Env` executor.
-#[derive(Clone)]
-pub(crate) struct HyperExecutor {
-    pub env: Env,
-    pub executor: Executor,
-}
-
-impl<F> hyper::rt::Executor<F> for HyperExecutor
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    fn execute(&self, future: F) {
-        self.env.spawn(self.executor, future);
     }
 }

@@ -7,6 +7,7 @@ mod actor_ref;
 mod cell;
 mod disk;
 pub mod env;
+pub mod http;
 mod inspect;
 mod local_task_set;
 mod mailbox;

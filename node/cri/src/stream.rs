@@ -10,10 +10,10 @@ use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::Full;
-use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kactor_drivers::{DriverError, ExecSession, SessionWindow, Terminal, WindowSize};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::http::connect_http1;
 use kactor_runtime::watch;
 use kactor_streams::spdy::{Spdy, SpdyError, SpdyEvent, SpdyHeaders, SpdyStreamId};
 use serde_json::Value;
@@ -108,11 +108,8 @@ async fn connect(env: &Env, url: &str) -> Result<UpgradedConnection, DriverError
         reason: it.to_string(),
     };
     let socket = TcpStream::connect(addr).await.map_err(|it| unreachable(&it))?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(socket)).await.map_err(|it| unreachable(&it))?;
-    env.spawn(Executor::Node, async move {
-        let _ = connection.with_upgrades().await; // The reader of the stream sees any connection error.
-    });
+    let mut sender =
+        connect_http1(env, Executor::Node, socket, drop).await.map_err(|it| unreachable(&it))?;
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)

@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use kactor_drivers::DriverError;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::http::connect_http1;
 use tokio::net::UnixStream;
 
 use crate::engine::DockerEngine;
@@ -65,11 +65,9 @@ async fn send(
         DockerStreamError::Unreachable(engine.unreachable_error(ErrorChain(it).to_string()))
     };
     let socket = UnixStream::connect(&engine.socket).await.map_err(|it| connection_error(&it))?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(socket)).await.map_err(|it| connection_error(&it))?;
-    env.spawn(Executor::Node, async move {
-        let _ = connection.with_upgrades().await; // The stream's reader sees any error.
-    });
+    let mut sender = connect_http1(env, Executor::Node, socket, drop)
+        .await
+        .map_err(|it| connection_error(&it))?;
     let version = engine.docker.client_version();
     let uri = format!("/v{}.{}{path}", version.major_version, version.minor_version);
     let mut request = Request::builder().method(&method).uri(uri).header("Host", "docker");

@@ -10,9 +10,9 @@ use http::{HeaderMap, Method, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
-use hyper_util::rt::TokioIo;
 use kactor_runtime::ErrorChain;
 use kactor_runtime::env::{Env, Executor, TaskHandle};
+use kactor_runtime::http::connect_http2;
 use prost::Message;
 use tokio::net::UnixStream;
 
@@ -65,21 +65,6 @@ impl GrpcCallError {
 pub struct PluginClient {
     env: Env,
     socket: PathBuf,
-}
-
-/// Runs hyper's connection tasks on the node executor. They end with the connection.
-#[derive(Clone)]
-pub(crate) struct NodeExecutor(pub(crate) Env);
-
-impl<F> hyper::rt::Executor<F> for NodeExecutor
-where
-    F: Future + Send + 'static,
-{
-    fn execute(&self, task: F) {
-        self.0.spawn(Executor::Node, async move {
-            task.await;
-        });
-    }
 }
 
 /// Closes the connection when the call finishes or is canceled.
@@ -172,13 +157,10 @@ impl PluginClient {
     ) -> Result<OpenResponse, GrpcCallError> {
         let stream =
             UnixStream::connect(&self.socket).await.map_err(|it| self.unreachable_error(&it))?;
-        let (mut sender, connection) =
-            http2::handshake(NodeExecutor(self.env.clone()), TokioIo::new(stream))
-                .await
-                .map_err(|it| self.unreachable_error(&ErrorChain(&it)))?;
-        let connection = ConnectionGuard(self.env.spawn(Executor::Node, async move {
-            let _ = connection.await; // Connection errors are reported to the caller through the response.
-        }));
+        let (mut sender, connection) = connect_http2(&self.env, Executor::Node, stream)
+            .await
+            .map_err(|it| self.unreachable_error(&ErrorChain(&it)))?;
+        let connection = ConnectionGuard(connection);
         let request = http::Request::builder()
             .method(Method::POST)
             .uri(format!("http://localhost{method}"))

@@ -17,13 +17,13 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kactor_runtime::env::{BoxFuture, Env, Executor};
+use kactor_runtime::http::HyperExecutor;
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 
 use crate::authority;
-use crate::call::NodeExecutor;
 use crate::frame::{GrpcCode, MESSAGE_BYTES_MAX, decode_frame, encode_frame, percent_encode};
 
 /// The response to a call: its messages and its final status.
@@ -145,7 +145,7 @@ async fn accept_connections(env: Env, listener: UnixListener, handler: BoxedHand
             }
         });
         let (pipe, server_end) = tokio::io::duplex(PIPE_BYTES);
-        let connection = http2::Builder::new(NodeExecutor(env.clone()))
+        let connection = http2::Builder::new(HyperExecutor::new(&env, Executor::Node))
             .serve_connection(TokioIo::new(server_end), service);
         env.spawn(Executor::Node, async move {
             let (mut from_client, mut to_client) = stream.split();

@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
-use hyper_util::rt::TokioIo;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ApiServer, ConnectionInfo, serve_stream};
 use kactor_json::Value;
 use kactor_pki::CertificateSubject;
 use kactor_protocol::Timestamp;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::http::connect_http1;
 
 /// The buffer size of each direction of a connection.
 const STREAM_BYTES: usize = 256 << 10;
@@ -128,11 +128,7 @@ async fn send_request(
     stream: tokio::io::DuplexStream,
     request: Request<Full<Bytes>>,
 ) -> Result<SimApiResponse, hyper::Error> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    env.spawn(Executor::Http(0), async move {
-        let _ = connection.await; // Connection errors are reported through the pending request.
-    });
+    let mut sender = connect_http1(env, Executor::Http(0), stream, drop).await?;
     let response = sender.send_request(request).await?;
     let code = response.status().as_u16();
     let body = response.into_body().collect().await?.to_bytes();

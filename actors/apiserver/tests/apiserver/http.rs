@@ -16,22 +16,13 @@ use kactor_pki::{
     ApprovedCsr, CertificateSubject, GrantedUsage, HostCsr, RequestedUsage, TlsIdentity,
 };
 use kactor_runtime::env::{Env, Executor, HostRuntime};
+use kactor_runtime::http::HyperExecutor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::client::TlsStream;
 
 use crate::fixture::{TestServer, new_runtime};
-
-/// Runs the hyper client's tasks on one of the fixture's executors.
-#[derive(Clone)]
-struct TestExecutor(Env);
-
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for TestExecutor {
-    fn execute(&self, future: F) {
-        self.0.spawn(Executor::Node, future);
-    }
-}
 
 /// One HTTP/2 connection.
 pub struct TestClient {
@@ -119,10 +110,12 @@ impl TestClient {
         let stream = connector.connect(name, socket).await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
         let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].to_vec();
-        let (send, connection) =
-            hyper::client::conn::http2::handshake(TestExecutor(env.clone()), TokioIo::new(stream))
-                .await
-                .unwrap();
+        let (send, connection) = hyper::client::conn::http2::handshake(
+            HyperExecutor::new(&env, Executor::Node),
+            TokioIo::new(stream),
+        )
+        .await
+        .unwrap();
         spawn_connection(connection);
         (Self { send }, certificate)
     }

@@ -15,6 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
 use kactor_protocol::Timestamp;
+use kactor_runtime::http::HyperExecutor;
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -30,7 +31,6 @@ use crate::route_table::{
     PathRewrite, Route,
 };
 use crate::tests::harness::{EXECUTOR, loopback, run};
-use crate::upstreams::HyperExecutor;
 
 const HOST_NAME: &str = "a.example.com";
 
@@ -70,8 +70,7 @@ async fn backend(env: &Env) -> SocketAddr {
     let (address, env) = (listener.local_addr().unwrap(), env.clone());
     env.clone().spawn(EXECUTOR, async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (connection_env, executor) =
-                (env.clone(), HyperExecutor { env: env.clone(), executor: EXECUTOR });
+            let (connection_env, executor) = (env.clone(), HyperExecutor::new(&env, EXECUTOR));
             env.spawn(EXECUTOR, async move {
                 let service = service_fn(move |it| echo(connection_env.clone(), it));
                 let builder = auto::Builder::new(executor);
@@ -224,7 +223,7 @@ fn supports_http2_clients_and_h2c_backends() {
     run(|env| async move {
         let listener = start_proxy(&env, route(vec![backend(&env).await], BackendProtocol::Http2));
         let stream = TcpStream::connect(listener.address()).await.unwrap();
-        let executor = HyperExecutor { env: env.clone(), executor: EXECUTOR };
+        let executor = HyperExecutor::new(&env, EXECUTOR);
         let (mut sender, connection) =
             http2::handshake(executor, TokioIo::new(stream)).await.unwrap();
         env.spawn(EXECUTOR, async move { drop(connection.await) });

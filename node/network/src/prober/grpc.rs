@@ -6,31 +6,15 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, Method};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http2;
-use hyper_util::rt::TokioIo;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::http::connect_http2;
 use tokio::net::TcpStream;
 
 /// Maximum response size. A valid response is only a few bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 const SERVING: u64 = 1;
 const UNIMPLEMENTED: &str = "12";
-
-/// Runs hyper's connection tasks on the node executor. They finish when the connection closes.
-#[derive(Clone)]
-struct HyperExecutor(Env);
-
-impl<F> hyper::rt::Executor<F> for HyperExecutor
-where
-    F: Future + Send + 'static,
-{
-    fn execute(&self, task: F) {
-        self.0.spawn(Executor::Node, async move {
-            task.await;
-        });
-    }
-}
 
 /// Succeeds if the service reports SERVING. Errors use the kubelet's wording.
 pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Result<(), String> {
@@ -40,13 +24,9 @@ pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Re
         format!("error: failed to connect service at {address:?}: {it}")
     };
     let stream = TcpStream::connect((host, port)).await.map_err(|it| connect_failed(&it))?;
-    let (mut sender, connection) =
-        http2::handshake(HyperExecutor(env.clone()), TokioIo::new(stream))
-            .await
-            .map_err(|it| connect_failed(&ErrorChain(&it)))?;
-    let connection = env.spawn(Executor::Node, async move {
-        let _ = connection.await; // The request future reports any error.
-    });
+    let (mut sender, connection) = connect_http2(env, Executor::Node, stream)
+        .await
+        .map_err(|it| connect_failed(&ErrorChain(&it)))?;
     let request = http::Request::builder()
         .method(Method::POST)
         .uri(format!("http://{address}/grpc.health.v1.Health/Check"))
@@ -142,7 +122,9 @@ fn decode_status(frame: &[u8]) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use hyper::body::Incoming;
+    use hyper_util::rt::TokioIo;
     use kactor_runtime::env::HostRuntime;
+    use kactor_runtime::http::HyperExecutor;
 
     use super::*;
 
@@ -167,7 +149,8 @@ mod tests {
         let outcome = runtime.block_on(async move {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let (port, mut results) = (listener.local_addr().unwrap().port(), Vec::new());
-            let server = hyper::server::conn::http2::Builder::new(HyperExecutor(env.clone()));
+            let server =
+                hyper::server::conn::http2::Builder::new(HyperExecutor::new(&env, Executor::Node));
             for service in ["db", "cache", "other"] {
                 let serve = async {
                     let stream = TokioIo::new(listener.accept().await.unwrap().0);
