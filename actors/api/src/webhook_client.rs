@@ -2,7 +2,7 @@
 //! or audit.
 //!
 //! Unlike webhooks that are configured by API objects, these can be sent credentials. `kubeconfig` parses the file,
-//! `reviewer` sends reviews, and `ttl_cache` caches the responses.
+//! and `reviewer` sends reviews and caches the responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,6 @@ use crate::egress::{Egress, SendError};
 pub(crate) mod endpoint;
 mod kubeconfig;
 pub(crate) mod reviewer;
-mod ttl_cache;
 
 pub use endpoint::WebhookEndpoint;
 pub use kubeconfig::FileReader;

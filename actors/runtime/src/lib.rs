@@ -18,6 +18,7 @@ mod recorder;
 mod remote;
 mod supervise;
 mod system;
+mod ttl_cache;
 pub mod watch;
 pub mod window;
 mod yielding;
@@ -40,6 +41,7 @@ pub use system::{
     ActorDown, ActorStartError, ActorSystem, DownReason, LocalDelivery, PeerDown, TooManyWatches,
     traced,
 };
+pub use ttl_cache::TtlCache;
 pub use yielding::yield_now;
 
 /// Common imports for `*_actor.rs` files.

@@ -14,12 +14,12 @@ use http::header::AUTHORIZATION;
 use kactor_interfaces::ControlPlaneClient;
 use kactor_json::{Value, json};
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
+use kactor_runtime::TtlCache;
 use kactor_runtime::env::Env;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
 use crate::route::RequiredPermission;
-use crate::ttl_cache::TtlCache;
 
 /// Cache TTLs of review results.
 const TOKEN_TTL: Duration = Duration::from_secs(120);
@@ -146,7 +146,7 @@ impl KubeletAuth {
         let key = digest(&SHA256, token.as_bytes()).as_ref().to_vec();
         let now = self.env.monotonic();
         if let Some(cached) = self.tokens.lock().get(&key, now) {
-            return cached.ok_or_else(invalid_token);
+            return cached.clone().ok_or_else(invalid_token);
         }
         let response = self
             .post_review("authentication.k8s.io", "TokenReview", json!({ "token": token }))
@@ -154,7 +154,7 @@ impl KubeletAuth {
         let status = &response["status"];
         let user = (status["authenticated"] == true).then(|| parse_user_info(&status["user"]));
         let ttl = if user.is_some() { TOKEN_TTL } else { INVALID_TOKEN_TTL };
-        self.tokens.lock().put(key, user.clone(), self.env.monotonic() + ttl);
+        self.tokens.lock().insert(key, user.clone(), self.env.monotonic(), ttl);
         user.ok_or_else(invalid_token)
     }
 
@@ -166,7 +166,7 @@ impl KubeletAuth {
     ) -> Result<bool, KubeletAuthError> {
         let key = (user.clone(), verb, subresource);
         if let Some(cached) = self.decisions.lock().get(&key, self.env.monotonic()) {
-            return Ok(cached);
+            return Ok(*cached);
         }
         let spec = json!({
             "user": user.name,
@@ -185,7 +185,7 @@ impl KubeletAuth {
             self.post_review("authorization.k8s.io", "SubjectAccessReview", spec).await?;
         let allowed = response["status"]["allowed"] == true;
         let ttl = if allowed { ALLOWED_TTL } else { FORBIDDEN_TTL };
-        self.decisions.lock().put(key, allowed, self.env.monotonic() + ttl);
+        self.decisions.lock().insert(key, allowed, self.env.monotonic(), ttl);
         Ok(allowed)
     }
 

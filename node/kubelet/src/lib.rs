@@ -26,7 +26,6 @@ mod request_metrics;
 mod route;
 mod sample;
 mod summary;
-mod ttl_cache;
 mod upgrade;
 mod volumes;
 

@@ -16,6 +16,7 @@ use futures::channel::oneshot;
 use futures::future::{Either, Shared, select};
 use kactor_protocol::ErrorChain;
 use kactor_protocol::time::Deadline;
+use kactor_runtime::TtlCache;
 use kactor_runtime::env::{Env, Executor};
 use parking_lot::{Mutex, MutexGuard};
 use ring::digest::{SHA256, digest};
@@ -23,10 +24,11 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 
-use super::ttl_cache::{ReviewDigest, TtlCache};
 use super::{PostError, WebhookEndpoint, post};
 use crate::egress::{Egress, EgressContext, SendError};
 
+const CACHE_ENTRIES_MAX: usize = 8192;
+const CACHE_BYTES_MAX: usize = 16 << 20;
 /// Maximum concurrent calls to the webhook. Each uses a connection.
 pub(crate) const CONCURRENT_CALLS_MAX: usize = 64;
 /// Maximum reviews in flight or queued.
@@ -115,6 +117,9 @@ enum ReviewFailureCause {
 type ReviewResult<T> = Result<Arc<T>, Arc<WebhookFailure>>;
 type PendingReview<T> = Shared<oneshot::Receiver<ReviewResult<T>>>;
 
+/// The cache key: a digest of a TokenReview or SubjectAccessReview request, so that tokens themselves are not stored.
+type ReviewDigest = [u8; 32];
+
 /// A serialized review and its digest.
 pub(crate) struct ReviewRequest {
     key: ReviewDigest,
@@ -139,7 +144,7 @@ struct ReviewClientInner<T> {
 }
 
 struct ReviewClientState<T> {
-    cache: TtlCache<Arc<T>>,
+    cache: TtlCache<ReviewDigest, Arc<T>>,
     in_flight: BTreeMap<ReviewDigest, PendingReview<T>>,
     in_flight_bytes: usize,
     succeeded_at: Option<Duration>,
@@ -151,7 +156,7 @@ struct ReviewClientState<T> {
 impl<T: ReviewStatus> ReviewClient<T> {
     pub fn new(config: ReviewClientConfig) -> Self {
         let state = ReviewClientState {
-            cache: TtlCache::new(),
+            cache: TtlCache::with_bytes_max(CACHE_ENTRIES_MAX, CACHE_BYTES_MAX),
             in_flight: BTreeMap::new(),
             in_flight_bytes: 0,
             succeeded_at: None,
@@ -284,7 +289,7 @@ impl<T: ReviewStatus> ReviewClientInner<T> {
         match result {
             Ok((status, len_bytes)) => {
                 let (ttl, status) = (status.ttl(&self.config), Arc::new(status));
-                state.cache.insert(review.key, status.clone(), len_bytes, now, ttl);
+                state.cache.insert_sized(review.key, status.clone(), len_bytes, now, ttl);
                 state.succeeded_at = Some(now);
                 if state.last_failure.take().is_some() {
                     tracing::info!(url, kind, "webhook has recovered");
