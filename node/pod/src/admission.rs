@@ -3,10 +3,8 @@
 //! Upstream: the kubelet's lifecycle predicates. A rejected pod becomes `Failed` with reason `OutOfcpu`, `OutOfmemory`,
 //! `OutOfpods`, `NodePorts`, `SysctlForbidden` or `PodOSNotSupported`, and its controller creates a replacement.
 
-use kactor_json::{Value, json};
+use kactor_json::Value;
 use kactor_model::well_known::OS_LABEL;
-use kactor_protocol::node::NodeWatchChange;
-use kactor_protocol::time::Timestamp;
 
 use crate::requests::{ResourceAmounts, pod_requests};
 use crate::spec::Pod;
@@ -122,31 +120,6 @@ pub fn insufficient_resource(
         }
     }
     None
-}
-
-/// Builds the Event for a rejected pod. `time_and_suffix` holds the Event's timestamp and a unique suffix for its name.
-pub fn rejection_event(
-    pod: &NodeWatchChange,
-    rejection: &TerminationReason,
-    node: &str,
-    time_and_suffix: (Timestamp, u64),
-) -> Value {
-    let timestamp = time_and_suffix.0.to_string();
-    json!({
-        "apiVersion": "v1", "kind": "Event",
-        "metadata": {
-            "namespace": pod.namespace,
-            "name": format!("{}.{:016x}", pod.name, time_and_suffix.1),
-        },
-        "involvedObject": {
-            "apiVersion": "v1", "kind": "Pod", "namespace": pod.namespace,
-            "name": pod.name, "uid": pod.uid.as_str(),
-        },
-        "reason": rejection.reason, "message": rejection.message, "type": "Warning", "count": 1,
-        "firstTimestamp": timestamp, "lastTimestamp": timestamp,
-        "source": { "component": "kubelet", "host": node },
-        "reportingComponent": "kubelet", "reportingInstance": node,
-    })
 }
 
 /// The default for the maximum number of pods on a node (kubelet maxPods).

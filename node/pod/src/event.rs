@@ -9,6 +9,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::time::Timestamp;
 
 use self::resizes::ResizeTracker;
+use crate::kubelet_event::kubelet_event;
 use crate::spec::{Container, Pod};
 use crate::state_machine::{
     AttemptState, LifecycleStage, ObservedPod, SetupState, lifecycle_stage, should_restart,
@@ -156,21 +157,8 @@ fn build_event(pod: &Pod, node: &str, event: &PodEvent, now: Timestamp, name: &s
         };
         involved_object["fieldPath"] = json!(format!("spec.{list}{{{container}}}"));
     }
-    json!({
-        "apiVersion": "v1",
-        "kind": "Event",
-        "metadata": { "namespace": meta.namespace, "name": name },
-        "involvedObject": involved_object,
-        "reason": event.reason,
-        "message": event.message,
-        "type": if event.is_normal { "Normal" } else { "Warning" },
-        "source": { "component": "kubelet", "host": node },
-        "reportingComponent": "kubelet",
-        "reportingInstance": node,
-        "firstTimestamp": now.to_string(),
-        "lastTimestamp": now.to_string(),
-        "count": 1,
-    })
+    let event_type = if event.is_normal { "Normal" } else { "Warning" };
+    kubelet_event(node, name, involved_object, (event_type, event.reason), &event.message, now)
 }
 
 /// The content of a pod Event.

@@ -14,6 +14,7 @@ pub mod event;
 pub mod failure;
 pub mod huge_pages;
 pub mod image_update;
+pub mod kubelet_event;
 pub mod limits;
 pub mod observe;
 pub mod pod_files;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_json::{Value, json};
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{ApiTarget, ApiVerb};
 use kactor_runtime::prelude::*;
@@ -15,6 +14,7 @@ use crate::eviction::eviction_resource::{
 use crate::eviction::pressure::EvictionVictim;
 use crate::eviction::reclaim::EvictionCheck;
 use crate::eviction::storage_eviction::MONITORING_PERIOD;
+use crate::node::object_event::node_event;
 use crate::pod_actor::evict::Evict;
 
 /// How long to wait for an evicted pod's resources to be released before evicting another (kubelet podCleanupTimeout).
@@ -96,8 +96,7 @@ impl AgentActor {
         ctx: &mut Context<Self>,
     ) {
         let (env, node) = (&self.deps.env, &self.deps.config.node_name);
-        let event =
-            node_event(type_and_reason, message, node, &env.wall().to_string(), env.random_u64());
+        let event = node_event(env, node, type_and_reason, message);
         let target = ApiTarget {
             resource: "events".to_owned(),
             namespace: Some("default".to_owned()),
@@ -106,24 +105,4 @@ impl AgentActor {
         let created = self.call_api(ApiVerb::Create, target, &event);
         ctx.spawn(created.into_actor(self).map(|_, _, _| ()));
     }
-}
-
-pub(super) fn node_event(
-    (kind, reason): (&str, &str),
-    message: &str,
-    node: &str,
-    timestamp: &str,
-    suffix: u64,
-) -> Value {
-    json!({
-        "apiVersion": "v1", "kind": "Event",
-        "metadata": { "namespace": "default", "name": format!("{node}.{suffix:016x}") },
-        "involvedObject": { "apiVersion": "v1", "kind": "Node", "name": node, "uid": node },
-        "reason": reason,
-        "message": message,
-        "type": kind, "count": 1,
-        "firstTimestamp": timestamp, "lastTimestamp": timestamp,
-        "source": { "component": "kubelet", "host": node },
-        "reportingComponent": "kubelet", "reportingInstance": node,
-    })
 }

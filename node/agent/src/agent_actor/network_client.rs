@@ -6,8 +6,8 @@ use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Executor;
 
-use super::eviction_manager::node_event;
 use crate::dependencies::AgentDependencies;
+use crate::node::object_event::node_event;
 
 pub(crate) fn new_network_client(
     deps: &AgentDependencies,
@@ -17,8 +17,7 @@ pub(crate) fn new_network_client(
     let warn = move |reason: &str, message: &str| {
         let (env, node) = (&deps.env, &deps.config.node_name);
         system.record_trace_event(format!("//nodes//{node}"), message);
-        let timestamp = env.wall().to_string();
-        let body = node_event(("Warning", reason), message, node, &timestamp, env.random_u64());
+        let body = node_event(env, node, ("Warning", reason), message);
         let target = ApiTarget {
             group: String::new(),
             version: "v1".to_owned(),

@@ -1,12 +1,12 @@
 //! Sets a pod's phase to Failed when the node's admission checks reject it.
 
 use kactor_json::{Value, json};
-use kactor_pod::admission::rejection_event;
 use kactor_pod::termination::TerminationReason;
 use kactor_protocol::node::{ApiTarget, ApiVerb, NodeWatchChange};
 use kactor_runtime::prelude::*;
 
 use super::{AgentActor, RETRY_DELAY, pod_trace_key};
+use crate::node::object_event::build_event;
 use crate::status_json::StatusJson;
 
 impl AgentActor {
@@ -41,10 +41,12 @@ impl AgentActor {
             },
         });
         let status_patched = self.call_api(ApiVerb::StrategicPatch, target, &body);
-        let env = &self.deps.env;
-        let time_and_suffix = (env.wall(), env.random_u64());
-        let event =
-            rejection_event(change, rejection, &self.deps.config.node_name, time_and_suffix);
+        let pod = json!({
+            "apiVersion": "v1", "kind": "Pod",
+            "namespace": change.namespace, "name": change.name, "uid": change.uid.as_str(),
+        });
+        let (env, node) = (&self.deps.env, &self.deps.config.node_name);
+        let event = build_event(env, node, pod, ("Warning", &rejection.reason), &rejection.message);
         let target = ApiTarget {
             resource: "events".to_owned(),
             namespace: Some(change.namespace.clone()),
