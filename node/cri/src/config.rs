@@ -237,11 +237,7 @@ fn mount(
     tmpfs_path: &Path,
     userns_host_id_base: Option<u32>,
 ) -> Result<api::Mount, DriverError> {
-    let target = Path::new(&volume.target);
-    if !target.is_absolute() || target.components().any(|it| it.as_os_str() == "..") {
-        let reason = format!("{:?} must be an absolute path without ..", volume.target);
-        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
-    }
+    validation::validate_mount_target(volume)?;
     if volume.no_exec {
         let reason = "CRI has no way to mount a volume with noexec".to_owned();
         return Err(DriverError::Unsupported {

@@ -25,14 +25,6 @@ const EXEC_SYNC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXIT_POLLS_MAX: u32 = 300;
 
-fn executable(spec: &ExecSpec) -> Result<&str, DriverError> {
-    let first = spec.command.first().map(String::as_str);
-    first.ok_or_else(|| DriverError::Invalid {
-        field: "command",
-        reason: "must not be empty".to_owned(),
-    })
-}
-
 /// Distinguishes a command that could not be started from other runtime errors.
 fn exec_error(context: String, reason: String) -> DriverError {
     let start_errors = ["unable to start container process", "failed to start exec"];
@@ -48,7 +40,7 @@ impl CriDriverInner {
         id: &ContainerId,
         spec: &ExecSpec,
     ) -> Result<ExecSession, DriverError> {
-        let context = format!("{} in {id}", executable(spec)?);
+        let context = format!("{} in {id}", spec.program()?);
         let (stdin, tty) = (spec.stdin != Stdin::Closed, spec.terminal == Terminal::Tty);
         let request = api::ExecRequest {
             container_id: self.require_running(id).await?.cri_id,
@@ -80,7 +72,7 @@ impl CriDriverInner {
         id: &ContainerId,
         spec: &ExecSpec,
     ) -> Result<ExecSession, DriverError> {
-        let context = format!("{} in {id}", executable(spec)?);
+        let context = format!("{} in {id}", spec.program()?);
         if spec.stdin != Stdin::Closed || spec.terminal == Terminal::Tty {
             return Err(DriverError::Unsupported {
                 driver: RUNTIME_NAME,

@@ -11,7 +11,8 @@ use futures::FutureExt;
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
-use kactor_drivers::{DriverError, ExecSession, SessionWindow, Terminal, WindowSize};
+use kactor_drivers::session_pipes::{WindowResizer, next_size, read_some, write_or_close};
+use kactor_drivers::{DriverError, ExecSession, Terminal, WindowSize};
 use kactor_runtime::env::{BoxFuture, Env, Executor};
 use kactor_runtime::http::connect_http1;
 use kactor_runtime::watch;
@@ -39,17 +40,6 @@ pub struct StreamOptions {
     pub size: Option<WindowSize>,
 }
 
-struct ResizeSender {
-    size: watch::Sender<Option<WindowSize>>,
-}
-
-impl SessionWindow for ResizeSender {
-    fn resize(&self, size: WindowSize) -> Result<(), DriverError> {
-        self.size.send_replace(Some(size)); // The session may have ended.
-        Ok(())
-    }
-}
-
 /// Opens a session. Returns it with a placeholder exit future, and a receiver for its result.
 pub async fn open(
     env: &Env,
@@ -74,7 +64,7 @@ pub async fn open(
         stdin: options.stdin.then(|| Box::new(stdin) as _),
         stdout: Some(Box::new(stdout)),
         stderr: (!is_tty).then(|| Box::new(stderr) as _),
-        window: is_tty.then(|| Box::new(ResizeSender { size }) as _),
+        window: is_tty.then(|| Box::new(WindowResizer { size }) as _),
         exit: futures::future::pending().boxed(),
     };
     Ok((session, result_rx))
@@ -257,33 +247,9 @@ impl SpdySession {
     }
 }
 
-/// Discards output once the reader is gone, so that the process can continue.
-async fn write_or_close(writer: &mut Option<DuplexStream>, bytes: &[u8]) {
-    if let Some(stream) = writer
-        && stream.write_all(bytes).await.is_err()
-    {
-        *writer = None;
-    }
-}
-
-/// Waits for a resize, forever if there is no TTY. `None` once the sender is dropped.
-async fn next_size(sizes: &mut Option<watch::Receiver<Option<WindowSize>>>) -> Option<WindowSize> {
-    match sizes {
-        Some(sizes) => sizes.changed().await.ok().and_then(|()| *sizes.borrow_and_update()),
-        None => std::future::pending().await,
-    }
-}
-
 async fn wait_for_delay(resize_delay: &mut Option<BoxFuture<()>>) {
     match resize_delay {
         Some(delay) => delay.await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn read_some(reader: &mut Option<DuplexStream>, buffer: &mut [u8]) -> std::io::Result<usize> {
-    match reader {
-        Some(reader) => reader.read(buffer).await,
         None => std::future::pending().await,
     }
 }

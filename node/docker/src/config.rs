@@ -3,8 +3,6 @@
 //! Every spec field is either translated or rejected by name. Docker's own health checks, restarts and default network
 //! are disabled, because kactor handles these.
 
-use std::path::Path;
-
 use bollard::models::{
     ContainerCreateBody, DeviceMapping, DeviceRequest, HealthConfig, HostConfig,
     HostConfigCgroupnsModeEnum, HostConfigLogConfig, Mount as DockerMount, MountBindOptions,
@@ -389,11 +387,7 @@ fn security_options(spec: &ContainerSpec, context: &DockerContainerContext<'_>) 
 }
 
 fn mount(volume: &Mount) -> Result<DockerMount, DriverError> {
-    let target = Path::new(&volume.target);
-    if !target.is_absolute() || target.components().any(|it| it.as_os_str() == "..") {
-        let reason = format!("{:?} must be an absolute path without ..", volume.target);
-        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
-    }
+    validation::validate_mount_target(volume)?;
     let mut mount = DockerMount {
         target: Some(volume.target.clone()),
         read_only: Some(volume.read_only),

@@ -11,9 +11,10 @@ use bollard::exec::ResizeExecOptions;
 use bollard::models::ExecConfig;
 use bollard::query_parameters::{ResizeContainerTTYOptions, WaitContainerOptions};
 use futures::{FutureExt, StreamExt};
+use kactor_drivers::session_pipes::{WindowResizer, next_size, read_some, write_or_close};
 use kactor_drivers::{
-    AttachSpec, ContainerId, DriverError, ExecExit, ExecSession, ExecSpec, OnDrop, SessionWindow,
-    Stdin, Terminal, WindowSize,
+    AttachSpec, ContainerId, DriverError, ExecExit, ExecSession, ExecSpec, OnDrop, Stdin, Terminal,
+    WindowSize,
 };
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
@@ -45,27 +46,13 @@ enum TerminalOwner {
     Container(String),
 }
 
-struct WindowResizer {
-    size: watch::Sender<Option<WindowSize>>,
-}
-
-impl SessionWindow for WindowResizer {
-    fn resize(&self, size: WindowSize) -> Result<(), DriverError> {
-        self.size.send_replace(Some(size)); // The session may have ended.
-        Ok(())
-    }
-}
-
 impl DockerDriverInner {
     pub async fn exec(
         self: &Arc<Self>,
         id: &ContainerId,
         spec: &ExecSpec,
     ) -> Result<ExecSession, DriverError> {
-        let Some(program) = spec.command.first() else {
-            let reason = "must not be empty".to_owned();
-            return Err(DriverError::Invalid { field: "command", reason });
-        };
+        let program = spec.program()?;
         let docker_id = self.require_running(id).await?;
         let (stdin, tty) = (spec.stdin != Stdin::Closed, spec.terminal == Terminal::Tty);
         let config = ExecConfig {
@@ -421,14 +408,6 @@ async fn copy_output(
     }
 }
 
-async fn write_or_close(writer: &mut Option<DuplexStream>, bytes: &[u8]) {
-    if let Some(stream) = writer
-        && stream.write_all(bytes).await.is_err()
-    {
-        *writer = None;
-    }
-}
-
 struct SessionInput {
     inner: Arc<DockerDriverInner>,
     target: TerminalOwner,
@@ -462,20 +441,5 @@ impl SessionInput {
                 }
             }
         }
-    }
-}
-
-/// Waits for the next window size. Never completes without a terminal, and returns `None` once the resizer is dropped.
-async fn next_size(sizes: &mut Option<watch::Receiver<Option<WindowSize>>>) -> Option<WindowSize> {
-    match sizes {
-        Some(sizes) => sizes.changed().await.ok().and_then(|()| *sizes.borrow_and_update()),
-        None => std::future::pending().await,
-    }
-}
-
-async fn read_some(reader: &mut Option<DuplexStream>, buffer: &mut [u8]) -> std::io::Result<usize> {
-    match reader {
-        Some(reader) => reader.read(buffer).await,
-        None => std::future::pending().await,
     }
 }

@@ -19,6 +19,7 @@ pub mod features;
 pub mod hollow;
 pub mod image;
 pub mod session;
+pub mod session_pipes;
 pub mod spec;
 pub mod status;
 pub mod suite;

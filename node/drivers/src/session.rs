@@ -22,6 +22,15 @@ pub struct ExecSpec {
     pub on_drop: OnDrop,
 }
 
+impl ExecSpec {
+    /// Returns the executable, or an error if the command is empty.
+    pub fn program(&self) -> Result<&str, DriverError> {
+        let error =
+            || DriverError::Invalid { field: "command", reason: "must not be empty".to_owned() };
+        self.command.first().map(String::as_str).ok_or_else(error)
+    }
+}
+
 /// What happens to a running process when its session is dropped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum OnDrop {

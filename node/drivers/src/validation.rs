@@ -2,11 +2,12 @@
 //! sysctls.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use crate::error::DriverError;
 use crate::image::ImageConfig;
 use crate::spec::{
-    ContainerId, ContainerSpec, IpcMode, NetworkMode, SandboxId, SandboxSpec, Security,
+    ContainerId, ContainerSpec, IpcMode, Mount, NetworkMode, SandboxId, SandboxSpec, Security,
 };
 
 /// Maximum total size of annotations and other data that is only stored.
@@ -127,6 +128,15 @@ fn is_safe_name(text: &str, bytes_max: usize) -> bool {
         && text.len() <= bytes_max
         && !text.starts_with('.')
         && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it))
+}
+
+pub fn validate_mount_target(mount: &Mount) -> Result<(), DriverError> {
+    let target = Path::new(&mount.target);
+    if !target.is_absolute() || target.components().any(|it| it.as_os_str() == "..") {
+        let reason = format!("{:?} must be an absolute path without ..", mount.target);
+        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
+    }
+    Ok(())
 }
 
 #[cfg(test)]

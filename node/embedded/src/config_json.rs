@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::spec::{MASKED_PATHS, OOM_GROUP_FILE, READ_ONLY_PATHS};
+use kactor_drivers::validation::validate_mount_target;
 use kactor_drivers::{
     ContainerSpec, DriverError, IpcMode, MountSource, NetworkMode, PidMode, Propagation,
     SandboxSpec, Seccomp, Security, Terminal,
@@ -381,12 +382,7 @@ fn cgroup_mounts(input: &RuntimeSpecInput<'_>) -> Vec<Value> {
 }
 
 fn volume_mount(volume: &kactor_drivers::Mount) -> Result<Value, DriverError> {
-    if !volume.target.starts_with('/')
-        || Path::new(&volume.target).components().any(|it| it.as_os_str() == "..")
-    {
-        let reason = format!("{:?} must be an absolute path without ..", volume.target);
-        return Err(DriverError::Invalid { field: "volumeMounts[].mountPath", reason });
-    }
+    validate_mount_target(volume)?;
     let access = if volume.read_only { "ro" } else { "rw" };
     let propagation = match volume.propagation {
         Propagation::Private => "rprivate",

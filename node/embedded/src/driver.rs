@@ -655,10 +655,7 @@ impl Driver for EmbeddedDriver {
 
     async fn exec(&self, id: &ContainerId, spec: &ExecSpec) -> Result<ExecSession, DriverError> {
         validation::validate_ids(&id.sandbox, Some(id))?;
-        if spec.command.is_empty() {
-            let reason = "must not be empty".to_owned();
-            return Err(DriverError::Invalid { field: "command", reason });
-        }
+        spec.program()?;
         let size = spec.size.unwrap_or(kactor_drivers::WindowSize { columns: 0, rows: 0 });
         let request = ShimRequest::Exec {
             container: container_dir_name(id),
