@@ -117,21 +117,25 @@ pub(crate) fn add_to_text(kind: &Kind, object: Bytes) -> Bytes {
 
 /// Like `add_to_text`, for a parsed body.
 pub(crate) fn add_to_value(kind: &Kind, object: &Value) -> Value {
-    if kind.custom.is_some() {
-        return object.clone();
-    }
-    let text = add_to_text(kind, Bytes::from(object.to_vec()));
-    kactor_json::parse(&text).unwrap_or_else(|_| object.clone())
+    add_to_parsed(kind, Cow::Borrowed(object), EmptyLists::ReplaceWithNull).into_owned()
 }
 
 /// Adds the unset fields to an object that CEL expressions read. An empty list stays, because Kubernetes turns it into
 /// null only in storage, and an expression that iterates over null fails.
 pub(crate) fn add_for_cel<'a>(kind: &Kind, object: Cow<'a, Value>) -> Cow<'a, Value> {
+    add_to_parsed(kind, object, EmptyLists::Keep)
+}
+
+fn add_to_parsed<'a>(
+    kind: &Kind,
+    object: Cow<'a, Value>,
+    empty_lists: EmptyLists,
+) -> Cow<'a, Value> {
     let (group, version) = split_api_version(meta::api_version(&object));
     let schema = kind.custom.is_none().then(|| Schema::of(group, version, meta::kind(&object)));
     let Some(schema) = schema.flatten() else { return object };
     let text = Bytes::from(Value::to_vec(&object));
-    let unset = UnsetFields::find_with(schema, &text, EmptyLists::Keep);
+    let unset = UnsetFields::find_with(schema, &text, empty_lists);
     if unset.edits.is_empty() {
         return object;
     }
