@@ -38,8 +38,7 @@ mod dispatch;
 mod disruption;
 pub mod egress;
 mod encrypt;
-mod field_mask;
-mod field_paths;
+mod field_masks;
 mod fields;
 mod flow_control;
 pub mod fuzz;
@@ -98,7 +97,7 @@ pub use config_file::ConfigError;
 pub use config_file::parse as config_document;
 pub use egress::{Egress, EgressError, MockEgress};
 pub use encrypt::EncryptionKey;
-pub use field_mask::parse_without_managed_fields;
+pub use field_masks::parse_without_managed_fields;
 pub use flow_control::{
     DigestTarget, FlowClassification, FlowControlConfig, FlowSchemaMatcher, LevelLimit,
     PriorityLevel, QueuingConfig, RequestDigest,

@@ -3,7 +3,7 @@
 //! Authorization used the URL's namespace and name, so selectors may only narrow that scope.
 
 use bytes::Bytes;
-use kactor_json::Value;
+use kactor_json::{FieldMask, Value};
 use kactor_objects::fields::{FieldOperator, FieldRequirement, FieldSelector};
 use kactor_objects::labels::LabelSelector;
 use kactor_objects::meta;
@@ -14,7 +14,6 @@ use kactor_protocol::store::Key;
 use kactor_store::{CompactedError, ScanPage, Store, StoredObject, Watch};
 
 use crate::body_layout::{BodyLayout, PODS_PREFIX};
-use crate::field_paths::FieldPaths;
 use crate::request::Resource;
 
 #[derive(Debug, Clone)]
@@ -28,7 +27,7 @@ pub(crate) struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
     /// The parts of an object that `fields` reads.
-    field_paths: FieldPaths,
+    field_mask: FieldMask,
 }
 
 /// A `ScanPage` with only the body and the revision of each object.
@@ -73,9 +72,9 @@ impl Selection {
         let node =
             fields.required_value("spec.nodeName").filter(|it| is_all_pods && !it.is_empty());
         let node = node.map(str::to_owned);
-        let field_paths =
-            FieldPaths::new(fields.requirements.iter().flat_map(|it| paths_of(kind, it.label())));
-        Ok(Self { prefix, key, node, labels, fields, field_paths })
+        let paths = fields.requirements.iter().flat_map(|it| paths_of(kind, it.label()));
+        let field_mask = FieldMask::only(&Vec::from_iter(paths));
+        Ok(Self { prefix, key, node, labels, fields, field_mask })
     }
 
     /// Whether every object under the prefix or at the key is selected, so that none needs parsing.
@@ -188,7 +187,10 @@ impl Selection {
             }
         }
         let has_other_fields = self.fields.requirements.len() > usize::from(self.node.is_some());
-        Some(!has_other_fields || self.fields.matches(&self.field_paths.read(layout.cursor(body))?))
+        Some(
+            !has_other_fields
+                || self.fields.matches(&self.field_mask.read_at(&mut layout.cursor(body))?),
+        )
     }
 
     pub fn matches(&self, object: &Value) -> bool {

@@ -5,10 +5,10 @@
 //! pkg/serviceaccount and pkg/registry/core/serviceaccount/storage/token.go.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use kactor_json::{Value, json};
+use kactor_json::{FieldMask, Value, json};
 use kactor_objects::json::{get, integer, list, text};
 use kactor_objects::kinds::service_account::user_name;
 use kactor_objects::meta;
@@ -18,7 +18,7 @@ use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::Env;
 
-use crate::field_mask::FieldMask::{self, All, Only};
+use crate::field_masks::DELETION_TIMESTAMP_FIELD;
 use crate::invalid_field::invalid_field;
 use crate::representation::ObjectCodec;
 use crate::request::{Request, User};
@@ -35,11 +35,9 @@ const DEFAULT_VOLUME_SECONDS: i64 = 3607;
 const EXTENDED_SECONDS: u64 = 365 * 24 * 3600;
 /// How long a token outlives the `deletionTimestamp` of an object that it is bound to.
 const DELETION_LEEWAY: Duration = Duration::from_secs(60);
-const DELETION_TIMESTAMP_FIELD: FieldMask =
-    Only(&[("metadata", Only(&[("deletionTimestamp", All)]))]);
 /// The fields that binding a token to a pod reads.
-const BOUND_POD_FIELDS: FieldMask =
-    Only(&[("spec", Only(&[("nodeName", All), ("serviceAccountName", All)]))]);
+static BOUND_POD_FIELDS: LazyLock<FieldMask> =
+    LazyLock::new(|| FieldMask::only(&["spec.nodeName", "spec.serviceAccountName"]));
 
 /// A token's user, and those of the requested audiences that the token is valid for.
 #[derive(Debug, Clone, PartialEq, Eq)]

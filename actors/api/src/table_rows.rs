@@ -3,15 +3,14 @@
 //!
 //! The result equals `kactor_objects::table::row`, which is used for objects that must be decoded anyway.
 
-use kactor_json::Value;
+use kactor_json::{FieldMask, IncrementalReader, Value};
 use kactor_objects::registry::Kind;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::time::Timestamp;
 use kactor_store::StoredObject;
 
 use crate::body_layout::BodyLayout;
-use crate::field_mask::parse_without_managed_fields;
-use crate::field_paths::{FieldPaths, IncrementalReader};
+use crate::field_masks::parse_without_managed_fields;
 use crate::request::IncludeObject;
 use crate::splice;
 
@@ -33,8 +32,7 @@ pub(crate) struct TableRow<'a> {
 
 impl<'a> RowPrinter<'a> {
     pub fn new(kind: &'a Kind, now: Timestamp) -> Self {
-        let paths = FieldPaths::new(kind.row_fields.iter().copied());
-        Self { kind, fields: IncrementalReader::new(paths), now }
+        Self { kind, fields: IncrementalReader::new(FieldMask::only(kind.row_fields)), now }
     }
 
     /// `body` is the object's `ObjectCodec::verbatim_body`. Returns `None` if it is malformed.

@@ -13,6 +13,7 @@ extern crate self as kactor_json;
 mod arbitrary;
 mod convert;
 mod deserializer;
+mod field_mask;
 pub mod fuzz;
 mod index;
 #[doc(hidden)]
@@ -26,6 +27,7 @@ mod value;
 
 pub use convert::to_value;
 pub use deserializer::from_value;
+pub use field_mask::{FieldMask, IncrementalReader};
 pub use index::ValueIndex;
 pub use map::Map;
 pub use parse::{parse, parse_counting_duplicates};

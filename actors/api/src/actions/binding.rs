@@ -5,7 +5,9 @@
 //! and the node's zone and region labels, are copied to the pod. Reference: Kubernetes pkg/registry/core/pod/storage
 //! (`BindingREST`).
 
-use kactor_json::{Value, json};
+use std::sync::LazyLock;
+
+use kactor_json::{FieldMask, Value, json};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::{GroupResource, Status};
 use kactor_objects::{json, meta};
@@ -16,7 +18,6 @@ use super::{action_response, set_pod_condition};
 use crate::admission::{check_binding, copy_topology_labels};
 use crate::api::Api;
 use crate::commit::{Transaction, WritePlan};
-use crate::field_mask::FieldMask::{self, All, AllBut, Nothing, Only};
 use crate::identity;
 use crate::internal_keys::allocation_key;
 use crate::request::{Request, Response};
@@ -29,11 +30,10 @@ mod batch;
 const BATCH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX / 4 * 3;
 
 /// The pod fields that a binding reads or changes. The rest is not parsed, because parsing would dominate the cost.
-const BINDING_FIELDS: FieldMask = Only(&[
-    ("metadata", AllBut(&[("managedFields", Nothing), ("ownerReferences", Nothing)])),
-    ("spec", Only(&[("nodeName", All), ("schedulingGates", All)])),
-    ("status", All),
-]);
+static BINDING_FIELDS: LazyLock<FieldMask> = LazyLock::new(|| {
+    FieldMask::only(&["metadata", "spec.nodeName", "spec.schedulingGates", "status"])
+        .without(&["metadata.managedFields", "metadata.ownerReferences"])
+});
 
 /// A Binding that has passed admission and validation.
 struct PodBinding<'a> {

@@ -15,7 +15,7 @@ use kactor_store::StoredObject;
 
 use super::deps::AdmissionDeps;
 use super::plugin::{AdmissionContext, AdmissionPlugin};
-use crate::field_mask::parse_without_managed_fields;
+use crate::field_masks::parse_without_managed_fields;
 use crate::generated_name::random_suffix;
 use crate::request::Request;
 

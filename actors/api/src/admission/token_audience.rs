@@ -10,7 +10,7 @@ use kactor_protocol::store::Key;
 use super::classes;
 use super::deps::AdmissionDeps;
 use crate::authorize::attributes::Attributes;
-use crate::field_mask::parse_without_managed_fields;
+use crate::field_masks::parse_without_managed_fields;
 use crate::request::{Request, Resource};
 use crate::store_reader::StoreReader;
 

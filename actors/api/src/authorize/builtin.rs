@@ -1,7 +1,7 @@
 //! The Node and RBAC authorizers, and their object caches. A `MirrorWatch` is a store watch that keeps a cache up to
 //! date, like an informer.
 
-use kactor_json::Value;
+use kactor_json::{IncrementalReader, Value};
 use kactor_store::{MirrorEvent, MirrorWatch};
 use parking_lot::Mutex;
 
@@ -10,7 +10,6 @@ use super::decision::AuthorizationDecision;
 use super::node::{self, NodeGraph};
 use super::policy::RbacPolicy;
 use crate::body_layout::BodyLayout;
-use crate::field_paths::IncrementalReader;
 use crate::store_reader::StoreReader;
 
 /// The Node and RBAC authorizers.

@@ -4,13 +4,11 @@
 //! `node/rules.rs` authorizes requests from it. Reference: Kubernetes plugin/pkg/auth/authorizer/node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
-use kactor_json::Value;
+use kactor_json::{FieldMask, IncrementalReader, Value};
 use kactor_objects::json;
 use kactor_protocol::node::LOCAL_PV_NODE_LABEL;
-
-use crate::field_mask::FieldMask::{self, All, Only};
-use crate::field_paths::{FieldPaths, IncrementalReader};
 
 mod rules;
 
@@ -44,7 +42,8 @@ const POD_REFERENCE_FIELDS: &[&str] = &[
     "status.resourceClaimStatuses",
 ];
 /// The fields that the graph parses from a VolumeAttachment or a ResourceSlice.
-pub(super) const NODE_NAME_FIELD: FieldMask = Only(&[("spec", Only(&[("nodeName", All)]))]);
+pub(super) static NODE_NAME_FIELD: LazyLock<FieldMask> =
+    LazyLock::new(|| FieldMask::only(&["spec.nodeName"]));
 /// In-tree volume types whose `secretRef` the node reads.
 const VOLUME_TYPES_WITH_SECRET_REF: [&str; 7] =
     ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"];
@@ -215,7 +214,7 @@ impl NodeGraph {
 
 /// Returns a reader for the argument of `NodeGraph::set_pod`. It parses only once what consecutive pods have in common.
 pub(super) fn pod_reader() -> IncrementalReader {
-    IncrementalReader::new(FieldPaths::new(POD_REFERENCE_FIELDS.iter().copied()))
+    IncrementalReader::new(FieldMask::only(POD_REFERENCE_FIELDS))
 }
 
 /// Returns all objects in the pod's namespace that it references. Each field must be in `POD_REFERENCE_FIELDS`.

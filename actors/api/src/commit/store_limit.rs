@@ -9,13 +9,11 @@ use kactor_protocol::store::Write;
 
 use super::WritePlan;
 use crate::api::Api;
-use crate::field_mask::FieldMask::{self, All, Only};
+use crate::field_masks::DELETION_TIMESTAMP_FIELD;
 use crate::request::{Operation, Request, USER_API_SERVER, User};
 
 /// The store may exceed its limit by a reserve of `limit / RESERVE_DIVISOR` for essential writes.
 const RESERVE_DIVISOR: u64 = 10;
-const DELETION_TIMESTAMP_FIELD: FieldMask =
-    Only(&[("metadata", Only(&[("deletionTimestamp", All)]))]);
 
 /// How full the store may be after a write that adds bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
