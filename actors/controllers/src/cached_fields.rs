@@ -77,6 +77,31 @@ mod tests {
 
     use super::*;
 
+    fn project(key: &Key, body: &Value) -> Object {
+        Object::parse(Arc::new(Meta::parse(key.clone(), "u".into(), Revision(1), body)), body)
+    }
+
+    #[test]
+    fn projections_of_the_full_samples_are_unchanged() {
+        let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../wire/objects/testdata");
+        for kind in kactor_cache::kinds::KINDS {
+            let group = if kind.group.is_empty() { "core" } else { kind.group };
+            let path = format!("{directory}/{group}.{}.{}.json", kind.version, kind.kind);
+            let sample = std::fs::read_to_string(&path).expect(&path);
+            // The samples' placeholders leave out sidecars, and their quantities are all zero.
+            let realistic =
+                sample.replace("restartPolicyValue", "Always").replace("\"0\"", "\"1\"");
+            let namespace = if kind.namespaced { "ns" } else { "" };
+            let key = Key::new(kind.group, kind.resource, namespace, "a").unwrap();
+            for text in [sample, realistic] {
+                let object: Value = text.parse().unwrap();
+                let selected = parse(&key, object.to_string().as_bytes()).unwrap();
+                assert_ne!(selected, object, "{path}: nothing was skipped");
+                assert_eq!(project(&key, &selected), project(&key, &object), "{path}");
+            }
+        }
+    }
+
     #[test]
     fn projection_is_the_same_as_that_of_the_whole_object() {
         let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
@@ -100,14 +125,8 @@ mod tests {
             "status": {"containerStatuses": statuses, "initContainerStatuses": statuses, "podIP": "10.0.0.1"},
         });
         for key in ["pod/a", "event/a"].map(key_of) {
-            let project = |body: &Value| {
-                Object::parse(
-                    Arc::new(Meta::parse(key.clone(), "u".into(), Revision(1), body)),
-                    body,
-                )
-            };
             let selected = parse(&key, object.to_string().as_bytes()).unwrap();
-            assert_eq!(project(&selected), project(&object));
+            assert_eq!(project(&key, &selected), project(&key, &object));
             assert!(!selected.to_string().contains("SKIPPED"), "{selected}");
             assert_eq!(parse(&key, format!("{object:#}").as_bytes()).as_ref(), Some(&object));
         }

@@ -376,4 +376,21 @@ mod tests {
         assert!(fake.fixture.body(&key_of(WIDGETS)).is_none());
         assert!(fake.fixture.body(&key_of("cm/c")).is_some());
     }
+
+    /// The cache has its own table, because it does not depend on the registry.
+    #[test]
+    fn cache_lists_the_built_in_kinds_as_the_registry_stores_them() {
+        let registry = kactor_objects::registry::registry();
+        let stored: BTreeSet<_> = registry
+            .iter()
+            .filter(|it| it.storage_info().is_some_and(|info| info.api_version == it.api_version()))
+            .map(|it| (it.group, it.version, it.kind, it.resource, it.is_namespaced()))
+            .collect();
+        let listed: BTreeSet<_> = kinds::KINDS
+            .iter()
+            .map(|it| (it.group, it.version, it.kind, it.resource, it.namespaced))
+            .collect();
+        let differences: Vec<_> = stored.symmetric_difference(&listed).collect();
+        assert!(differences.is_empty(), "in only one of the two tables: {differences:?}");
+    }
 }

@@ -318,6 +318,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn pod_reader_keeps_every_reference_of_the_full_sample() {
+        // Distinct names, so that one reference cannot stand in for another.
+        let sample = include_str!("../../../../wire/objects/testdata/core.v1.Pod.json");
+        let number = |(nth, line): (usize, &str)| line.replace("ameValue", &format!("ame{nth}"));
+        let text: String = sample.lines().enumerate().map(number).collect();
+        let pod: Value = text.parse().unwrap();
+        let mut reader = pod_reader();
+        let selected = reader.read(JsonCursor::new(pod.to_string().as_bytes())).unwrap();
+        assert_eq!(pod_references(selected), pod_references(&pod));
+        assert!(pod_references(&pod).len() > 25);
+    }
+
     fn graph() -> NodeGraph {
         let mut graph = NodeGraph::default();
         let pod = json!({"spec": {

@@ -174,6 +174,28 @@ mod tests {
     use crate::dns::source_objects::{ZoneTracker, ZoneUpdate};
     use crate::dns::zone::ZoneLookup;
 
+    /// Parses one of Kubernetes' samples, in which every field is set, with valid values for its placeholders.
+    fn full_sample(text: &str, cluster_ip: &str) -> Value {
+        let values = [
+            ("clusterIPValue", cluster_ip),
+            ("clusterIPsValue", cluster_ip),
+            ("externalIPsValue", "192.0.2.2"),
+            ("ipValue", "192.0.2.3"),
+            ("addressesValue", "10.244.0.4"),
+            ("addressTypeValue", "IPv4"),
+            ("protocolValue", "UDP"),
+            ("hostnameValue", "host"),
+            ("nameValue", "sql"),
+            ("labelsKey", "kubernetes.io/service-name"),
+            ("labelsValue", "headless"),
+        ];
+        values
+            .iter()
+            .fold(text.to_owned(), |text, (old, new)| text.replace(old, new))
+            .parse()
+            .unwrap()
+    }
+
     fn objects() -> Vec<(NodeWatchKind, &'static str, Value)> {
         let ports = json!([{"name": "sql", "protocol": "UDP", "port": 5432, "targetPort": 1}]);
         let slice = |service: &str| {
@@ -187,7 +209,13 @@ mod tests {
             })
         };
         let annotations = json!({NAMESERVERS_ANNOTATION: r#"{"corp.example": ["192.0.2.1:53"]}"#});
+        let full_service = include_str!("../../../../wire/objects/testdata/core.v1.Service.json");
+        let full_slice = include_str!(
+            "../../../../wire/objects/testdata/discovery.k8s.io.v1.EndpointSlice.json"
+        );
         let services = [
+            ("shop/full", full_sample(full_service, "10.96.0.8")),
+            ("shop/headless", full_sample(full_service, "None")),
             ("shop/web", json!({"spec": {"clusterIPs": ["10.96.0.7", "fd00::7"], "ports": ports}})),
             ("shop/db", json!({"spec": {"clusterIP": "None", "ports": ports}})),
             ("shop/all", json!({"spec": {"clusterIP": "None", "publishNotReadyAddresses": true}})),
@@ -195,7 +223,11 @@ mod tests {
             ("kube-system/kube-dns", json!({"metadata": {"annotations": annotations}})),
         ];
         let services = services.into_iter().map(|(key, it)| (NodeWatchKind::Services, key, it));
-        let slices = [("shop/db-1", slice("db")), ("shop/all-1", slice("all"))];
+        let slices = [
+            ("shop/db-1", slice("db")),
+            ("shop/all-1", slice("all")),
+            ("shop/headless-1", full_sample(full_slice, "")),
+        ];
         services.chain(slices.map(|(key, it)| (NodeWatchKind::EndpointSlices, key, it))).collect()
     }
 
@@ -222,7 +254,9 @@ mod tests {
             let name = Name::from_ascii(format!("{name}.shop.svc.cluster.local.")).unwrap();
             server.zone.lookup(cache, &name, record_type)
         };
-        for name in ["web", "db", "db-0.db", "_sql._udp.db", "_sql._udp.web", "all", "far"] {
+        let names = ["web", "db", "db-0.db", "_sql._udp.db", "_sql._udp.web", "all", "far"];
+        let samples = ["full", "_sql._udp.full", "headless", "host.headless", "_sql._udp.headless"];
+        for name in names.into_iter().chain(samples) {
             for record_type in [RecordType::A, RecordType::AAAA, RecordType::SRV] {
                 let expected = lookup(&full, name, record_type);
                 assert_ne!(expected, ZoneLookup::NxDomain, "{name}");
