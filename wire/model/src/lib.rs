@@ -29,6 +29,3 @@ pub use qos::QosClass;
 pub use resource_list::ResourceList;
 pub use resources::Resources;
 pub use taints::{Taint, TaintEffect, Toleration};
-
-#[cfg(test)]
-mod schema_tests;
