@@ -283,7 +283,7 @@ impl Scheduler {
         let profiles = &self.profiles;
         self.queue.hint(hint, |plugin| {
             if plugin == EXTENDER {
-                return extender::HINTS;
+                return extender_api::HINTS;
             }
             let mut filters = profiles.iter().flat_map(Profile::filters);
             filters.find(|it| it.0 == plugin).map_or(&[], |it| it.1.hints())
@@ -364,7 +364,7 @@ impl Scheduler {
         if !extenders.is_empty() {
             return self.query_extenders(&profile, pending_pod, extenders, cache, step);
         }
-        let result = cycle::schedule_pod(
+        let result = scheduling_cycle::schedule_pod(
             &profile,
             pending_pod,
             &mut self.nodes,

@@ -125,13 +125,15 @@ impl Scheduler {
             return false;
         };
         self.nodes.forget(&pending_pod.key);
-        if self.nodes.n_nodes() > cycle::FEASIBLE_NODES_MIN && !pending_pod.spec.spread.is_empty() {
+        if self.nodes.n_nodes() > scheduling_cycle::FEASIBLE_NODES_MIN
+            && !pending_pod.spec.spread.is_empty()
+        {
             // Without current node classes, topology spreading would have to count the pods on every node.
             self.nodes.refresh_node_classes(pending_pod.topology_labels());
         }
         let profile = self.profile_of(&pending_pod.spec.scheduler_name);
         let fits = profile.is_some_and(|it| {
-            cycle::filter_node(it, pending_pod, &self.nodes, index) == Verdict::Fits
+            scheduling_cycle::filter_node(it, pending_pod, &self.nodes, index) == Verdict::Fits
         });
         self.nodes.restore(placed, node);
         fits

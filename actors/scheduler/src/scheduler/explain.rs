@@ -22,17 +22,18 @@ impl Scheduler {
         }
         let pending_pod = profile.pending_pod(pod, cache);
         let (nodes, state) = (&mut self.nodes, &mut self.evaluation_state);
-        let fit_error = match cycle::schedule_pod(&profile, &pending_pod, nodes, state, self.seed) {
-            ScheduleResult::Node { node, best, .. } => {
-                let mut lines = vec![format!("it fits on {}", self.nodes.name(node))];
-                if !best.is_empty() {
-                    let best = self.with_node_names(&best);
-                    lines.push(TopScores { pod: pending_pod.key.clone(), best }.to_string());
+        let fit_error =
+            match scheduling_cycle::schedule_pod(&profile, &pending_pod, nodes, state, self.seed) {
+                ScheduleResult::Node { node, best, .. } => {
+                    let mut lines = vec![format!("it fits on {}", self.nodes.name(node))];
+                    if !best.is_empty() {
+                        let best = self.with_node_names(&best);
+                        lines.push(TopScores { pod: pending_pod.key.clone(), best }.to_string());
+                    }
+                    return Some(lines);
                 }
-                return Some(lines);
-            }
-            NoFeasibleNode(fit_error) => fit_error,
-        };
+                NoFeasibleNode(fit_error) => fit_error,
+            };
         if fit_error.by_node.is_empty() {
             return Some(vec!["the cluster has no nodes".to_owned()]);
         }

@@ -117,7 +117,7 @@ impl Scheduler {
         if self.extender_calls.defer_if_busy(pending_pod) {
             return;
         }
-        let ScoredNodes { feasible, scores, fit_error } = cycle::filter_and_score(
+        let ScoredNodes { feasible, scores, fit_error } = scheduling_cycle::filter_and_score(
             profile,
             pending_pod,
             &mut self.nodes,
@@ -265,7 +265,8 @@ impl Scheduler {
         node: &str,
     ) -> Option<usize> {
         let node = self.nodes.index_of(node)?;
-        let fits = cycle::filter_node(profile, pending_pod, &self.nodes, node) == Verdict::Fits
+        let fits = scheduling_cycle::filter_node(profile, pending_pod, &self.nodes, node)
+            == Verdict::Fits
             && NodeDryRun::begin(profile, pending_pod, &mut self.nodes, node).verdict()
                 == Verdict::Fits;
         fits.then_some(node)
