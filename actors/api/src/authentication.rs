@@ -91,7 +91,8 @@ impl OidcIssuer {
             let found = token_audiences.into_iter().map(str::to_owned).collect();
             return Err(TokenError::Audience { actual: found, expected: self.audiences.clone() });
         }
-        let mut user = self.mappings.map_to_user(&token.claims).map_err(invalid)?;
+        let mut user =
+            self.mappings.map_to_user(&token.claims).map_err(|error| invalid(error.to_string()))?;
         if !user.is_in_group(GROUP_AUTHENTICATED) {
             user.groups.push(GROUP_AUTHENTICATED.to_owned());
         }
@@ -162,7 +163,7 @@ impl Authenticator {
             deadline,
         ))
         .await;
-        review_result.map_err(|cause| TokenError::Webhook { local_error, cause })
+        review_result.map_err(|error| TokenError::Webhook { local_error, cause: error.to_string() })
     }
 
     /// Bootstrap and OIDC tokens are valid only for the API's own audiences.

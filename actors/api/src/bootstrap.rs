@@ -8,6 +8,8 @@
 //! Aggregated roles are stored with their rules filled in, as Kubernetes' controller does, so that `admin` shows what
 //! it grants.
 
+use std::fmt::Display;
+
 use futures::future::{BoxFuture, try_join_all};
 use kactor_json::{Value, json};
 use kactor_model::well_known::{CRON_TIME_ZONE_ANNOTATION, HOST_TIME_ZONE, SERVICE_NAME_LABEL};
@@ -314,16 +316,15 @@ fn add_missing(object: &mut Value, desired: &Value, path: &str) {
 }
 
 fn parse_object_lists(files: &[&str]) -> Result<Vec<Value>, Status> {
+    let invalid =
+        |error: &dyn Display| Status::internal(&format!("failed to parse a default role: {error}"));
     let mut objects = Vec::new();
     for text in files {
         // The large files are JSON, because parsing them as YAML takes as long as the rest of bootstrap.
-        let list: Result<Value, String> = match text.starts_with('{') {
-            true => serde_json::from_str(text).map_err(|it| it.to_string()),
-            false => crate::yaml::parse_document(text).map_err(|it| it.to_string()),
+        let mut list: Value = match text.starts_with('{') {
+            true => serde_json::from_str(text).map_err(|it| invalid(&it))?,
+            false => crate::yaml::parse_document(text).map_err(|it| invalid(&it))?,
         };
-        let mut list = list.map_err(|error| {
-            Status::internal(&format!("failed to parse a default role: {error}"))
-        })?;
         objects.extend(json::each_mut(&mut list, "items").map(Value::take));
     }
     objects.iter_mut().for_each(json::prune_nulls);

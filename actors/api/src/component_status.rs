@@ -3,6 +3,7 @@
 //! The store is checked directly. The scheduler and the controllers run only on the leader, so their health comes from
 //! a `ComponentHealth` that can reach it.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use kactor_json::{Value, json};
@@ -14,6 +15,8 @@ use crate::api::Api;
 use crate::request::{Operation, Request, Response};
 
 pub(crate) mod source;
+
+use source::ComponentError;
 
 /// Timeout for the store's health check, a read-index request.
 const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,17 +34,16 @@ impl Api {
             self.check_component("controller/"),
             self.store().read_index(request.deadline.earlier(check_deadline)),
         );
-        let store = store.map(drop).map_err(|it| it.to_string());
         let components = [
-            ("scheduler", scheduler),
-            ("controller-manager", controllers),
-            ("etcd-0", Some(store)),
+            ("scheduler", condition(scheduler)),
+            ("controller-manager", condition(controllers)),
+            ("etcd-0", condition(Some(store.map(drop)))),
         ];
         let requested_name = request.resource.name.as_deref();
         let components =
             components.into_iter().filter(|(name, _)| requested_name.is_none_or(|it| it == *name));
-        let statuses = components.map(|(name, health)| {
-            let mut status = json!({"metadata": {"name": name}, "conditions": [condition(health)]});
+        let statuses = components.map(|(name, condition)| {
+            let mut status = json!({"metadata": {"name": name}, "conditions": [condition]});
             // List items have no `kind` or `apiVersion`.
             if request.operation == Operation::Get {
                 status["kind"] = json!(kind.kind);
@@ -53,15 +55,15 @@ impl Api {
     }
 
     /// Returns `None` if no health source is configured.
-    async fn check_component(&self, prefix: &'static str) -> Option<Result<(), String>> {
+    async fn check_component(&self, prefix: &'static str) -> Option<Result<(), ComponentError>> {
         Some(self.component_health()?.check(prefix).await)
     }
 }
 
-fn condition(health: Option<Result<(), String>>) -> Value {
+fn condition(health: Option<Result<(), impl Display>>) -> Value {
     let (status, message) = match health {
         Some(Ok(())) => ("True", "ok".to_owned()),
-        Some(Err(error)) => ("False", error),
+        Some(Err(error)) => ("False", error.to_string()),
         None => ("Unknown", String::new()),
     };
     json!({"type": "Healthy", "status": status, "message": message})

@@ -25,6 +25,8 @@ use crate::request::ResponseFormat;
 
 mod response;
 
+use response::ResponseError;
+
 /// The timeout of a webhook call.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits on the objects and bytes in one call, which keep the response within its size limit.
@@ -62,8 +64,8 @@ enum ConversionError {
     NotInCluster,
     #[error("Post \"{url}?timeout={}s\": {source}", TIMEOUT.as_secs())]
     Call { url: String, source: CallError },
-    #[error("{0}")]
-    InvalidResponse(String),
+    #[error(transparent)]
+    InvalidResponse(#[from] ResponseError),
 }
 
 impl Converter {
@@ -180,18 +182,17 @@ impl Converter {
         desired_version: &str,
         objects: &[Value],
     ) -> Result<Vec<Value>, Status> {
-        let response = self.call_conversion_webhook(webhook, desired_version, objects).await;
-        let validated = match response {
-            Ok(converted) => response::validate(converted, objects, desired_version),
-            Err(cause) => Err(format!("failed: {cause}")),
-        };
-        validated.map_err(|cause| {
+        let failure = |cause: String| {
             let kind = objects.first().map(response::group_version_kind).unwrap_or_default();
             Status::new(
                 StatusReason::InternalError,
                 format!("conversion webhook for {kind} {cause}"),
             )
-        })
+        };
+        let response = self.call_conversion_webhook(webhook, desired_version, objects).await;
+        let converted = response.map_err(|error| failure(format!("failed: {error}")))?;
+        response::validate(converted, objects, desired_version)
+            .map_err(|error| failure(error.to_string()))
     }
 
     async fn call_conversion_webhook(

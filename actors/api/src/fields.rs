@@ -492,6 +492,6 @@ fn apply_error_status(error: ApplyError) -> Status {
             });
             Status::apply_conflict(message, causes.collect())
         }
-        ApplyError::Invalid(cause) => Status::bad_request(cause),
+        ApplyError::HasManagedFields | ApplyError::InvalidList(_) => Status::bad_request(message),
     }
 }

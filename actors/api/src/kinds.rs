@@ -209,7 +209,7 @@ fn parse_crd_kinds(name: &str, body: &[u8], name_table: NameTable) -> Vec<Arc<Ki
         return Vec::new();
     }
     let mut kinds = custom::kinds_from_crd_in(&crd, name_table).unwrap_or_else(|error| {
-        tracing::warn!(name, error, "failed to serve CRD");
+        tracing::warn!(name, error = error.to_string(), "failed to serve CRD");
         Vec::new()
     });
     kinds.retain(is_unreserved);

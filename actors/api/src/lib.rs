@@ -92,7 +92,7 @@ pub use authorize::chain::AuthorizerChain;
 pub use authorize::decision::AuthorizationDecision;
 pub use body_chunk::BodyChunk;
 pub use bootstrap::NAMESPACES;
-pub use component_status::source::ComponentHealth;
+pub use component_status::source::{ComponentError, ComponentHealth};
 pub use config_file::ConfigError;
 pub use config_file::parse as config_document;
 pub use egress::{Egress, EgressError, MockEgress};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::declaration::Type;
 use crate::limits::ISSUES_MAX;
 
 /// One compile error. Lines and columns start at 1.
@@ -39,6 +40,25 @@ pub enum EvaluateError {
     /// An error in the expression itself, such as `no such key: x` or `division by zero`.
     #[error("{0}")]
     Failed(String),
+}
+
+/// Why the expression of a policy, a match condition or a configuration file is rejected, in Kubernetes' words.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum InvalidExpressionError {
+    #[error("compilation failed: {0}")]
+    Compile(#[from] CompileError),
+    #[error("must evaluate to bool")]
+    NotBool,
+    #[error("must evaluate to {expected} but got {actual}")]
+    WrongType { expected: &'static str, actual: Type },
+}
+
+/// A failed evaluation with the text of its expression, in Kubernetes' words.
+#[derive(Debug, thiserror::Error)]
+#[error("expression '{expression}' resulted in error: {source}")]
+pub struct ExpressionError {
+    pub expression: String,
+    pub source: EvaluateError,
 }
 
 impl EvaluateError {

@@ -33,7 +33,9 @@ pub mod value;
 pub use bindings::Bindings;
 pub use budget::CostBudget;
 pub use declaration::{CelEnv, Type};
-pub use error::{CompileError, CompileIssue, EvaluateError};
+pub use error::{
+    CompileError, CompileIssue, EvaluateError, ExpressionError, InvalidExpressionError,
+};
 pub use escape::is_reserved;
 pub use program::Program;
 pub use value::Value;

@@ -15,7 +15,8 @@ pub struct CompiledRegex {
 
 impl CompiledRegex {
     pub(crate) fn new(text: &str) -> Result<CompiledRegex, EvaluateError> {
-        let regex = re2::compile(text, PATTERN_BYTES_MAX).map_err(EvaluateError::Failed)?;
+        let regex = re2::compile(text, PATTERN_BYTES_MAX)
+            .map_err(|it| EvaluateError::Failed(it.to_string()))?;
         Ok(CompiledRegex { text: text.to_owned(), regex })
     }
 

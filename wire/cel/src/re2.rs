@@ -6,26 +6,37 @@
 
 use regex::{Regex, RegexBuilder};
 
+/// An invalid pattern, with the message that Kubernetes gives.
+#[derive(Debug, thiserror::Error)]
+pub enum RegexError {
+    /// Not a `source`, whose full text would quote the translated pattern.
+    #[error("error parsing regexp: {}", summarize(.0))]
+    Compile(regex::Error),
+    #[error("error parsing regexp: invalid escape sequence: `{part}`")]
+    InvalidEscape { part: String },
+    #[error("error parsing regexp: invalid repeat count: `{part}`")]
+    InvalidRepeatCount { part: String },
+    #[error("error parsing regexp: invalid nested repetition operator: `{part}`")]
+    NestedRepetition { part: String },
+}
+
+fn summarize(error: &regex::Error) -> String {
+    let text = error.to_string();
+    let last = text.lines().last().unwrap_or_default();
+    last.strip_prefix("error: ").unwrap_or(last).to_owned()
+}
+
 /// Compiles a pattern, limiting its compiled size to `bytes_max`.
-///
-/// # Errors
-/// Returns the message that Kubernetes gives for an invalid pattern.
-pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
-    RegexBuilder::new(&translate(pattern)).size_limit(bytes_max).build().map_err(|error| {
-        let text = error.to_string();
-        let last = text.lines().last().unwrap_or_default();
-        format!("error parsing regexp: {}", last.strip_prefix("error: ").unwrap_or(last))
-    })
+pub fn compile(pattern: &str, bytes_max: usize) -> Result<Regex, RegexError> {
+    RegexBuilder::new(&translate(pattern))
+        .size_limit(bytes_max)
+        .build()
+        .map_err(RegexError::Compile)
 }
 
 /// Rejects syntax that `compile` accepts but Go does not: repeat counts above 1000, nested repetition, and `\u`
 /// escapes.
-///
-/// # Errors
-/// Returns the message that Kubernetes gives.
-pub fn check_syntax(pattern: &str) -> Result<(), String> {
-    let reject =
-        |problem: &str, part: &str| Err(format!("error parsing regexp: {problem}: `{part}`"));
+pub fn check_syntax(pattern: &str) -> Result<(), RegexError> {
     // After `translate`, every literal brace and bracket is escaped.
     let pattern = translate(pattern);
     let (mut rest, mut class_depth, mut previous_repetition) = (pattern.as_str(), 0_usize, "");
@@ -34,7 +45,7 @@ pub fn check_syntax(pattern: &str) -> Result<(), String> {
         let mut is_repetition = false;
         match ch {
             '\\' if rest[1..].starts_with(['u', 'U']) => {
-                return reject("invalid escape sequence", &rest[..2]);
+                return Err(RegexError::InvalidEscape { part: rest[..2].to_owned() });
             }
             '\\' if ["p{", "P{", "x{"].iter().any(|it| rest[1..].starts_with(it)) => {
                 len = rest.find('}').map_or(rest.len(), |end| end + 1);
@@ -46,11 +57,11 @@ pub fn check_syntax(pattern: &str) -> Result<(), String> {
                 len = repetition_len(rest).unwrap_or(1);
                 let mut counts = rest[..len].split(['{', ',', '}']).filter(|it| !it.is_empty());
                 if ch == '{' && counts.any(|it| !it.parse::<u16>().is_ok_and(|it| it <= 1000)) {
-                    return reject("invalid repeat count", &rest[..len]);
+                    return Err(RegexError::InvalidRepeatCount { part: rest[..len].to_owned() });
                 }
                 if !previous_repetition.is_empty() {
-                    let both = format!("{previous_repetition}{}", &rest[..len]);
-                    return reject("invalid nested repetition operator", &both);
+                    let part = format!("{previous_repetition}{}", &rest[..len]);
+                    return Err(RegexError::NestedRepetition { part });
                 }
                 len += usize::from(rest[len..].starts_with('?')); // A trailing `?` makes the repetition non-greedy.
                 is_repetition = true;

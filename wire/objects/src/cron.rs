@@ -5,12 +5,12 @@
 //! with lists, ranges, steps and English names, or a descriptor such as `@hourly` or `@every 90m`. A time zone in the
 //! schedule is rejected, because CronJobs have a `timeZone` field.
 
-use std::num::IntErrorKind;
-
 use jiff::SignedDuration;
 use jiff::civil::Date;
 
-use crate::field_error::quote;
+mod error;
+
+pub use error::{CronError, DurationError};
 
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 const DAY_MINUTES: i64 = 24 * 60;
@@ -132,23 +132,20 @@ fn has_bit(bits: u64, value: i64) -> bool {
 }
 
 /// Parses a schedule.
-///
-/// # Errors
-/// Returns the message that Kubernetes gives for an invalid schedule.
-pub fn parse(text: &str) -> Result<Schedule, String> {
+pub fn parse(text: &str) -> Result<Schedule, CronError> {
     if text.contains("TZ") {
-        return Err("cannot use TZ or CRON_TZ in schedule, use timeZone field instead".to_owned());
+        return Err(CronError::TimeZone);
     }
     if text.is_empty() {
-        return Err("empty spec string".to_owned());
+        return Err(CronError::Empty);
     }
     if text.starts_with('@') {
         return parse_descriptor(text);
     }
     let fields: Vec<&str> = text.split_whitespace().collect();
     let [minutes, hours, days, months, weekdays] = fields.as_slice() else {
-        let (count, joined) = (fields.len(), fields.join(" "));
-        return Err(format!("expected exactly 5 fields, found {count}: [{joined}]"));
+        let fields = fields.into_iter().map(str::to_owned).collect();
+        return Err(CronError::FieldCount { fields });
     };
     let (minutes, _) = parse_field(minutes, &MINUTES)?;
     let (hours, _) = parse_field(hours, &HOURS)?;
@@ -159,7 +156,7 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
     Ok(Schedule::Calendar(CronSpec { minutes, hours, days, months, weekdays, has_wildcard_day }))
 }
 
-fn parse_descriptor(text: &str) -> Result<Schedule, String> {
+fn parse_descriptor(text: &str) -> Result<Schedule, CronError> {
     match text {
         "@yearly" | "@annually" => parse("0 0 1 1 *"),
         "@monthly" => parse("0 0 1 * *"),
@@ -167,10 +164,10 @@ fn parse_descriptor(text: &str) -> Result<Schedule, String> {
         "@daily" | "@midnight" => parse("0 0 * * *"),
         "@hourly" => parse("0 * * * *"),
         _ => match text.strip_prefix("@every ") {
-            None => Err(format!("unrecognized descriptor: {text}")),
+            None => Err(CronError::UnknownDescriptor { text: text.to_owned() }),
             Some(interval) => match parse_seconds(interval) {
                 Ok(seconds) => Ok(Schedule::Every { seconds: seconds.max(1) }),
-                Err(reason) => Err(format!("failed to parse duration {text}: {reason}")),
+                Err(source) => Err(CronError::InvalidInterval { text: text.to_owned(), source }),
             },
         },
     }
@@ -195,7 +192,7 @@ const WEEKDAYS: FieldBounds =
     FieldBounds { min: 0, max: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
 
 /// Returns the bitset of matching values, and whether the field is the wildcard `*` (`*/2` is not).
-fn parse_field(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), String> {
+fn parse_field(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), CronError> {
     let (mut bits, mut is_wildcard) = (0_u64, false);
     for part in text.split(',').filter(|it| !it.is_empty()) {
         let (range_bits, range_is_wildcard) = parse_range(part, bounds)?;
@@ -206,7 +203,7 @@ fn parse_field(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), String> 
 }
 
 /// Parses `5`, `1-5`, `1-5/2`, `*` or `*/2`. `5/2` ranges from 5 to the maximum.
-fn parse_range(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), String> {
+fn parse_range(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), CronError> {
     let range_and_step: Vec<&str> = text.split('/').collect();
     let limits: Vec<&str> = range_and_step[0].split('-').collect();
     let is_wildcard = matches!(limits[0], "*" | "?");
@@ -217,7 +214,7 @@ fn parse_range(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), String> 
             (value, value)
         }
         [first, last] => (parse_value(first, bounds)?, parse_value(last, bounds)?),
-        _ => return Err(format!("too many hyphens: {text}")),
+        _ => return Err(CronError::TooManyHyphens { text: text.to_owned() }),
     };
     let step = match range_and_step.as_slice() {
         [_] => 1,
@@ -227,27 +224,27 @@ fn parse_range(text: &str, bounds: &FieldBounds) -> Result<(u64, bool), String> 
             }
             parse_number(step)?
         }
-        _ => return Err(format!("too many slashes: {text}")),
+        _ => return Err(CronError::TooManySlashes { text: text.to_owned() }),
     };
     let (min, max) = (bounds.min, bounds.max);
     if start < min {
-        return Err(format!("beginning of range ({start}) below minimum ({min}): {text}"));
+        return Err(CronError::BelowMinimum { start, min, text: text.to_owned() });
     }
     if end > max {
-        return Err(format!("end of range ({end}) above maximum ({max}): {text}"));
+        return Err(CronError::AboveMaximum { end, max, text: text.to_owned() });
     }
     if start > end {
-        return Err(format!("beginning of range ({start}) beyond end of range ({end}): {text}"));
+        return Err(CronError::ReversedRange { start, end, text: text.to_owned() });
     }
     if step == 0 {
-        return Err(format!("step of range should be a positive number: {text}"));
+        return Err(CronError::ZeroStep { text: text.to_owned() });
     }
     let matching = (start..=end).filter(|it| (it - start) % step == 0);
     let bits = matching.fold(0_u64, |bits, it| bits | (1_u64 << it));
     Ok((bits, is_wildcard && step == 1))
 }
 
-fn parse_value(text: &str, bounds: &FieldBounds) -> Result<i64, String> {
+fn parse_value(text: &str, bounds: &FieldBounds) -> Result<i64, CronError> {
     let name = text.to_ascii_lowercase();
     match (bounds.min..).zip(bounds.names).find(|(_, it)| **it == name) {
         Some((value, _)) => Ok(value),
@@ -255,26 +252,17 @@ fn parse_value(text: &str, bounds: &FieldBounds) -> Result<i64, String> {
     }
 }
 
-fn parse_number(text: &str) -> Result<i64, String> {
+fn parse_number(text: &str) -> Result<i64, CronError> {
     match text.parse::<i64>() {
-        Ok(it) if it < 0 => Err(format!("negative number ({it}) not allowed: {text}")),
-        Ok(it) => Ok(it),
-        Err(error) => {
-            let reason = match error.kind() {
-                IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
-                _ => "invalid syntax",
-            };
-            let quoted = quote(text);
-            Err(format!(
-                "failed to parse int from {text}: strconv.Atoi: parsing {quoted}: {reason}"
-            ))
-        }
+        Ok(number) if number < 0 => Err(CronError::Negative { number, text: text.to_owned() }),
+        Ok(number) => Ok(number),
+        Err(error) => Err(CronError::InvalidNumber { text: text.to_owned(), kind: *error.kind() }),
     }
 }
 
 /// Parses a Go duration (`1h30m`, `90s`, `1.5h`) into whole seconds.
-fn parse_seconds(text: &str) -> Result<i64, String> {
-    let invalid = || format!("time: invalid duration {}", quote(text));
+fn parse_seconds(text: &str) -> Result<i64, DurationError> {
+    let invalid = || DurationError::Invalid { text: text.to_owned() };
     let is_negative = text.starts_with('-');
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
@@ -300,10 +288,10 @@ fn parse_seconds(text: &str) -> Result<i64, String> {
             "ms" => 1_000_000,
             "us" | "µs" | "μs" => 1000,
             "ns" => 1,
-            "" => return Err(format!("time: missing unit in duration {}", quote(text))),
+            "" => return Err(DurationError::MissingUnit { text: text.to_owned() }),
             _ => {
-                let (unit, text) = (quote(unit), quote(text));
-                return Err(format!("time: unknown unit {unit} in duration {text}"));
+                let (unit, text) = (unit.to_owned(), text.to_owned());
+                return Err(DurationError::UnknownUnit { unit, text });
             }
         };
         let mut sum = match integer_part {

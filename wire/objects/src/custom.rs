@@ -25,28 +25,35 @@ pub(crate) mod json_path;
 pub mod structural;
 
 pub use info::{CustomResourceInfo, ScalePaths};
-pub use interner::NameTable;
+pub use interner::{NameLimitError, NameTable};
 
 use info::SchemasByVersion;
 use json_path::JsonPath;
 use structural::StructuralSchema;
 
-/// Builds one `Kind` for each served version of a CRD whose names are accepted. `Err` describes why the CRD cannot be
-/// served.
-pub fn kinds_from_crd(crd: &Value) -> Result<Vec<Kind>, String> {
+/// The reason why a CRD cannot be served.
+#[derive(Debug, thiserror::Error)]
+pub enum CrdError {
+    #[error("no version is marked as the storage version")]
+    NoStorageVersion,
+    #[error(transparent)]
+    NameLimit(#[from] NameLimitError),
+}
+
+/// Builds one `Kind` for each served version of a CRD whose names are accepted.
+pub fn kinds_from_crd(crd: &Value) -> Result<Vec<Kind>, CrdError> {
     kinds_from_crd_in(crd, NameTable::Cluster)
 }
 
 /// Like [`kinds_from_crd`], but interns the CRD's names in the given table.
-pub fn kinds_from_crd_in(crd: &Value, names: NameTable) -> Result<Vec<Kind>, String> {
+pub fn kinds_from_crd_in(crd: &Value, names: NameTable) -> Result<Vec<Kind>, CrdError> {
     if !has_condition(crd, NAMES_ACCEPTED) && !has_condition(crd, ESTABLISHED) {
         return Ok(Vec::new());
     }
     let versions = json::list(crd, "spec.versions");
     let storage_version = versions.iter().find(|it| json::is_true(it, "storage"));
-    let storage_version = storage_version
-        .map(|it| json::text(it, "name"))
-        .ok_or("no version is marked as the storage version")?;
+    let storage_version =
+        storage_version.map(|it| json::text(it, "name")).ok_or(CrdError::NoStorageVersion)?;
     let served = versions.iter().filter(|it| json::is_true(it, "served"));
     let schemas = Arc::new(parse_schemas(crd));
     served.map(|version| kind_for_version(crd, version, storage_version, &schemas, names)).collect()
@@ -80,7 +87,7 @@ fn kind_for_version(
     storage_version: &str,
     schemas: &Arc<SchemasByVersion>,
     names: NameTable,
-) -> Result<Kind, String> {
+) -> Result<Kind, CrdError> {
     let accepted_names = json::get(crd, "status.acceptedNames");
     let group = json::text(crd, "spec.group");
     let name = |field| names.string(json::text(accepted_names, field));
@@ -137,7 +144,7 @@ fn custom_resource_info(
     version: &Value,
     schemas: &Arc<SchemasByVersion>,
     names: NameTable,
-) -> Result<CustomResourceInfo, String> {
+) -> Result<CustomResourceInfo, NameLimitError> {
     let (group, name) = (json::text(crd, "spec.group"), json::text(version, "name"));
     let accepted_names = json::get(crd, "status.acceptedNames");
     let kind = json::text(accepted_names, "kind");
@@ -166,7 +173,7 @@ fn custom_resource_info(
 fn printer_columns(
     version: &Value,
     names: NameTable,
-) -> Result<(Vec<Column>, Vec<JsonPath>), String> {
+) -> Result<(Vec<Column>, Vec<JsonPath>), NameLimitError> {
     let (mut columns, mut paths) = (vec![Column::NAME], Vec::new());
     let definitions = json::list(version, "additionalPrinterColumns");
     for it in definitions {

@@ -2,7 +2,9 @@
 //!
 //! Follows Kubernetes' apiserver pkg/admission/plugin/webhook/matchconditions.
 
-use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
+use kactor_cel::{
+    Bindings, CelEnv, CostBudget, ExpressionError, InvalidExpressionError, Program, Type,
+};
 use kactor_json::Value;
 
 use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
@@ -23,7 +25,7 @@ pub struct MatchConditions {
 #[derive(Debug)]
 struct MatchCondition {
     text: String,
-    program: Result<Program, String>,
+    program: Result<Program, InvalidExpressionError>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +35,16 @@ pub enum MatchResult {
     NotMatched,
     /// No condition is false, but some failed to evaluate.
     Failed(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ConditionError {
+    #[error("compilation error: {0}")]
+    Invalid(#[from] InvalidExpressionError),
+    #[error(transparent)]
+    Evaluate(#[from] ExpressionError),
+    #[error("expression '{expression}' resulted in error: the result is not a bool")]
+    NotBool { expression: String },
 }
 
 impl MatchConditions {
@@ -66,7 +78,7 @@ impl MatchConditions {
             match condition.evaluate(&bindings, &mut budget) {
                 Ok(true) => {}
                 Ok(false) => return MatchResult::NotMatched,
-                Err(error) => failures.push(error),
+                Err(error) => failures.push(error.to_string()),
             }
         }
         match failures.as_slice() {
@@ -82,23 +94,20 @@ impl MatchCondition {
         &'a self,
         bindings: &Bindings<'a>,
         budget: &mut CostBudget,
-    ) -> Result<bool, String> {
-        let program =
-            self.program.as_ref().map_err(|error| format!("compilation error: {error}"))?;
-        let format_error =
-            |error: String| format!("expression '{}' resulted in error: {error}", self.text);
-        let value =
-            program.evaluate(bindings, budget).map_err(|it| format_error(it.to_string()))?;
-        value.as_bool().ok_or_else(|| format_error("the result is not a bool".to_owned()))
+    ) -> Result<bool, ConditionError> {
+        let program = self.program.as_ref().map_err(Clone::clone)?;
+        let value = program
+            .evaluate(bindings, budget)
+            .map_err(|source| ExpressionError { expression: self.text.clone(), source })?;
+        value.as_bool().ok_or_else(|| ConditionError::NotBool { expression: self.text.clone() })
     }
 }
 
-fn compile(text: &str, cel_env: &CelEnv) -> Result<Program, String> {
-    let program =
-        Program::compile(text, cel_env).map_err(|it| format!("compilation failed: {it}"))?;
+fn compile(text: &str, cel_env: &CelEnv) -> Result<Program, InvalidExpressionError> {
+    let program = Program::compile(text, cel_env)?;
     match program.result_type().unwrapped() {
         Type::Bool | Type::Dyn => Ok(program),
-        _ => Err("must evaluate to bool".to_owned()),
+        _ => Err(InvalidExpressionError::NotBool),
     }
 }
 
@@ -118,16 +127,11 @@ pub fn validate(conditions: &[Value], params: ParamsVariable, path: &FieldPath) 
             "" => errors.push(FieldError::required(expression_path, "")),
             text => {
                 // `check_compatibility` rejects expressions that kactor can compile but Kubernetes cannot.
-                let compile_error = match compile(text, &cel_env) {
-                    Ok(it) => it
-                        .check_compatibility()
-                        .err()
-                        .map(|error| format!("compilation failed: {error}")),
-                    Err(error) => Some(error),
-                };
-                errors.extend(
-                    compile_error.map(|error| FieldError::invalid(expression_path, text, error)),
-                );
+                let checked = compile(text, &cel_env)
+                    .and_then(|it| Ok(it.check_compatibility().map_err(Clone::clone)?));
+                if let Err(error) = checked {
+                    errors.push(FieldError::invalid(expression_path, text, error.to_string()));
+                }
             }
         }
         let (name, name_path) = (json::text(condition, "name"), path.child("name"));

@@ -9,6 +9,7 @@ mod mutating;
 pub(crate) mod type_check;
 mod validating;
 
+pub use composition::PolicyEvalError;
 pub(crate) use composition::{ExpressionRole, PolicyCompiler};
-pub use mutating::{CompiledMutatingPolicy, PolicyPatch};
+pub use mutating::{CompiledMutatingPolicy, MutationEvalError, PolicyPatch};
 pub use validating::{CompiledValidatingPolicy, PolicyDenial, PolicyResult};

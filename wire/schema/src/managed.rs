@@ -13,7 +13,8 @@ mod merge_config;
 mod typed;
 
 pub use field_set::{FieldSet, FieldSetError, PathElement};
-pub use merge_config::merge_config;
+pub use merge_config::{MergeConfigError, merge_config};
+pub use typed::InvalidListError;
 
 use crate::schema::Schema;
 use entries::{ManagedFields, ManagerIdentity, ManagerOperation};
@@ -52,9 +53,12 @@ pub enum ApplyError {
     /// 409, with one `FieldManagerConflict` cause per conflict.
     #[error("{}", conflict_message(.0))]
     Conflicts(Vec<FieldConflict>),
-    /// 400: the configuration has invalid list keys or contains managedFields.
-    #[error("{0}")]
-    Invalid(String),
+    /// 400
+    #[error("metadata.managedFields must be nil")]
+    HasManagedFields,
+    /// 400
+    #[error(transparent)]
+    InvalidList(#[from] InvalidListError),
 }
 
 /// One field that an apply would change and another manager owns.
@@ -128,7 +132,7 @@ pub fn apply(
     on_conflict: OnConflict,
 ) -> Result<ServerSideApplyResult, ApplyError> {
     if config.pointer("/metadata/managedFields").is_some_and(|fields| !fields.is_null()) {
-        return Err(ApplyError::Invalid("metadata.managedFields must be nil".to_owned()));
+        return Err(ApplyError::HasManagedFields);
     }
     let old_managers = ManagedFields::from_live(live);
     let mut old = live.cloned().unwrap_or_else(|| Value::Object(Map::new()));
@@ -140,7 +144,7 @@ pub fn apply(
     let identity = ManagerIdentity::of(writer, ManagerOperation::Apply);
     let previously_applied = managers.fields(&identity);
     let settable = &typed::remove(Some(schema.root()), config, writer.ignored);
-    let applied_fields = typed::fields_of(schema.root(), settable).map_err(ApplyError::Invalid)?;
+    let applied_fields = typed::fields_of(schema.root(), settable)?;
     let applied_fields =
         entries::without_system_fields(applied_fields.recursive_difference(writer.ignored));
     managers.set(identity.clone(), applied_fields, writer);

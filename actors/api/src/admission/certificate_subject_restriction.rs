@@ -8,6 +8,8 @@ use kactor_json::Value;
 use kactor_model::well_known::API_SERVER_CLIENT_SIGNER;
 use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
+use x509_parser::error::{PEMError, X509Error};
+use x509_parser::nom;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509CertificationRequest};
 
@@ -32,7 +34,7 @@ impl AdmissionPlugin for CertificateSubjectRestriction {
             return Ok(());
         };
         let message = match CsrSubject::parse(new) {
-            Err(message) => format!("failed to parse CSR: {message}"),
+            Err(error) => format!("failed to parse CSR: {error}"),
             Ok(subject) if subject.organizations.iter().any(|it| it == GROUP_MASTERS) => {
                 format!(
                     "use of {API_SERVER_CLIENT_SIGNER} signer with {GROUP_MASTERS} group is not allowed"
@@ -52,16 +54,25 @@ pub(super) struct CsrSubject {
     pub organizations: Vec<String>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CsrError {
+    #[error(transparent)]
+    Pem(#[from] nom::Err<PEMError>),
+    #[error(transparent)]
+    Der(#[from] nom::Err<X509Error>),
+    #[error(transparent)]
+    Attribute(#[from] X509Error),
+}
+
 impl CsrSubject {
     /// Parses the subject. An attribute that is not a valid string is an error, because it could hide any value.
-    pub fn parse(object: &Value) -> Result<Self, String> {
-        fn attribute_value(attribute: &AttributeTypeAndValue<'_>) -> Result<String, String> {
-            attribute.as_str().map(str::to_owned).map_err(|error| error.to_string())
+    pub fn parse(object: &Value) -> Result<Self, CsrError> {
+        fn attribute_value(attribute: &AttributeTypeAndValue<'_>) -> Result<String, X509Error> {
+            attribute.as_str().map(str::to_owned)
         }
         let pem = STANDARD.decode(json::text(object, "spec.request")).unwrap_or_default();
-        let (_, pem) = parse_x509_pem(&pem).map_err(|error| error.to_string())?;
-        let (_, request) =
-            X509CertificationRequest::from_der(&pem.contents).map_err(|error| error.to_string())?;
+        let (_, pem) = parse_x509_pem(&pem)?;
+        let (_, request) = X509CertificationRequest::from_der(&pem.contents)?;
         let subject = &request.certification_request_info.subject;
         let common_names =
             subject.iter_common_name().map(attribute_value).collect::<Result<_, _>>()?;

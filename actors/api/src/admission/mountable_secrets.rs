@@ -59,7 +59,7 @@ impl AdmissionPlugin for MountableSecrets {
             true => check_new_pod(&account, pod),
             false => check_containers(&account, pod, &CONTAINERS[2..]),
         };
-        result.map_err(|message| admission.forbid(meta::name(pod), &message))
+        result.map_err(|error| admission.forbid(meta::name(pod), &error.to_string()))
     }
 }
 
@@ -67,23 +67,31 @@ fn referenced_names<'a>(account: &'a Value, list: &str) -> BTreeSet<&'a str> {
     json::list(account, list).iter().map(|it| json::text(it, "name")).collect()
 }
 
-fn rejection_message(account: &Value, reference: &str, secret_kind: &str) -> String {
-    let name = meta::name(account);
-    format!(
-        "{reference} is not allowed because service account {name} does not reference that {secret_kind}"
-    )
+/// A pod's reference to a Secret that its ServiceAccount does not list.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{reference} is not allowed because service account {account} does not reference that {secret_kind}"
+)]
+struct UnlistedSecretError {
+    /// Where the pod names the Secret.
+    reference: String,
+    account: String,
+    secret_kind: &'static str,
 }
 
-fn check_new_pod(account: &Value, pod: &Value) -> Result<(), String> {
+impl UnlistedSecretError {
+    fn new(account: &Value, reference: String, secret_kind: &'static str) -> Self {
+        Self { reference, account: meta::name(account).to_owned(), secret_kind }
+    }
+}
+
+fn check_new_pod(account: &Value, pod: &Value) -> Result<(), UnlistedSecretError> {
     let secrets = referenced_names(account, "secrets");
     for source in json::list(pod, "spec.volumes").iter().map(|it| json::get(it, "secret")) {
         let name = json::text(source, "secretName");
         if source.is_object() && !secrets.contains(name) {
-            return Err(rejection_message(
-                account,
-                &format!("volume with secret.secretName={name:?}"),
-                "secret",
-            ));
+            let reference = format!("volume with secret.secretName={name:?}");
+            return Err(UnlistedSecretError::new(account, reference, "secret"));
         }
     }
     check_containers(account, pod, &CONTAINERS)?;
@@ -92,13 +100,17 @@ fn check_new_pod(account: &Value, pod: &Value) -> Result<(), String> {
         let name = json::text(secret, "name");
         if !pull_secrets.contains(name) {
             let reference = format!("imagePullSecrets[{index}].name={name:?}");
-            return Err(rejection_message(account, &reference, "imagePullSecret"));
+            return Err(UnlistedSecretError::new(account, reference, "imagePullSecret"));
         }
     }
     Ok(())
 }
 
-fn check_containers(account: &Value, pod: &Value, lists: &[(&str, &str)]) -> Result<(), String> {
+fn check_containers(
+    account: &Value,
+    pod: &Value,
+    lists: &[(&str, &str)],
+) -> Result<(), UnlistedSecretError> {
     let secrets = referenced_names(account, "secrets");
     for (list, description) in lists {
         for container in json::list(pod, list) {
@@ -117,7 +129,7 @@ fn check_containers(account: &Value, pod: &Value, lists: &[(&str, &str)]) -> Res
                     let reference = format!(
                         "{description} {container} with {env_source} referencing secret.secretName={name:?}"
                     );
-                    return Err(rejection_message(account, &reference, "secret"));
+                    return Err(UnlistedSecretError::new(account, reference, "secret"));
                 }
             }
         }

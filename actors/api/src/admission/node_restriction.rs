@@ -214,7 +214,7 @@ fn check_certificate_request(
     }
     let expected_name = format!("system:node:{node}");
     let message = match CsrSubject::parse(new) {
-        Err(message) => format!("unable to parse csr: {message}"),
+        Err(error) => format!("unable to parse csr: {error}"),
         Ok(subject) if subject.common_names == [expected_name.as_str()] => return Ok(()),
         Ok(_) => format!("can only create a node CSR with CN={expected_name}"),
     };
@@ -419,5 +419,5 @@ pub(crate) async fn check_token_request(
     }
     token_audience::check(deps, request, token_request)
         .await
-        .map_err(|message| Status::forbidden(resource, name, &message))
+        .map_err(|error| Status::forbidden(resource, name, &error.to_string()))
 }

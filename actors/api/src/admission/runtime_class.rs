@@ -30,24 +30,34 @@ impl AdmissionPlugin for RuntimeClass {
             })?,
         };
         add_overhead(new, json::get(&class, "overhead.podFixed"))
-            .map_err(|message| reject(new, message))?;
-        merge_node_selector(new, json::get(&class, "scheduling.nodeSelector"))
-            .map_err(|message| reject(new, &message))?;
+            .and_then(|()| merge_node_selector(new, json::get(&class, "scheduling.nodeSelector")))
+            .map_err(|error| reject(new, &error.to_string()))?;
         add_tolerations(new, json::list(&class, "scheduling.tolerations"));
         Ok(())
     }
 }
 
+/// A field of a pod that contradicts its RuntimeClass.
+#[derive(Debug, thiserror::Error)]
+enum ClassConflict {
+    #[error("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead")]
+    UnexpectedOverhead,
+    #[error("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")]
+    DifferentOverhead,
+    #[error(
+        "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {pod_value}"
+    )]
+    NodeSelector { key: String, value: String, pod_value: String },
+}
+
 /// A pod may set its own overhead only if it equals that of the RuntimeClass.
-fn add_overhead(pod: &mut Value, overhead: &Value) -> Result<(), &'static str> {
+fn add_overhead(pod: &mut Value, overhead: &Value) -> Result<(), ClassConflict> {
     let pod_overhead = json::get(pod, "spec.overhead");
     match (pod_overhead.is_null(), overhead.is_null()) {
         (true, true) => Ok(()),
-        (false, true) => Err(
-            "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
-        ),
+        (false, true) => Err(ClassConflict::UnexpectedOverhead),
         (false, false) if resource_list::parse(pod_overhead) != resource_list::parse(overhead) => {
-            Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")
+            Err(ClassConflict::DifferentOverhead)
         }
         (_, false) => {
             json::set(pod, "spec.overhead", overhead.clone());
@@ -56,15 +66,16 @@ fn add_overhead(pod: &mut Value, overhead: &Value) -> Result<(), &'static str> {
     }
 }
 
-fn merge_node_selector(pod: &mut Value, selector: &Value) -> Result<(), String> {
+fn merge_node_selector(pod: &mut Value, selector: &Value) -> Result<(), ClassConflict> {
     for (key, value) in json::entries(selector, "") {
         let pod_value = json::get(pod, "spec.nodeSelector").get(key);
         if let Some(pod_value) = pod_value.filter(|it| *it != value) {
-            let (value, pod_value) =
-                (value.as_str().unwrap_or_default(), pod_value.as_str().unwrap_or_default());
-            return Err(format!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {pod_value}"
-            ));
+            let text = |it: &Value| it.as_str().unwrap_or_default().to_owned();
+            return Err(ClassConflict::NodeSelector {
+                key: key.to_owned(),
+                value: text(value),
+                pod_value: text(pod_value),
+            });
         }
         let node_selector = json::ensure_object(json::entry_mut(pod, "spec.nodeSelector"));
         node_selector.insert(key.to_owned(), value.clone());

@@ -17,16 +17,24 @@ use crate::store_reader::StoreReader;
 /// The verb that allows other audiences. The resource is the audience, and the name is the service account.
 const VERB: &str = "request-serviceaccounts-token-audience";
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AudienceError {
+    #[error("node may only request 0 or 1 audiences")]
+    TooMany,
+    #[error("{user} is not authorized to request tokens for audience {audience:?}")]
+    NotAuthorized { user: String, audience: String },
+}
+
 /// Returns an error if the node may not request this audience for its pod.
 pub(super) async fn check(
     deps: &AdmissionDeps,
     request: &Request,
     token_request: &Value,
-) -> Result<(), String> {
+) -> Result<(), AudienceError> {
     let audience = match json::list(token_request, "spec.audiences") {
         [] => "", // The API server's own audience.
         [one] => one.as_str().unwrap_or_default(),
-        _ => return Err("node may only request 0 or 1 audiences".to_owned()),
+        _ => return Err(AudienceError::TooMany),
     };
     let namespace = request.resource.namespace.as_deref().unwrap_or_default();
     let store = &deps.store;
@@ -45,7 +53,7 @@ pub(super) async fn check(
     {
         return Ok(());
     }
-    Err(format!("{} is not authorized to request tokens for audience {audience:?}", user.name))
+    Err(AudienceError::NotAuthorized { user: user.name.clone(), audience: audience.to_owned() })
 }
 
 fn references_audience(store: &StoreReader, namespace: &str, pod: &Value, audience: &str) -> bool {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
+use kactor_cel::{
+    Bindings, CelEnv, CostBudget, ExpressionError, InvalidExpressionError, Program, Type,
+};
 use kactor_json::Value;
 
 use crate::request::User;
@@ -54,26 +56,28 @@ pub(super) struct ClaimExpression {
 }
 
 impl ClaimExpression {
-    pub fn compile(text: &str, input: ExpressionInput) -> Result<Self, String> {
+    pub fn compile(text: &str, input: ExpressionInput) -> Result<Self, InvalidExpressionError> {
         let cel_env = CelEnv::new().variable(input.name(), input.cel_type().clone());
-        let program = Program::compile(text, &cel_env);
-        let program = program.map_err(|it| format!("compilation failed: {it}"))?;
+        let program = Program::compile(text, &cel_env)?;
         Ok(Self { text: text.to_owned(), program: Box::new(program), input })
     }
 
     /// Compiles an expression that must evaluate to a bool.
-    pub fn compile_rule(text: &str, input: ExpressionInput) -> Result<Self, String> {
+    pub fn compile_rule(
+        text: &str,
+        input: ExpressionInput,
+    ) -> Result<Self, InvalidExpressionError> {
         let rule = Self::compile(text, input)?;
         match rule.program.result_type().unwrapped() {
             Type::Bool => Ok(rule),
-            _ => Err("must evaluate to bool".to_owned()),
+            _ => Err(InvalidExpressionError::NotBool),
         }
     }
 
-    fn evaluate(&self, input: &Value, budget: &mut CostBudget) -> Result<Value, String> {
+    fn evaluate(&self, input: &Value, budget: &mut CostBudget) -> Result<Value, ExpressionError> {
         let bindings = Bindings::new().bind(self.input.name(), input, self.input.cel_type());
         let result = self.program.evaluate(&bindings, budget).and_then(|it| it.to_json());
-        result.map_err(|error| format!("expression '{}' resulted in error: {error}", self.text))
+        result.map_err(|source| ExpressionError { expression: self.text.clone(), source })
     }
 }
 
@@ -102,22 +106,47 @@ pub(super) struct ClaimMappings {
     pub user_rules: Vec<ClaimValidationRule>,
 }
 
+/// The reason why a token's claims describe no acceptable user.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClaimError {
+    #[error("the token's username is missing or is not a single string")]
+    NoUsername,
+    #[error("the token's username is empty")]
+    EmptyUsername,
+    #[error("the token's email is not verified")]
+    UnverifiedEmail,
+    #[error(transparent)]
+    Evaluate(#[from] ExpressionError),
+    /// `origin` is the claim or the expression.
+    #[error("{origin}: expected a string or a list of strings, got {actual}")]
+    NotStrings { origin: String, actual: Value },
+    #[error("required claim {name} is not in the token")]
+    Missing { name: String },
+    #[error("claim {name} is {actual}, expected {expected:?}")]
+    WrongValue { name: String, expected: String, actual: Value },
+    #[error("validation expression '{expression}' failed")]
+    RuleFailed { expression: String },
+    /// A rule failed that has its own `message` in the configuration.
+    #[error("{message}")]
+    RuleMessage { message: String },
+}
+
 impl ClaimMappings {
     /// Returns the user that the claims describe.
-    pub fn map_to_user(&self, claims: &Value) -> Result<User, String> {
+    pub fn map_to_user(&self, claims: &Value) -> Result<User, ClaimError> {
         let mut budget = CostBudget::new(OBJECT_COST_MAX);
         self.claim_rules.iter().try_for_each(|it| it.check(claims, &mut budget))?;
         let name = self.username.extract_strings(claims, &mut budget)?;
         let [name] = name.as_slice() else {
-            return Err("the token's username is missing or is not a single string".to_owned());
+            return Err(ClaimError::NoUsername);
         };
         if name.is_empty() {
-            return Err("the token's username is empty".to_owned());
+            return Err(ClaimError::EmptyUsername);
         }
         if matches!(&self.username, ClaimSource::Claim { name, .. } if name == "email")
             && claims.get("email_verified").is_some_and(|it| *it != true)
         {
-            return Err("the token's email is not verified".to_owned());
+            return Err(ClaimError::UnverifiedEmail);
         }
         let mut user = User { name: name.clone(), ..User::default() };
         if let Some(groups) = &self.groups {
@@ -156,7 +185,7 @@ impl ClaimSource {
         &self,
         claims: &Value,
         budget: &mut CostBudget,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, ClaimError> {
         match self {
             Self::Expression(it) => as_strings(&it.evaluate(claims, budget)?, &it.text),
             Self::Claim { name, prefix } => {
@@ -168,8 +197,8 @@ impl ClaimSource {
     }
 }
 
-fn as_strings(value: &Value, source: &str) -> Result<Vec<String>, String> {
-    let type_error = || format!("{source}: expected a string or a list of strings, got {value}");
+fn as_strings(value: &Value, origin: &str) -> Result<Vec<String>, ClaimError> {
+    let type_error = || ClaimError::NotStrings { origin: origin.to_owned(), actual: value.clone() };
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(single) => Ok(vec![single.to_string()]),
@@ -182,19 +211,23 @@ fn as_strings(value: &Value, source: &str) -> Result<Vec<String>, String> {
 }
 
 impl ClaimValidationRule {
-    fn check(&self, input: &Value, budget: &mut CostBudget) -> Result<(), String> {
+    fn check(&self, input: &Value, budget: &mut CostBudget) -> Result<(), ClaimError> {
         match self {
             Self::Claim { name, value } => match &input[name.as_str()] {
-                Value::Null => Err(format!("required claim {name} is not in the token")),
+                Value::Null => Err(ClaimError::Missing { name: name.clone() }),
                 actual if *actual == value.as_str() => Ok(()),
-                actual => Err(format!("claim {name} is {actual}, expected {value:?}")),
+                actual => Err(ClaimError::WrongValue {
+                    name: name.clone(),
+                    expected: value.clone(),
+                    actual: actual.clone(),
+                }),
             },
             Self::Expression(rule, message) => match rule.evaluate(input, budget)? {
                 Value::Bool(true) => Ok(()),
                 _ if message.is_empty() => {
-                    Err(format!("validation expression '{}' failed", rule.text))
+                    Err(ClaimError::RuleFailed { expression: rule.text.clone() })
                 }
-                _ => Err(message.clone()),
+                _ => Err(ClaimError::RuleMessage { message: message.clone() }),
             },
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! Reference: k8s.io/apiserver pkg/apis/apiserver/validation.
 
+use kactor_cel::InvalidExpressionError;
 use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::names;
 use x509_parser::pem::Pem;
@@ -239,12 +240,12 @@ fn parse_claim_source(
 }
 
 fn report_compile_error(
-    compiled: Result<ClaimExpression, String>,
+    compiled: Result<ClaimExpression, InvalidExpressionError>,
     text: &str,
     path: FieldPath,
     errors: &mut ConfigErrors,
 ) -> Option<ClaimExpression> {
-    compiled.map_err(|error| errors.add(FieldError::invalid(path, text, error))).ok()
+    compiled.map_err(|error| errors.add(FieldError::invalid(path, text, error.to_string()))).ok()
 }
 
 fn parse_extra(

@@ -16,7 +16,7 @@ use crate::service_account::VerifiedToken;
 use crate::token::TOKEN_BYTES_MAX;
 use crate::webhook_client::WebhookEndpoint;
 use crate::webhook_client::reviewer::{
-    ReviewClient, ReviewClientConfig, ReviewRequest, ReviewStatus, ReviewVersion,
+    ReviewClient, ReviewClientConfig, ReviewError, ReviewRequest, ReviewStatus, ReviewVersion,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,6 +44,23 @@ struct UserInfo {
     extra: Option<BTreeMap<String, Option<Vec<String>>>>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TokenReviewError {
+    #[error("tokens larger than {} KiB are not sent to the webhook", TOKEN_BYTES_MAX >> 10)]
+    TooLarge,
+    #[error(transparent)]
+    Review(#[from] ReviewError),
+    /// The webhook's own explanation.
+    #[error("{message}")]
+    Rejected { message: String },
+    #[error("the token was not authenticated")]
+    NotAuthenticated,
+    #[error("the token is for {actual:?}, not for {expected:?}")]
+    Audience { actual: Vec<String>, expected: Vec<String> },
+    #[error("the response has no username")]
+    NoUsername,
+}
+
 impl TokenWebhook {
     /// Responses are cached for `ttl`.
     pub fn new(endpoint: WebhookEndpoint, version: ReviewVersion, ttl: Duration) -> Self {
@@ -60,12 +77,9 @@ impl TokenWebhook {
         api_audiences: &[String],
         requested_audiences: &[String],
         deadline: Deadline,
-    ) -> Result<VerifiedToken, String> {
+    ) -> Result<VerifiedToken, TokenReviewError> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(format!(
-                "tokens larger than {} KiB are not sent to the webhook",
-                TOKEN_BYTES_MAX >> 10
-            ));
+            return Err(TokenReviewError::TooLarge);
         }
         let review = ReviewRequest::new(&json!({
             "apiVersion": format!("authentication.k8s.io/{}", self.version.as_str()),
@@ -74,8 +88,8 @@ impl TokenWebhook {
             "spec": {"token": token, "audiences": requested_audiences},
             "status": {"user": {}},
         }));
-        let status = self.reviewer.send(client, review, deadline).await;
-        status.map_err(|it| it.to_string())?.to_verified_token(api_audiences, requested_audiences)
+        let status = self.reviewer.send(client, review, deadline).await?;
+        status.to_verified_token(api_audiences, requested_audiences)
     }
 }
 
@@ -102,23 +116,25 @@ impl TokenReviewStatus {
         &self,
         api_audiences: &[String],
         requested_audiences: &[String],
-    ) -> Result<VerifiedToken, String> {
+    ) -> Result<VerifiedToken, TokenReviewError> {
         if self.authenticated != Some(true) {
-            return Err(self.error().unwrap_or("the token was not authenticated").to_owned());
+            return Err(match self.error() {
+                Some(message) => TokenReviewError::Rejected { message: message.to_owned() },
+                None => TokenReviewError::NotAuthenticated,
+            });
         }
         let token_audiences =
             self.audiences.as_deref().filter(|it| !it.is_empty()).unwrap_or(api_audiences);
         let audiences: Vec<String> =
             requested_audiences.iter().filter(|it| token_audiences.contains(it)).cloned().collect();
         if audiences.is_empty() {
-            return Err(format!(
-                "the token is for {token_audiences:?}, not for {requested_audiences:?}"
-            ));
+            let (actual, expected) = (token_audiences.to_vec(), requested_audiences.to_vec());
+            return Err(TokenReviewError::Audience { actual, expected });
         }
         let UserInfo { username, uid, groups, extra } = self.user.clone().unwrap_or_default();
         let extra = extra.into_iter().flatten();
         let mut user = User {
-            name: username.filter(|it| !it.is_empty()).ok_or("the response has no username")?,
+            name: username.filter(|it| !it.is_empty()).ok_or(TokenReviewError::NoUsername)?,
             uid: uid.unwrap_or_default(),
             groups: groups.unwrap_or_default(),
             extra: extra.map(|(key, values)| (key, values.unwrap_or_default())).collect(),

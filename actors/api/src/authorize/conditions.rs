@@ -6,7 +6,9 @@
 use std::sync::LazyLock;
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type};
+use kactor_cel::{
+    Bindings, CelEnv, CostBudget, ExpressionError, InvalidExpressionError, Program, Type,
+};
 use kactor_json::Value;
 
 const VARIABLE_NAME: &str = "request";
@@ -41,24 +43,31 @@ static REQUEST: LazyLock<Type> = LazyLock::new(|| {
 #[derive(Default)]
 pub(super) struct AuthorizerConditions(Vec<(String, Program)>);
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConditionError {
+    #[error(transparent)]
+    Evaluate(ExpressionError),
+    #[error("expression '{expression}' resulted in error: expected a bool, got {actual}")]
+    NotBool { expression: String, actual: Value },
+}
+
 impl AuthorizerConditions {
     pub fn contains(&self, text: &str) -> bool {
         self.0.iter().any(|it| it.0 == text)
     }
 
-    pub fn add(&mut self, text: &str) -> Result<(), String> {
+    pub fn add(&mut self, text: &str) -> Result<(), InvalidExpressionError> {
         let program =
-            Program::compile(text, &CelEnv::new().variable(VARIABLE_NAME, REQUEST.clone()));
-        let program = program.map_err(|it| format!("compilation failed: {it}"))?;
+            Program::compile(text, &CelEnv::new().variable(VARIABLE_NAME, REQUEST.clone()))?;
         if !matches!(program.result_type().unwrapped(), Type::Bool) {
-            return Err("must evaluate to bool".to_owned());
+            return Err(InvalidExpressionError::NotBool);
         }
         self.0.push((text.to_owned(), program));
         Ok(())
     }
 
     /// Whether all conditions are true. A false condition takes precedence over evaluation errors.
-    pub fn are_met(&self, spec: &Value) -> Result<bool, String> {
+    pub fn are_met(&self, spec: &Value) -> Result<bool, ConditionError> {
         let mut outcome = Ok(true);
         for (text, program) in &self.0 {
             let bindings = Bindings::new().bind(VARIABLE_NAME, spec, &REQUEST);
@@ -66,10 +75,12 @@ impl AuthorizerConditions {
             let error = match result.and_then(|it| it.to_json()) {
                 Ok(Value::Bool(true)) => continue,
                 Ok(Value::Bool(false)) => return Ok(false),
-                Ok(other) => format!("expected a bool, got {other}"),
-                Err(error) => error.to_string(),
+                Ok(actual) => ConditionError::NotBool { expression: text.clone(), actual },
+                Err(source) => {
+                    ConditionError::Evaluate(ExpressionError { expression: text.clone(), source })
+                }
             };
-            outcome = outcome.and(Err(format!("expression '{text}' resulted in error: {error}")));
+            outcome = outcome.and(Err(error));
         }
         outcome
     }

@@ -3,6 +3,7 @@
 //!
 //! Reference: k8s.io/apiserver pkg/apis/apiserver/validation, and v1/defaults.go.
 
+use std::error::Error;
 use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,7 @@ const AUTHORIZED_TTL: Duration = Duration::from_secs(5 * 60);
 const UNAUTHORIZED_TTL: Duration = Duration::from_secs(30);
 
 /// Loads a kubeconfig file.
-type KubeconfigLoader<'a> = &'a dyn Fn(&FilePath) -> Result<WebhookEndpoint, String>;
+type KubeconfigLoader<'a> = &'a dyn Fn(&FilePath) -> Result<WebhookEndpoint, Box<dyn Error>>;
 
 impl AuthorizerChain {
     /// Parses a configuration file. `load_kubeconfig` loads each `kubeConfigFile`.
@@ -164,7 +165,7 @@ fn parse_conditions(webhook: &ConfigNode<'_>, errors: &mut ConfigErrors) -> Auth
         } else if conditions.contains(&text) {
             errors.add(FieldError::duplicate(path, text));
         } else if let Err(error) = conditions.add(&text) {
-            errors.add(FieldError::invalid(path, text, error));
+            errors.add(FieldError::invalid(path, text, error.to_string()));
         }
     }
     conditions
@@ -179,11 +180,15 @@ fn parse_connection_info(
     // InClusterConfig is not supported, because the API server does not run in a pod.
     one_of(node, "type", &["KubeConfigFile"], errors)?;
     let (file, path) = (node.string("kubeConfigFile", errors), node.path.child("kubeConfigFile"));
-    let loaded = match FilePath::new(&file) {
-        it if it.is_absolute() => load_kubeconfig(it),
-        _ => Err("must be an absolute path".to_owned()),
+    let detail = match FilePath::new(&file) {
+        it if it.is_absolute() => match load_kubeconfig(it) {
+            Ok(endpoint) => return Some(endpoint),
+            Err(error) => error.to_string(),
+        },
+        _ => "must be an absolute path".to_owned(),
     };
-    loaded.map_err(|error| errors.add(FieldError::invalid(path, file, error))).ok()
+    errors.add(FieldError::invalid(path, file, detail));
+    None
 }
 
 /// Reads a required field that must have one of the allowed values.
@@ -242,7 +247,7 @@ authorizers:
     fn parse_error(text: &str) -> String {
         let load_kubeconfig = |file: &FilePath| match file.to_str() {
             Some("/etc/authz") => Ok(WebhookEndpoint::default()),
-            _ => Err("no such file".to_owned()),
+            _ => Err("no such file".into()),
         };
         AuthorizerChain::parse(text, &load_kubeconfig)
             .map_or_else(|it| it.to_string(), |_| String::new())

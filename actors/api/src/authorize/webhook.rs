@@ -59,7 +59,7 @@ impl WebhookAuthorizer {
         match self.conditions.are_met(&spec) {
             Ok(true) => {}
             Ok(false) => return Ok(AuthorizationDecision::NoOpinion { reason: String::new() }),
-            Err(cause) => return Ok(self.failure_decision(&cause, self.failure_policy)),
+            Err(cause) => return Ok(self.failure_decision(&cause.to_string(), self.failure_policy)),
         }
         let review = ReviewRequest::new(&access_review::request_body(spec, self.version));
         let cached = self.reviewer.cached(&review, egress.env.monotonic());

@@ -2,10 +2,54 @@
 //! metadata it may change only labels and annotations.
 
 use kactor_json::Value;
-use kactor_objects::field_error::FieldPath;
+use kactor_objects::field_error::{FieldError, FieldPath};
 use kactor_objects::{json, labels, meta};
 
 const GROUP: &str = "apiextensions.k8s.io";
+
+/// A response that is not a successful ConversionReview. The messages in this file are upstream's.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ResponseError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("no response provided")]
+    Absent,
+    #[error("expected webhook response of {expected}, got {actual}")]
+    WrongKind { expected: String, actual: String },
+    #[error("expected response.uid={expected:?}, got {actual:?}")]
+    WrongUid { expected: String, actual: String },
+    #[error("response.result.status was '{status}', not 'Success'")]
+    Unsuccessful { status: String },
+    /// The webhook's own explanation.
+    #[error("{message}")]
+    Rejected { message: String },
+}
+
+/// Converted objects that do not correspond to the originals.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConvertedObjectError {
+    #[error("returned {actual} objects, expected {expected}")]
+    WrongCount { expected: usize, actual: usize },
+    #[error(
+        "returned invalid object at index {index}: invalid groupVersion (expected {expected}, received {actual})"
+    )]
+    WrongVersion { index: usize, expected: String, actual: String },
+    #[error("returned invalid object: must have the same {label}: {before} != {after}")]
+    ChangedIdentity { label: &'static str, before: String, after: String },
+    #[error("returned invalid metadata: {0}")]
+    Metadata(#[from] MetadataError),
+}
+
+/// Invalid labels or annotations, as `field` says.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MetadataError {
+    #[error("invalid metadata.{field} of type {type_name} in converted object")]
+    NotAMap { field: &'static str, type_name: &'static str },
+    #[error("metadata.{field}[{key}] must be a string, but is {type_name} in converted object")]
+    NotAString { field: &'static str, key: String, type_name: &'static str },
+    #[error("{}", join_errors(.0))]
+    InvalidEntries(Vec<FieldError>),
+}
 
 /// Formats an object's type as Go does: `example.com/v1, Kind=Widget`.
 pub(super) fn group_version_kind(object: &Value) -> String {
@@ -13,28 +57,31 @@ pub(super) fn group_version_kind(object: &Value) -> String {
 }
 
 /// Returns the converted objects of a ConversionReview response.
-pub(super) fn parse(body: &[u8], version: &str, uid: &str) -> Result<Vec<Value>, String> {
-    let review = kactor_json::parse(body).map_err(|it| it.to_string())?;
+pub(super) fn parse(body: &[u8], version: &str, uid: &str) -> Result<Vec<Value>, ResponseError> {
+    let review = kactor_json::parse(body)?;
     let response = json::get(&review, "response");
     if response.is_null() {
-        return Err("no response provided".to_owned());
+        return Err(ResponseError::Absent);
     }
     // v1beta1 webhooks are not required to set these.
     if version == "v1" {
         let (expected, actual) =
             (format!("{GROUP}/v1, Kind=ConversionReview"), group_version_kind(&review));
         if actual != expected {
-            return Err(format!("expected webhook response of {expected}, got {actual}"));
+            return Err(ResponseError::WrongKind { expected, actual });
         }
         let actual = json::text(response, "uid");
         if actual != uid {
-            return Err(format!("expected response.uid={uid:?}, got {actual:?}"));
+            return Err(ResponseError::WrongUid {
+                expected: uid.to_owned(),
+                actual: actual.to_owned(),
+            });
         }
     }
     match (json::text(response, "result.status"), json::text(response, "result.message")) {
         ("Success", _) => Ok(json::list(response, "convertedObjects").to_vec()),
-        (status, "") => Err(format!("response.result.status was '{status}', not 'Success'")),
-        (_, message) => Err(message.to_owned()),
+        (status, "") => Err(ResponseError::Unsuccessful { status: status.to_owned() }),
+        (_, message) => Err(ResponseError::Rejected { message: message.to_owned() }),
     }
 }
 
@@ -43,25 +90,24 @@ pub(super) fn validate(
     mut converted: Vec<Value>,
     originals: &[Value],
     desired_version: &str,
-) -> Result<Vec<Value>, String> {
+) -> Result<Vec<Value>, ConvertedObjectError> {
     if converted.len() != originals.len() {
-        return Err(format!("returned {} objects, expected {}", converted.len(), originals.len()));
+        let (expected, actual) = (originals.len(), converted.len());
+        return Err(ConvertedObjectError::WrongCount { expected, actual });
     }
     for (index, (new, old)) in converted.iter_mut().zip(originals).enumerate() {
         let actual = meta::api_version(new);
         if actual != desired_version {
-            return Err(format!(
-                "returned invalid object at index {index}: invalid groupVersion (expected {desired_version}, received {actual})"
-            ));
+            let (expected, actual) = (desired_version.to_owned(), actual.to_owned());
+            return Err(ConvertedObjectError::WrongVersion { index, expected, actual });
         }
-        check_identity(new, old).map_err(|cause| format!("returned invalid object: {cause}"))?;
-        restore_metadata(new, old)
-            .map_err(|cause| format!("returned invalid metadata: {cause}"))?;
+        check_identity(new, old)?;
+        restore_metadata(new, old)?;
     }
     Ok(converted)
 }
 
-fn check_identity(new: &Value, old: &Value) -> Result<(), String> {
+fn check_identity(new: &Value, old: &Value) -> Result<(), ConvertedObjectError> {
     for (label, field) in [
         ("kind", "kind"),
         ("name", "metadata.name"),
@@ -70,13 +116,14 @@ fn check_identity(new: &Value, old: &Value) -> Result<(), String> {
     ] {
         let (before, after) = (json::text(old, field), json::text(new, field));
         if before != after {
-            return Err(format!("must have the same {label}: {before} != {after}"));
+            let (before, after) = (before.to_owned(), after.to_owned());
+            return Err(ConvertedObjectError::ChangedIdentity { label, before, after });
         }
     }
     Ok(())
 }
 
-fn restore_metadata(new: &mut Value, old: &Value) -> Result<(), String> {
+fn restore_metadata(new: &mut Value, old: &Value) -> Result<(), MetadataError> {
     let mut metadata = json::get(old, "metadata").clone();
     for field in ["labels", "annotations"] {
         let (actual, original) = (&new["metadata"][field], &metadata[field]);
@@ -85,16 +132,11 @@ fn restore_metadata(new: &mut Value, old: &Value) -> Result<(), String> {
             continue;
         }
         let Some(entries) = actual.as_object() else {
-            let type_name = go_type_name(actual);
-            return Err(format!(
-                "invalid metadata.{field} of type {type_name} in converted object"
-            ));
+            return Err(MetadataError::NotAMap { field, type_name: go_type_name(actual) });
         };
         if let Some((key, value)) = entries.iter().find(|(_, it)| !it.is_string()) {
-            let type_name = go_type_name(value);
-            return Err(format!(
-                "metadata.{field}[{key}] must be a string, but is {type_name} in converted object"
-            ));
+            let (key, type_name) = (key.to_string(), go_type_name(value));
+            return Err(MetadataError::NotAString { field, key, type_name });
         }
         if actual != original {
             check_entries(field, new)?;
@@ -107,17 +149,20 @@ fn restore_metadata(new: &mut Value, old: &Value) -> Result<(), String> {
 }
 
 /// Validates changed labels and annotations like those written by a client.
-fn check_entries(field: &str, new: &Value) -> Result<(), String> {
+fn check_entries(field: &str, new: &Value) -> Result<(), MetadataError> {
     let path = FieldPath::new("metadata").child(field);
     let errors = match field {
         "labels" => labels::validate_labels(meta::labels(new), &path),
         _ => meta::validate::annotations(new, &path),
     };
+    if errors.is_empty() { Ok(()) } else { Err(MetadataError::InvalidEntries(errors)) }
+}
+
+fn join_errors(errors: &[FieldError]) -> String {
     let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
     match errors.as_slice() {
-        [] => Ok(()),
-        [error] => Err(error.clone()),
-        errors => Err(format!("[{}]", errors.join(", "))),
+        [error] => error.clone(),
+        errors => format!("[{}]", errors.join(", ")),
     }
 }
 

@@ -7,17 +7,21 @@ use kactor_json::{Value, json};
 
 use super::fixture::{ApiFixture, item_names};
 use crate::{
-    ApiOptions, ComponentHealth, IncludeObject, Operation, Options, Resource, ResponseFormat, User,
+    ApiOptions, ComponentError, ComponentHealth, IncludeObject, Operation, Options, Resource,
+    ResponseFormat, User,
 };
 
 struct OnlySchedulerHealthy;
 
 impl ComponentHealth for OnlySchedulerHealthy {
-    fn check(&self, prefix: &'static str) -> BoxFuture<'_, Result<(), String>> {
+    fn check(&self, prefix: &'static str) -> BoxFuture<'_, Result<(), ComponentError>> {
         Box::pin(async move {
             match prefix {
                 "scheduler" => Ok(()),
-                _ => Err("controller/job is BackingOff".to_owned()),
+                _ => Err(ComponentError::NotRunning {
+                    actor: "controller/job".to_owned(),
+                    status: "BackingOff".to_owned(),
+                }),
             }
         })
     }

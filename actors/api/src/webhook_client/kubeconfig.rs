@@ -3,6 +3,7 @@
 //! Only these two entries are parsed strictly, rejecting unknown and unsupported fields. Reference: client-go
 //! tools/clientcmd.
 
+use std::error::Error;
 use std::path::Path;
 
 use base64::Engine;
@@ -13,7 +14,7 @@ use super::WebhookEndpoint;
 use crate::config_file::{ConfigError, ConfigErrors, ConfigNode, parse_single_document};
 
 /// Reads a file. The error message includes the path and the cause.
-pub type FileReader<'a> = &'a dyn Fn(&Path) -> Result<String, String>;
+pub type FileReader<'a> = &'a dyn Fn(&Path) -> Result<String, Box<dyn Error>>;
 
 const CLUSTER_FIELDS: [&str; 8] = [
     "server",
@@ -218,15 +219,13 @@ impl ReferencedFiles<'_> {
         errors: &mut ConfigErrors,
     ) -> Option<String> {
         let name = Some(node.string(field, errors)).filter(|it| !it.is_empty())?;
-        let contents =
-            (self.read)(&self.directory.join(&name)).and_then(|text| match text.trim() {
-                "" => Err("the file is empty".to_owned()),
-                _ => Ok(text),
-            });
-        Some(contents.unwrap_or_else(|cause| {
-            errors.add(FieldError::invalid(node.path.child(field), name, cause));
-            String::new()
-        }))
+        let detail = match (self.read)(&self.directory.join(&name)) {
+            Ok(text) if text.trim().is_empty() => "the file is empty".to_owned(),
+            Ok(text) => return Some(text),
+            Err(error) => error.to_string(),
+        };
+        errors.add(FieldError::invalid(node.path.child(field), name, detail));
+        Some(String::new())
     }
 
     /// Reads PEM from the file in `FIELD` or from `FIELD-data`. It must contain a block whose label ends with `label`.
@@ -287,7 +286,7 @@ mod tests {
             "/etc/hook/keys/client.key" => Ok(KEY.to_owned()),
             "/etc/hook/token" => Ok("from-file\r\n".to_owned()),
             "/etc/hook/empty" => Ok("\n".to_owned()),
-            other => Err(format!("{other}: no such file")),
+            other => Err(format!("{other}: no such file").into()),
         };
         WebhookEndpoint::parse(text, Path::new("/etc/hook/config"), &read)
             .map_err(|it| it.to_string())

@@ -25,7 +25,7 @@ mod request;
 mod validating;
 
 use matches::MatchResources;
-use params::{ParamKind, ParamObjects, ParamRef};
+use params::{ParamError, ParamKind, ParamObjects, ParamRef};
 use request::PolicyRequest;
 
 /// All stored policies and bindings, by name.
@@ -159,7 +159,7 @@ impl<P> AdmissionPolicy<P> {
     }
 
     /// Resolves the policy's `paramKind`, if it has one.
-    fn resolve_param_kind(&self, deps: &AdmissionDeps) -> Result<Option<Arc<Kind>>, String> {
+    fn resolve_param_kind(&self, deps: &AdmissionDeps) -> Result<Option<Arc<Kind>>, ParamError> {
         self.param_kind.as_ref().map(|it| it.resolve(deps)).transpose()
     }
 }
@@ -182,7 +182,7 @@ impl PolicyBinding {
         &self,
         kind: Option<&Kind>,
         request: &PolicyRequest<'_>,
-    ) -> Result<ParamObjects, String> {
+    ) -> Result<ParamObjects, ParamError> {
         match (kind, &self.param_ref) {
             (Some(kind), Some(param_ref)) => {
                 param_ref.find(request.attributes.deps, kind, request.namespace())

@@ -8,7 +8,7 @@ use kactor_protocol::time::Timestamp;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
-use super::review::AdmissionResponse;
+use super::review::{AdmissionResponse, ResponseError};
 use crate::authorize::permission_checks::PermissionChecks;
 use crate::egress::CallError;
 
@@ -27,7 +27,7 @@ pub(super) enum WebhookError {
     #[error("failed to call webhook: Post \"{url}?timeout={timeout_seconds}s\": {source}")]
     Call { url: String, timeout_seconds: u64, source: CallError },
     #[error("received invalid webhook response: {0}")]
-    InvalidResponse(String),
+    InvalidResponse(#[source] ResponseError),
 }
 
 #[derive(Debug)]

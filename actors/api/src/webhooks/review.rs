@@ -11,6 +11,7 @@ use kactor_json::{Value, json};
 use kactor_objects::registry::{Kind, Subresource, SubresourceAccess};
 use kactor_objects::status::{Status, StatusCause, StatusReason};
 use kactor_objects::{json, meta};
+use kactor_schema::decode::DecodeError;
 use serde::Serialize;
 
 use super::call::{AdmissionAttributes, AdmissionOperation};
@@ -160,19 +161,44 @@ pub(super) struct ExpectedResponse<'a> {
     pub uid: &'a str,
 }
 
+/// A response that is not a valid AdmissionReview.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ResponseError {
+    #[error("invalid JSON: {0}")]
+    Json(#[from] DecodeError),
+    #[error("webhook response was absent")]
+    Absent,
+    #[error("response.patch is not valid base64: {0}")]
+    PatchEncoding(#[from] base64::DecodeError),
+    #[error("expected response.uid={expected:?}, got {actual:?}")]
+    WrongUid { expected: String, actual: String },
+    #[error(
+        "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {version}, Kind={kind}"
+    )]
+    WrongKind { version: String, kind: String },
+    #[error("validating webhook may not return response.patch")]
+    UnexpectedPatch,
+    #[error("validating webhook may not return response.patchType")]
+    UnexpectedPatchType,
+    #[error("webhook returned response.patch but not response.patchType")]
+    MissingPatchType,
+    #[error("webhook returned response.patchType but not response.patch")]
+    MissingPatch,
+    #[error("unsupported patch type {0:?}")]
+    UnsupportedPatchType(String),
+}
+
 /// Parses and validates a response.
 pub(super) fn parse_response(
     bytes: &[u8],
     expected: &ExpectedResponse<'_>,
-) -> Result<AdmissionResponse, String> {
-    let review = kactor_schema::decode(bytes).map_err(|it| format!("invalid JSON: {it}"))?.value;
+) -> Result<AdmissionResponse, ResponseError> {
+    let review = kactor_schema::decode(bytes)?.value;
     let response = json::get(&review, "response");
     if !response.is_object() {
-        return Err("webhook response was absent".to_owned());
+        return Err(ResponseError::Absent);
     }
-    let patch = STANDARD
-        .decode(json::text(response, "patch"))
-        .map_err(|it| format!("response.patch is not valid base64: {it}"))?;
+    let patch = STANDARD.decode(json::text(response, "patch"))?;
     // These checks were introduced in v1. A v1beta1 response may omit the fields.
     if expected.version == "v1" {
         validate_v1_response(&review, expected, &patch)?;
@@ -196,39 +222,33 @@ fn validate_v1_response(
     review: &Value,
     expected: &ExpectedResponse<'_>,
     patch: &[u8],
-) -> Result<(), String> {
+) -> Result<(), ResponseError> {
     let response = json::get(review, "response");
-    let (uid, actual_uid) = (expected.uid, json::text(response, "uid"));
-    if actual_uid != uid {
-        return Err(format!("expected response.uid={uid:?}, got {actual_uid:?}"));
+    let actual = json::text(response, "uid");
+    if actual != expected.uid {
+        return Err(ResponseError::WrongUid {
+            expected: expected.uid.to_owned(),
+            actual: actual.to_owned(),
+        });
     }
     let (version, kind) = (meta::api_version(review), meta::kind(review));
     if (version, kind) != ("admission.k8s.io/v1", "AdmissionReview") {
-        let expected_type = "admission.k8s.io/v1, Kind=AdmissionReview";
-        return Err(format!(
-            "expected webhook response of {expected_type}, got {version}, Kind={kind}"
-        ));
+        return Err(ResponseError::WrongKind {
+            version: version.to_owned(),
+            kind: kind.to_owned(),
+        });
     }
     let patch_type = json::get(response, "patchType").as_str();
-    let message = match (expected.phase, patch.is_empty(), patch_type) {
+    Err(match (expected.phase, patch.is_empty(), patch_type) {
         (_, true, None) | (AdmissionPhase::Mutating, false, Some("JSONPatch")) => return Ok(()),
-        (AdmissionPhase::Validating, false, _) => {
-            "validating webhook may not return response.patch"
-        }
-        (AdmissionPhase::Validating, true, Some(_)) => {
-            "validating webhook may not return response.patchType"
-        }
-        (AdmissionPhase::Mutating, false, None) => {
-            "webhook returned response.patch but not response.patchType"
-        }
-        (AdmissionPhase::Mutating, true, Some(_)) => {
-            "webhook returned response.patchType but not response.patch"
-        }
+        (AdmissionPhase::Validating, false, _) => ResponseError::UnexpectedPatch,
+        (AdmissionPhase::Validating, true, Some(_)) => ResponseError::UnexpectedPatchType,
+        (AdmissionPhase::Mutating, false, None) => ResponseError::MissingPatchType,
+        (AdmissionPhase::Mutating, true, Some(_)) => ResponseError::MissingPatch,
         (AdmissionPhase::Mutating, false, Some(other)) => {
-            return Err(format!("unsupported patch type {other:?}"));
+            ResponseError::UnsupportedPatchType(other.to_owned())
         }
-    };
-    Err(message.to_owned())
+    })
 }
 
 /// Builds the error for the client from the webhook's status. It names the webhook and always has an error code.
@@ -260,7 +280,7 @@ mod tests {
         phase: AdmissionPhase,
         version: &'static str,
         review: &Value,
-    ) -> Result<AdmissionResponse, String> {
+    ) -> Result<AdmissionResponse, ResponseError> {
         let expected = ExpectedResponse { webhook: "a.b.c", phase, version, uid: "7" };
         parse_response(review.to_string().as_bytes(), &expected)
     }
@@ -333,7 +353,8 @@ mod tests {
                 "webhook returned response.patch but not response.patchType",
             ),
         ] {
-            let actual = parse(phase, "v1", &review).err().unwrap_or_default();
+            let actual =
+                parse(phase, "v1", &review).err().map(|it| it.to_string()).unwrap_or_default();
             assert_eq!(actual, expected_error, "{review}");
         }
         let v1beta1_review = json!({"response": {"allowed": true, "patch": patch}});

@@ -1,5 +1,6 @@
 //! Reads the authentication and authorization configuration files, and the kubeconfigs of their webhooks.
 
+use std::error::Error;
 use std::path::Path;
 
 use anyhow::anyhow;
@@ -30,12 +31,12 @@ pub fn read_authorization_config(file: &Path) -> anyhow::Result<AuthorizerChain>
 }
 
 /// Reads a webhook's kubeconfig. An error names the file, the line and the cause.
-pub fn read_webhook_kubeconfig(file: &Path) -> Result<WebhookEndpoint, String> {
+pub fn read_webhook_kubeconfig(file: &Path) -> Result<WebhookEndpoint, Box<dyn Error>> {
     let text = text_file::read(file)?;
     // This reports a syntax error without quoting the lines around it, which may hold a token.
     text_file::parse_yaml_documents(&text, file).map_err(|it| it.to_string())?;
     let source = YamlSource::new(file, &text);
-    let parsed = WebhookEndpoint::parse(&text, file, &text_file::read);
+    let parsed = WebhookEndpoint::parse(&text, file, &|path| Ok(text_file::read(path)?));
     let endpoint = parsed.map_err(|error| source.annotate(&error))?;
     EgressClient::validate(&endpoint).map_err(|error| source.annotate(&error))?;
     Ok(endpoint)

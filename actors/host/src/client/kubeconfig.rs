@@ -55,8 +55,8 @@ impl<'a> Kubeconfig<'a> {
 
     /// Builds the client with the parser for webhook configuration files, which also have the kubeconfig format.
     fn build_client(&self) -> anyhow::Result<ApiClient> {
-        let endpoint =
-            WebhookEndpoint::parse(&self.document.to_string(), self.path, &text_file::read)?;
+        let text = self.document.to_string();
+        let endpoint = WebhookEndpoint::parse(&text, self.path, &|it| Ok(text_file::read(it)?))?;
         let url =
             endpoint.url.parse::<http::Uri>().ok().filter(|it| it.scheme_str() == Some("https"));
         let invalid_url = || anyhow!("the server {:?} is not an https:// URL", endpoint.url);

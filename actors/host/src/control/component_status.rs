@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Weak};
 
-use kactor_api::ComponentHealth;
+use kactor_api::{ComponentError, ComponentHealth};
 use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, ROWS_MAX};
 use kactor_runtime::ActorSystem;
@@ -20,12 +20,13 @@ pub(super) struct LeaderHealthCheck {
 }
 
 impl ComponentHealth for LeaderHealthCheck {
-    fn check(&self, prefix: &'static str) -> BoxFuture<'_, Result<(), String>> {
+    fn check(&self, prefix: &'static str) -> BoxFuture<'_, Result<(), ComponentError>> {
         Box::pin(async move {
-            let leader = self.store.leadership().current().leader.ok_or("no leader is known")?;
+            let leader =
+                self.store.leadership().current().leader.ok_or(ComponentError::NoLeader)?;
             let host = self.members.state().hosts.remove(&leader);
-            let host = host.ok_or("the leader's host is not known yet")?;
-            let connections = self.connections.upgrade().ok_or("this host is shutting down")?;
+            let host = host.ok_or(ComponentError::UnknownLeaderHost)?;
+            let connections = self.connections.upgrade().ok_or(ComponentError::ShuttingDown)?;
             let query = InspectionQuery::Actors { prefix: prefix.to_owned(), limit: ROWS_MAX };
             check_running(
                 &connections.inspect_hosts(&self.system, InspectTarget::One(host), query).await,
@@ -36,19 +37,21 @@ impl ComponentHealth for LeaderHealthCheck {
 
 /// Returns an error that names the first actor that is not running. The reply's field `unanswered` lists the hosts that
 /// did not respond.
-fn check_running(reply: &Value) -> Result<(), String> {
+fn check_running(reply: &Value) -> Result<(), ComponentError> {
     let actors = reply.pointer("/Actors/actors").and_then(Value::as_array);
     let Some(actors) = actors.filter(|it| !it.is_empty()) else {
-        let reason = reply.pointer("/unanswered/0/why").and_then(Value::as_str);
-        return Err(reason.unwrap_or("the leader has not started it yet").to_owned());
+        return Err(match reply.pointer("/unanswered/0/why").and_then(Value::as_str) {
+            Some(reason) => ComponentError::Unanswered { reason: reason.to_owned() },
+            None => ComponentError::NotStarted,
+        });
     };
     let Some(unhealthy) = actors.iter().find(|it| it["status"] != "Running") else { return Ok(()) };
     let text =
         |pointer: &str| unhealthy.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let (name, status, error) = (text("/address/name"), text("/status"), text("/last_error"));
-    Err(match error {
-        "" => format!("{name} is {status}"),
-        error => format!("{name} is {status}: {error}"),
+    let (actor, status) = (text("/address/name").to_owned(), text("/status").to_owned());
+    Err(match text("/last_error") {
+        "" => ComponentError::NotRunning { actor, status },
+        error => ComponentError::Failed { actor, status, last_error: error.to_owned() },
     })
 }
 
@@ -75,7 +78,8 @@ mod tests {
                 Err("the host is unreachable"),
             ),
         ] {
-            assert_eq!(check_running(&reply), expected.map_err(str::to_owned));
+            let actual = check_running(&reply).map_err(|it| it.to_string());
+            assert_eq!(actual, expected.map_err(str::to_owned));
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::cost::CostRule;
 use crate::error::EvaluateError;
 use crate::overload::TypePattern::{Bool, Int, Opaque, Str};
 use crate::overload::{Overload, TypePattern, function, method, string_arg};
-use crate::value::semver::{Semver, parse, parse_normalized};
+use crate::value::semver::{Semver, SemverError, parse, parse_normalized};
 use crate::value::{EvalResult, Value};
 
 const SEMVER: TypePattern = Opaque("kubernetes.Semver");
@@ -39,8 +39,9 @@ pub(super) const FUNCTIONS: &[Overload] = &[
     }),
 ];
 
-fn to_value<'a>(version: Result<Semver, String>) -> EvalResult<'a> {
-    version.map(|it| Value::Version(Arc::new(it))).map_err(EvaluateError::Failed)
+fn to_value<'a>(version: Result<Semver, SemverError>) -> EvalResult<'a> {
+    let version = version.map_err(|it| EvaluateError::Failed(it.to_string()))?;
+    Ok(Value::Version(Arc::new(version)))
 }
 
 fn component<'a>(number: u64) -> EvalResult<'a> {
@@ -55,7 +56,7 @@ fn version<'v>(arguments: &'v [Value<'_>], index: usize) -> Result<&'v Semver, E
 }
 
 /// Parses the first argument, normalizing it if the second argument is true.
-fn parse_arguments(args: &[Value<'_>]) -> Result<Result<Semver, String>, EvaluateError> {
+fn parse_arguments(args: &[Value<'_>]) -> Result<Result<Semver, SemverError>, EvaluateError> {
     let text = string_arg(args, 0)?;
     match args.get(1).and_then(Value::as_bool) {
         Some(true) => Ok(parse_normalized(text)),

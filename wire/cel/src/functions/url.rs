@@ -16,9 +16,10 @@ const URL: TypePattern = Opaque("kubernetes.URL");
 
 pub(super) const FUNCTIONS: &[Overload] = &[
     function("url", &[Str], URL, CostRule::StringLength(0, 1), |it| {
-        let url = Url::parse(string_arg(it, 0)?).map_err(|detail| {
+        let text = string_arg(it, 0)?;
+        let url = Url::parse(text).map_err(|error| {
             EvaluateError::failed(format!(
-                "URL parse error during conversion from string: {detail}"
+                "URL parse error during conversion from string: parse {text:?}: {error}"
             ))
         })?;
         Ok(Value::Url(Arc::new(url)))

@@ -16,6 +16,25 @@ enum PrereleaseIdentifier {
     Alphanumeric(String),
 }
 
+/// An invalid version. `name` says which of its numbers is meant.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SemverError {
+    #[error("No Major.Minor.Patch elements found")]
+    MissingNumbers,
+    #[error("Invalid character(s) found in {name} number {text:?}")]
+    InvalidNumber { name: &'static str, text: String },
+    #[error("{name} number must not contain leading zeroes {text:?}")]
+    LeadingZero { name: &'static str, text: String },
+    #[error("{name} number {text:?} is out of range")]
+    OutOfRange { name: &'static str, text: String },
+    #[error("Invalid character(s) found in build meta data")]
+    InvalidBuild,
+    #[error("Invalid character(s) found in prerelease {identifier:?}")]
+    InvalidPrerelease { identifier: String },
+    #[error("short version cannot contain PreRelease/Build meta data")]
+    ShortWithSuffix,
+}
+
 impl Ord for Semver {
     fn cmp(&self, other: &Self) -> Ordering {
         // A release sorts after its prereleases.
@@ -30,20 +49,20 @@ impl PartialOrd for Semver {
     }
 }
 
-fn parse_number(text: &str, name: &str) -> Result<u64, String> {
+fn parse_number(text: &str, name: &'static str) -> Result<u64, SemverError> {
     if text.is_empty() || !text.bytes().all(|it| it.is_ascii_digit()) {
-        return Err(format!("Invalid character(s) found in {name} number {text:?}"));
+        return Err(SemverError::InvalidNumber { name, text: text.to_owned() });
     }
     if text.len() > 1 && text.starts_with('0') {
-        return Err(format!("{name} number must not contain leading zeroes {text:?}"));
+        return Err(SemverError::LeadingZero { name, text: text.to_owned() });
     }
-    text.parse().map_err(|_| format!("{name} number {text:?} is out of range"))
+    text.parse().map_err(|_| SemverError::OutOfRange { name, text: text.to_owned() })
 }
 
-pub(crate) fn parse(text: &str) -> Result<Semver, String> {
+pub(crate) fn parse(text: &str) -> Result<Semver, SemverError> {
     let parts: Vec<&str> = text.splitn(3, '.').collect();
     let [major, minor, rest] = parts.as_slice() else {
-        return Err("No Major.Minor.Patch elements found".to_owned());
+        return Err(SemverError::MissingNumbers);
     };
     let (rest, build) = rest.split_once('+').map_or((*rest, None), |(rest, it)| (rest, Some(it)));
     let (patch, pre) = rest.split_once('-').map_or((rest, None), |(rest, it)| (rest, Some(it)));
@@ -55,12 +74,12 @@ pub(crate) fn parse(text: &str) -> Result<Semver, String> {
     let is_identifier =
         |it: &str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-');
     if build.is_some_and(|it| !it.split('.').all(is_identifier)) {
-        return Err("Invalid character(s) found in build meta data".to_owned());
+        return Err(SemverError::InvalidBuild);
     }
     let mut prerelease = Vec::new();
     for identifier in pre.into_iter().flat_map(|it| it.split('.')) {
         if !is_identifier(identifier) {
-            return Err(format!("Invalid character(s) found in prerelease {identifier:?}"));
+            return Err(SemverError::InvalidPrerelease { identifier: identifier.to_owned() });
         }
         prerelease.push(match identifier.bytes().all(|it| it.is_ascii_digit()) {
             true => PrereleaseIdentifier::Number(parse_number(
@@ -74,7 +93,7 @@ pub(crate) fn parse(text: &str) -> Result<Semver, String> {
 }
 
 /// Parses a version after removing the `v` prefix and leading zeros, and adding missing components.
-pub(crate) fn parse_normalized(text: &str) -> Result<Semver, String> {
+pub(crate) fn parse_normalized(text: &str) -> Result<Semver, SemverError> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = Vec::new();
     for part in text.splitn(3, '.') {
@@ -85,7 +104,7 @@ pub(crate) fn parse_normalized(text: &str) -> Result<Semver, String> {
     }
     let last = parts.last().map_or("", String::as_str);
     if parts.len() < 3 && last.contains(['+', '-']) {
-        return Err("short version cannot contain PreRelease/Build meta data".to_owned());
+        return Err(SemverError::ShortWithSuffix);
     }
     parts.resize(3, "0".to_owned());
     parse(&parts.join("."))

@@ -11,16 +11,35 @@ pub struct Url {
     pub(crate) query: String,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UrlError {
+    #[error("empty url")]
+    Empty,
+    #[error("net/url: invalid control character in URL")]
+    ControlCharacter,
+    #[error("missing protocol scheme")]
+    MissingScheme,
+    #[error("invalid URI for request")]
+    RelativePath,
+    #[error("invalid URL escape")]
+    InvalidEscape,
+    #[error("missing ']' in host")]
+    UnclosedBracket,
+    #[error("invalid port {port:?} after host")]
+    InvalidPort { port: String },
+    #[error("invalid character {:?} in host name", .0.to_string())]
+    InvalidHostCharacter(char),
+}
+
 impl Url {
-    pub(crate) fn parse(text: &str) -> Result<Url, String> {
-        let error = |detail: &str| format!("parse {text:?}: {detail}");
+    pub(crate) fn parse(text: &str) -> Result<Url, UrlError> {
         if text.is_empty() {
-            return Err(error("empty url"));
+            return Err(UrlError::Empty);
         }
         if text.chars().any(|it| it.is_ascii_control()) {
-            return Err(error("net/url: invalid control character in URL"));
+            return Err(UrlError::ControlCharacter);
         }
-        let (scheme, rest) = split_scheme(text).ok_or_else(|| error("missing protocol scheme"))?;
+        let (scheme, rest) = split_scheme(text).ok_or(UrlError::MissingScheme)?;
         let rest = rest.split('#').next().unwrap_or_default();
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let mut url = Url {
@@ -31,7 +50,7 @@ impl Url {
         };
         if !rest.starts_with('/') {
             // `mailto:somebody` has neither a host nor a path.
-            return if scheme.is_empty() { Err(error("invalid URI for request")) } else { Ok(url) };
+            return if scheme.is_empty() { Err(UrlError::RelativePath) } else { Ok(url) };
         }
         let mut path = rest;
         if let Some(after_slashes) = rest.strip_prefix("//").filter(|_| !scheme.is_empty()) {
@@ -39,11 +58,11 @@ impl Url {
                 after_slashes.split_at(after_slashes.find('/').unwrap_or(after_slashes.len()));
             path = &after_slashes[authority.len()..];
             let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
-            check_host(host).map_err(|detail| error(&detail))?;
+            check_host(host)?;
             url.host = host.to_owned();
         }
         if unescape(path, false).is_none() {
-            return Err(error("invalid URL escape"));
+            return Err(UrlError::InvalidEscape);
         }
         url.path = path.to_owned();
         Ok(url)
@@ -78,9 +97,9 @@ fn split_scheme(text: &str) -> Option<(&str, &str)> {
     Some(("", text))
 }
 
-fn check_host(host: &str) -> Result<(), String> {
+fn check_host(host: &str) -> Result<(), UrlError> {
     let port = if host.starts_with('[') {
-        let end = host.rfind(']').ok_or("missing ']' in host")?;
+        let end = host.rfind(']').ok_or(UrlError::UnclosedBracket)?;
         &host[end + 1..]
     } else {
         &host[host.rfind(':').unwrap_or(host.len())..]
@@ -88,10 +107,10 @@ fn check_host(host: &str) -> Result<(), String> {
     let is_port = port.is_empty()
         || port.strip_prefix(':').is_some_and(|it| it.bytes().all(|it| it.is_ascii_digit()));
     if !is_port {
-        return Err(format!("invalid port {port:?} after host"));
+        return Err(UrlError::InvalidPort { port: port.to_owned() });
     }
     match host.chars().find(|it| " \\^`{}|%/?#@".contains(*it)) {
-        Some(invalid) => Err(format!("invalid character {:?} in host name", invalid.to_string())),
+        Some(invalid) => Err(UrlError::InvalidHostCharacter(invalid)),
         None => Ok(()),
     }
 }

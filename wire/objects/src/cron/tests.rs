@@ -75,7 +75,7 @@ fn reports_invalid_schedules() {
         "TZ=UTC 0 * * * *",
     ]
     .iter()
-    .map(|it| parse(it).expect_err(it))
+    .map(|it| parse(it).expect_err(it).to_string())
     .collect();
     expect_test::expect![[r#"
         empty spec string

@@ -25,19 +25,32 @@ pub enum NameTable {
     Sandbox,
 }
 
+/// A [`NameTable`] is full.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "too many distinct custom resource names since this host started: they exceed the limit of {} MiB",
+    .bytes_max >> 20
+)]
+pub struct NameLimitError {
+    bytes_max: usize,
+}
+
 impl NameTable {
     /// Interns a string.
-    pub(super) fn string(self, string: &str) -> Result<&'static str, String> {
+    pub(super) fn string(self, string: &str) -> Result<&'static str, NameLimitError> {
         self.lock().string(string)
     }
 
     /// Interns a list of strings, preserving their order.
-    pub(super) fn list(self, strings: &[&str]) -> Result<&'static [&'static str], String> {
+    pub(super) fn list(self, strings: &[&str]) -> Result<&'static [&'static str], NameLimitError> {
         self.lock().list(strings)
     }
 
     /// Interns selectable fields. Each field's label is also its path.
-    pub(super) fn fields(self, paths: &[&str]) -> Result<&'static [SelectableField], String> {
+    pub(super) fn fields(
+        self,
+        paths: &[&str],
+    ) -> Result<&'static [SelectableField], NameLimitError> {
         self.lock().fields(paths)
     }
 
@@ -45,7 +58,7 @@ impl NameTable {
         self,
         key: SubresourceKey,
         status: SubresourceStrategy,
-    ) -> Result<&'static [Subresource], String> {
+    ) -> Result<&'static [Subresource], NameLimitError> {
         self.lock().subresources(key, status)
     }
 
@@ -89,7 +102,7 @@ impl Interner {
         }
     }
 
-    fn string(&mut self, string: &str) -> Result<&'static str, String> {
+    fn string(&mut self, string: &str) -> Result<&'static str, NameLimitError> {
         if let Some(interned) = self.strings.get(string) {
             return Ok(*interned);
         }
@@ -99,7 +112,7 @@ impl Interner {
         Ok(interned)
     }
 
-    fn list(&mut self, strings: &[&str]) -> Result<&'static [&'static str], String> {
+    fn list(&mut self, strings: &[&str]) -> Result<&'static [&'static str], NameLimitError> {
         let mut list: Vec<&'static str> = Vec::with_capacity(strings.len());
         for it in strings {
             list.push(self.string(it)?);
@@ -113,7 +126,7 @@ impl Interner {
         Ok(interned)
     }
 
-    fn fields(&mut self, paths: &[&str]) -> Result<&'static [SelectableField], String> {
+    fn fields(&mut self, paths: &[&str]) -> Result<&'static [SelectableField], NameLimitError> {
         let labels = self.list(paths)?;
         if let Some(interned) = self.fields.get(labels) {
             return Ok(*interned);
@@ -134,7 +147,7 @@ impl Interner {
         &mut self,
         key: SubresourceKey,
         status: SubresourceStrategy,
-    ) -> Result<&'static [Subresource], String> {
+    ) -> Result<&'static [Subresource], NameLimitError> {
         if let Some(interned) = self.subresources.get(&key) {
             return Ok(*interned);
         }
@@ -152,18 +165,10 @@ impl Interner {
         Ok(interned)
     }
 
-    fn reserve(&mut self, bytes: usize) -> Result<(), String> {
-        match self.bytes_left.checked_sub(bytes) {
-            Some(left) => {
-                self.bytes_left = left;
-                Ok(())
-            }
-            None => Err(format!(
-                "too many distinct custom resource names since this host started: they exceed the limit \
-                     of {} MiB",
-                self.bytes_max >> 20
-            )),
-        }
+    fn reserve(&mut self, bytes: usize) -> Result<(), NameLimitError> {
+        let left = self.bytes_left.checked_sub(bytes);
+        self.bytes_left = left.ok_or(NameLimitError { bytes_max: self.bytes_max })?;
+        Ok(())
     }
 }
 
@@ -180,7 +185,7 @@ mod tests {
         assert!(std::ptr::eq(first, again));
         assert_eq!(interner.bytes_left, left);
         let error = interner.string(&"x".repeat(1 << 20)).expect_err("over the limit");
-        assert!(error.contains("limit of 1 MiB"), "{error}");
+        assert!(error.to_string().contains("limit of 1 MiB"), "{error}");
         assert_eq!(interner.string("widgets"), Ok("widgets"), "interned names remain");
     }
 

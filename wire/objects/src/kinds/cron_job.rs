@@ -117,8 +117,12 @@ fn validate(cron_job: &Value) -> Vec<FieldError> {
     match json::text(spec, "schedule") {
         "" => errors.push(FieldError::required(path.child("schedule"), "")),
         schedule => {
-            if let Err(detail) = cron::parse(schedule) {
-                errors.push(FieldError::invalid(path.child("schedule"), schedule, detail));
+            if let Err(error) = cron::parse(schedule) {
+                errors.push(FieldError::invalid(
+                    path.child("schedule"),
+                    schedule,
+                    error.to_string(),
+                ));
             }
         }
     }

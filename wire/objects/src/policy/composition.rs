@@ -7,7 +7,10 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::OBJECT_COST_MAX;
-use kactor_cel::{Bindings, CelEnv, CostBudget, EvaluateError, Program, Type, Value as CelValue};
+use kactor_cel::{
+    Bindings, CelEnv, CostBudget, EvaluateError, ExpressionError, InvalidExpressionError, Program,
+    Type, Value as CelValue,
+};
 use kactor_json::Value;
 
 use crate::admission_cel::{self, AdmissionInput, ParamsVariable};
@@ -33,10 +36,10 @@ struct PolicyVariable {
 #[derive(Debug)]
 pub(crate) struct PolicyExpression {
     text: String,
-    program: Result<Program, String>,
+    program: Result<Program, InvalidExpressionError>,
     /// The reason why Kubernetes would not compile this expression. Validation rejects such an expression, but one that
     /// is already stored still runs.
-    nonstandard_error: Option<String>,
+    nonstandard_error: Option<InvalidExpressionError>,
     /// The indexes of the variables that the expression refers to.
     referenced_variables: Vec<usize>,
 }
@@ -53,14 +56,18 @@ pub(crate) enum ExpressionRole {
 }
 
 /// The reason why an expression produced no value.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PolicyEvalError {
-    #[error("{0}")]
-    Expression(String),
+#[derive(Debug, thiserror::Error)]
+pub enum PolicyEvalError {
+    #[error("compilation error: {0}")]
+    Invalid(#[from] InvalidExpressionError),
+    #[error(transparent)]
+    Evaluate(#[from] ExpressionError),
     #[error(
         "validation failed due to running out of cost budget, no further validation rules will be run"
     )]
     OutOfBudget,
+    #[error("failed messageExpression: {}", Self::OutOfBudget)]
+    MessageOutOfBudget,
 }
 
 impl PolicyCompiler {
@@ -91,23 +98,23 @@ impl PolicyCompiler {
     }
 
     /// The compile error of the variable at this index, if any.
-    pub fn variable_error(&self, index: usize) -> Option<&str> {
+    pub fn variable_error(&self, index: usize) -> Option<&InvalidExpressionError> {
         self.variables.get(index).and_then(|it| it.expression.error())
     }
 
     pub fn compile(&mut self, text: &str, role: ExpressionRole) -> PolicyExpression {
         self.uses_request_resource |= admission_cel::uses_request_resource(text);
         let program = Program::compile(text, &self.declaration_for(role))
-            .map_err(|it| format!("compilation failed: {it}"))
+            .map_err(InvalidExpressionError::Compile)
             .and_then(|program| match role.accepts(program.result_type()) {
                 true => Ok(program),
-                false => {
-                    let (expected, result_type) = (role.expected_type(), program.result_type());
-                    Err(format!("must evaluate to {expected} but got {result_type}"))
-                }
+                false => Err(InvalidExpressionError::WrongType {
+                    expected: role.expected_type(),
+                    actual: program.result_type().clone(),
+                }),
             });
         let nonstandard = program.as_ref().ok().and_then(|it| it.check_compatibility().err());
-        let nonstandard = nonstandard.map(|error| format!("compilation failed: {error}"));
+        let nonstandard = nonstandard.cloned().map(InvalidExpressionError::Compile);
         PolicyExpression {
             text: text.to_owned(),
             program,
@@ -168,8 +175,8 @@ impl PolicyCompiler {
 }
 
 impl PolicyExpression {
-    pub fn error(&self) -> Option<&str> {
-        self.program.as_ref().err().or(self.nonstandard_error.as_ref()).map(String::as_str)
+    pub fn error(&self) -> Option<&InvalidExpressionError> {
+        self.program.as_ref().err().or(self.nonstandard_error.as_ref())
     }
 
     pub fn text(&self) -> &str {
@@ -242,19 +249,11 @@ impl<'a> PolicyEvaluator<'a> {
         &mut self,
         expression: &'a PolicyExpression,
     ) -> Result<CelValue<'a>, PolicyEvalError> {
-        let program = expression
-            .program
-            .as_ref()
-            .map_err(|error| PolicyEvalError::Expression(format!("compilation error: {error}")))?;
+        let program = expression.program.as_ref().map_err(Clone::clone)?;
         self.evaluate_variables(&expression.referenced_variables)?;
         program.evaluate(&self.bindings, &mut self.budget).map_err(|error| match error {
             EvaluateError::BudgetExhausted => PolicyEvalError::OutOfBudget,
-            error => {
-                let text = &expression.text;
-                PolicyEvalError::Expression(format!(
-                    "expression '{text}' resulted in error: {error}"
-                ))
-            }
+            source => ExpressionError { expression: expression.text.clone(), source }.into(),
         })
     }
 

@@ -2,9 +2,12 @@
 //!
 //! kactor-api applies the resulting patches. Each mutation sees the result of the previous ones.
 
+use kactor_cel::EvaluateError;
 use kactor_json::Value;
 
-use super::composition::{ExpressionRole, PolicyCompiler, PolicyEvaluator, PolicyExpression};
+use super::composition::{
+    ExpressionRole, PolicyCompiler, PolicyEvalError, PolicyEvaluator, PolicyExpression,
+};
 use crate::admission_cel::{AdmissionInput, ParamsVariable};
 use crate::json;
 use crate::match_conditions::{MatchConditions, MatchResult};
@@ -28,6 +31,17 @@ pub enum PolicyPatch {
     JsonPatch(Vec<Value>),
     /// An apply configuration, merged into the object as in server-side apply.
     ApplyConfiguration(Value),
+}
+
+/// The reason why a mutation produced no patch.
+#[derive(Debug, thiserror::Error)]
+pub enum MutationEvalError {
+    #[error(transparent)]
+    Expression(#[from] PolicyEvalError),
+    #[error("type mismatch: {0}")]
+    NotJson(#[source] EvaluateError),
+    #[error("type mismatch: the result is not a JSON patch or an apply configuration")]
+    NotAPatch,
 }
 
 impl CompiledMutatingPolicy {
@@ -68,11 +82,11 @@ impl CompiledMutatingPolicy {
         &self,
         index: usize,
         input: AdmissionInput<'_>,
-    ) -> Result<PolicyPatch, String> {
+    ) -> Result<PolicyPatch, MutationEvalError> {
         let Mutation { role, expression } = &self.mutations[index];
         let mut evaluator = PolicyEvaluator::new(&self.compiler, input);
-        let value = evaluator.evaluate(expression).map_err(|it| it.to_string())?;
-        let value = value.to_json().map_err(|it| format!("type mismatch: {it}"))?;
+        let value = evaluator.evaluate(expression)?;
+        let value = value.to_json().map_err(MutationEvalError::NotJson)?;
         match (role, value) {
             (ExpressionRole::JsonPatch, Value::Array(operations)) => {
                 Ok(PolicyPatch::JsonPatch(operations))
@@ -80,8 +94,7 @@ impl CompiledMutatingPolicy {
             (ExpressionRole::ApplyConfiguration, value @ Value::Object(_)) => {
                 Ok(PolicyPatch::ApplyConfiguration(value))
             }
-            _ => Err("type mismatch: the result is not a JSON patch or an apply configuration"
-                .to_owned()),
+            _ => Err(MutationEvalError::NotAPatch),
         }
     }
 }

@@ -134,7 +134,7 @@ impl CompiledValidatingPolicy {
             outcomes.push(match evaluator.evaluate(&validation.expression) {
                 Ok(value) => Ok(value.as_bool() == Some(true)),
                 Err(PolicyEvalError::OutOfBudget) => return Err(PolicyEvalError::OutOfBudget),
-                Err(error) => Err(error.to_string()),
+                Err(error) => Err(error),
             });
         }
         let mut denials = Vec::new();
@@ -149,7 +149,7 @@ impl CompiledValidatingPolicy {
                     denials.push(PolicyDenial { index, message, reason: validation.reason });
                 }
                 Err(_) if self.ignore_errors => {}
-                Err(error) => denials.push(PolicyDenial::from_error(index, error)),
+                Err(error) => denials.push(PolicyDenial::from_error(index, error.to_string())),
             }
         }
         Ok(denials)
@@ -180,7 +180,10 @@ impl CompiledValidatingPolicy {
 
 impl PolicyValidation {
     /// The first usable message out of `messageExpression`, `message` and the expression's source.
-    fn denial_message<'a>(&'a self, evaluator: &mut PolicyEvaluator<'a>) -> Result<String, String> {
+    fn denial_message<'a>(
+        &'a self,
+        evaluator: &mut PolicyEvaluator<'a>,
+    ) -> Result<String, PolicyEvalError> {
         if let Some(expression) = &self.message_expression {
             match evaluator.evaluate(expression) {
                 Ok(value) => {
@@ -191,12 +194,9 @@ impl PolicyValidation {
                     }
                 }
                 Err(PolicyEvalError::OutOfBudget) => {
-                    return Err(format!(
-                        "failed messageExpression: {}",
-                        PolicyEvalError::OutOfBudget
-                    ));
+                    return Err(PolicyEvalError::MessageOutOfBudget);
                 }
-                Err(PolicyEvalError::Expression(_)) => {}
+                Err(_) => {}
             }
         }
         Ok(match self.message.as_str() {

@@ -4,30 +4,40 @@
 
 use kactor_json::Value;
 
-use super::typed;
+use super::typed::{self, InvalidListError};
 use crate::decode::{DEPTH_MAX, depth};
 use crate::schema::{NodeShape, Schema, SchemaNode};
+
+#[derive(Debug, thiserror::Error)]
+pub enum MergeConfigError {
+    #[error("failed to convert patch object to typed object: {0}")]
+    InvalidList(#[from] InvalidListError),
+    #[error("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}", .paths.join(", "))]
+    AtomicValues { paths: Vec<String> },
+    #[error("the object would be deeper than {DEPTH_MAX} levels")]
+    TooDeep,
+}
 
 /// Merges the configuration into the object as server-side apply would, matching list elements by their keys.
 ///
 /// # Errors
 /// Fails if the configuration sets an atomic value, which would lose everything that it omits, or has invalid list
 /// keys.
-pub fn merge_config(schema: &Schema, live: &Value, config: &Value) -> Result<Value, String> {
-    typed::fields_of(schema.root(), config)
-        .map_err(|cause| format!("failed to convert patch object to typed object: {cause}"))?;
+pub fn merge_config(
+    schema: &Schema,
+    live: &Value,
+    config: &Value,
+) -> Result<Value, MergeConfigError> {
+    typed::fields_of(schema.root(), config)?;
     let mut atomic_paths = Vec::new();
     find_atomic(schema.root(), config, "", &mut atomic_paths);
     if !atomic_paths.is_empty() {
-        let paths = atomic_paths.join(", ");
-        return Err(format!(
-            "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {paths}"
-        ));
+        return Err(MergeConfigError::AtomicValues { paths: atomic_paths });
     }
     let merged = typed::merge(Some(schema.root()), live, config);
     match depth(&merged) <= DEPTH_MAX {
         true => Ok(merged),
-        false => Err(format!("the object would be deeper than {DEPTH_MAX} levels")),
+        false => Err(MergeConfigError::TooDeep),
     }
 }
 
@@ -65,7 +75,8 @@ mod tests {
         let container = json!({"name": "main", "image": "a", "args": ["x"]});
         let live =
             json!({"spec": {"replicas": 1, "template": {"spec": {"containers": [container]}}}});
-        let merge = |config: &Value| merge_config(schema, &live, config);
+        let merge =
+            |config: &Value| merge_config(schema, &live, config).map_err(|it| it.to_string());
         let with_pod_spec = |spec: Value| json!({"spec": {"template": {"spec": spec}}});
 
         let config = with_pod_spec(

@@ -12,6 +12,38 @@ use crate::schema::{
 use kactor_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A list in an applied configuration whose elements cannot be told apart.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{path}{}{problem}", if .path.is_empty() { "" } else { ": " })]
+pub struct InvalidListError {
+    /// Such as `.spec.containers`.
+    path: String,
+    problem: ListKeyError,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum ListKeyError {
+    #[error(
+        "associative list with keys has an element that omits all key fields [{}] (and doesn't have default values \
+         for any key fields)",
+        .keys.iter().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(" ")
+    )]
+    Missing { keys: Vec<String> },
+    #[error("duplicate entries for key {0}")]
+    Duplicate(PathElement),
+}
+
+impl InvalidListError {
+    fn new(problem: ListKeyError) -> Self {
+        Self { path: String::new(), problem }
+    }
+
+    fn below(mut self, parent: &str) -> Self {
+        self.path.insert_str(0, parent);
+        self
+    }
+}
+
 /// The children of a value that are separate fields.
 enum Children<'a, 'v> {
     /// A scalar or an atomic value.
@@ -45,7 +77,7 @@ fn children_of<'a, 'v>(node: Option<SchemaNode<'a>>, value: &'v Value) -> Childr
 
 /// Returns the identity of an element of a set or map list. Keys may be optional, such as `shareID` in a
 /// ResourceClaim's devices.
-fn element_identity(list: ListSchema<'_>, item: &Value) -> Result<PathElement, String> {
+fn element_identity(list: ListSchema<'_>, item: &Value) -> Result<PathElement, ListKeyError> {
     if list.list_type != ListType::Map {
         return Ok(PathElement::value(item));
     }
@@ -67,11 +99,8 @@ fn element_identity(list: ListSchema<'_>, item: &Value) -> Result<PathElement, S
         }
     }
     if keys.is_empty() {
-        let names: Vec<String> = list.keys.iter().map(|key| format!("{key:?}")).collect();
-        return Err(format!(
-            "associative list with keys has an element that omits all key fields [{}] (and doesn't have default values for any key fields)",
-            names.join(" ")
-        ));
+        let keys = list.keys.iter().map(ToString::to_string).collect();
+        return Err(ListKeyError::Missing { keys });
     }
     Ok(PathElement::key(&keys))
 }
@@ -90,7 +119,7 @@ type ElementGroups<'v> = BTreeMap<PathElement, Vec<&'v Value>>;
 fn group_by_identity<'v>(
     list: ListSchema<'_>,
     items: &'v [Value],
-) -> Result<(Vec<PathElement>, ElementGroups<'v>), String> {
+) -> Result<(Vec<PathElement>, ElementGroups<'v>), ListKeyError> {
     let mut order = Vec::with_capacity(items.len());
     let mut groups = ElementGroups::new();
     for item in items {
@@ -108,8 +137,8 @@ enum DuplicatePolicy {
     Allow,
 }
 
-/// Returns the fields of an applied configuration. The error has the path and cause of an invalid list.
-pub(super) fn fields_of(node: SchemaNode<'_>, value: &Value) -> Result<FieldSet, String> {
+/// Returns the fields of an applied configuration.
+pub(super) fn fields_of(node: SchemaNode<'_>, value: &Value) -> Result<FieldSet, InvalidListError> {
     let mut entry = FieldSetEntry::default();
     collect(Some(node), value, DuplicatePolicy::Reject, &mut entry)?;
     Ok(entry.children)
@@ -128,7 +157,7 @@ fn collect(
     value: &Value,
     duplicates: DuplicatePolicy,
     entry: &mut FieldSetEntry,
-) -> Result<(), String> {
+) -> Result<(), InvalidListError> {
     match children_of(node, value) {
         Children::Leaf => entry.is_member = true,
         Children::Fields(fields) => {
@@ -137,14 +166,16 @@ fn collect(
                 let is_member = is_empty || declared_field(node, name).is_none();
                 let mut child = FieldSetEntry { is_member, ..FieldSetEntry::default() };
                 collect(node.and_then(|node| node.child(name)), value, duplicates, &mut child)
-                    .map_err(|cause| format!(".{name}{}", with_separator(&cause)))?;
+                    .map_err(|error| error.below(&format!(".{name}")))?;
                 entry.children.insert(PathElement::field(name), child);
             }
         }
         Children::Items(list, items) => {
             let groups = match group_by_identity(list, items) {
                 Ok((_, groups)) => groups,
-                Err(cause) if duplicates == DuplicatePolicy::Reject => return Err(cause),
+                Err(cause) if duplicates == DuplicatePolicy::Reject => {
+                    return Err(InvalidListError::new(cause));
+                }
                 Err(_) => {
                     entry.is_member = true;
                     return Ok(());
@@ -154,9 +185,9 @@ fn collect(
                 let mut child = FieldSetEntry { is_member: true, ..FieldSetEntry::default() };
                 if let [item] = group[..] {
                     collect(Some(list.items), item, duplicates, &mut child)
-                        .map_err(|cause| format!("{element}{}", with_separator(&cause)))?;
+                        .map_err(|error| error.below(&element.to_string()))?;
                 } else if duplicates == DuplicatePolicy::Reject {
-                    return Err(format!("duplicate entries for key {element}"));
+                    return Err(InvalidListError::new(ListKeyError::Duplicate(element)));
                 }
                 entry.children.insert(element, child);
             }
@@ -173,14 +204,6 @@ pub(super) fn declared_field<'a>(
     match node?.shape() {
         NodeShape::Struct(fields) => fields.field(name),
         _ => None,
-    }
-}
-
-/// Prepares an error for a path prefix, as in `.spec.containers: duplicate …`.
-fn with_separator(cause: &str) -> String {
-    match cause.starts_with(['.', '[']) {
-        true => cause.to_owned(),
-        false => format!(": {cause}"),
     }
 }
 

@@ -68,7 +68,7 @@ fn maps_claims_to_user_and_checks_rules() {
             claims[key] = value.clone();
         }
         let actual = config_file.issuers[0].mappings.map_to_user(&claims).map_or_else(
-            |cause| cause,
+            |error| error.to_string(),
             |it| {
                 let extra = it.extra.iter().map(|(key, it)| format!(" {key}={}", it.join(",")));
                 let extra: String = extra.collect();

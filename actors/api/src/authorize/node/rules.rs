@@ -24,8 +24,57 @@ const STATIC_RULES: &[(&str, &str, &[&str])] = &[
     ("storage.k8s.io", "csidrivers", READ_VERBS),
 ];
 
-/// `Err` is the reason for not allowing a request; it may be empty.
-type RuleResult = Result<(), String>;
+type RuleResult = Result<(), NotAllowed>;
+
+/// The reason for not allowing a request.
+#[derive(Debug, thiserror::Error)]
+enum NotAllowed {
+    /// No rule covers the request, for which Kubernetes gives no reason.
+    #[error("")]
+    Unlisted,
+    #[error("can only get/update/patch this type")]
+    StatusVerb,
+    #[error("No Object name found")]
+    NoName,
+    #[error("can only get individual resources of this type")]
+    NotGet,
+    #[error("cannot get subresource")]
+    GetSubresource,
+    #[error("can only read resources of this type")]
+    NotRead,
+    #[error("cannot read subresource")]
+    ReadSubresource,
+    #[error("can only read namespaced object of this type")]
+    NoNamespace,
+    #[error("can only create tokens for individual service accounts")]
+    ServiceAccountVerb,
+    #[error("can only create token subresource of serviceaccount")]
+    ServiceAccountSubresource,
+    #[error("can only list/watch pods with spec.nodeName field selector")]
+    PodSelector,
+    #[error("can only get, create, update, patch, or delete a node lease")]
+    LeaseVerb,
+    #[error("can only access leases in the \"kube-node-lease\" system namespace")]
+    LeaseNamespace,
+    #[error("can only access node lease with the same name as the requesting node")]
+    LeaseName,
+    #[error("can only get, create, update, patch, or delete a CSINode")]
+    CsiNodeVerb,
+    #[error("cannot authorize CSINode subresources")]
+    CsiNodeSubresource,
+    #[error("can only access CSINode with the same name as the requesting node")]
+    CsiNodeName,
+    #[error("cannot authorize ResourceSlice subresources")]
+    SliceSubresource,
+    #[error("can only list/watch/deletecollection resourceslices with nodeName field selector")]
+    SliceSelector,
+    #[error("no relationship found between node '{node}' and this object")]
+    Unrelated { node: String },
+    #[error("node '{node}' cannot read all nodes, only its own Node object")]
+    AllNodes { node: String },
+    #[error("node '{node}' cannot read '{name}', only its own Node object")]
+    OtherNode { node: String, name: String },
+}
 
 /// A resource request. Missing parts are empty strings.
 struct NodeRequest<'a> {
@@ -38,13 +87,13 @@ struct NodeRequest<'a> {
     selects_node: bool,
 }
 
-fn require(condition: bool, reason: &str) -> RuleResult {
-    if condition { Ok(()) } else { Err(reason.to_owned()) }
+fn require(condition: bool, reason: NotAllowed) -> RuleResult {
+    if condition { Ok(()) } else { Err(reason) }
 }
 
 impl NodeGraph {
     pub fn authorize(&self, node: &str, attributes: &Attributes) -> AuthorizationDecision {
-        let result = attributes.resource().map_or(Err(String::new()), |it| {
+        let result = attributes.resource().map_or(Err(NotAllowed::Unlisted), |it| {
             let request = NodeRequest {
                 node,
                 verb: &attributes.verb,
@@ -57,7 +106,7 @@ impl NodeGraph {
         });
         match result {
             Ok(()) => AuthorizationDecision::Allow { reason: String::new() },
-            Err(reason) => AuthorizationDecision::NoOpinion { reason },
+            Err(reason) => AuthorizationDecision::NoOpinion { reason: reason.to_string() },
         }
     }
 
@@ -72,7 +121,7 @@ impl NodeGraph {
             ),
             ("", "configmaps") => request.authorize_read(is_referenced(PodReference::ConfigMap)),
             ("", "persistentvolumeclaims") if subresource == "status" => {
-                require(matches!(verb, "update" | "patch"), "can only get/update/patch this type")?;
+                require(matches!(verb, "update" | "patch"), NotAllowed::StatusVerb)?;
                 request.require_relationship(is_referenced(PodReference::Pvc))
             }
             ("", "persistentvolumeclaims") => {
@@ -102,7 +151,7 @@ impl NodeGraph {
                 let mut rules = STATIC_RULES.iter();
                 let is_listed =
                     rules.any(|it| (it.0, it.1) == (group, resource) && it.2.contains(&verb));
-                require(is_listed && subresource.is_empty(), "")
+                require(is_listed && subresource.is_empty(), NotAllowed::Unlisted)
             }
         }
     }
@@ -110,25 +159,23 @@ impl NodeGraph {
 
 impl NodeRequest<'_> {
     fn require_relationship(&self, is_related: bool) -> RuleResult {
-        require(!self.name.is_empty(), "No Object name found")?;
+        require(!self.name.is_empty(), NotAllowed::NoName)?;
         match is_related {
             true => Ok(()),
-            false => {
-                Err(format!("no relationship found between node '{}' and this object", self.node))
-            }
+            false => Err(NotAllowed::Unrelated { node: self.node.to_owned() }),
         }
     }
 
     fn authorize_get(&self, is_related: bool) -> RuleResult {
-        require(self.verb == "get", "can only get individual resources of this type")?;
-        require(self.subresource.is_empty(), "cannot get subresource")?;
+        require(self.verb == "get", NotAllowed::NotGet)?;
+        require(self.subresource.is_empty(), NotAllowed::GetSubresource)?;
         self.require_relationship(is_related)
     }
 
     fn authorize_read(&self, is_related: bool) -> RuleResult {
-        require(READ_VERBS.contains(&self.verb), "can only read resources of this type")?;
-        require(self.subresource.is_empty(), "cannot read subresource")?;
-        require(!self.namespace.is_empty(), "can only read namespaced object of this type")?;
+        require(READ_VERBS.contains(&self.verb), NotAllowed::NotRead)?;
+        require(self.subresource.is_empty(), NotAllowed::ReadSubresource)?;
+        require(!self.namespace.is_empty(), NotAllowed::NoNamespace)?;
         self.require_relationship(is_related)
     }
 
@@ -137,11 +184,8 @@ impl NodeRequest<'_> {
             return self.authorize_read(is_related);
         }
         let is_named_create = self.verb == "create" && !self.name.is_empty();
-        require(is_named_create, "can only create tokens for individual service accounts")?;
-        require(
-            self.subresource == "token",
-            "can only create token subresource of serviceaccount",
-        )?;
+        require(is_named_create, NotAllowed::ServiceAccountVerb)?;
+        require(self.subresource == "token", NotAllowed::ServiceAccountSubresource)?;
         self.require_relationship(is_related)
     }
 
@@ -151,24 +195,22 @@ impl NodeRequest<'_> {
             ("", "create") | ("" | "status", "update" | "patch") => Ok(()),
             ("", "get" | "list" | "watch") => match name {
                 _ if name == node => Ok(()),
-                "" => Err(format!("node '{node}' cannot read all nodes, only its own Node object")),
-                _ => Err(format!("node '{node}' cannot read '{name}', only its own Node object")),
+                "" => Err(NotAllowed::AllNodes { node: node.to_owned() }),
+                _ => Err(NotAllowed::OtherNode { node: node.to_owned(), name: name.to_owned() }),
             },
-            _ => Err(String::new()),
+            _ => Err(NotAllowed::Unlisted),
         }
     }
 
     fn authorize_pod(&self, is_related: bool) -> RuleResult {
         match (self.subresource, self.verb) {
             ("", "list" | "watch") if self.selects_node => Ok(()),
-            ("", "list" | "watch") if self.name.is_empty() => {
-                Err("can only list/watch pods with spec.nodeName field selector".to_owned())
-            }
+            ("", "list" | "watch") if self.name.is_empty() => Err(NotAllowed::PodSelector),
             ("", "get" | "list" | "watch") => self.require_relationship(is_related),
             ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => {
                 Ok(())
             }
-            _ => Err(String::new()),
+            _ => Err(NotAllowed::Unlisted),
         }
     }
 
@@ -182,32 +224,26 @@ impl NodeRequest<'_> {
     }
 
     fn authorize_lease(&self) -> RuleResult {
-        let reason = "can only get, create, update, patch, or delete a node lease";
-        require(self.is_single_object_verb(), reason)?;
-        let reason = "can only access leases in the \"kube-node-lease\" system namespace";
-        require(self.namespace == "kube-node-lease", reason)?;
-        let reason = "can only access node lease with the same name as the requesting node";
-        require(self.is_named_after_node(), reason)
+        require(self.is_single_object_verb(), NotAllowed::LeaseVerb)?;
+        require(self.namespace == "kube-node-lease", NotAllowed::LeaseNamespace)?;
+        require(self.is_named_after_node(), NotAllowed::LeaseName)
     }
 
     fn authorize_csi_node(&self) -> RuleResult {
-        let reason = "can only get, create, update, patch, or delete a CSINode";
-        require(self.is_single_object_verb(), reason)?;
-        require(self.subresource.is_empty(), "cannot authorize CSINode subresources")?;
-        let reason = "can only access CSINode with the same name as the requesting node";
-        require(self.is_named_after_node(), reason)
+        require(self.is_single_object_verb(), NotAllowed::CsiNodeVerb)?;
+        require(self.subresource.is_empty(), NotAllowed::CsiNodeSubresource)?;
+        require(self.is_named_after_node(), NotAllowed::CsiNodeName)
     }
 
     fn authorize_resource_slice(&self, is_related: bool) -> RuleResult {
-        require(self.subresource.is_empty(), "cannot authorize ResourceSlice subresources")?;
+        require(self.subresource.is_empty(), NotAllowed::SliceSubresource)?;
         match self.verb {
             "create" => Ok(()),
             "get" | "update" | "patch" | "delete" => self.require_relationship(is_related),
-            "list" | "watch" | "deletecollection" => require(
-                self.selects_node,
-                "can only list/watch/deletecollection resourceslices with nodeName field selector",
-            ),
-            _ => Err(String::new()),
+            "list" | "watch" | "deletecollection" => {
+                require(self.selects_node, NotAllowed::SliceSelector)
+            }
+            _ => Err(NotAllowed::Unlisted),
         }
     }
 }

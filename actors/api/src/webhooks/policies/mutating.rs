@@ -7,18 +7,19 @@ use std::sync::Arc;
 
 use kactor_json::Value;
 use kactor_objects::match_conditions::MatchResult;
-use kactor_objects::policy::{CompiledMutatingPolicy, PolicyPatch};
+use kactor_objects::policy::{CompiledMutatingPolicy, MutationEvalError, PolicyPatch};
 use kactor_objects::registry::Kind;
 use kactor_objects::status::{Status, StatusCause, StatusReason};
 use kactor_objects::{json, meta};
-use kactor_schema::managed::merge_config;
+use kactor_schema::managed::{MergeConfigError, merge_config};
 use kactor_schema::patch::{PatchError, json_patch};
-use kactor_schema::{Schema, strict_message};
+use kactor_schema::{FieldProblem, Schema, strict_message};
 
 use super::super::call::AdmissionAttributes;
 use super::super::reinvocation::{MutatorId, ReinvocationTracker};
 use super::super::webhook::FailurePolicy;
 use super::matches::MatchedVersion;
+use super::params::ParamError;
 use super::request::{PolicyRequest, PolicyVariables};
 use super::{AdmissionPolicy, BoundPolicies, PolicyBinding};
 use crate::{fields, unset_fields};
@@ -52,7 +53,7 @@ impl PolicyDenials {
         &mut self,
         policy: &AdmissionPolicy<CompiledMutatingPolicy>,
         binding: Option<&PolicyBinding>,
-        cause: &str,
+        cause: &ParamError,
     ) {
         let subject = if binding.is_some() { "binding" } else { "policy" };
         let cause = format!("failed to configure {subject}: {cause}");
@@ -188,14 +189,45 @@ fn invoke(
             }
             program
                 .evaluate_mutation(index, input)
+                .map_err(MutationError::Evaluate)
                 .and_then(|it| apply_mutation(attributes, kind, &mutated, it))
         };
         match result {
             Ok(result) => mutated = result,
-            Err(cause) => deny(&cause),
+            Err(error) => deny(&error.to_string()),
         }
     }
     Some(attributes.convert_back(equivalent_kind, mutated))
+}
+
+#[derive(Debug, thiserror::Error)]
+enum MutationError {
+    #[error(transparent)]
+    Evaluate(MutationEvalError),
+    #[error("JSON Patch: {0}")]
+    JsonPatch(#[from] PatchError),
+    #[error("error applying patch: {0}")]
+    ApplyConfiguration(#[from] ApplyConfigurationError),
+    #[error(transparent)]
+    InvalidResult(#[from] StrictCheckError),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ApplyConfigurationError {
+    #[error("failed to convert patch object to typed object: {0}")]
+    Invalid(#[from] StrictCheckError),
+    #[error("{kind} has no schema")]
+    NoSchema { kind: &'static str },
+    #[error(transparent)]
+    Merge(#[from] MergeConfigError),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum StrictCheckError {
+    #[error(transparent)]
+    Decode(#[from] Status),
+    #[error("{}", strict_message(.0))]
+    Fields(Vec<FieldProblem>),
 }
 
 /// Returns the object with one mutation applied.
@@ -204,15 +236,14 @@ fn apply_mutation(
     kind: &Kind,
     object: &Value,
     change: PolicyPatch,
-) -> Result<Value, String> {
+) -> Result<Value, MutationError> {
     let mut result = match change {
         PolicyPatch::JsonPatch(operations) => match apply_json_patch(kind, object, &operations)? {
             Some(patched) => patched,
             None => return Ok(object.clone()),
         },
         PolicyPatch::ApplyConfiguration(config) => {
-            let merged = apply_configuration(attributes, kind, object, config);
-            merged.map_err(|cause| format!("error applying patch: {cause}"))?
+            apply_configuration(attributes, kind, object, config)?
         }
     };
     check_strict(attributes, kind, &mut result)?;
@@ -227,10 +258,9 @@ fn check_strict(
     attributes: &AdmissionAttributes<'_>,
     kind: &Kind,
     object: &mut Value,
-) -> Result<(), String> {
-    let problems = fields::check_and_prune(attributes.body_kind(kind), object)
-        .map_err(|status| status.message)?;
-    if problems.is_empty() { Ok(()) } else { Err(strict_message(&problems)) }
+) -> Result<(), StrictCheckError> {
+    let problems = fields::check_and_prune(attributes.body_kind(kind), object)?;
+    if problems.is_empty() { Ok(()) } else { Err(StrictCheckError::Fields(problems)) }
 }
 
 fn apply_configuration(
@@ -238,18 +268,17 @@ fn apply_configuration(
     kind: &Kind,
     object: &Value,
     mut config: Value,
-) -> Result<Value, String> {
+) -> Result<Value, ApplyConfigurationError> {
     for field in ["apiVersion", "kind"] {
         json::copy(&mut config, object, field);
     }
-    check_strict(attributes, kind, &mut config)
-        .map_err(|cause| format!("failed to convert patch object to typed object: {cause}"))?;
+    check_strict(attributes, kind, &mut config)?;
     let schema = match attributes.subresource.filter(|_| !attributes.is_object_body()) {
         Some(subresource) => Schema::of(subresource.group, subresource.version, subresource.kind),
         None => kind.schema(),
     };
-    let schema = schema.ok_or_else(|| format!("{} has no schema", kind.kind))?;
-    merge_config(schema, object, &config)
+    let schema = schema.ok_or(ApplyConfigurationError::NoSchema { kind: kind.kind })?;
+    Ok(merge_config(schema, object, &config)?)
 }
 
 /// Returns `None` if a `test` operation fails.
@@ -257,7 +286,7 @@ fn apply_json_patch(
     kind: &Kind,
     object: &Value,
     operations: &[Value],
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, PatchError> {
     let patch = Value::Array(operations.to_vec());
     // The patch can name the unset fields that its expression saw.
     let outcome = json_patch(object, &patch)
@@ -265,6 +294,6 @@ fn apply_json_patch(
     match outcome {
         Ok(patched) => Ok(Some(patched)),
         Err(PatchError::TestFailed(_)) => Ok(None),
-        Err(cause) => Err(format!("JSON Patch: {cause}")),
+        Err(error) => Err(error),
     }
 }

@@ -11,6 +11,7 @@ use kactor_objects::status::{Status, StatusCause, StatusReason};
 use super::super::call::AdmissionAttributes;
 use super::super::webhook::FailurePolicy;
 use super::matches::MatchedVersion;
+use super::params::ParamError;
 use super::request::{PolicyRequest, PolicyVariables};
 use super::{AdmissionPolicy, BoundPolicies, BoundPolicy, PolicyBinding, is_exempt};
 use crate::admission_output::AdmissionOutput;
@@ -49,7 +50,7 @@ impl ValidationOutcome {
         &mut self,
         admission_policy: &AdmissionPolicy<CompiledValidatingPolicy>,
         binding: Option<&PolicyBinding>,
-        cause: &str,
+        cause: &ParamError,
     ) {
         if admission_policy.failure_policy == FailurePolicy::Fail {
             let subject = if binding.is_some() { "binding" } else { "policy" };

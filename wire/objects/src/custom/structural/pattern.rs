@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use kactor_cel::re2;
+use kactor_cel::re2::{self, RegexError};
 use regex::Regex;
 
 /// Maximum size of a compiled pattern.
@@ -14,7 +14,7 @@ pub(super) struct SchemaPattern {
     pub text: String,
     /// The pattern's length with counted repetitions expanded. It estimates the worst-case cost of matching one byte.
     pub expanded_len: usize,
-    compiled: OnceLock<Result<Regex, String>>,
+    compiled: OnceLock<Result<Regex, RegexError>>,
 }
 
 impl SchemaPattern {
@@ -23,7 +23,7 @@ impl SchemaPattern {
     }
 
     /// Returns an error if the pattern itself is invalid.
-    pub fn matches(&self, value: &str) -> Result<bool, &str> {
+    pub fn matches(&self, value: &str) -> Result<bool, &RegexError> {
         match self.compiled.get_or_init(|| compile(&self.text)) {
             Ok(regex) => Ok(regex.is_match(value)),
             Err(error) => Err(error),
@@ -65,12 +65,12 @@ fn expanded_len(pattern: &str) -> usize {
 }
 
 /// Checks that the pattern is allowed in a new CRD.
-pub(super) fn check(pattern: &str) -> Result<(), String> {
+pub(super) fn check(pattern: &str) -> Result<(), RegexError> {
     re2::check_syntax(pattern)?;
     compile(pattern).map(drop)
 }
 
-fn compile(pattern: &str) -> Result<Regex, String> {
+fn compile(pattern: &str) -> Result<Regex, RegexError> {
     re2::compile(pattern, COMPILED_BYTES_MAX)
 }
 
@@ -89,10 +89,10 @@ mod tests {
 
     #[test]
     fn compiles_pattern_on_first_use() {
-        assert_eq!(SchemaPattern::new(r"^\d+$").matches("12"), Ok(true));
+        assert_eq!(SchemaPattern::new(r"^\d+$").matches("12").ok(), Some(true));
         assert_eq!(
-            SchemaPattern::new("a(").matches("a"),
-            Err("error parsing regexp: unclosed group")
+            SchemaPattern::new("a(").matches("a").unwrap_err().to_string(),
+            "error parsing regexp: unclosed group"
         );
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_cel::limits::{OBJECT_COST_MAX, REQUEST_BYTES_MAX};
-use kactor_cel::{Bindings, CelEnv, CostBudget, EvaluateError, Program, Type};
+use kactor_cel::{Bindings, CelEnv, CompileError, CostBudget, EvaluateError, Program, Type};
 use kactor_json::Value;
 use kactor_schema::ListType;
 
@@ -51,13 +51,27 @@ pub(super) struct ValidationRule {
 }
 
 /// A compiled expression, or the compile error.
-pub(super) type CompileResult = Result<Program, String>;
+pub(super) type CompileResult = Result<Program, RuleCompileError>;
+
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum RuleCompileError {
+    #[error("unable to convert structural schema to CEL declarations")]
+    UntypedSchema,
+    #[error("compilation failed: {0}")]
+    Invalid(#[source] CompileError),
+    #[error("cel expression must evaluate to a bool")]
+    NotBool,
+    #[error("messageExpression compilation failed: {0}")]
+    InvalidMessage(#[source] CompileError),
+    #[error("messageExpression must evaluate to a string")]
+    MessageNotString,
+}
 
 /// Returns the worst-case cost of one evaluation, or the reason why the expression is not allowed in a CRD.
-pub(super) fn estimate_cost(program: &CompileResult) -> Result<u64, String> {
-    let program = program.as_ref().map_err(String::clone)?;
+pub(super) fn estimate_cost(program: &CompileResult) -> Result<u64, RuleCompileError> {
+    let program = program.as_ref().map_err(Clone::clone)?;
     // Reject expressions that kactor can run but Kubernetes would not compile.
-    program.check_compatibility().map_err(|detail| format!("compilation failed: {detail}"))?;
+    program.check_compatibility().map_err(|it| RuleCompileError::Invalid(it.clone()))?;
     Ok(program.estimated_cost())
 }
 
@@ -86,34 +100,31 @@ impl ValidationRule {
     fn parse(node: &StructuralNode, json: &Value, self_type: Option<&Type>) -> ValidationRule {
         let text = json::text(json, "rule").trim().to_owned();
         let is_old_optional = json::is_true(json, "optionalOldSelf");
-        let compile = |text: &str, expected: Type, detail: &str| -> CompileResult {
-            let self_type =
-                self_type.ok_or("unable to convert structural schema to CEL declarations")?;
-            let old_type = match is_old_optional {
-                true => Type::Optional(Box::new(self_type.clone())),
-                false => self_type.clone(),
-            };
-            let cel_env = CelEnv::new().variable("self", self_type.clone());
-            let cel_env = cel_env.variable("oldSelf", old_type);
-            let program = Program::compile(text, &cel_env).map_err(|it| format!("{detail}{it}"))?;
-            match *program.result_type().unwrapped() == expected {
-                true => Ok(program),
-                false if expected == Type::Bool => {
-                    Err("cel expression must evaluate to a bool".to_owned())
+        let compile =
+            |text: &str, expected: Type, to_error: fn(CompileError) -> RuleCompileError| {
+                let self_type = self_type.ok_or(RuleCompileError::UntypedSchema)?;
+                let old_type = match is_old_optional {
+                    true => Type::Optional(Box::new(self_type.clone())),
+                    false => self_type.clone(),
+                };
+                let cel_env = CelEnv::new().variable("self", self_type.clone());
+                let cel_env = cel_env.variable("oldSelf", old_type);
+                let program = Program::compile(text, &cel_env).map_err(to_error)?;
+                match *program.result_type().unwrapped() == expected {
+                    true => Ok(program),
+                    false if expected == Type::Bool => Err(RuleCompileError::NotBool),
+                    false => Err(RuleCompileError::MessageNotString),
                 }
-                false => Err("messageExpression must evaluate to a string".to_owned()),
-            }
-        };
-        let program = compile(&text, Type::Bool, "compilation failed: ");
+            };
+        let program = compile(&text, Type::Bool, RuleCompileError::Invalid);
         // An expression uses `oldSelf` if it does not compile without it.
         let uses_old_self = text.contains("oldSelf") && program.is_ok() && {
             let variable_type = self_type.cloned().unwrap_or(Type::Dyn);
             Program::compile(&text, &CelEnv::new().variable("self", variable_type)).is_err()
         };
         let message_expression = json::text(json, "messageExpression");
-        let message_program = (!message_expression.is_empty()).then(|| {
-            compile(message_expression, Type::String, "messageExpression compilation failed: ")
-        });
+        let message_program = (!message_expression.is_empty())
+            .then(|| compile(message_expression, Type::String, RuleCompileError::InvalidMessage));
         ValidationRule {
             text,
             message: json::text(json, "message").trim().to_owned(),

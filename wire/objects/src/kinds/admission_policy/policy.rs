@@ -120,8 +120,8 @@ fn validate(spec: &Value, compiler: &PolicyCompiler, path: &FieldPath) -> Vec<Fi
         let (text, expression_path) = (json::text(it, "expression"), path.child("expression"));
         if text.trim().is_empty() {
             errors.push(FieldError::required(expression_path, "expression is not specified"));
-        } else if let Some(detail) = compiler.variable_error(index) {
-            errors.push(FieldError::invalid(expression_path, text, detail));
+        } else if let Some(error) = compiler.variable_error(index) {
+            errors.push(FieldError::invalid(expression_path, text, error.to_string()));
         }
     }
     errors
@@ -179,7 +179,7 @@ fn compile_error(
     path: FieldPath,
 ) -> Option<FieldError> {
     let expression = compiler.compile(text, role);
-    expression.error().map(|detail| FieldError::invalid(path, text, detail))
+    expression.error().map(|error| FieldError::invalid(path, text, error.to_string()))
 }
 
 fn validate_validation(

@@ -76,11 +76,11 @@ impl RuleChecker {
         let expression_path = path.child(name);
         let cost = match estimate_cost(program) {
             Ok(cost) => cost.saturating_mul(cardinality),
-            Err(detail) => {
+            Err(error) => {
                 return self.errors.push(FieldError::invalid(
                     expression_path,
                     rule.clone(),
-                    detail,
+                    error.to_string(),
                 ));
             }
         };
