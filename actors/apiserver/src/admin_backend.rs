@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use futures::Stream;
+use kactor_api::Status;
 use kactor_json::Value;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::upgrade::UpgradeRequest;
@@ -35,25 +36,28 @@ pub trait AdminBackend: Send + Sync {
     fn inspect(&self, query: InspectionQuery) -> BoxFuture<'_, InspectionReply>;
 
     /// Queries another host, or all of them (`*`), and merges their rows into one reply in which each row names its
-    /// host. The error message is shown to the user.
+    /// host.
     fn inspect_hosts(
         &self,
         host: String,
         query: InspectionQuery,
-    ) -> BoxFuture<'_, Result<Value, String>> {
+    ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             if host != ALL_HOSTS {
-                return Err(format!(
-                    "cannot query {host}: this host has no connections to other hosts"
-                ));
+                let message =
+                    format!("cannot query {host}: this host has no connections to other hosts");
+                return Err(Status::bad_request(message));
             }
-            kactor_json::to_value(self.inspect(query).await).map_err(|it| it.to_string())
+            kactor_json::to_value(self.inspect(query).await)
+                .map_err(|it| Status::bad_request(it.to_string()))
         })
     }
 
-    /// Simulates the caller's change on a copy of the cluster. The error message is shown to the user.
-    fn what_if(&self, _: kactor_api::Caller, _: Value) -> BoxFuture<'_, Result<Value, String>> {
-        Box::pin(async { Err("this host has no cache of the cluster's objects".to_owned()) })
+    /// Simulates the caller's change on a copy of the cluster.
+    fn what_if(&self, _: kactor_api::Caller, _: Value) -> BoxFuture<'_, Result<Value, Status>> {
+        Box::pin(async {
+            Err(Status::bad_request("this host has no cache of the cluster's objects"))
+        })
     }
 
     /// Forwards a step of `kactor upgrade` to a host. Returns `None` if this server has no hosts to upgrade.
@@ -68,8 +72,8 @@ pub trait AdminBackend: Send + Sync {
         _: kactor_api::Caller,
         _: crate::query::Query,
         _: kactor_protocol::time::Deadline,
-    ) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
-        Box::pin(async { Err(kactor_api::Status::path_not_found()) })
+    ) -> BoxFuture<'_, Result<Value, Status>> {
+        Box::pin(async { Err(Status::path_not_found()) })
     }
 
     /// Cluster-level metrics in the Prometheus text format.
@@ -90,13 +94,13 @@ pub trait AdminBackend: Send + Sync {
 
     /// The content of `kactor snapshot save`: the state and the cluster's keys. Anyone who obtains it controls the
     /// cluster.
-    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>>;
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, Status>>;
 
     /// The names, sizes and times of the snapshots in this host's snapshot directory.
-    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
-        Box::pin(async { Err(kactor_api::Status::path_not_found()) })
+    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, Status>> {
+        Box::pin(async { Err(Status::path_not_found()) })
     }
 
-    /// Executes a `kactor image` request on this host's node. The error message is shown to the user.
-    fn images(&self, request: ImageRequest) -> BoxFuture<'_, Result<Value, String>>;
+    /// Executes a `kactor image` request on this host's node.
+    fn images(&self, request: ImageRequest) -> BoxFuture<'_, Result<Value, Status>>;
 }

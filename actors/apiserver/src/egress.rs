@@ -38,6 +38,7 @@ mod error;
 
 use dial::dial;
 use error::RequestError;
+pub use error::{InvalidUrlError, WebhookEndpointError};
 
 /// Maximum number of idle connections, over all targets.
 const IDLE_MAX: usize = 64;
@@ -76,12 +77,12 @@ struct RemoteEndpoint<'a> {
 }
 
 impl<'a> RemoteEndpoint<'a> {
-    fn new(webhook: &'a WebhookEndpoint) -> Result<Self, RequestError> {
+    fn new(webhook: &'a WebhookEndpoint) -> Result<Self, InvalidUrlError> {
         let url = &webhook.url;
         let uri = parse_url(url)?;
         let after_host = uri.authority().and_then(|it| it.as_str().strip_prefix(it.host()));
         if uri.port_u16().is_none() && after_host != Some("") {
-            return Err(RequestError::InvalidPort { url: url.clone() });
+            return Err(InvalidUrlError::Port { url: url.clone() });
         }
         let ca_bundle = (!webhook.skip_tls_verify).then_some(&webhook.ca_bundle[..]);
         let identity = webhook.client_identity.clone();
@@ -130,20 +131,18 @@ impl EgressClient {
     }
 
     /// Validates a webhook's URL and TLS settings without connecting.
-    pub fn validate(webhook: &WebhookEndpoint) -> Result<(), String> {
-        let endpoint = RemoteEndpoint::new(webhook).map_err(RequestError::into_message)?;
+    pub fn validate(webhook: &WebhookEndpoint) -> Result<(), WebhookEndpointError> {
+        let endpoint = RemoteEndpoint::new(webhook)?;
         if endpoint.is_plain_http() {
             return Ok(());
         }
         let name = endpoint.server_name();
-        tls_outgoing::client_config(name, endpoint.ca_bundle, None).map_err(|error| {
-            format!("invalid certificate-authority or TLS server name {name:?}: {error}")
+        tls_outgoing::client_config(name, endpoint.ca_bundle, None).map_err(|source| {
+            WebhookEndpointError::ServerTrust { name: name.to_owned(), source }
         })?;
         let prepared =
             tls_outgoing::client_config(name, endpoint.ca_bundle, endpoint.identity.as_ref());
-        prepared
-            .map(drop)
-            .map_err(|error| format!("invalid client-certificate or client-key: {error}"))
+        prepared.map(drop).map_err(WebhookEndpointError::ClientIdentity)
     }
 }
 
@@ -232,7 +231,7 @@ impl EgressState {
         body: &Bytes,
     ) -> Result<EgressResponse, SendError> {
         let (endpoint, key) = (
-            RemoteEndpoint::new(target).map_err(RequestError::into_unreachable)?,
+            RemoteEndpoint::new(target).map_err(|it| RequestError::from(it).into_unreachable())?,
             PoolKey::Webhook(target.clone()),
         );
         loop {
@@ -393,8 +392,8 @@ impl IdleConnection {
     }
 }
 
-fn parse_url(url: &str) -> Result<Uri, RequestError> {
-    url.parse().map_err(|source| RequestError::InvalidUrl { url: url.to_owned(), source })
+fn parse_url(url: &str) -> Result<Uri, InvalidUrlError> {
+    url.parse().map_err(|source| InvalidUrlError::Syntax { url: url.to_owned(), source })
 }
 
 /// Builds a POST of the body, with the timeout in the query.

@@ -19,7 +19,22 @@ pub struct HealthCheck {
     pub name: String,
     /// Which endpoints run this check.
     pub scope: CheckScope,
-    pub probe: Arc<dyn Fn() -> Result<(), String> + Send + Sync>,
+    pub probe: Arc<dyn Fn() -> Result<(), HealthError> + Send + Sync>,
+}
+
+/// The reason why a health check failed.
+#[derive(Debug, thiserror::Error)]
+pub enum HealthError {
+    #[error("the default objects are still being written")]
+    Bootstrapping,
+    #[error("no leader is known")]
+    NoLeader,
+    #[error("no quorum is available to confirm reads")]
+    NoQuorum,
+    #[error("writes are rejected because of a split brain")]
+    SplitBrain,
+    #[error("the process is shutting down")]
+    ShuttingDown,
 }
 
 /// A readiness-only check fails while the host starts, drains or lacks a quorum. None of these is a reason to restart
@@ -49,7 +64,7 @@ impl Health {
             name: "shutdown".to_owned(),
             scope: CheckScope::ReadinessOnly,
             probe: Arc::new(move || match flag.load(Ordering::Relaxed) {
-                true => Err("the process is shutting down".to_owned()),
+                true => Err(HealthError::ShuttingDown),
                 false => Ok(()),
             }),
         });
@@ -142,7 +157,7 @@ mod tests {
             HealthCheck {
                 name: "store".to_owned(),
                 scope: CheckScope::ReadinessOnly,
-                probe: Arc::new(|| Err("there is no leader".to_owned())),
+                probe: Arc::new(|| Err(HealthError::NoLeader)),
             },
             HealthCheck {
                 name: "log".to_owned(),

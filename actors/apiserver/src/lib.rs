@@ -62,9 +62,9 @@ pub use admin_backend::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 pub use api_server::{ApiServer, ApiServerConfig};
 pub use bulk_executors::bulk_executors;
 pub use cluster_handler::{ClusterHandler, ClusterRequest, HostMembership};
-pub use egress::EgressClient;
+pub use egress::{EgressClient, InvalidUrlError, WebhookEndpointError};
 pub use fairness::ApiServerLimits;
-pub use health::{CheckScope, HealthCheck};
+pub use health::{CheckScope, HealthCheck, HealthError};
 pub use listener::{
     ConnectionInfo, ConnectionTimeouts, HttpHandler, ListenError, Listener, serve_stream,
 };

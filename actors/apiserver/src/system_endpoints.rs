@@ -75,16 +75,13 @@ impl ApiServer {
                 let body = self.read_body(&request).await?;
                 let image_request: ImageRequest = serde_json::from_slice(&body)
                     .map_err(|it| Status::bad_request(format!("invalid image request: {it}")))?;
-                let result = self.admin_backend.images(image_request).await;
-                result.map(|it| reply::json(200, &it)).map_err(Status::bad_request)
+                Ok(reply::json(200, &self.admin_backend.images(image_request).await?))
             }
             // POST even though it only reads: a client that may GET all paths, such as a monitor, must not get the
             // cluster's private keys, which a snapshot contains.
             (SystemEndpoint::Snapshot, "POST") => {
                 tracing::warn!(user = %request.caller.user.name, "sending a snapshot that contains the cluster's keys");
-                let stream = self.admin_backend.snapshot().await;
-                let stream = stream.map_err(|it| Status::internal(&it))?;
-                let body = ReplyBody::stream(stream);
+                let body = ReplyBody::stream(self.admin_backend.snapshot().await?);
                 Ok(reply::with_body(200, "application/octet-stream", body))
             }
             (SystemEndpoint::SnapshotList, "GET" | "HEAD") => {
@@ -110,10 +107,7 @@ impl ApiServer {
                 let query: InspectionQuery = serde_json::from_slice(&body)
                     .map_err(|it| Status::bad_request(format!("invalid inspection query: {it}")))?;
                 let reply_body = match request.query.get_non_empty("host") {
-                    Some(host) => {
-                        let merged = self.admin_backend.inspect_hosts(host, query).await;
-                        merged.map_err(Status::bad_request)?
-                    }
+                    Some(host) => self.admin_backend.inspect_hosts(host, query).await?,
                     None => {
                         let result = self.admin_backend.inspect(query).await;
                         kactor_json::to_value(result)
@@ -129,8 +123,8 @@ impl ApiServer {
                 let query = kactor_json::parse(&body).map_err(|it| {
                     Status::bad_request(format!("the request body is not valid JSON: {it}"))
                 })?;
-                let result = self.admin_backend.what_if(request.caller.clone(), query).await;
-                result.map(|it| reply::json(200, &it)).map_err(Status::bad_request)
+                let result = self.admin_backend.what_if(request.caller.clone(), query).await?;
+                Ok(reply::json(200, &result))
             }
             _ => Err(method_not_allowed()),
         }

@@ -30,12 +30,12 @@ impl AdminBackend for ForkAdmin {
         Box::pin(self.copy.system.query(query))
     }
 
-    fn what_if(&self, caller: Caller, query: Value) -> BoxFuture<'_, Result<Value, String>> {
+    fn what_if(&self, caller: Caller, query: Value) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             let query = kactor_json::from_value(query)
-                .map_err(|it| format!("invalid what-if request: {it}"))?;
+                .map_err(|it| Status::bad_request(format!("invalid what-if request: {it}")))?;
             let result = self.copy.observer.simulate(&self.copy.api, caller, query).await;
-            Ok(json!(result.map_err(|it| it.to_string())?))
+            result.map(|it| json!(it)).map_err(|it| Status::bad_request(it.to_string()))
         })
     }
 
@@ -73,12 +73,12 @@ impl AdminBackend for ForkAdmin {
         })))
     }
 
-    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>> {
-        Box::pin(async { Err("this is a fork, which cannot be saved".to_owned()) })
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, Status>> {
+        Box::pin(async { Err(Status::internal("this is a fork, which cannot be saved")) })
     }
 
-    fn images(&self, _: ImageRequest) -> BoxFuture<'_, Result<Value, String>> {
-        Box::pin(async { Err("this is a fork, whose nodes have no images".to_owned()) })
+    fn images(&self, _: ImageRequest) -> BoxFuture<'_, Result<Value, Status>> {
+        Box::pin(async { Err(Status::bad_request("this is a fork, whose nodes have no images")) })
     }
 }
 

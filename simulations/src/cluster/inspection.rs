@@ -27,17 +27,14 @@ impl AdminBackend for SimInspection {
         Box::pin(std::future::ready(status))
     }
 
-    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>> {
-        reject("a simulated host has no keys to include in a snapshot")
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, Status>> {
+        let reason = "a simulated host has no keys to include in a snapshot";
+        Box::pin(async move { Err(Status::internal(reason)) })
     }
 
-    fn images(&self, _: ImageRequest) -> BoxFuture<'_, Result<Value, String>> {
-        reject("no node runs on a simulated control host")
+    fn images(&self, _: ImageRequest) -> BoxFuture<'_, Result<Value, Status>> {
+        Box::pin(async { Err(Status::bad_request("no node runs on a simulated control host")) })
     }
-}
-
-fn reject<T: Send + 'static>(reason: &str) -> BoxFuture<'static, Result<T, String>> {
-    Box::pin(std::future::ready(Err(reason.to_owned())))
 }
 
 /// Rejects join requests. Simulated hosts join by writing their host records directly.

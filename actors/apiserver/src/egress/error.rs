@@ -10,13 +10,30 @@ use kactor_protocol::ErrorChain;
 
 use super::dial::DialError;
 
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidUrlError {
+    #[error("invalid URL {url:?}: {source}")]
+    Syntax { url: String, source: InvalidUri },
+    #[error("invalid URL {url:?}: the port must be a number below 65536")]
+    Port { url: String },
+}
+
+/// A webhook's settings with which no request could be sent.
+#[derive(Debug, thiserror::Error)]
+pub enum WebhookEndpointError {
+    #[error(transparent)]
+    Url(#[from] InvalidUrlError),
+    #[error("invalid certificate-authority or TLS server name {name:?}: {source}")]
+    ServerTrust { name: String, source: io::Error },
+    #[error("invalid client-certificate or client-key: {0}")]
+    ClientIdentity(#[source] io::Error),
+}
+
 /// A failed request to an external server.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
-    #[error("invalid URL {url:?}")]
-    InvalidUrl { url: String, source: InvalidUri },
-    #[error("invalid URL {url:?}: the port must be a number below 65536")]
-    InvalidPort { url: String },
+    #[error(transparent)]
+    InvalidUrl(#[from] InvalidUrlError),
     #[error(transparent)]
     InvalidRequest(#[from] http::Error),
     #[error("the API is not serving yet")]

@@ -85,7 +85,7 @@ impl AdminBackend for FakeAdminBackend {
         Box::pin(async { json!({"ready": true}) })
     }
 
-    fn snapshot(&self) -> BoxFuture<'_, Result<kactor_apiserver::ByteStream, String>> {
+    fn snapshot(&self) -> BoxFuture<'_, Result<kactor_apiserver::ByteStream, Status>> {
         let chunks = ["whole ", "cluster"].map(|it| bytes::Bytes::from_static(it.as_bytes()));
         Box::pin(async {
             Ok(Box::pin(futures::stream::iter(chunks)) as kactor_apiserver::ByteStream)
@@ -95,8 +95,8 @@ impl AdminBackend for FakeAdminBackend {
     fn images(
         &self,
         _: kactor_apiserver::ImageRequest,
-    ) -> kactor_streams::BoxFuture<'_, Result<Value, String>> {
-        Box::pin(std::future::ready(Err("no node runs on this host".to_owned())))
+    ) -> kactor_streams::BoxFuture<'_, Result<Value, Status>> {
+        Box::pin(std::future::ready(Err(Status::bad_request("no node runs on this host"))))
     }
 }
 

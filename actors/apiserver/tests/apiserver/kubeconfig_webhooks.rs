@@ -44,7 +44,7 @@ async fn start_webhook(env: &Env, review_fn: ReviewFn) -> (WebhookEndpoint, Requ
     let mut config = kubeconfig::build("hook", &server, webhook_pki.ca_pem(), &client);
     config["clusters"][0]["cluster"]["tls-server-name"] = json!("hook.example.com");
     config["users"][0]["user"]["token"] = json!("api-token");
-    let no_file = |it: &Path| Err(format!("{} is not there", it.display()));
+    let no_file = |it: &Path| Err(format!("{} is not there", it.display()).into());
     let endpoint =
         WebhookEndpoint::parse(&kubeconfig::to_yaml(&config), Path::new("config"), &no_file);
 
@@ -149,7 +149,7 @@ fn unverified_webhook_receives_nothing() {
 fn invalid_webhook_endpoint_is_rejected_before_first_request() {
     with_server(ApiServerLimits::default(), async |fixture| {
         let (endpoint, _) = start_webhook(fixture.runtime.env(), |_| json!({})).await;
-        assert_eq!(EgressClient::validate(&endpoint), Ok(()));
+        EgressClient::validate(&endpoint).unwrap();
         let other = admin_identity(fixture).key_pem;
         let identity =
             endpoint.client_identity.clone().map(|(certificate, _)| (certificate, other));
@@ -169,7 +169,7 @@ fn invalid_webhook_endpoint_is_rejected_before_first_request() {
                 "invalid URL",
             ),
         ] {
-            let error = EgressClient::validate(&invalid).unwrap_err();
+            let error = EgressClient::validate(&invalid).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kactor_api::{Api, UndecryptableSecrets};
+use kactor_api::{Api, Status, UndecryptableSecrets};
 use kactor_apiserver::{ALL_HOSTS, AdminBackend, ByteStream, ImageRequest};
 use kactor_cluster::records::ClusterRecords;
 use kactor_control::what_if::{ControlPlaneObserver, WhatIfQuery};
@@ -80,47 +80,44 @@ pub(super) struct ControlAdminBackend {
 }
 
 impl AdminBackend for ControlAdminBackend {
-    fn images(&self, command: ImageRequest) -> BoxFuture<'_, Result<Value, String>> {
+    fn images(&self, command: ImageRequest) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             let runtime = self
                 .container_runtime
                 .as_ref()
-                .ok_or("this host has no node, so it has no images")?;
+                .ok_or_else(|| Status::bad_request("this host has no node, so it has no images"))?;
             run_image_command(runtime, command).await
         })
     }
 
-    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, String>> {
+    fn snapshot(&self) -> BoxFuture<'_, Result<ByteStream, Status>> {
         Box::pin(async move {
             if self.replica_id == PLACEHOLDER_REPLICA {
-                return Err(
-                    "this host's store is being rebuilt; save the snapshot on another control host"
-                        .into(),
-                );
+                return Err(Status::internal(
+                    "this host's store is being rebuilt; save the snapshot on another control host",
+                ));
             }
             integrity::ensure_intact(self.system.env(), &self.dir)
-                .map_err(|it| error_chain(&it))?;
+                .map_err(|it| Status::internal(&error_chain(&it)))?;
             let deadline = self.system.deadline(READ_INDEX_TIMEOUT);
             let is_current = self.store.read_index(deadline).await.is_ok();
             if !is_current && self.store.revision().0 == 0 {
                 let message = "the snapshot would be empty, because this host has had no quorum since it started; \
                                `kactor status` says what to do";
-                return Err(message.into());
+                return Err(Status::internal(message));
             }
             let (cluster, flags) = (self.records.cluster(), host_flags(&self.config));
             let chunks = encode_snapshot(&self.store, cluster, &self.dir, flags, is_current);
-            let chunks = chunks.map_err(|it| error_chain(&it))?;
+            let chunks = chunks.map_err(|it| Status::internal(&error_chain(&it)))?;
             Ok(Box::pin(futures::stream::iter(chunks)) as ByteStream)
         })
     }
 
-    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+    fn list_snapshots(&self) -> BoxFuture<'_, Result<Value, Status>> {
         let dir = self.dir.clone();
         let list = async move {
             let listing = SnapshotListing::of_host(&dir);
-            listing
-                .map(|it| json!(it))
-                .map_err(|it| kactor_api::Status::internal(&error_chain(&it)))
+            listing.map(|it| json!(it)).map_err(|it| Status::internal(&error_chain(&it)))
         };
         Box::pin(self.system.env().run_on(Executor::Blocking, list))
     }
@@ -142,13 +139,14 @@ impl AdminBackend for ControlAdminBackend {
         &self,
         host: String,
         query: InspectionQuery,
-    ) -> BoxFuture<'_, Result<Value, String>> {
+    ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             let target = match host.as_str() {
                 ALL_HOSTS => InspectTarget::All,
-                name => {
-                    InspectTarget::One(HostId::new(name).map_err(|it| format!("{name:?}: {it}"))?)
-                }
+                name => InspectTarget::One(
+                    HostId::new(name)
+                        .map_err(|it| Status::bad_request(format!("{name:?}: {it}")))?,
+                ),
             };
             Ok(self.connections.inspect_hosts(&self.system, target, query).await)
         })
@@ -168,16 +166,16 @@ impl AdminBackend for ControlAdminBackend {
         &self,
         caller: kactor_api::Caller,
         query: Value,
-    ) -> BoxFuture<'_, Result<Value, String>> {
+    ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
             let query: WhatIfQuery = kactor_json::from_value(query)
-                .map_err(|it| format!("invalid what-if request: {it}"))?;
+                .map_err(|it| Status::bad_request(format!("invalid what-if request: {it}")))?;
             let result = self
                 .observer
                 .simulate(&self.api, caller, query)
                 .await
-                .map_err(|it| it.to_string())?;
-            kactor_json::to_value(result).map_err(|it| it.to_string())
+                .map_err(|it| Status::bad_request(it.to_string()))?;
+            kactor_json::to_value(result).map_err(|it| Status::bad_request(it.to_string()))
         })
     }
 
@@ -187,7 +185,7 @@ impl AdminBackend for ControlAdminBackend {
         caller: kactor_api::Caller,
         query: kactor_apiserver::query::Query,
         deadline: kactor_protocol::Deadline,
-    ) -> BoxFuture<'_, Result<Value, kactor_api::Status>> {
+    ) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(kactor_history::serve(self.history.clone(), endpoint, caller, query, deadline))
     }
 

@@ -11,7 +11,7 @@ use anyhow::Context;
 use kactor_api::{EncryptionKey, ServiceRange};
 use kactor_apiserver::rotation::{self, IssueServingCertFn, ServingCertError};
 use kactor_apiserver::tls::{self, ServingCertificate};
-use kactor_apiserver::{ApiServer, CheckScope, HealthCheck, Listener};
+use kactor_apiserver::{ApiServer, CheckScope, HealthCheck, HealthError, Listener};
 use kactor_cluster::host::Hosts;
 use kactor_cluster::records::ClusterRecords;
 use kactor_json::Value;
@@ -51,14 +51,14 @@ pub(super) fn load_encryption_key(env: &Env, dir: &DataDir) -> anyhow::Result<En
 pub(super) fn store_unready_reason(
     records: &ClusterRecords,
     quorum: &QuorumProbe,
-) -> Option<&'static str> {
+) -> Option<HealthError> {
     if records.split_brain().is_fenced() {
-        return Some("writes are rejected because of a split brain");
+        return Some(HealthError::SplitBrain);
     }
     if records.store().leadership().current().leader.is_none() {
-        return Some("no leader is known");
+        return Some(HealthError::NoLeader);
     }
-    quorum.failure().map(|_| "no quorum is available to confirm reads")
+    quorum.failure().map(|_| HealthError::NoQuorum)
 }
 
 pub(super) fn readiness_checks(
@@ -67,12 +67,10 @@ pub(super) fn readiness_checks(
     ready: &Arc<AtomicBool>,
 ) -> Vec<HealthCheck> {
     let (records, quorum, ready) = (records.clone(), quorum.clone(), ready.clone());
-    let store_ready = move || {
-        store_unready_reason(&records, &quorum).map_or(Ok(()), |reason| Err(reason.to_owned()))
-    };
+    let store_ready = move || store_unready_reason(&records, &quorum).map_or(Ok(()), Err);
     let bootstrapped = move || match ready.load(Ordering::Acquire) {
         true => Ok(()),
-        false => Err("the default objects are still being written".to_owned()),
+        false => Err(HealthError::Bootstrapping),
     };
     vec![
         HealthCheck {

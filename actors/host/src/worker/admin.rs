@@ -93,7 +93,7 @@ impl WorkerAdminHandler {
             ("/kactor/v1/insight", &Method::POST) => self.inspect(host, request).await,
             ("/kactor/v1/images", &Method::POST) => {
                 let command: ImageRequest = read_json_body(request).await?;
-                run_image_command(&self.runtime, command).await.map_err(|it| (400, it))
+                run_image_command(&self.runtime, command).await.map_err(|it| (it.code, it.message))
             }
             _ => Err((
                 501,
