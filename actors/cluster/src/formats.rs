@@ -100,10 +100,10 @@ fn join_requests_match_golden_files_and_unknown_formats_are_rejected() {
         (include_str!("formats/join-request.1.json"), include_str!("formats/join-request.2.json"));
     check(first, &request().to_format(1));
     check(second, &request());
-    assert_eq!(JoinRequest::parse(first.as_bytes()), Ok(request().to_format(1)));
-    assert_eq!(JoinRequest::parse(second.as_bytes()), Ok(request()));
+    assert_eq!(JoinRequest::parse(first.as_bytes()).unwrap(), request().to_format(1));
+    assert_eq!(JoinRequest::parse(second.as_bytes()).unwrap(), request());
     let newer = second.replace("\"format\":2", "\"format\":3,\"futureField\":true");
-    let error = JoinRequest::parse(newer.as_bytes()).unwrap_err();
+    let error = JoinRequest::parse(newer.as_bytes()).unwrap_err().to_string();
     assert!(error.starts_with(UNPARSABLE_REQUEST_PREFIX) && error.contains("format 3"), "{error}");
     assert_eq!(FORMAT_MAX, 2, "a new format needs its own golden file");
     // The token can be extracted from every format, including unknown ones.
@@ -111,9 +111,8 @@ fn join_requests_match_golden_files_and_unknown_formats_are_rejected() {
         assert_eq!(JoinRequest::parse_token(body.as_bytes()), Some(request().token));
     }
     let unknown = first.replace("\"level\"", "\"futureField\":1,\"level\"");
-    assert!(
-        JoinRequest::parse(unknown.as_bytes()).unwrap_err().starts_with(UNPARSABLE_REQUEST_PREFIX)
-    );
+    let error = JoinRequest::parse(unknown.as_bytes()).unwrap_err().to_string();
+    assert!(error.starts_with(UNPARSABLE_REQUEST_PREFIX), "{error}");
 }
 
 #[test]

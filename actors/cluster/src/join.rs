@@ -69,19 +69,26 @@ fn is_first_format(format: &u32) -> bool {
     *format == first_format()
 }
 
+/// Every message starts with [`UNPARSABLE_REQUEST_PREFIX`].
+#[derive(Debug, thiserror::Error)]
+pub enum JoinParseError {
+    #[error("{UNPARSABLE_REQUEST_PREFIX}: {0}")]
+    Json(#[from] serde_json::Error),
+    #[error(
+        "{UNPARSABLE_REQUEST_PREFIX} that kactor {} supports: got format {format}, but the latest supported is \
+         {FORMAT_MAX}; use that format or a control host with a newer kactor",
+        env!("CARGO_PKG_VERSION")
+    )]
+    NewerFormat { format: u32 },
+}
+
 impl JoinRequest {
-    /// Parses a request. The error starts with [`UNPARSABLE_REQUEST_PREFIX`].
-    pub fn parse(body: &[u8]) -> Result<Self, String> {
-        let parse_error = |it: serde_json::Error| format!("{UNPARSABLE_REQUEST_PREFIX}: {it}");
-        let RequestHeader { format, .. } = serde_json::from_slice(body).map_err(parse_error)?;
+    pub fn parse(body: &[u8]) -> Result<Self, JoinParseError> {
+        let RequestHeader { format, .. } = serde_json::from_slice(body)?;
         if format > FORMAT_MAX {
-            let version = env!("CARGO_PKG_VERSION");
-            return Err(format!(
-                "{UNPARSABLE_REQUEST_PREFIX} that kactor {version} supports: got format {format}, but the latest \
-                     supported is {FORMAT_MAX}; use that format or a control host with a newer kactor"
-            ));
+            return Err(JoinParseError::NewerFormat { format });
         }
-        serde_json::from_slice(body).map_err(parse_error)
+        Ok(serde_json::from_slice(body)?)
     }
 
     /// Extracts the token from a request of any format.

@@ -9,13 +9,14 @@ use std::time::Duration;
 use kactor_json::json;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::ids::{LeaderEpoch, ReplicaId};
+use kactor_protocol::store::ProposeError;
 use kactor_protocol::time::Deadline;
 use kactor_runtime::env::Env;
 use kactor_runtime::prelude::*;
-use kactor_store::{Command, MembershipControl};
+use kactor_store::{Command, MembershipControl, MembershipError};
 
 use crate::membership_policy::{MembershipChange, MembershipInput, decide_membership_change};
-use crate::records::ClusterRecords;
+use crate::records::{ClusterRecords, RecordError};
 
 /// The actor's registry name.
 pub const MEMBERSHIP: &str = "membership";
@@ -30,7 +31,19 @@ enum MembershipOutcome {
     NotLeader,
     NoChange,
     Applied(MembershipChange),
-    Failed(MembershipChange, String),
+    Failed(MembershipChange, ChangeError),
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ChangeError {
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error("timed out after {} s", CHANGE_TIMEOUT.as_secs())]
+    Timeout,
 }
 
 pub struct MembershipActor {
@@ -102,6 +115,7 @@ impl MembershipActor {
                 Duration::ZERO
             }
             MembershipOutcome::Failed(change, error) => {
+                let error = ErrorChain(&error).to_string();
                 tracing::warn!(%change, error, "failed to change Raft membership; will retry");
                 self.last_failure = Some(format!("{change}: {error}"));
                 RETRY_DELAY
@@ -135,48 +149,34 @@ async fn apply_change(
     members: &dyn MembershipControl,
     epoch: LeaderEpoch,
     change: &MembershipChange,
-) -> Result<(), String> {
+) -> Result<(), ChangeError> {
     let store = records.store();
     let deadline = Deadline::after(store.env().monotonic(), CHANGE_TIMEOUT);
     let step = async {
         match change {
-            MembershipChange::AddLearner { id, host } => {
-                members.add_learner(*id, host).await.map_err(|it| ErrorChain(&it).to_string())
-            }
+            MembershipChange::AddLearner { id, host } => members.add_learner(*id, host).await?,
             MembershipChange::SetVoters { voters, .. } => {
-                members.set_voters(voters.clone()).await.map_err(|it| ErrorChain(&it).to_string())
+                members.set_voters(voters.clone()).await?
             }
-            MembershipChange::RemoveLearner { id } => {
-                members.remove_learner(*id).await.map_err(|it| ErrorChain(&it).to_string())
+            MembershipChange::RemoveLearner { id } => members.remove_learner(*id).await?,
+            MembershipChange::TransferLeadership { to } => members.transfer_leader(*to).await?,
+            MembershipChange::DeleteHost { host } => {
+                records.delete_host(host, epoch, deadline).await?
             }
-            MembershipChange::TransferLeadership { to } => {
-                members.transfer_leader(*to).await.map_err(|it| ErrorChain(&it).to_string())
-            }
-            MembershipChange::DeleteHost { host } => records
-                .delete_host(host, epoch, deadline)
-                .await
-                .map_err(|it| ErrorChain(&it).to_string()),
             MembershipChange::SetMinHostLevel { level } => {
-                let set = records.set_min_host_level(*level, epoch, deadline);
-                set.await.map_err(|it| ErrorChain(&it).to_string())
+                records.set_min_host_level(*level, epoch, deadline).await?
             }
             MembershipChange::RaiseLevel { level } => {
                 let now = store.env().wall();
-                let command = Command::SetFeatureLevel { now, level: *level };
-                store
-                    .submit(command, deadline)
-                    .await
-                    .map(drop)
-                    .map_err(|it| ErrorChain(&it).to_string())
+                store.submit(Command::SetFeatureLevel { now, level: *level }, deadline).await?;
             }
         }
+        Ok(())
     };
     tokio::select! {
         biased;
         result = step => result,
-        () = store.env().clock.sleep_until(deadline.at()) => {
-            Err(format!("timed out after {} s", CHANGE_TIMEOUT.as_secs()))
-        }
+        () = store.env().clock.sleep_until(deadline.at()) => Err(ChangeError::Timeout),
     }
 }
 

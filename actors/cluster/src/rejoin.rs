@@ -98,17 +98,40 @@ pub struct RequesterState<'a> {
     pub keys_hash: &'a [u8; 32],
 }
 
+/// The reason why this host does not accept an assignment.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AssignmentError {
+    #[error(
+        "the peer assigned a replica in epoch {epoch} of cluster {cluster}, but this host is already in epoch \
+         {own_epoch} of cluster {own_cluster}"
+    )]
+    NotLater { epoch: u64, cluster: String, own_epoch: u64, own_cluster: String },
+    #[error(
+        "failed to rejoin: the peer belongs to a different cluster, or has not seen the latest restore (cluster \
+         {cluster})"
+    )]
+    OtherCluster { cluster: String },
+    #[error(
+        "cluster {cluster} has different keys than this host; run `kactor down && kactor recover --join-again` here \
+         and `kactor leave --host NAME` with this host's name on a control host of that cluster, then join with a token"
+    )]
+    OtherKeys { cluster: String },
+    #[error("the response lists no control host to replicate from")]
+    NoControlHost,
+}
+
 /// Validates an assignment that moves this host to a later restore epoch.
 pub fn accept_rejoin(
     assignment: &RejoinAssignment,
     requester: RequesterState<'_>,
-) -> Result<(), String> {
+) -> Result<(), AssignmentError> {
     if assignment.cluster == requester.cluster || assignment.epoch <= requester.restore_epoch {
-        return Err(format!(
-            "the peer assigned a replica in epoch {} of cluster {}, but this host is already in epoch {} \
-                 of cluster {}",
-            assignment.epoch, assignment.cluster, requester.restore_epoch, requester.cluster
-        ));
+        return Err(AssignmentError::NotLater {
+            epoch: assignment.epoch,
+            cluster: assignment.cluster.clone(),
+            own_epoch: requester.restore_epoch,
+            own_cluster: requester.cluster.to_owned(),
+        });
     }
     check_assignment(assignment, requester)
 }
@@ -117,12 +140,9 @@ pub fn accept_rejoin(
 pub fn accept_replacement(
     assignment: &RejoinAssignment,
     requester: RequesterState<'_>,
-) -> Result<(), String> {
+) -> Result<(), AssignmentError> {
     if assignment.cluster != requester.cluster || assignment.epoch < requester.restore_epoch {
-        return Err(format!(
-            "failed to rejoin: the peer belongs to a different cluster, or has not seen the latest restore (cluster {})",
-            assignment.cluster
-        ));
+        return Err(AssignmentError::OtherCluster { cluster: assignment.cluster.clone() });
     }
     check_assignment(assignment, requester)
 }
@@ -130,17 +150,12 @@ pub fn accept_replacement(
 fn check_assignment(
     assignment: &RejoinAssignment,
     requester: RequesterState<'_>,
-) -> Result<(), String> {
+) -> Result<(), AssignmentError> {
     if assignment.keys_hash != *requester.keys_hash {
-        return Err(format!(
-            "cluster {} has different keys than this host; run `kactor down && kactor recover --join-again` here and \
-                 `kactor leave --host NAME` with this host's name on a control host of that cluster, then join with \
-                 a token",
-            assignment.cluster
-        ));
+        return Err(AssignmentError::OtherKeys { cluster: assignment.cluster.clone() });
     }
     if !assignment.peers.iter().any(|it| it.kind == kactor_protocol::cluster::HostKind::Control) {
-        return Err("the response lists no control host to replicate from".to_owned());
+        return Err(AssignmentError::NoControlHost);
     }
     Ok(())
 }

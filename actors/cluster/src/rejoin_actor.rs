@@ -227,7 +227,7 @@ async fn request_replacement(
         let reason = match send_request(system, host, request.clone()).await {
             Ok(Ok(assignment)) => match accept_replacement(&assignment, requester) {
                 Ok(()) => return PollOutcome::Assigned(host.clone(), assignment),
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             },
             Ok(Err(error)) => error.to_string(),
             Err(error) => error.to_string(),

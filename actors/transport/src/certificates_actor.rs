@@ -29,7 +29,7 @@ pub struct IssuedCertificate {
 
 /// The part of the cluster's certificate authority that this actor needs.
 pub trait HostCertificateIssuer: Send + Sync {
-    fn issue(&self, host: &HostId, csr: &str) -> Result<IssuedCertificate, String>;
+    fn issue(&self, host: &HostId, csr: &str) -> Result<IssuedCertificate, RenewError>;
 }
 
 pub struct CertificatesActor {
@@ -62,7 +62,6 @@ impl CertificatesActor {
     }
 
     fn renew(&self, host: &HostId, csr: &str) -> Result<RenewedCertificate, RenewError> {
-        let rejected = |reason: String| RenewError::Rejected { reason };
         let bound_key_hash = match self.directory.get(host) {
             Some(entry) => entry.key_hash,
             // The directory lists only peers, not this host, and no peer can connect under this host's name.
@@ -72,9 +71,10 @@ impl CertificatesActor {
                 return Err(RenewError::Unavailable { reason });
             }
         };
-        let issued = self.issuer.issue(host, csr).map_err(rejected)?;
+        let issued = self.issuer.issue(host, csr)?;
         if bound_key_hash.is_some_and(|it| it != issued.key_hash) {
-            return Err(rejected(format!("the name {host} is bound to another key")));
+            let reason = format!("the name {host} is bound to another key");
+            return Err(RenewError::Rejected { reason });
         }
         Ok(RenewedCertificate { certificate: issued.certificate, ca: issued.ca })
     }

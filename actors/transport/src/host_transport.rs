@@ -15,8 +15,9 @@ use kactor_protocol::frame::{Frame, PROTOCOL_VERSION, Rejection};
 use kactor_protocol::message::{MessageDescriptor, PeerIdentity, PeerRole, Priority};
 use kactor_protocol::{HostId, Incarnation, Timestamp};
 use kactor_quic::{
-    CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, ConnectionSetupError,
-    Credentials, CredentialsError, PeerConnectionStatus, PeerHandler, PeerSendError,
+    AdmitError, CertifiedIdentity, ConnectionManager, ConnectionManagerConfig,
+    ConnectionSetupError, Credentials, CredentialsError, PeerConnectionStatus, PeerHandler,
+    PeerSendError,
 };
 use kactor_runtime::env::{self, BoxFuture, Env, TaskHandle};
 use kactor_runtime::watch;
@@ -276,17 +277,13 @@ impl FrameDispatcher {
     fn authorize<'a>(
         hosts: &'a BTreeMap<HostId, DirectoryHost>,
         peer: &CertifiedIdentity,
-    ) -> Result<&'a DirectoryHost, String> {
+    ) -> Result<&'a DirectoryHost, AdmitError> {
         let Some(it) = hosts.get(&peer.host) else {
-            return Err(format!(
-                "host {} is not a member of the cluster: it left, or it joined after the snapshot that \
-                     the cluster was restored from; run `kactor down --purge` on it, then join with a token",
-                peer.host
-            ));
+            return Err(AdmitError::NotAMember { host: peer.host.clone() });
         };
         match it.entry.key_hash {
             Some(bound) if bound != peer.key_hash => {
-                Err(format!("the name {} is bound to another host's key", peer.host))
+                Err(AdmitError::WrongKey { host: peer.host.clone() })
             }
             _ => Ok(it),
         }
@@ -294,9 +291,9 @@ impl FrameDispatcher {
 }
 
 impl PeerHandler for FrameDispatcher {
-    fn admit(&self, peer: &CertifiedIdentity) -> Result<(), String> {
+    fn admit(&self, peer: &CertifiedIdentity) -> Result<(), AdmitError> {
         if self.system().is_none() {
-            return Err("this host is starting or stopping".to_owned());
+            return Err(AdmitError::NotRunning);
         }
         Self::authorize(&self.directory.hosts(), peer).map(drop)
     }

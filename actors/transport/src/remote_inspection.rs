@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kactor_json::{Value, json};
+use kactor_protocol::frame::Rejection;
 use kactor_protocol::inspection::{
     ForwardInspection, InspectionQuery, InspectionReply, ROWS_MAX, TopSortKey,
 };
@@ -25,6 +26,14 @@ const CONCURRENCY_MAX: usize = 16;
 pub enum InspectTarget {
     One(HostId),
     All,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum QueryError {
+    #[error("host not found; known hosts: {}", .known_hosts.join(", "))]
+    UnknownHost { known_hosts: Vec<String> },
+    #[error(transparent)]
+    Unanswered(#[from] Rejection),
 }
 
 impl HostTransport {
@@ -62,7 +71,7 @@ impl HostTransport {
         system: &ActorSystem,
         host: &HostId,
         query: InspectionQuery,
-    ) -> Result<InspectionReply, String> {
+    ) -> Result<InspectionReply, QueryError> {
         if host == self.host() {
             return Ok(system.query(query).await);
         }
@@ -71,15 +80,15 @@ impl HostTransport {
             names.push(self.host().clone());
             names.sort();
             names.dedup();
-            let names: Vec<String> = names.iter().map(ToString::to_string).collect();
-            return Err(format!("host not found; known hosts: {}", names.join(", ")));
+            let known_hosts = names.iter().map(ToString::to_string).collect();
+            return Err(QueryError::UnknownHost { known_hosts });
         }
         let name = ActorName::new(CONNECTIONS).expect("built-in actor names are valid");
         let address = ActorAddress { host: host.clone(), name, incarnation: Incarnation(0) };
         let request = system
             .remote::<ConnectionsActor>(address)
             .ask(ForwardInspection { query }, system.deadline(REQUEST_TIMEOUT));
-        request.await.map_err(|it| it.to_string())
+        Ok(request.await?)
     }
 }
 
@@ -126,9 +135,11 @@ impl ResponseMerger {
         Self { order, limit, response: None, not_found: None, failed_hosts: Vec::new() }
     }
 
-    fn push(&mut self, host: &HostId, response: Result<InspectionReply, String>) {
+    fn push(&mut self, host: &HostId, response: Result<InspectionReply, QueryError>) {
         let reply = match response {
-            Err(reason) => return self.failed_hosts.push(json!({ "host": host, "why": reason })),
+            Err(reason) => {
+                return self.failed_hosts.push(json!({ "host": host, "why": reason.to_string() }));
+            }
             Ok(it @ InspectionReply::NotFound { .. }) => {
                 self.not_found.get_or_insert(it);
                 return;
@@ -236,13 +247,16 @@ mod tests {
         let mut merged = ResponseMerger::new(&query);
         merged.push(&host("a"), Ok(why_reply(&[10, 30])));
         merged.push(&host("b"), Ok(why_reply(&[20, 40])));
-        merged.push(&host("c"), Err("unreachable".to_owned()));
+        merged.push(&host("c"), Err(Rejection::Overloaded.into()));
         let response = merged.finish();
         let rows = response["Why"]["notes"].as_array().unwrap();
         let seen: Vec<_> = rows.iter().map(|it| (it["at"].clone(), it["host"].clone())).collect();
         let row = |at: u64, host: &str| (json!(at), json!(host));
         assert_eq!(seen, [row(20, "b"), row(30, "a"), row(40, "b")], "the newest entries are kept");
-        assert_eq!(response["unanswered"], json!([{ "host": "c", "why": "unreachable" }]));
+        assert_eq!(
+            response["unanswered"],
+            json!([{ "host": "c", "why": Rejection::Overloaded.to_string() }])
+        );
         let mut plain = response.clone();
         plain.as_object_mut().unwrap().remove("unanswered");
         assert_eq!(
@@ -262,7 +276,7 @@ mod tests {
         }
         assert_eq!(merged.finish(), json!({ "Dead": { "letters": [], "total": 8 } }));
         let mut merged = ResponseMerger::new(&InspectionQuery::Dead { limit: 5 });
-        merged.push(&host("a"), Err("unreachable".to_owned()));
+        merged.push(&host("a"), Err(Rejection::Overloaded.into()));
         assert_eq!(merged.finish()["NotFound"]["what"], "a response from a");
     }
 }

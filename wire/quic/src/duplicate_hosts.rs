@@ -48,14 +48,14 @@ impl HostNameOwners {
         self.locked().contains_key(host)
     }
 
-    /// Completes when the process with this boot ID may use the connection. The error is a message for the peer.
+    /// Completes when the process with this boot ID may use the connection.
     pub async fn admit(
         &self,
         host: &HostId,
         boot_id: u64,
         connection: &Connection,
         runtime: &Arc<dyn Runtime>,
-    ) -> Result<(), String> {
+    ) -> Result<(), DuplicateHostError> {
         let existing = match self.locked().get_mut(host) {
             None => VecDeque::new(),
             Some(current) if current.boot_id == boot_id => {
@@ -63,7 +63,7 @@ impl HostNameOwners {
                 return Ok(());
             }
             Some(current) if current.duplicates.contains(&boot_id) => {
-                return Err(duplicate_message(host));
+                return Err(DuplicateHostError { host: host.clone() });
             }
             Some(current) => current.connections.clone(),
         };
@@ -84,7 +84,7 @@ impl HostNameOwners {
                 current.duplicates.pop_front();
             }
             current.duplicates.push_back(boot_id);
-            return Err(duplicate_message(host));
+            return Err(DuplicateHostError { host: host.clone() });
         }
         if current.boot_id != boot_id {
             current.boot_id = boot_id;
@@ -110,12 +110,15 @@ impl HostProcess {
     }
 }
 
-fn duplicate_message(host: &HostId) -> String {
-    format!(
-        "another kactor process is running as host {host}, so this one was started on a copy of its data \
-             directory: stop it. To add a host, start kactor with an empty data directory and a join token; to \
-             move a host, stop it before copying its directory"
-    )
+/// The message is sent to the rejected process.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another kactor process is running as host {host}, so this one was started on a copy of its data directory: stop \
+     it. To add a host, start kactor with an empty data directory and a join token; to move a host, stop it before \
+     copying its directory"
+)]
+pub(crate) struct DuplicateHostError {
+    host: HostId,
 }
 
 /// Probes whether the peer still holds the connection, by waiting for it to acknowledge an empty stream.

@@ -36,3 +36,4 @@ pub use manager::{
     ConnectionManager, ConnectionManagerConfig, ConnectionSetupError, PeerHandler, PeerSendError,
 };
 pub use peer::PeerConnectionStatus;
+pub use rejections::AdmitError;

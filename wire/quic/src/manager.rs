@@ -33,7 +33,7 @@ use crate::hello::{Hello, Predecessor};
 use crate::identity::{CertifiedIdentity, Credentials, IdentityError};
 use crate::peer::{PeerConnectionState, PeerConnectionStatus, PeerState, PendingAsk, status};
 use crate::priority::index;
-use crate::rejections::RejectionTracker;
+use crate::rejections::{AdmitError, RejectionTracker};
 use crate::settings;
 use crate::stream_order::StreamSequencer;
 
@@ -43,7 +43,7 @@ const SUPERSEDED: &[u8] = b"another connection took over";
 pub trait PeerHandler: Send + Sync + 'static {
     /// Decides whether the peer may connect. A removed host, or a name bound to another key, may not. The error is sent
     /// to the peer.
-    fn admit(&self, peer: &CertifiedIdentity) -> Result<(), String>;
+    fn admit(&self, peer: &CertifiedIdentity) -> Result<(), AdmitError>;
     /// Handles a tell or an ask. Must not block; the future yields the reply frame.
     fn receive(&self, peer: &CertifiedIdentity, frame: Bytes) -> BoxFuture<'static, Option<Bytes>>;
     /// Called when the first connection to a host is established.
@@ -240,7 +240,7 @@ impl ConnectionManager {
         };
         for channel in live_channels {
             if let Err(reason) = self.0.handler.admit(&channel.identity) {
-                channel.connection.close(CLOSE_REJECTED, reason.as_bytes());
+                channel.connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
             }
         }
     }
@@ -303,7 +303,7 @@ impl ConnectionManager {
             return Err(DialError::OtherHost { address, actual, expected: peer.clone() });
         }
         if let Err(reason) = self.0.handler.admit(&identity) {
-            connection.close(CLOSE_REJECTED, reason.as_bytes());
+            connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
             return Err(DialError::Rejected { reason });
         }
         self.adopt(&connection, identity, priority, (self.0.local_host.clone(), None));
@@ -671,5 +671,5 @@ pub(crate) enum DialError {
     #[error("{address} is host {actual}, not {expected}")]
     OtherHost { address: SocketAddr, actual: HostId, expected: HostId },
     #[error("this host rejected the peer: {reason}")]
-    Rejected { reason: String },
+    Rejected { reason: AdmitError },
 }

@@ -20,6 +20,20 @@ struct RejectionTimes {
     last: Instant,
 }
 
+/// The reason why a peer may not connect. The message is sent to the peer.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum AdmitError {
+    #[error("this host is starting or stopping")]
+    NotRunning,
+    #[error(
+        "host {host} is not a member of the cluster: it left, or it joined after the snapshot that the cluster was \
+         restored from; run `kactor down --purge` on it, then join with a token"
+    )]
+    NotAMember { host: HostId },
+    #[error("the name {host} is bound to another host's key")]
+    WrongKey { host: HostId },
+}
+
 #[derive(Default)]
 pub(crate) struct RejectionTracker(Mutex<BTreeMap<HostId, RejectionTimes>>);
 

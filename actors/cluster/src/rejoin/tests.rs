@@ -117,6 +117,7 @@ fn rejects_assignment_without_later_epoch_or_with_different_keys() {
         assert!(
             accept_rejoin(&assignment, RequesterState { restore_epoch: epoch, ..requester })
                 .unwrap_err()
+                .to_string()
                 .contains("epoch 2")
         );
     }
@@ -124,6 +125,7 @@ fn rejects_assignment_without_later_epoch_or_with_different_keys() {
     assert!(
         accept_rejoin(&assignment, RequesterState { keys_hash: &[2; 32], ..requester })
             .unwrap_err()
+            .to_string()
             .contains("token")
     );
     let no_peers = RejoinAssignment { peers: Vec::new(), ..assignment };

@@ -81,7 +81,8 @@ impl ClusterHandler for JoinHandler {
 
     fn join(&self, body: Bytes, deadline: Deadline) -> BoxFuture<'_, Result<Value, Status>> {
         Box::pin(async move {
-            let request = JoinRequest::parse(&body).map_err(Status::bad_request)?;
+            let request =
+                JoinRequest::parse(&body).map_err(|it| Status::bad_request(it.to_string()))?;
             let node = request.node.clone();
             let log_rejection =
                 |status: &Status| tracing::warn!(%node, %status, "rejected join request");

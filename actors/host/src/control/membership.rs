@@ -16,6 +16,7 @@ use kactor_cluster::records::ClusterRecords;
 use kactor_control::HostActorsConfig;
 use kactor_pki::{GrantedUsage, HostCsr, RequestedUsage};
 use kactor_protocol::ErrorChain;
+use kactor_protocol::certificates::RenewError;
 use kactor_protocol::ids::Revision;
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::{HostId, Incarnation, Timestamp};
@@ -64,10 +65,12 @@ struct RenewalSigner {
 }
 
 impl HostCertificateIssuer for RenewalSigner {
-    fn issue(&self, host: &HostId, request: &str) -> Result<IssuedCertificate, String> {
+    fn issue(&self, host: &HostId, request: &str) -> Result<IssuedCertificate, RenewError> {
+        let rejected = |reason: String| RenewError::Rejected { reason };
         let hosts = self.records.hosts();
-        let record =
-            hosts.get(host).ok_or_else(|| format!("{host} is not a member of this cluster"))?;
+        let record = hosts
+            .get(host)
+            .ok_or_else(|| rejected(format!("{host} is not a member of this cluster")))?;
         let current = self.pki.current();
         let (env, pki, services) = (&self.env, &*current, self.services);
         let issuer =
@@ -75,7 +78,7 @@ impl HostCertificateIssuer for RenewalSigner {
         let role_and_address = (record.role, record.address.ip());
         let issued =
             HostCsr::parse(request).and_then(|it| issuer.issue(host, role_and_address, &it));
-        let issued = issued.map_err(|it| ErrorChain(&it).to_string())?;
+        let issued = issued.map_err(|it| rejected(ErrorChain(&it).to_string()))?;
         Ok(IssuedCertificate { certificate: issued.pem, key_hash: issued.key_hash, ca: issued.ca })
     }
 }

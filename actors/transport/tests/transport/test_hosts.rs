@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kactor_protocol::certificates::RenewError;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
 use kactor_protocol::message::PeerRole;
 use kactor_protocol::node::StreamData;
@@ -88,9 +89,9 @@ impl Ca {
 }
 
 impl HostCertificateIssuer for Ca {
-    fn issue(&self, host: &HostId, request: &str) -> Result<IssuedCertificate, String> {
-        let mut csr =
-            CertificateSigningRequestParams::from_pem(request).map_err(|it| it.to_string())?;
+    fn issue(&self, host: &HostId, request: &str) -> Result<IssuedCertificate, RenewError> {
+        let mut csr = CertificateSigningRequestParams::from_pem(request)
+            .map_err(|it| RenewError::Rejected { reason: it.to_string() })?;
         csr.params = self.params(host.as_str());
         let key_hash = hash(&csr.public_key.subject_public_key_info());
         let certificate = csr.signed_by(&self.issuer).unwrap().pem();

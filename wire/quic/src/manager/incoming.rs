@@ -66,7 +66,7 @@ impl ConnectionManager {
         let Some(priority) = negotiated_priority(connection) else {
             return reject("no ALPN protocol was negotiated");
         };
-        match self.0.handler.admit(&identity) {
+        match self.0.handler.admit(&identity).map_err(|it| it.to_string()) {
             Ok(()) => {
                 self.0.rejections.remove(&identity.host);
                 let (manager, connection) = (self.clone(), connection.clone());
@@ -128,10 +128,10 @@ impl ConnectionManager {
         let Inner { host_processes, runtime, .. } = &*self.0;
         let admitted =
             host_processes.admit(&identity.host, hello.boot_id, connection, runtime).await;
-        if let Err(reason) = &admitted {
+        if let Err(error) = &admitted {
             let address = connection.remote_address();
             tracing::warn!(host = %identity.host, %address, "rejected a second process with the same host name");
-            connection.close(CLOSE_REJECTED, reason.as_bytes());
+            connection.close(CLOSE_REJECTED, error.to_string().as_bytes());
         }
         admitted.is_ok()
     }

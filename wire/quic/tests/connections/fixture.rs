@@ -13,8 +13,8 @@ use kactor_protocol::HostId;
 use kactor_protocol::frame::{Frame, FrameHeader, FrameKind};
 use kactor_protocol::ids::{EnvelopeId, MessageTypeId, TraceId};
 use kactor_quic::{
-    CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, Credentials, PeerHandler,
-    Priority, TransportRuntime,
+    AdmitError, CertifiedIdentity, ConnectionManager, ConnectionManagerConfig, Credentials,
+    PeerHandler, Priority, TransportRuntime,
 };
 use parking_lot::Mutex;
 use rcgen::{
@@ -94,7 +94,7 @@ pub struct PeerEvents {
 /// Records events and echoes each ask's body. An ask with the body `never` gets no reply.
 pub struct RecordingHandler {
     events: watch::Sender<PeerEvents>,
-    rejection: Mutex<Option<String>>,
+    rejection: Mutex<Option<AdmitError>>,
 }
 
 impl RecordingHandler {
@@ -105,8 +105,8 @@ impl RecordingHandler {
         })
     }
 
-    pub fn reject_all(&self, reason: &str) {
-        *self.rejection.lock() = Some(reason.to_owned());
+    pub fn reject_all(&self, reason: AdmitError) {
+        *self.rejection.lock() = Some(reason);
     }
 
     pub fn events(&self) -> PeerEvents {
@@ -129,7 +129,7 @@ impl RecordingHandler {
 }
 
 impl PeerHandler for RecordingHandler {
-    fn admit(&self, _: &CertifiedIdentity) -> Result<(), String> {
+    fn admit(&self, _: &CertifiedIdentity) -> Result<(), AdmitError> {
         match &*self.rejection.lock() {
             Some(reason) => Err(reason.clone()),
             None => Ok(()),

@@ -222,9 +222,9 @@ async fn rejects_non_host_certificate_and_unexpected_host() {
 async fn rejected_host_receives_the_reason() {
     let ca = Ca::new();
     let (a, b) = (new_host("a", &ca), new_host("b", &ca));
-    b.handler.reject_all("host a was removed from the cluster");
+    b.handler.reject_all(kactor_quic::AdmitError::NotRunning);
     a.dial("b", b.address);
-    a.wait_for_error("host a was removed from the cluster").await;
+    a.wait_for_error("this host is starting or stopping").await;
     assert!(b.handler.events().connected.is_empty());
 }
 
