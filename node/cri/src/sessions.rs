@@ -58,7 +58,7 @@ impl CriDriverInner {
         session.exit = async move {
             match result.await {
                 Ok(Ok(code)) => Ok(ExecExit { code }),
-                Ok(Err(reason)) => Err(exec_error(context, reason)),
+                Ok(Err(error)) => Err(exec_error(context, error.to_string())),
                 Err(_) => Err(exec_error(context, "the session was interrupted".to_owned())),
             }
         }

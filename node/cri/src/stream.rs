@@ -31,8 +31,18 @@ const STATUS_BYTES_MAX: usize = 64 * 1024;
 const STDIN_DELAY_AFTER_RESIZE: Duration = Duration::from_millis(100);
 
 type UpgradedConnection = TokioIo<hyper::upgrade::Upgraded>;
-/// An exit code, or the runtime's error message.
-pub type StreamResult = Result<i32, String>;
+/// The exit code of a session.
+pub type StreamResult = Result<i32, SessionEndError>;
+
+/// Why a session ended without an exit code.
+#[derive(Debug, thiserror::Error)]
+pub enum SessionEndError {
+    #[error("the runtime closed the session without a status")]
+    NoStatus,
+    /// The runtime's `Status` reports a failure.
+    #[error("{}", message.as_deref().unwrap_or("no error message"))]
+    Failure { message: Option<String> },
+}
 
 pub struct StreamOptions {
     pub stdin: bool,
@@ -257,15 +267,16 @@ async fn wait_for_delay(resize_delay: &mut Option<BoxFuture<()>>) {
 /// Extracts the exit code from the error stream's `Status`.
 fn parse_exit_status(status_bytes: &[u8]) -> StreamResult {
     let Ok(status) = serde_json::from_slice::<Value>(status_bytes) else {
-        return Err("the runtime closed the session without a status".to_owned());
+        return Err(SessionEndError::NoStatus);
     };
     if status["status"] == "Success" {
         return Ok(0);
     }
     let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
     let code = causes.find(|it| it["reason"] == "ExitCode").and_then(|it| it["message"].as_str());
-    code.and_then(|it| it.parse().ok())
-        .ok_or_else(|| status["message"].as_str().unwrap_or("no error message").to_owned())
+    code.and_then(|it| it.parse().ok()).ok_or_else(|| SessionEndError::Failure {
+        message: status["message"].as_str().map(str::to_owned),
+    })
 }
 
 #[cfg(test)]
@@ -298,7 +309,10 @@ mod tests {
             (r#"{"status":"Failure","message":"no such file"}"#, Err("no such file")),
             ("", Err("the runtime closed the session without a status")),
         ] {
-            assert_eq!(parse_exit_status(status.as_bytes()), expected.map_err(str::to_owned));
+            assert_eq!(
+                parse_exit_status(status.as_bytes()).map_err(|it| it.to_string()),
+                expected.map_err(str::to_owned)
+            );
         }
     }
 }

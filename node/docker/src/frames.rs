@@ -22,6 +22,15 @@ impl DockerStream {
     }
 }
 
+/// Data that is not in the multiplexed format.
+#[derive(Debug, thiserror::Error)]
+pub enum DockerFrameError {
+    #[error("dockerd sent a frame of unknown stream {stream}")]
+    UnknownStream { stream: u8 },
+    #[error("dockerd sent a frame of {length} bytes, over the limit of {FRAME_BYTES_MAX}")]
+    TooLong { length: usize },
+}
+
 /// Reassembles frames from a byte stream.
 #[derive(Debug, Default)]
 pub struct DockerFrameDecoder {
@@ -34,22 +43,20 @@ impl DockerFrameDecoder {
     }
 
     /// Returns the next complete frame, or an error if the data is not framed.
-    pub fn next_frame(&mut self) -> Result<Option<(DockerStream, Bytes)>, String> {
+    pub fn next_frame(&mut self) -> Result<Option<(DockerStream, Bytes)>, DockerFrameError> {
         if self.bytes.len() < 8 {
             return Ok(None);
         }
         let stream = match self.bytes[0] {
             0 | 1 => DockerStream::Stdout,
             2 => DockerStream::Stderr,
-            other => return Err(format!("dockerd sent a frame of unknown stream {other}")),
+            stream => return Err(DockerFrameError::UnknownStream { stream }),
         };
         let length =
             u32::from_be_bytes([self.bytes[4], self.bytes[5], self.bytes[6], self.bytes[7]]);
         let length = length as usize;
         if length > FRAME_BYTES_MAX {
-            return Err(format!(
-                "dockerd sent a frame of {length} bytes, over the limit of {FRAME_BYTES_MAX}"
-            ));
+            return Err(DockerFrameError::TooLong { length });
         }
         if self.bytes.len() < 8 + length {
             return Ok(None);

@@ -15,7 +15,7 @@ use bytes::{Buf, BytesMut};
 use kactor_drivers::cri_log::{LINE_BYTES_MAX, rotated_path};
 use kactor_protocol::Timestamp;
 
-use crate::frames::{DockerFrameDecoder, DockerStream};
+use crate::frames::{DockerFrameDecoder, DockerFrameError, DockerStream};
 
 /// The length of a timestamp such as `2016-10-06T00:17:09.669794202Z`, which always has nine fractional digits.
 const TIME_BYTES: usize = 30;
@@ -29,6 +29,17 @@ pub struct DockerLogEntry {
     /// `F` for a full line, `P` for a partial one.
     pub tag: char,
     pub text: Vec<u8>,
+}
+
+/// Why an entry could not be copied from dockerd's log stream.
+#[derive(Debug, thiserror::Error)]
+pub enum LogEntryError {
+    #[error(transparent)]
+    Frame(#[from] DockerFrameError),
+    #[error("dockerd sent a log message without a timestamp: {start:?}")]
+    NoTimestamp { start: String },
+    #[error(transparent)]
+    Write(io::Error),
 }
 
 /// Splits dockerd's log stream into entries.
@@ -47,7 +58,7 @@ impl LogSplitter {
         }
     }
 
-    pub fn next_entry(&mut self) -> Result<Option<DockerLogEntry>, String> {
+    pub fn next_entry(&mut self) -> Result<Option<DockerLogEntry>, LogEntryError> {
         match self {
             LogSplitter::Framed(frames) => match frames.next_frame()? {
                 Some((stream, message)) => parse_entry(stream, &message).map(Some),
@@ -58,7 +69,7 @@ impl LogSplitter {
     }
 
     /// Returns the remaining data after the stream has ended.
-    pub fn finish(&mut self) -> Result<Option<DockerLogEntry>, String> {
+    pub fn finish(&mut self) -> Result<Option<DockerLogEntry>, LogEntryError> {
         match self {
             LogSplitter::Terminal(buffer) if buffer.len() > TIME_BYTES => {
                 let rest = buffer.split();
@@ -70,7 +81,7 @@ impl LogSplitter {
 }
 
 /// dockerd splits lines at 16 KiB. In a terminal stream, only the length shows where the next message starts.
-fn terminal_entry(buffer: &mut BytesMut) -> Result<Option<DockerLogEntry>, String> {
+fn terminal_entry(buffer: &mut BytesMut) -> Result<Option<DockerLogEntry>, LogEntryError> {
     let message_len_max = TIME_BYTES + 1 + LINE_BYTES_MAX;
     let newline = buffer.iter().take(message_len_max + 1).position(|it| *it == b'\n');
     let length = match newline {
@@ -83,10 +94,10 @@ fn terminal_entry(buffer: &mut BytesMut) -> Result<Option<DockerLogEntry>, Strin
     entry.map(Some)
 }
 
-fn parse_entry(stream: DockerStream, message: &[u8]) -> Result<DockerLogEntry, String> {
+fn parse_entry(stream: DockerStream, message: &[u8]) -> Result<DockerLogEntry, LogEntryError> {
     let malformed = || {
         let start = String::from_utf8_lossy(&message[..message.len().min(40)]).into_owned();
-        format!("dockerd sent a log message without a timestamp: {start:?}")
+        LogEntryError::NoTimestamp { start }
     };
     let (time, rest) = message.split_at_checked(TIME_BYTES).ok_or_else(malformed)?;
     let time = std::str::from_utf8(time).map_err(|_| malformed())?;

@@ -22,7 +22,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::{DockerEngine, status_code};
 use crate::frames::DockerFrameDecoder;
-use crate::log_entries::{LogResumeState, LogSplitter};
+use crate::log_entries::{LogEntryError, LogResumeState, LogSplitter};
 use crate::raw_streams::{self, DockerStreamError};
 
 /// Delay between attempts, and between checks of a lock that another kactor process holds.
@@ -245,8 +245,8 @@ impl LogCopier {
                 Some(Err(error)) => return CopyOutcome::Failed(error.to_string()),
                 None => {}
             }
-            if let Err(reason) = drain(&mut splitter, is_eof, &mut log, &mut resume) {
-                return CopyOutcome::Failed(reason);
+            if let Err(error) = drain(&mut splitter, is_eof, &mut log, &mut resume) {
+                return CopyOutcome::Failed(error.to_string());
             }
             if is_eof {
                 return CopyOutcome::EndOfStream;
@@ -260,7 +260,7 @@ fn drain(
     is_eof: bool,
     log: &mut CriLog,
     resume: &mut LogResumeState,
-) -> Result<(), String> {
+) -> Result<(), LogEntryError> {
     loop {
         let entry = match splitter.next_entry()? {
             Some(entry) => entry,
@@ -272,7 +272,7 @@ fn drain(
         };
         if !resume.take_duplicate(&entry) {
             log.write(&entry.time, entry.stream.name(), entry.tag, &entry.text)
-                .map_err(|it| it.to_string())?;
+                .map_err(LogEntryError::Write)?;
         }
     }
 }
