@@ -41,10 +41,10 @@ impl CpuArgs {
     /// Returns the CPU manager configuration for this host, or `None` if the flags request nothing. An error names the
     /// flag and the cause.
     pub fn to_config(&self) -> anyhow::Result<Option<CpuManagerConfig>> {
-        let reserved: CpuSet = self
+        let reserved = self
             .reserved_cpus
-            .parse()
-            .map_err(|error: String| anyhow!("--reserved-cpus: {error}"))?;
+            .parse::<CpuSet>()
+            .map_err(|error| anyhow!("--reserved-cpus: {error}"))?;
         let is_static = self.cpu_manager_policy == CpuPolicy::Static;
         let alignment = match self.topology_manager_policy {
             // CPUs are always allocated from as few NUMA nodes as possible.
@@ -64,7 +64,7 @@ impl CpuArgs {
         let topology = CpuTopology::detect()
             .map_err(|error| anyhow!("failed to read this host's CPU topology: {error}"))?;
         let config = CpuManagerConfig { topology, reserved, is_static, topology_policy: alignment };
-        config.validate().map_err(anyhow::Error::msg)?;
+        config.validate()?;
         Ok(Some(config))
     }
 }

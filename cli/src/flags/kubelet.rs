@@ -6,7 +6,7 @@ use anyhow::{anyhow, bail};
 use clap::Args;
 use kactor_agent::image_gc::ImageGcPolicy;
 use kactor_agent::kubelet_config::KubeletConfig;
-use kactor_agent::thresholds::{self, EVICTION_HARD};
+use kactor_agent::thresholds::{self, EVICTION_HARD, ThresholdError};
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_objects::Quantity;
 
@@ -64,7 +64,8 @@ pub struct KubeletArgs {
 impl KubeletArgs {
     /// Parses the flags. An error names the flag and the cause.
     pub fn to_config(&self) -> anyhow::Result<KubeletConfig> {
-        let flag_error = |flag: &'static str| move |error: String| anyhow!("--{flag}: {error}");
+        let flag_error =
+            |flag: &'static str| move |error: ThresholdError| anyhow!("--{flag}: {error}");
         let mut all_thresholds =
             thresholds::parse_hard(&self.eviction_hard).map_err(flag_error("eviction-hard"))?;
         let soft = thresholds::parse_soft(&self.eviction_soft, &self.eviction_soft_grace_period);

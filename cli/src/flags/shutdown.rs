@@ -22,6 +22,6 @@ impl ShutdownArgs {
             &self.shutdown_grace_period,
             &self.shutdown_grace_period_critical_pods,
         )
-        .map_err(anyhow::Error::msg)
+        .map_err(anyhow::Error::from)
     }
 }

@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use kactor_drivers::hollow::HollowDriver;
 use kactor_drivers::spec::ContainerId;
 use kactor_interfaces::{
-    Duplex, NetworkWatchSink, PodDialer, PodNetworkBackend, PodNetworkError, PortMapping, Prober,
-    ServiceLinkProvider,
+    Duplex, HttpHookError, NetworkSetupError, NetworkWatchSink, PodDialError, PodDialer,
+    PodNetworkBackend, PodNetworkError, PortMapping, Prober, ServiceLinkProvider,
 };
 use kactor_json::Value;
 use kactor_pod::environment::LinkedService;
@@ -94,8 +94,8 @@ impl VolumeBackend for HollowBackends {
 }
 
 impl NetworkWatchSink for HollowBackends {
-    fn configure(&self, pod_cidr: &str) -> Result<(), String> {
-        self.driver.set_pod_cidr(pod_cidr).map_err(|it| it.to_string())
+    fn configure(&self, pod_cidr: &str) -> Result<(), NetworkSetupError> {
+        self.driver.set_pod_cidr(pod_cidr).map_err(|it| NetworkSetupError(it.into()))
     }
 
     fn uses_objects(&self) -> bool {
@@ -124,7 +124,7 @@ impl Prober for HollowBackends {
         _: &Container,
         _: &HttpGetAction,
         _: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HttpHookError> {
         Ok(())
     }
 }
@@ -137,9 +137,7 @@ impl ServiceLinkProvider for HollowBackends {
 
 #[async_trait]
 impl PodDialer for HollowBackends {
-    async fn connect(&self, _: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, String> {
-        Err(format!(
-            "port {port}: the pods of a hollow node are simulated and do not listen on any port"
-        ))
+    async fn connect(&self, _: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, PodDialError> {
+        Err(PodDialError::SimulatedPort { port })
     }
 }

@@ -21,7 +21,7 @@ use crate::shutdown::periods::{FINALIZE_PERIOD, REPLY_TIMEOUT};
 pub(crate) mod periods;
 pub(crate) mod untracked;
 
-pub use self::periods::ShutdownPeriods;
+pub use self::periods::{ShutdownPeriodError, ShutdownPeriods};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -218,7 +218,9 @@ mod tests {
                         seconds
                     );
                 }
-                (Err(reason), Err(cause)) => assert!(reason.contains(cause), "{reason}"),
+                (Err(reason), Err(cause)) => {
+                    assert!(reason.to_string().contains(cause), "{reason}")
+                }
                 (other, _) => panic!("{total} {critical}: {other:?}"),
             }
         }

@@ -3,26 +3,41 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use kactor_plugins::PluginClient;
 use kactor_plugins::registry::{
     NodePluginRegistry, PluginHandler, PluginInfo, REGISTRATION_TIMEOUT,
 };
+use kactor_plugins::{GrpcCallError, PluginClient};
 
 use crate::driver::CsiDriver;
+
+/// Why a CSI driver is rejected.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CsiRegistrationError {
+    #[error("unsupported CSI versions {:?}; 1.x is required", versions.join(", "))]
+    UnsupportedVersions { versions: Vec<String> },
+    #[error(transparent)]
+    Call(#[from] GrpcCallError),
+    #[error("NodeGetInfo returned no node_id")]
+    NoNodeId,
+}
 
 pub(crate) struct CsiPluginHandler;
 
 #[async_trait]
 impl PluginHandler for CsiPluginHandler {
     type Registered = CsiDriver;
+    type Error = CsiRegistrationError;
     const KIND: &'static str = "CSIPlugin";
 
-    async fn register(&self, plugin: PluginClient, info: &PluginInfo) -> Result<CsiDriver, String> {
+    async fn register(
+        &self,
+        plugin: PluginClient,
+        info: &PluginInfo,
+    ) -> Result<CsiDriver, CsiRegistrationError> {
         check_version(info)?;
-        let driver = CsiDriver::connect(plugin, info.name.clone(), REGISTRATION_TIMEOUT).await;
-        let driver = driver.map_err(|it| it.to_string())?;
+        let driver = CsiDriver::connect(plugin, info.name.clone(), REGISTRATION_TIMEOUT).await?;
         match driver.info.node_id.is_empty() {
-            true => Err("NodeGetInfo returned no node_id".to_owned()),
+            true => Err(CsiRegistrationError::NoNodeId),
             false => Ok(driver),
         }
     }
@@ -34,13 +49,12 @@ pub(crate) fn drivers_by_name(
     registry.registered().into_iter().map(|it| (it.info.name.clone(), it.clone())).collect()
 }
 
-fn check_version(info: &PluginInfo) -> Result<(), String> {
+fn check_version(info: &PluginInfo) -> Result<(), CsiRegistrationError> {
     let is_v1 = |it: &String| it.trim_start_matches('v').split('.').next() == Some("1");
     if info.supported_versions.iter().any(is_v1) {
         return Ok(());
     }
-    let versions = info.supported_versions.join(", ");
-    Err(format!("unsupported CSI versions {versions:?}; 1.x is required"))
+    Err(CsiRegistrationError::UnsupportedVersions { versions: info.supported_versions.clone() })
 }
 
 #[cfg(test)]

@@ -167,7 +167,7 @@ impl DevicePluginManager {
     }
 
     fn register(self: &Arc<Self>, request: RegisterRequest) -> Result<(), (GrpcCode, String)> {
-        validate_registration(&request).map_err(|cause| (GrpcCode::UNKNOWN, cause))?;
+        validate_registration(&request).map_err(|it| (GrpcCode::UNKNOWN, it.to_string()))?;
         let socket = self.dir.join(request.endpoint.trim_start_matches('/'));
         let endpoint = {
             let mut inner = self.inner();
@@ -296,11 +296,8 @@ impl DevicePluginManager {
         let response: AllocateResponse =
             self.call(resource, "Allocate", &AllocateRequest { container_requests }).await?;
         let container_response = response.container_responses.into_iter().next();
-        let container_response = container_response.ok_or_else(|| {
-            DevicePluginError::Unavailable(format!(
-                "no containers return in allocation response for {resource}"
-            ))
-        })?;
+        let container_response = container_response
+            .ok_or_else(|| DevicePluginError::EmptyResponse { resource: resource.to_owned() })?;
         let allocation = DeviceAllocation {
             pod: pod.to_owned(),
             container: container.clone(),
@@ -324,7 +321,6 @@ impl DevicePluginManager {
             let inner = self.inner();
             let pool = inner.pools.get(resource).cloned().unwrap_or_default();
             pool.candidates(resource, count, &state.in_use(resource, &inner.terminated), reusable)
-                .map_err(DevicePluginError::Unavailable)
         };
         let initial_candidates = self.checkpoint.inspect(candidates)?;
         let options = self.inner().plugins.get(resource).map(|it| it.options);
@@ -383,11 +379,8 @@ impl DevicePluginManager {
         request: &impl Message,
     ) -> Result<A, DevicePluginError> {
         let plugin = self.inner().plugins.get(resource).map(|it| it.plugin.clone());
-        let plugin = plugin.ok_or_else(|| {
-            DevicePluginError::Unavailable(format!(
-                "cannot allocate unregistered device {resource}"
-            ))
-        })?;
+        let plugin = plugin
+            .ok_or_else(|| DevicePluginError::NotRegistered { resource: resource.to_owned() })?;
         let method = format!("/v1beta1.DevicePlugin/{method}");
         Ok(plugin.call(&method, request, self.timeouts.call_timeout).await?)
     }
@@ -430,22 +423,33 @@ impl DevicePluginManager {
     }
 }
 
-fn validate_registration(request: &RegisterRequest) -> Result<(), String> {
+/// Why a plugin's registration is rejected.
+#[derive(Debug, thiserror::Error)]
+enum RegisterRequestError {
+    #[error(
+        "requested API version {version:?} is not supported by kubelet. Supported versions are [{VERSION:?}]"
+    )]
+    UnsupportedVersion { version: String },
+    #[error("the ResourceName {name:?} is invalid")]
+    InvalidResourceName { name: String },
+    #[error("the registration request has no endpoint")]
+    NoEndpoint,
+}
+
+fn validate_registration(request: &RegisterRequest) -> Result<(), RegisterRequestError> {
     let (version, name) = (&request.version, &request.resource_name);
     if version != VERSION {
-        return Err(format!(
-            "requested API version {version:?} is not supported by kubelet. Supported versions are [{VERSION:?}]"
-        ));
+        return Err(RegisterRequestError::UnsupportedVersion { version: version.clone() });
     }
     let is_extended = name.split_once('/').is_some_and(|(domain, name)| {
         let is_native = domain == "kubernetes.io" || domain.ends_with(".kubernetes.io");
         !domain.is_empty() && !name.is_empty() && !is_native && !domain.starts_with("requests.")
     });
     if !is_extended {
-        return Err(format!("the ResourceName {name:?} is invalid"));
+        return Err(RegisterRequestError::InvalidResourceName { name: name.clone() });
     }
     if request.endpoint.is_empty() {
-        return Err("the registration request has no endpoint".to_owned());
+        return Err(RegisterRequestError::NoEndpoint);
     }
     Ok(())
 }
@@ -469,7 +473,7 @@ mod tests {
                 resource_name: name.to_owned(),
                 options: None,
             };
-            let cause = validate_registration(&request).err();
+            let cause = validate_registration(&request).err().map(|it| it.to_string());
             assert_eq!(cause.is_some(), expected.is_some(), "{name}");
             assert!(cause.unwrap_or_default().contains(expected.unwrap_or_default()), "{name}");
         }

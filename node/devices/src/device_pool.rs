@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::error::DeviceShortageError;
+
 /// The capacity of one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DeviceCount {
@@ -59,12 +61,10 @@ impl DevicePool {
         count: usize,
         in_use: &BTreeSet<String>,
         reusable: &BTreeSet<String>,
-    ) -> Result<DeviceCandidates, String> {
+    ) -> Result<DeviceCandidates, DeviceShortageError> {
         let healthy: BTreeSet<&String> = self.healthy().collect();
         if healthy.is_empty() {
-            return Err(format!(
-                "no healthy devices present; cannot allocate unhealthy devices {resource}"
-            ));
+            return Err(DeviceShortageError::NoneHealthy { resource: resource.to_owned() });
         }
         let reused = reusable.iter().filter(|it| healthy.contains(it)).take(count);
         let reused: BTreeSet<String> = reused.cloned().collect();
@@ -72,10 +72,11 @@ impl DevicePool {
         let free: BTreeSet<String> = free.cloned().collect();
         let needed = count - reused.len();
         if free.len() < needed {
-            return Err(format!(
-                "requested number of devices unavailable for {resource}. Requested: {needed}, Available: {}",
-                free.len()
-            ));
+            return Err(DeviceShortageError::TooFew {
+                resource: resource.to_owned(),
+                requested: needed,
+                available: free.len(),
+            });
         }
         Ok(DeviceCandidates { reused, free, count })
     }
@@ -150,7 +151,10 @@ mod tests {
             let candidates =
                 pool("a b c !d").candidates("x.y/z", count, &id_set(in_use), &id_set(reusable));
             let preferred: Vec<String> = preferred.split_whitespace().map(str::to_owned).collect();
-            match (candidates.map(|it| it.choose(&preferred)), expected) {
+            match (
+                candidates.map(|it| it.choose(&preferred)).map_err(|it| it.to_string()),
+                expected,
+            ) {
                 (Ok(chosen), Ok(expected)) => {
                     assert_eq!(chosen, id_set(expected), "{in_use} {reusable}")
                 }
@@ -158,7 +162,8 @@ mod tests {
                 (actual, expected) => panic!("{actual:?} instead of {expected:?}"),
             }
         }
-        let error = pool("!a").candidates("x.y/z", 1, &id_set(""), &id_set("")).unwrap_err();
+        let error =
+            pool("!a").candidates("x.y/z", 1, &id_set(""), &id_set("")).unwrap_err().to_string();
         assert_eq!(error, "no healthy devices present; cannot allocate unhealthy devices x.y/z");
     }
 }

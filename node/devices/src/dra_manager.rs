@@ -83,25 +83,29 @@ impl ClaimInfoCache {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("the driver supports {:?}, but {SERVICE} is required", versions.join(", "))]
+struct UnsupportedDriverError {
+    versions: Vec<String>,
+}
+
 /// Registers DRA drivers.
 struct DraPluginHandler;
 
 #[async_trait]
 impl PluginHandler for DraPluginHandler {
     type Registered = (String, PluginClient);
+    type Error = UnsupportedDriverError;
     const KIND: &'static str = "DRAPlugin";
 
     async fn register(
         &self,
         plugin: PluginClient,
         info: &PluginInfo,
-    ) -> Result<(String, PluginClient), String> {
+    ) -> Result<(String, PluginClient), UnsupportedDriverError> {
         match info.supported_versions.iter().any(|it| it == SERVICE) {
             true => Ok((info.name.clone(), plugin)),
-            false => {
-                let versions = info.supported_versions.join(", ");
-                Err(format!("the driver supports {versions:?}, but {SERVICE} is required"))
-            }
+            false => Err(UnsupportedDriverError { versions: info.supported_versions.clone() }),
         }
     }
 }

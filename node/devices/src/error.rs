@@ -11,9 +11,23 @@ pub enum DevicePluginError {
     Call(#[from] GrpcCallError),
     #[error(transparent)]
     Checkpoint(#[from] io::Error),
-    /// The plugin is not registered, or has too few healthy devices.
-    #[error("{0}")]
-    Unavailable(String),
+    #[error(transparent)]
+    Shortage(#[from] DeviceShortageError),
+    #[error("cannot allocate unregistered device {resource}")]
+    NotRegistered { resource: String },
+    #[error("no containers return in allocation response for {resource}")]
+    EmptyResponse { resource: String },
+}
+
+/// A resource has too few healthy devices for a container.
+#[derive(Debug, thiserror::Error)]
+pub enum DeviceShortageError {
+    #[error("no healthy devices present; cannot allocate unhealthy devices {resource}")]
+    NoneHealthy { resource: String },
+    #[error(
+        "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
+    )]
+    TooFew { resource: String, requested: usize, available: usize },
 }
 
 /// Why a ResourceClaim could not be prepared or unprepared.

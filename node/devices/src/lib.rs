@@ -27,7 +27,7 @@ use kactor_runtime::env::Env;
 pub use device_manager::DevicePluginManager;
 pub use device_pool::{DeviceCount, DeviceCounts};
 pub use dra_manager::{AllocatedClaim, DraManager};
-pub use error::{DevicePluginError, DraError};
+pub use error::{DevicePluginError, DeviceShortageError, DraError};
 pub use run_options::ContainerRunOptions;
 pub use state::ContainerDeviceRequest;
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kactor_drivers::CpuSet;
 use kactor_plugins::{GrpcCode, GrpcResponse, clear_sockets_and_bind, serve_async};
 use kactor_runtime::env::Env;
+use kactor_runtime::prelude::Rejection;
 
 use self::messages::{
     AllocatableResourcesResponse, ContainerDevices, ContainerResources, GetPodResourcesRequest,
@@ -29,9 +30,20 @@ const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 #[async_trait]
 pub trait PodsProvider: Send + Sync {
     /// Returns the node's pods that have not terminated.
-    async fn pods(&self) -> Result<Vec<ActivePod>, String>;
+    async fn pods(&self) -> Result<Vec<ActivePod>, ActivePodsError>;
     /// Returns the CPUs available for exclusive allocation, including those already allocated.
     fn cpus(&self) -> CpuSet;
+}
+
+/// Why the node agent cannot list the node's pods.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum ActivePodsError {
+    #[error("the node agent is starting; try again")]
+    Starting,
+    #[error("the node agent is not responding: {0}")]
+    NoReply(#[source] Rejection),
+    #[error("the node has not synced its pods from the API server yet; try again")]
+    NotSynced,
 }
 
 /// A pod on this node that has not terminated.
@@ -86,7 +98,8 @@ impl NodeDevices {
         method: &str,
         request: Bytes,
     ) -> GrpcResponse {
-        let pods = async || provider.pods().await.map_err(|error| (GrpcCode::UNAVAILABLE, error));
+        let pods =
+            async || provider.pods().await.map_err(|it| (GrpcCode::UNAVAILABLE, it.to_string()));
         match method {
             "/v1.PodResourcesLister/List" => {
                 let pods = pods().await;

@@ -50,10 +50,17 @@ impl FromIterator<u32> for CpuSet {
     }
 }
 
-impl FromStr for CpuSet {
-    type Err = String;
+/// Text that is not in the cpuset list format.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid CPU list {text:?}: expected a list such as 0-1,4")]
+pub struct ParseCpuSetError {
+    text: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for CpuSet {
+    type Err = ParseCpuSetError;
+
+    fn from_str(text: &str) -> Result<Self, ParseCpuSetError> {
         let mut cpus = BTreeSet::new();
         let text = text.trim();
         for part in text.split(',').filter(|_| !text.is_empty()) {
@@ -61,11 +68,7 @@ impl FromStr for CpuSet {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             match (parse_cpu(first), parse_cpu(last)) {
                 (Some(first), Some(last)) if first <= last => cpus.extend(first..=last),
-                _ => {
-                    return Err(format!(
-                        "invalid CPU list {text:?}: expected a list such as 0-1,4"
-                    ));
-                }
+                _ => return Err(ParseCpuSetError { text: text.to_owned() }),
             }
         }
         Ok(Self(cpus))
@@ -84,9 +87,9 @@ impl fmt::Display for CpuSet {
 }
 
 impl TryFrom<String> for CpuSet {
-    type Error = String;
+    type Error = ParseCpuSetError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, ParseCpuSetError> {
         text.parse()
     }
 }

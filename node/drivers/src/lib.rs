@@ -27,7 +27,7 @@ pub mod topology;
 pub mod usage_counters;
 pub mod validation;
 
-pub use cpu_set::CpuSet;
+pub use cpu_set::{CpuSet, ParseCpuSetError};
 pub use driver::Driver;
 pub use error::DriverError;
 pub use event::{DriverEvent, DriverEventPublisher, DriverEventReceiver};

@@ -32,14 +32,18 @@ pub use self::host_stats::{HostStats, HostStatsProvider, ResourceStats};
 pub use self::kubelet_backends::{KubeletBackends, KubeletSettings, VolumeStatsProvider};
 pub use self::manifests::{ManifestFiles, StaticPodSource};
 pub use self::network::{
-    NetworkNodeClient, NetworkWatchSink, PodNetworkBackend, PodNetworkError, PolicyName,
-    ServiceLinkProvider, UnenforcedPolicies, WarnFn,
+    NetworkNodeClient, NetworkSetupError, NetworkWatchSink, PodNetworkBackend, PodNetworkError,
+    PolicyName, ServiceLinkProvider, UnenforcedPolicies, WarnFn,
 };
-pub use self::network_request::{Bandwidth, POD_IPS_ANNOTATION, PodNetworkRequest, PortMapping};
+pub use self::network_request::{
+    Bandwidth, NetworkAnnotationError, POD_IPS_ANNOTATION, PodNetworkRequest, PortMapping,
+};
 pub use self::pod_metrics::{EvictionSignal, PodMetrics};
 pub use self::probe_counts::{ProbeCount, ProbeCounts};
-pub use self::prober::Prober;
+pub use self::prober::{HttpHookError, Prober};
 pub use self::runtime_metrics::{RuntimeMetrics, RuntimeOperation};
-pub use self::streams::{Duplex, KubeletConnector, LogStream, PodDialer, PodStreams, StreamSource};
+pub use self::streams::{
+    Duplex, KubeletConnector, LogStream, PodDialError, PodDialer, PodStreams, StreamSource,
+};
 pub use self::termination_counts::{TerminationCounts, TerminationLabels};
 pub use self::volume_metrics::VolumeMetrics;

@@ -1,6 +1,7 @@
 //! The pod network, and the objects from which it is programmed.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,6 +21,11 @@ use crate::network_request::{PodNetworkRequest, PortMapping};
 pub struct PodNetworkError {
     pub message: String,
 }
+
+/// A failure to set up the node's network. It holds the error of the implementation.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct NetworkSetupError(pub Box<dyn Error + Send + Sync>);
 
 /// The pod network of this host.
 #[async_trait]
@@ -75,7 +81,7 @@ pub struct UnenforcedPolicies {
 /// and firewall rules are built.
 pub trait NetworkWatchSink: Send + Sync {
     /// Configures the node's pod CIDR, `V4` or `V4,V6`. Fails if the pod network cannot be set up.
-    fn configure(&self, pod_cidr: &str) -> Result<(), String>;
+    fn configure(&self, pod_cidr: &str) -> Result<(), NetworkSetupError>;
     /// Starts a relist: objects that are not listed before `complete_relist` no longer exist.
     fn begin_relist(&self, _watch_kind: NodeWatchKind) {}
     /// Whether `object_changed` has any effect. If not, the agent neither watches nor parses objects for it.

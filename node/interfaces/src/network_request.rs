@@ -1,9 +1,9 @@
 //! A pod's network settings as CNI plugins need them: its identity, host ports, bandwidth limits, DNS config and
 //! requested IPs.
 
-use std::net::IpAddr;
+use std::net::{AddrParseError, IpAddr};
 
-use kactor_model::quantity::Quantity;
+use kactor_model::quantity::{Quantity, QuantityError};
 use kactor_pod::pod_files::ResolvConf;
 use kactor_pod::spec::Pod;
 
@@ -35,6 +35,19 @@ pub struct Bandwidth {
     pub egress: Option<u64>,
 }
 
+/// An invalid bandwidth or pod IP annotation.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NetworkAnnotationError {
+    #[error("{annotation} {text:?}: {source}")]
+    Rate { annotation: &'static str, text: String, source: QuantityError },
+    #[error("{annotation}: resource is unreasonably small (< 1kbit)")]
+    RateTooSmall { annotation: &'static str },
+    #[error("{annotation}: resource is unreasonably large (> 1Pbit)")]
+    RateTooLarge { annotation: &'static str },
+    #[error("{POD_IPS_ANNOTATION} {text:?}: {source}")]
+    Address { text: String, source: AddrParseError },
+}
+
 impl PodNetworkRequest {
     pub fn from_pod(pod: &Pod, ports: Vec<PortMapping>, resolver: ResolvConf) -> Self {
         let annotation = |name: &str| pod.metadata.annotations.get(name).cloned();
@@ -49,7 +62,7 @@ impl PodNetworkRequest {
         }
     }
 
-    pub fn bandwidth(&self) -> Result<Bandwidth, String> {
+    pub fn bandwidth(&self) -> Result<Bandwidth, NetworkAnnotationError> {
         let ingress = self
             .ingress_bandwidth
             .as_deref()
@@ -64,28 +77,30 @@ impl PodNetworkRequest {
     }
 
     /// Returns the requested addresses, each with its prefix length if one was given.
-    pub fn requested_addresses(&self) -> Result<Vec<String>, String> {
+    pub fn requested_addresses(&self) -> Result<Vec<String>, NetworkAnnotationError> {
         let addresses = self.addresses.iter().flat_map(|it| it.split(',')).map(str::trim);
         addresses
             .map(|it| {
                 let address = it.split('/').next().unwrap_or_default();
                 let parsed = address.parse::<IpAddr>();
-                parsed
-                    .map(|_| it.to_owned())
-                    .map_err(|reason| format!("{POD_IPS_ANNOTATION} {it:?}: {reason}"))
+                parsed.map(|_| it.to_owned()).map_err(|source| NetworkAnnotationError::Address {
+                    text: it.to_owned(),
+                    source,
+                })
             })
             .collect()
     }
 }
 
-fn parse_rate(annotation: &str, text: &str) -> Result<u64, String> {
-    let rate =
-        text.parse::<Quantity>().map_err(|reason| format!("{annotation} {text:?}: {reason}"))?;
+fn parse_rate(annotation: &'static str, text: &str) -> Result<u64, NetworkAnnotationError> {
+    let rate = text.parse::<Quantity>().map_err(|source| NetworkAnnotationError::Rate {
+        annotation,
+        text: text.to_owned(),
+        source,
+    })?;
     match rate.value() {
-        ..RATE_MIN => Err(format!("{annotation}: resource is unreasonably small (< 1kbit)")),
-        it if it > RATE_MAX => {
-            Err(format!("{annotation}: resource is unreasonably large (> 1Pbit)"))
-        }
+        ..RATE_MIN => Err(NetworkAnnotationError::RateTooSmall { annotation }),
+        it if it > RATE_MAX => Err(NetworkAnnotationError::RateTooLarge { annotation }),
         it => Ok(it.unsigned_abs()),
     }
 }
@@ -118,10 +133,11 @@ mod tests {
         for (text, expected) in
             [("999", "unreasonably small"), ("2P", "unreasonably large"), ("fast", "\"fast\"")]
         {
-            let reason = request(text, "").bandwidth().unwrap_err();
+            let reason = request(text, "").bandwidth().unwrap_err().to_string();
             assert!(reason.starts_with(INGRESS_BANDWIDTH) && reason.contains(expected), "{reason}");
         }
-        let reason = request("1M", "10.1.2.3,invalid").requested_addresses().unwrap_err();
+        let reason =
+            request("1M", "10.1.2.3,invalid").requested_addresses().unwrap_err().to_string();
         assert!(reason.starts_with("kactor.dev/pod-ips \"invalid\""), "{reason}");
     }
 }

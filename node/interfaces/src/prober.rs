@@ -1,9 +1,16 @@
 //! Probes and HTTP lifecycle hooks.
 
+use std::error::Error;
+
 use async_trait::async_trait;
 use kactor_drivers::spec::ContainerId;
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, Probe};
+
+/// A hook that got no HTTP response. It holds the error of the implementation.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct HttpHookError(pub Box<dyn Error + Send + Sync>);
 
 /// Runs container probes and HTTP lifecycle hooks.
 #[async_trait]
@@ -23,5 +30,5 @@ pub trait Prober: Send + Sync {
         container: &Container,
         get: &HttpGetAction,
         address: Option<&str>,
-    ) -> Result<(), String>;
+    ) -> Result<(), HttpHookError>;
 }

@@ -1,6 +1,8 @@
 //! Streams into pods (exec, attach, logs, port-forward) and into the kubelet API.
 
+use std::error::Error;
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use async_trait::async_trait;
@@ -13,17 +15,38 @@ pub trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
 
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Duplex for T {}
 
+/// Why a connection into a pod failed. The message and its causes are shown to the client.
+#[derive(Debug, thiserror::Error)]
+pub enum PodDialError {
+    #[error("dial tcp {address}")]
+    Address { address: SocketAddr, source: io::Error },
+    #[error(transparent)]
+    EnterNamespace(Box<dyn Error + Send + Sync>),
+    #[error("failed to open a socket in the pod")]
+    OpenSocket(#[source] io::Error),
+    #[error("failed to connect to port {port} inside the pod")]
+    Port { port: u16, source: io::Error },
+    #[error(
+        "dial tcp {address}: the pods of this node are simulated and do not listen on any port"
+    )]
+    SimulatedAddress { address: SocketAddr },
+    #[error("port {port}: the pods of a hollow node are simulated and do not listen on any port")]
+    SimulatedPort { port: u16 },
+}
+
 /// Connects to ports inside a pod's network namespace.
 #[async_trait]
 pub trait PodDialer: Send + Sync {
-    /// `netns` is `None` for host-network pods. The error message is shown to the client.
-    async fn connect(&self, netns: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, String>;
+    /// `netns` is `None` for host-network pods.
+    async fn connect(
+        &self,
+        netns: Option<&Path>,
+        port: u16,
+    ) -> Result<Box<dyn Duplex>, PodDialError>;
 
     /// Connects to a pod's IP address from the host's network namespace.
-    async fn dial(&self, address: std::net::SocketAddr) -> Result<Box<dyn Duplex>, String> {
-        Err(format!(
-            "dial tcp {address}: the pods of this node are simulated and do not listen on any port"
-        ))
+    async fn dial(&self, address: SocketAddr) -> Result<Box<dyn Duplex>, PodDialError> {
+        Err(PodDialError::SimulatedAddress { address })
     }
 }
 

@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use kactor_interfaces::{DiskUsageScope, Duplex, KubeletBackends, KubeletConnector};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Executor;
+use kactor_runtime::prelude::Rejection;
 use kactor_streams::query::Query;
 use kactor_streams::{ContainerTarget, NodeStreams, PodTarget};
 
@@ -34,7 +35,17 @@ use crate::{configz, imported_images, logs, node_logs, pods, summary, volumes};
 const CONNECTION_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Returns the JSON of this node's pods, or an error if the agent does not reply in time.
-pub type PodLister = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<Bytes>, String>> + Send + Sync>;
+pub type PodLister =
+    Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<Bytes>, PodListError>> + Send + Sync>;
+
+/// Why the node agent cannot list the node's pods.
+#[derive(Debug, thiserror::Error)]
+pub enum PodListError {
+    #[error("the node agent is starting")]
+    Starting,
+    #[error("the node agent is not responding: {0}")]
+    NoReply(#[source] Rejection),
+}
 
 /// Renders metrics of other components of the host, in the Prometheus text format.
 pub type HostMetricsFn = Box<dyn Fn() -> BoxFuture<'static, String> + Send + Sync>;
@@ -195,7 +206,7 @@ impl Kubelet {
         Ok(match endpoint {
             KubeletEndpoint::Healthz => reply::text(StatusCode::OK, "ok"),
             KubeletEndpoint::Pods => reply::json_bytes(pods::list(
-                &(state.pods)().await.map_err(KubeletApiError::Failed)?,
+                &(state.pods)().await.map_err(|it| KubeletApiError::Failed(it.to_string()))?,
             )),
             KubeletEndpoint::RunningPods => reply::json(&pods::running(&self.sandboxes().await?)),
             KubeletEndpoint::Metrics => {

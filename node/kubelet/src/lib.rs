@@ -30,5 +30,5 @@ mod upgrade;
 mod volumes;
 
 pub use auth::{ClientCertificate, KubeletPeer};
-pub use kubelet::{Kubelet, KubeletDeps};
+pub use kubelet::{Kubelet, KubeletDeps, PodListError};
 pub use reply::{KubeletBody, KubeletResponse};

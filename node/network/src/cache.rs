@@ -14,6 +14,7 @@ use kactor_model::well_known::{GATEWAY_ANNOTATION, HEADLESS_LABEL};
 use kactor_protocol::node::{ANNOUNCED_BY_ANNOTATION, NodeWatchKind};
 use serde::Deserialize;
 
+pub use self::error::{ObjectChangeError, ObjectParseError};
 pub use self::index::DirtyServices;
 use self::index::ServiceIndex;
 use crate::cidr::{Cidr, IpFamily};
@@ -22,6 +23,7 @@ use crate::dns::zone::custom_records::{self, CustomRecords};
 use crate::encryption::KEY_ANNOTATION;
 use crate::ipam::Protocol;
 
+mod error;
 mod index;
 
 /// The API's default for `timeoutSeconds`.
@@ -173,7 +175,7 @@ impl NetworkCache {
         watch_kind: NodeWatchKind,
         name: ObjectName,
         object: Option<&Value>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ObjectChangeError> {
         if let Some(listed) = self.relisted.get_mut(&watch_kind) {
             if object.is_some() {
                 listed.insert(name.clone());
@@ -181,7 +183,10 @@ impl NetworkCache {
                 listed.remove(&name);
             }
         }
-        let add_context = |reason| format!("{}/{}: {reason}", name.0, name.1);
+        let add_context = |source| {
+            let (namespace, name) = name.clone();
+            ObjectChangeError::InvalidObject { namespace, name, source }
+        };
         match watch_kind {
             NodeWatchKind::Services => {
                 let parsed = object.map_or(Ok(None), parse_service).map_err(add_context);
@@ -212,20 +217,19 @@ impl NetworkCache {
 
     /// An invalid annotation keeps the previous forwarders, so that a typo does not leak a stub domain's queries to
     /// other servers.
-    fn read_forwarders(&mut self, service: &Value) -> Result<(), String> {
+    fn read_forwarders(&mut self, service: &Value) -> Result<(), ObjectChangeError> {
         let annotation = forwarders::ANNOTATION;
         let text = service["metadata"]["annotations"][annotation].as_str().unwrap_or("{}");
-        let add_context =
-            |reason| format!("annotation {annotation} of kube-system/kube-dns: {reason}");
-        self.forwarders = Forwarders::parse(text).map_err(add_context)?;
+        self.forwarders = Forwarders::parse(text)
+            .map_err(|source| ObjectChangeError::InvalidForwarders { source })?;
         self.read_custom_records(service)
     }
 
-    fn read_custom_records(&mut self, service: &Value) -> Result<(), String> {
+    fn read_custom_records(&mut self, service: &Value) -> Result<(), ObjectChangeError> {
         let annotation = custom_records::ANNOTATION;
         let text = service["metadata"]["annotations"][annotation].as_str().unwrap_or("{}");
         self.custom_records = serde_json::from_str(text)
-            .map_err(|it| format!("annotation {annotation} of kube-system/kube-dns: {it}"))?;
+            .map_err(|source| ObjectChangeError::InvalidCustomRecords { source })?;
         Ok(())
     }
 
@@ -372,11 +376,14 @@ impl NetworkCache {
 
 /// Stores the parsed object, or `None` if parsing failed, and passes the error on.
 fn store_parsed<T>(
-    parsed: Result<Option<T>, String>,
+    parsed: Result<Option<T>, ObjectChangeError>,
     store: impl FnOnce(Option<T>),
-) -> Result<(), String> {
-    let result = parsed.as_ref().map(|_| ()).map_err(String::clone);
-    store(parsed.unwrap_or_default());
+) -> Result<(), ObjectChangeError> {
+    let (object, result) = match parsed {
+        Ok(object) => (object, Ok(())),
+        Err(error) => (None, Err(error)),
+    };
+    store(object);
     result
 }
 
@@ -451,9 +458,8 @@ struct PortObject {
     node_port: Option<u16>,
 }
 
-fn parse_service(object: &Value) -> Result<Option<ServiceInfo>, String> {
-    let ServiceObject { mut metadata, spec, status } =
-        Deserialize::deserialize(object).map_err(|it: serde_json::Error| it.to_string())?;
+fn parse_service(object: &Value) -> Result<Option<ServiceInfo>, ObjectParseError> {
+    let ServiceObject { mut metadata, spec, status } = Deserialize::deserialize(object)?;
     let policy =
         |text: &str| if text == "Local" { TrafficPolicy::Local } else { TrafficPolicy::Cluster };
     let is_dns_only =
@@ -500,16 +506,17 @@ fn parse_service(object: &Value) -> Result<Option<ServiceInfo>, String> {
         out.ports.push(ServicePortInfo {
             name: port.name.unwrap_or_default(),
             protocol: parse_protocol(port.protocol.as_deref())?,
-            port: port.port.ok_or("missing port number")?,
+            port: port.port.ok_or(ObjectParseError::NoPortNumber)?,
             node_port: port.node_port.filter(|it| *it != 0),
         });
     }
     Ok(Some(out))
 }
 
-fn parse_protocol(text: Option<&str>) -> Result<Protocol, String> {
+fn parse_protocol(text: Option<&str>) -> Result<Protocol, ObjectParseError> {
     let text = text.unwrap_or_default();
-    Protocol::parse(text).ok_or_else(|| format!("unknown protocol `{text}`"))
+    Protocol::parse(text)
+        .ok_or_else(|| ObjectParseError::UnknownProtocol { protocol: text.to_owned() })
 }
 
 #[derive(Deserialize, Default)]
@@ -557,9 +564,11 @@ struct EndpointConditions {
     terminating: Option<bool>,
 }
 
-fn parse_slice(namespace: &str, object: &Value) -> Result<Option<EndpointSliceInfo>, String> {
-    let object: SliceObject =
-        Deserialize::deserialize(object).map_err(|it: serde_json::Error| it.to_string())?;
+fn parse_slice(
+    namespace: &str,
+    object: &Value,
+) -> Result<Option<EndpointSliceInfo>, ObjectParseError> {
+    let object: SliceObject = Deserialize::deserialize(object)?;
     let Some(service) = object.metadata.labels.get("kubernetes.io/service-name") else {
         return Ok(None); // The slice belongs to no Service.
     };
@@ -645,9 +654,8 @@ struct NodeSpec {
     pod_cidrs: Vec<String>,
 }
 
-fn parse_node(object: &Value) -> Result<Option<NodeNetworkInfo>, String> {
-    let NodeObject { mut metadata, spec, status } =
-        Deserialize::deserialize(object).map_err(|it: serde_json::Error| it.to_string())?;
+fn parse_node(object: &Value) -> Result<Option<NodeNetworkInfo>, ObjectParseError> {
+    let NodeObject { mut metadata, spec, status } = Deserialize::deserialize(object)?;
     let cidr_strings = if spec.pod_cidrs.is_empty() { vec![spec.pod_cidr] } else { spec.pod_cidrs };
     let pod_cidrs = cidr_strings.iter().filter_map(|it| it.parse().ok()).collect();
     let internal = status.addresses.iter().filter(|it| it.r#type == "InternalIP");

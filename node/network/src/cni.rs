@@ -12,13 +12,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kactor_interfaces::{PodNetworkRequest, PortMapping};
+use kactor_interfaces::{NetworkAnnotationError, PodNetworkRequest, PortMapping};
 use kactor_json::{Map, Value};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, ProcessSpec};
 use parking_lot::Mutex;
 
-use self::config::{CniConfig, CniConfigError, PolicyLimitation, plugin_type, select_file};
+use self::config::{
+    CniConfig, CniConfigError, CniLoadError, PolicyLimitation, plugin_type, select_file,
+};
 use self::plugin_result::{CniOperation, CniPluginError, OUTPUT_BYTES_MAX, parse_output};
 use self::records::{AttachmentStore, CniAttachment};
 use crate::atomic_file;
@@ -67,8 +69,10 @@ impl CniSettings {
 pub enum CniError {
     #[error(transparent)]
     NotReady(#[from] CniNotReadyError),
-    #[error("{reason}")]
-    InvalidCapabilityArgs { reason: String },
+    #[error(transparent)]
+    InvalidAnnotation(#[from] NetworkAnnotationError),
+    #[error(transparent)]
+    InvalidHostPort(#[from] HostPortError),
     #[error("pod UID {uid:?} is not a valid CNI container ID")]
     InvalidUid { uid: String },
     #[error("failed to access the CNI attachment record of pod {uid}")]
@@ -88,6 +92,13 @@ pub enum CniNotReadyError {
     Unreadable { file: PathBuf, source: io::Error },
     #[error("{NOT_READY}: {}", file.display())]
     Invalid { file: PathBuf, source: CniConfigError },
+}
+
+/// A `hostPort` that cannot be mapped.
+#[derive(Debug, thiserror::Error)]
+#[error("hostPort has unknown protocol {protocol}")]
+pub struct HostPortError {
+    protocol: String,
 }
 
 /// Runs the CNI plugins of one node.
@@ -117,7 +128,7 @@ impl CniRunner {
     }
 
     /// Reads the plugin configuration files `NETWORK/*.conf` in the configuration directory, sorted by name.
-    fn read_plugin_dir(&self, network: &str) -> Result<Vec<Vec<u8>>, String> {
+    fn read_plugin_dir(&self, network: &str) -> Result<Vec<Vec<u8>>, CniLoadError> {
         if !is_valid_id(network) {
             return Ok(Vec::new());
         }
@@ -127,7 +138,7 @@ impl CniRunner {
         let files = names.iter().filter(|it| it.ends_with(".conf")).map(|it| dir.join(it));
         let read = |file: PathBuf| {
             atomic_file::read(&*self.env.disk, &file, CONFIG_BYTES_MAX)
-                .map_err(|it| format!("{}: {it}", file.display()))
+                .map_err(|source| CniLoadError::ReadPluginFile { file, source })
         };
         files.map(read).collect()
     }
@@ -187,9 +198,8 @@ impl CniRunner {
             name: request.name.clone(),
             netns: netns.to_owned(),
             network,
-            capability_args: capability_args::build(request)
-                .map_err(|reason| CniError::InvalidCapabilityArgs { reason })?,
-            ports: ports.map_err(|reason| CniError::InvalidCapabilityArgs { reason })?,
+            capability_args: capability_args::build(request)?,
+            ports: ports?,
             result: None,
         };
         self.write_record(uid, &record).await?;
@@ -335,9 +345,9 @@ impl CniRunner {
 }
 
 /// Converts a `hostPort` from the node agent's type to the type stored in IP address leases and attachment records.
-pub(crate) fn port_mapping(port: &PortMapping) -> Result<HostPortMapping, String> {
+pub(crate) fn port_mapping(port: &PortMapping) -> Result<HostPortMapping, HostPortError> {
     let protocol = Protocol::parse(&port.protocol)
-        .ok_or_else(|| format!("hostPort has unknown protocol {}", port.protocol))?;
+        .ok_or_else(|| HostPortError { protocol: port.protocol.clone() })?;
     let (host_port, pod_port) = (port.host_port, port.container_port);
     Ok(HostPortMapping { host_address: port.host_address, host_port, pod_port, protocol })
 }

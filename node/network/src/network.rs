@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kactor_interfaces::{
-    Duplex, HostNetwork, NetworkNodeClient, NetworkWatchSink, PodDialer, PodNetworkBackend,
-    PodNetworkError, PodNetworkRequest, PortMapping, ProtectionGap, ServiceLinkProvider,
-    UnenforcedPolicies,
+    Duplex, HostNetwork, NetworkNodeClient, NetworkSetupError, NetworkWatchSink, PodDialError,
+    PodDialer, PodNetworkBackend, PodNetworkError, PodNetworkRequest, PortMapping, ProtectionGap,
+    ServiceLinkProvider, UnenforcedPolicies,
 };
 use kactor_json::Value;
 use kactor_plugins::versioned;
@@ -34,7 +34,7 @@ use tokio::sync::Notify;
 use crate::cache::NetworkCache;
 use crate::cidr::{Cidr, IpFamily};
 use crate::cni::{self, CniRunner};
-use crate::dns::zone::{DNS_INDEX, DnsZone};
+use crate::dns::zone::{ClusterDomainError, DNS_INDEX, DnsZone};
 use crate::dns::{DNS_PORT, DnsServer};
 use crate::ipam::{HostPortMapping, PodIpam};
 use crate::links::{self, BridgeConfig};
@@ -97,7 +97,7 @@ pub enum NetworkError {
     #[error("invalid Service CIDR: {reason}")]
     ServiceCidr { reason: String },
     #[error("invalid cluster domain {domain}: {reason}")]
-    Domain { domain: String, reason: String },
+    Domain { domain: String, reason: ClusterDomainError },
     #[error("failed to read the pod encryption setting")]
     Encryption(#[source] std::io::Error),
 }
@@ -387,8 +387,8 @@ impl NodeNetwork {
         netns: &Path,
         ports: &[PortMapping],
     ) -> Result<Vec<IpAddr>, NodeNetworkError> {
-        let ports: Result<Vec<HostPortMapping>, _> = ports.iter().map(cni::port_mapping).collect();
-        let ports = ports.map_err(|reason| NodeNetworkError::InvalidHostPort { reason })?;
+        let ports: Vec<HostPortMapping> =
+            ports.iter().map(cni::port_mapping).collect::<Result<_, _>>()?;
         self.wait_for_policy_data(pod_uid).await?;
         let guard = self.attach_lock.lock().await;
         let (addresses, is_new) = {
@@ -519,8 +519,8 @@ impl PodNetworkBackend for NodeNetwork {
 }
 
 impl NetworkWatchSink for NodeNetwork {
-    fn configure(&self, pod_cidr: &str) -> Result<(), String> {
-        self.set_up_node(pod_cidr).map_err(|it| it.message())
+    fn configure(&self, pod_cidr: &str) -> Result<(), NetworkSetupError> {
+        self.set_up_node(pod_cidr).map_err(|it| NetworkSetupError(it.into()))
     }
 
     fn begin_relist(&self, watch_kind: NodeWatchKind) {
@@ -543,12 +543,13 @@ impl NetworkWatchSink for NodeNetwork {
             it.apply_change(watch_kind, format!("{namespace}/{name}"), object)
         });
         let result = match watch_kind {
-            NodeWatchKind::Policies => self.policy_sync.apply_change(name, object),
-            _ => self.cache().apply_change(
-                watch_kind,
-                (namespace.to_owned(), name.to_owned()),
-                object,
-            ),
+            NodeWatchKind::Policies => {
+                self.policy_sync.apply_change(name, object).map_err(|it| it.to_string())
+            }
+            _ => self
+                .cache()
+                .apply_change(watch_kind, (namespace.to_owned(), name.to_owned()), object)
+                .map_err(|it| it.to_string()),
         };
         if let Err(reason) = result {
             tracing::warn!(?watch_kind, reason, "ignoring an object that failed to parse");
@@ -619,12 +620,16 @@ impl ServiceLinkProvider for NodeNetwork {
 
 #[async_trait]
 impl PodDialer for NodeNetwork {
-    async fn dial(&self, address: SocketAddr) -> Result<Box<dyn Duplex>, String> {
+    async fn dial(&self, address: SocketAddr) -> Result<Box<dyn Duplex>, PodDialError> {
         let dialed = tokio::net::TcpStream::connect(address).await;
-        Ok(Box::new(dialed.map_err(|error| format!("dial tcp {address}: {error}"))?))
+        Ok(Box::new(dialed.map_err(|source| PodDialError::Address { address, source })?))
     }
 
-    async fn connect(&self, netns: Option<&Path>, port: u16) -> Result<Box<dyn Duplex>, String> {
+    async fn connect(
+        &self,
+        netns: Option<&Path>,
+        port: u16,
+    ) -> Result<Box<dyn Duplex>, PodDialError> {
         let open_sockets =
             || -> std::io::Result<_> { Ok((TcpSocket::new_v4()?, TcpSocket::new_v6()?)) };
         let sockets = match netns {
@@ -632,11 +637,12 @@ impl PodDialer for NodeNetwork {
             Some(path) => {
                 let path = path.to_owned();
                 let work = async move { netns::run_in(&path, open_sockets) };
-                let entered = self.run_blocking(work).await.map_err(|it| it.message())?;
-                entered.map_err(|it| ErrorChain(&it).to_string())?
+                let entered = self.run_blocking(work).await;
+                let entered = entered.map_err(|it| PodDialError::EnterNamespace(it.into()))?;
+                entered.map_err(|it| PodDialError::EnterNamespace(it.into()))?
             }
         };
-        let (v4, v6) = sockets.map_err(|it| format!("failed to open a socket in the pod: {it}"))?;
+        let (v4, v6) = sockets.map_err(PodDialError::OpenSocket)?;
         // Like container runtimes, try IPv4 localhost first and then IPv6.
         let ipv4_result = v4.connect(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port)).await;
         let result = match ipv4_result {
@@ -648,7 +654,7 @@ impl PodDialer for NodeNetwork {
         };
         match result {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) => Err(format!("failed to connect to port {port} inside the pod: {error}")),
+            Err(source) => Err(PodDialError::Port { port, source }),
         }
     }
 }

@@ -75,6 +75,14 @@ pub enum AllowedPort {
     NamedPort(String),
 }
 
+/// A chunk of policy data that failed to parse.
+#[derive(Debug, thiserror::Error)]
+#[error("{name}: {source}")]
+pub struct PolicyChunkError {
+    name: String,
+    source: serde_json::Error,
+}
+
 impl PolicyCache {
     /// Starts a relist. `finish_relist` removes the chunks that were not received since.
     pub fn begin_relist(&mut self) {
@@ -82,11 +90,15 @@ impl PolicyCache {
     }
 
     /// Adds, replaces or removes a chunk. A chunk that fails to parse is removed and returns an error.
-    pub fn apply_change(&mut self, name: &str, chunk: Option<&Value>) -> Result<(), String> {
+    pub fn apply_change(
+        &mut self,
+        name: &str,
+        chunk: Option<&Value>,
+    ) -> Result<(), PolicyChunkError> {
         self.chunks.remove(name);
         let Some(chunk) = chunk else { return Ok(()) };
         let chunk: PolicyChunk = serde::Deserialize::deserialize(chunk)
-            .map_err(|it: serde_json::Error| format!("{name}: {it}"))?;
+            .map_err(|source| PolicyChunkError { name: name.to_owned(), source })?;
         self.chunks.insert(name.to_owned(), chunk);
         if let Some(names) = &mut self.relisted {
             names.insert(name.to_owned());

@@ -9,21 +9,51 @@ mod http_get;
 mod insecure_tls;
 
 use std::future::Future;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use kactor_drivers::driver::{Driver, exec_sync};
+use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::ContainerId;
-use kactor_interfaces::Prober;
+use kactor_interfaces::{HttpHookError, Prober};
 use kactor_pod::probes::ProbeOutcome;
 use kactor_pod::spec::{Container, HttpGetAction, PortRef, Probe};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use tokio::net::TcpStream;
 
+use self::grpc::GrpcProbeError;
+use self::http_get::HttpGetError;
+
 /// Maximum number of characters of a command's output shown in an Event.
 const OUTPUT_CHARS_MAX: usize = 1024;
+
+/// Why a probe or a hook failed. The message and its causes appear in an Event.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("the probe has no handler")]
+    NoHandler,
+    #[error("the pod has no IP address yet")]
+    NoAddress,
+    #[error("the container has no port named {name}")]
+    UnknownPort { name: String },
+    #[error(transparent)]
+    Exec(#[from] DriverError),
+    /// The command failed and printed nothing.
+    #[error("command terminated with exit code {code}")]
+    ExitCode { code: i32 },
+    /// The command failed and printed this.
+    #[error("{output}")]
+    CommandOutput { output: String },
+    #[error("dial tcp {host}:{port}")]
+    Connect { host: String, port: u16, source: io::Error },
+    #[error(transparent)]
+    Http(#[from] HttpGetError),
+    #[error(transparent)]
+    Grpc(#[from] GrpcProbeError),
+}
 
 /// Runs probes through the container runtime and the host's sockets.
 pub struct HostProber {
@@ -42,10 +72,10 @@ impl HostProber {
         container: &Container,
         probe: &Probe,
         address: Option<&str>,
-    ) -> Result<ProbeOutcome, String> {
-        let success = |()| ProbeOutcome::Success;
+    ) -> Result<ProbeOutcome, ProbeError> {
         if let Some(exec) = &probe.exec {
-            return self.exec(id, exec.command.clone()).await.map(success);
+            self.exec(id, exec.command.clone()).await?;
+            return Ok(ProbeOutcome::Success);
         }
         if let Some(get) = &probe.http_get {
             return self.get(container, get, address, "probe").await.map(|it| http_outcome(&it));
@@ -54,17 +84,16 @@ impl HostProber {
             let port = port_number(container, &tcp.port)?;
             let host = target_host(&tcp.host, address)?;
             let connected = TcpStream::connect((host.as_str(), port)).await;
-            return connected
-                .map(|_| ())
-                .map(success)
-                .map_err(|it| format!("dial tcp {host}:{port}: {it}"));
+            connected.map_err(|source| ProbeError::Connect { host, port, source })?;
+            return Ok(ProbeOutcome::Success);
         }
         if let Some(grpc) = &probe.grpc {
             let host = target_host("", address)?;
             let service = grpc.service.as_deref().unwrap_or_default();
-            return grpc::check(&self.env, &host, grpc.port, service).await.map(success);
+            grpc::check(&self.env, &host, grpc.port, service).await?;
+            return Ok(ProbeOutcome::Success);
         }
-        Err("the probe has no handler".to_owned())
+        Err(ProbeError::NoHandler)
     }
 
     async fn get(
@@ -73,15 +102,13 @@ impl HostProber {
         get: &HttpGetAction,
         address: Option<&str>,
         purpose: &str,
-    ) -> Result<http_get::ProbeResponse, String> {
+    ) -> Result<http_get::ProbeResponse, ProbeError> {
         let port = port_number(container, &get.port)?;
-        http_get::send(&target_host(&get.host, address)?, port, get, purpose).await
+        Ok(http_get::send(&target_host(&get.host, address)?, port, get, purpose).await?)
     }
 
-    async fn exec(&self, id: &ContainerId, command: Vec<String>) -> Result<(), String> {
-        let result = exec_sync(&*self.runtime, id, command)
-            .await
-            .map_err(|it| ErrorChain(&it).to_string())?;
+    async fn exec(&self, id: &ContainerId, command: Vec<String>) -> Result<(), ProbeError> {
+        let result = exec_sync(&*self.runtime, id, command).await?;
         if result.code == 0 {
             return Ok(());
         }
@@ -90,9 +117,9 @@ impl HostProber {
             String::from_utf8_lossy(&output).chars().take(OUTPUT_CHARS_MAX).collect();
         let text = text.trim();
         Err(if text.is_empty() {
-            format!("command terminated with exit code {}", result.code)
+            ProbeError::ExitCode { code: result.code }
         } else {
-            text.to_owned()
+            ProbeError::CommandOutput { output: text.to_owned() }
         })
     }
 }
@@ -109,7 +136,8 @@ impl Prober for HostProber {
         let timeout = Duration::from_secs(probe.timeout_seconds.max(1));
         let run = self.run(id, container, probe, address);
         match with_timeout(&self.env, timeout, run).await {
-            Some(outcome) => outcome.unwrap_or_else(ProbeOutcome::Failure),
+            Some(Ok(outcome)) => outcome,
+            Some(Err(error)) => ProbeOutcome::Failure(ErrorChain(&error).to_string()),
             None => ProbeOutcome::Failure(timeout_message(probe, timeout.as_secs())),
         }
     }
@@ -119,9 +147,10 @@ impl Prober for HostProber {
         container: &Container,
         get: &HttpGetAction,
         address: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HttpHookError> {
         // Any response counts as success for a hook.
-        self.get(container, get, address, "lifecycle").await.map(drop)
+        let response = self.get(container, get, address, "lifecycle").await;
+        response.map(drop).map_err(|it| HttpHookError(it.into()))
     }
 }
 
@@ -145,15 +174,15 @@ fn timeout_message(probe: &Probe, seconds: u64) -> String {
     }
 }
 
-fn target_host(configured: &str, address: Option<&str>) -> Result<String, String> {
+fn target_host(configured: &str, address: Option<&str>) -> Result<String, ProbeError> {
     match address {
         _ if !configured.is_empty() => Ok(configured.to_owned()),
         Some(address) => Ok(address.to_owned()),
-        None => Err("the pod has no IP address yet".to_owned()),
+        None => Err(ProbeError::NoAddress),
     }
 }
 
-fn port_number(container: &Container, port: &PortRef) -> Result<u16, String> {
+fn port_number(container: &Container, port: &PortRef) -> Result<u16, ProbeError> {
     match port {
         PortRef::Number(number) => Ok(*number),
         PortRef::Name(name) => {
@@ -162,7 +191,7 @@ fn port_number(container: &Container, port: &PortRef) -> Result<u16, String> {
             named
                 .map(|it| it.container_port)
                 .or_else(parse_number)
-                .ok_or_else(|| format!("the container has no port named {name}"))
+                .ok_or_else(|| ProbeError::UnknownPort { name: name.clone() })
         }
     }
 }
@@ -207,8 +236,8 @@ mod tests {
         }))
         .unwrap();
         let named = |it: &str| port_number(&container, &PortRef::Name(it.to_owned()));
-        assert_eq!(named("http"), Ok(8080));
-        assert_eq!(named("81"), Ok(81));
+        assert_eq!(named("http").unwrap(), 8080);
+        assert_eq!(named("81").unwrap(), 81);
         assert!(named("admin").is_err());
     }
 }

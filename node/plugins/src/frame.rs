@@ -57,6 +57,21 @@ impl fmt::Display for GrpcCode {
     }
 }
 
+/// Why a received message could not be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum GrpcFrameError {
+    #[error("{len} bytes are too short for a gRPC frame")]
+    TooShort { len: usize },
+    #[error("a message of {len} bytes is too long")]
+    TooLong { len: usize },
+    #[error("compressed messages are not supported")]
+    Compressed,
+    #[error("the message should have {declared} bytes and has {actual}")]
+    LengthMismatch { declared: u32, actual: usize },
+    #[error(transparent)]
+    Protobuf(#[from] prost::DecodeError),
+}
+
 /// Encodes a message as an uncompressed, length-prefixed frame.
 pub(crate) fn encode_frame(message: &impl Message) -> Bytes {
     let len = message.encoded_len();
@@ -68,29 +83,29 @@ pub(crate) fn encode_frame(message: &impl Message) -> Bytes {
 }
 
 /// Decodes a body that contains exactly one message.
-pub(crate) fn decode_frame<M: Message + Default>(mut body: Bytes) -> Result<M, String> {
+pub(crate) fn decode_frame<M: Message + Default>(mut body: Bytes) -> Result<M, GrpcFrameError> {
     if body.len() < PREFIX_BYTES {
-        return Err(format!("{} bytes are too short for a gRPC frame", body.len()));
+        return Err(GrpcFrameError::TooShort { len: body.len() });
     }
     let (compressed, len) = (body.get_u8(), body.get_u32());
     if compressed != 0 {
-        return Err("compressed messages are not supported".to_owned());
+        return Err(GrpcFrameError::Compressed);
     }
     if usize::try_from(len).ok() != Some(body.len()) {
-        return Err(format!("the message should have {len} bytes and has {}", body.len()));
+        return Err(GrpcFrameError::LengthMismatch { declared: len, actual: body.len() });
     }
-    M::decode(body).map_err(|it| it.to_string())
+    Ok(M::decode(body)?)
 }
 
 /// Decodes and removes the first message from `buffer`, if it is complete.
 pub(crate) fn next_message<M: Message + Default>(
     buffer: &mut BytesMut,
-) -> Result<Option<M>, String> {
+) -> Result<Option<M>, GrpcFrameError> {
     let Some(prefix) = buffer.get(..PREFIX_BYTES) else { return Ok(None) };
     let len = u32::from_be_bytes([prefix[1], prefix[2], prefix[3], prefix[4]]);
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     if len > MESSAGE_BYTES_MAX {
-        return Err(format!("a message of {len} bytes is too long"));
+        return Err(GrpcFrameError::TooLong { len });
     }
     match buffer.len() < PREFIX_BYTES + len {
         true => Ok(None),
@@ -130,7 +145,8 @@ mod tests {
             (&[0, 0, 0, 0, 9, 1], "should have 9 bytes and has 1"),
             (&[0, 0, 0, 0, 2, 0x0A, 9], "decode"),
         ] {
-            let error = decode_frame::<NameMessage>(Bytes::copy_from_slice(bytes)).unwrap_err();
+            let error =
+                decode_frame::<NameMessage>(Bytes::copy_from_slice(bytes)).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
@@ -150,7 +166,7 @@ mod tests {
         assert_eq!(next(&mut buffer), Ok(Some("db".to_owned())));
         assert_eq!((next(&mut buffer), buffer.len()), (Ok(None), 0));
         buffer.extend_from_slice(&[0, 0xFF, 0, 0, 0]);
-        assert!(next(&mut buffer).unwrap_err().contains("too long"));
+        assert!(next(&mut buffer).unwrap_err().to_string().contains("too long"));
     }
 
     #[test]

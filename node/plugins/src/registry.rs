@@ -16,7 +16,7 @@ use futures::future::join_all;
 use kactor_runtime::env::Env;
 use prost::Message;
 
-use crate::call::PluginClient;
+use crate::call::{GrpcCallError, PluginClient};
 
 /// Timeout for each registration call.
 pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,6 +58,8 @@ pub struct Empty {}
 pub trait PluginHandler: Send + Sync {
     /// The handler's record of a registered plugin.
     type Registered: Send + Sync;
+    /// Why the handler rejects a plugin. The plugin is sent the message.
+    type Error: std::error::Error + Send + Sync;
     /// The plugin type, such as `CSIPlugin` or `DRAPlugin`.
     const KIND: &'static str;
 
@@ -66,7 +68,18 @@ pub trait PluginHandler: Send + Sync {
         &self,
         plugin: PluginClient,
         info: &PluginInfo,
-    ) -> Result<Self::Registered, String>;
+    ) -> Result<Self::Registered, Self::Error>;
+}
+
+/// Why a plugin was not registered.
+#[derive(Debug, thiserror::Error)]
+enum RegistrationError<E> {
+    #[error(transparent)]
+    GetInfo(GrpcCallError),
+    #[error("the plugin has no name")]
+    NoName,
+    #[error(transparent)]
+    Rejected(E),
 }
 
 /// Identifies a socket file by its inode and ctime.
@@ -116,6 +129,7 @@ impl<T: PluginHandler> NodePluginRegistry<T> {
                 Ok(Some(registered)) => RegistrationState::Registered(registered),
                 Ok(None) => RegistrationState::OtherType,
                 Err(error) => {
+                    let error = error.to_string();
                     tracing::warn!(socket = %socket.display(), error, "failed to register plugin; will retry");
                     self.next_failure(&socket)
                 }
@@ -150,12 +164,15 @@ impl<T: PluginHandler> NodePluginRegistry<T> {
     }
 
     /// Returns `None` for a plugin of another type.
-    async fn register(&self, socket: &Path) -> Result<Option<T::Registered>, String> {
+    async fn register(
+        &self,
+        socket: &Path,
+    ) -> Result<Option<T::Registered>, RegistrationError<T::Error>> {
         let registration_client = PluginClient::new(self.env.clone(), socket);
         let info: PluginInfo = registration_client
             .call("/pluginregistration.Registration/GetInfo", &Empty {}, REGISTRATION_TIMEOUT)
             .await
-            .map_err(|it| it.to_string())?;
+            .map_err(RegistrationError::GetInfo)?;
         if info.kind != T::KIND {
             return Ok(None);
         }
@@ -165,10 +182,12 @@ impl<T: PluginHandler> NodePluginRegistry<T> {
         };
         let plugin = PluginClient::new(self.env.clone(), endpoint);
         let result = match info.name.is_empty() {
-            true => Err("the plugin has no name".to_owned()),
-            false => self.handler.register(plugin, &info).await,
+            true => Err(RegistrationError::NoName),
+            false => {
+                self.handler.register(plugin, &info).await.map_err(RegistrationError::Rejected)
+            }
         };
-        let error = result.as_ref().err().cloned().unwrap_or_default();
+        let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let status = RegistrationStatus { plugin_registered: result.is_ok(), error };
         let method = "/pluginregistration.Registration/NotifyRegistrationStatus";
         // The plugin is registered even if this notification fails.

@@ -56,7 +56,8 @@ impl GrpcResponse {
         request: Bytes,
         handler: impl FnOnce(Q) -> Result<A, (GrpcCode, String)>,
     ) -> Self {
-        let decoded = decode_frame(request).map_err(|it| (GrpcCode::INVALID_ARGUMENT, it));
+        let decoded =
+            decode_frame(request).map_err(|it| (GrpcCode::INVALID_ARGUMENT, it.to_string()));
         let (sender, response_stream) = Self::streaming();
         match decoded.and_then(handler) {
             Ok(it) => {

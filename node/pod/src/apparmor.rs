@@ -52,13 +52,22 @@ pub fn admit(pod: &Pod, is_enforced: impl FnOnce() -> bool) -> Result<(), Termin
     Err(TerminationReason { reason: "AppArmor".to_owned(), message: message.to_owned() })
 }
 
-pub fn apply(pod: &Pod, container: &Container, spec: &mut ContainerSpec) -> Result<(), String> {
+/// A `Localhost` profile without a name.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid empty AppArmor profile name")]
+pub struct EmptyProfileNameError;
+
+pub fn apply(
+    pod: &Pod,
+    container: &Container,
+    spec: &mut ContainerSpec,
+) -> Result<(), EmptyProfileNameError> {
     let request = requested_profile(pod, container);
     spec.security.without_apparmor = request == ProfileRequest::Unconfined;
     spec.apparmor_profile = match request {
         // Runtimes would treat an empty name as their default profile.
         ProfileRequest::Profile(AppArmorProfile::Localhost(name)) if name.trim().is_empty() => {
-            return Err("invalid empty AppArmor profile name".to_owned());
+            return Err(EmptyProfileNameError);
         }
         ProfileRequest::Profile(profile) => Some(profile),
         ProfileRequest::Unspecified | ProfileRequest::Unconfined => None,

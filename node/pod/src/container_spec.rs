@@ -182,7 +182,7 @@ pub fn container_spec(
     spec.huge_page_limits.extend(huge_pages::limits(&container.resources));
     spec.security = build_security(pod, container, &inputs.seccomp_dir);
     crate::apparmor::apply(pod, container, &mut spec)
-        .map_err(|it| spec_error("securityContext.appArmorProfile", it))?;
+        .map_err(|it| spec_error("securityContext.appArmorProfile", it.to_string()))?;
     spec.stdin = match (container.stdin, container.stdin_once) {
         (false, _) => Stdin::Closed,
         (true, false) => Stdin::Open,

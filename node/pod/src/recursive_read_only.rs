@@ -10,6 +10,16 @@ use kactor_drivers::{Features, Mount};
 use crate::container_spec::normalize_path;
 use crate::spec::{Container, RecursiveReadOnly, VolumeMount};
 
+/// A mount requires `recursiveReadOnly`, which the runtime does not support.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "failed to resolve recursive read-only mode: volume {volume:?} requested recursive read-only mode, but it is \
+     not supported by the runtime; `recursiveReadOnly: IfPossible` makes it optional"
+)]
+pub struct RecursiveReadOnlyError {
+    volume: String,
+}
+
 fn requesting_mounts(container: &Container) -> impl Iterator<Item = &VolumeMount> {
     let mounts = container.volume_mounts.iter();
     mounts.filter(|it| it.read_only && it.recursive_read_only != RecursiveReadOnly::Disabled)
@@ -25,15 +35,10 @@ pub fn resolve(
     container: &Container,
     features: Features,
     mounts: &mut [Mount],
-) -> Result<(), String> {
+) -> Result<(), RecursiveReadOnlyError> {
     for it in requesting_mounts(container) {
         if !features.recursive_read_only && it.recursive_read_only == RecursiveReadOnly::Enabled {
-            return Err(format!(
-                "failed to resolve recursive read-only mode: volume {:?} requested recursive read-only \
-                     mode, but it is not supported by the runtime; `recursiveReadOnly: IfPossible` makes it \
-                     optional",
-                it.name
-            ));
+            return Err(RecursiveReadOnlyError { volume: it.name.clone() });
         }
         let target = normalize_path(&it.mount_path);
         for mount in mounts.iter_mut().filter(|it| it.target == target && it.read_only) {
@@ -88,7 +93,9 @@ mod tests {
                     );
                     assert_eq!(mounts.map(|it| it.recursive_read_only), [is_enabled, false]);
                 }
-                (Err(reason), Err(cause)) => assert!(reason.contains(cause), "{reason}"),
+                (Err(reason), Err(cause)) => {
+                    assert!(reason.to_string().contains(cause), "{reason}")
+                }
                 (other, _) => panic!("{mode} {is_supported}: {other:?}"),
             }
         }

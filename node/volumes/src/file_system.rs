@@ -8,6 +8,8 @@ use std::path::Path;
 use kactor_json::Value;
 use serde::Deserialize;
 
+use crate::source_error::VolumeSourceError;
+
 /// The default file system type, as in the kubelet.
 const DEFAULT_FS_TYPE: &str = "ext4";
 /// The plugin directories for the mount points, under the pod's volumes directory.
@@ -53,11 +55,14 @@ pub(crate) struct RawNfs {
 impl RawNfs {
     /// Rejects a server that is not a plain hostname or address, which `mount` could parse as options or several
     /// servers.
-    pub(crate) fn into_mount(self, options: Vec<String>) -> Result<FileSystemMount, String> {
+    pub(crate) fn into_mount(
+        self,
+        options: Vec<String>,
+    ) -> Result<FileSystemMount, VolumeSourceError> {
         let Self { server, path, read_only } = self;
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || ".:-_%".contains(it);
         if server.is_empty() || server.starts_with('-') || !server.chars().all(is_allowed) {
-            return Err(format!("nfs.server: {server:?} is not a valid host"));
+            return Err(VolumeSourceError::NfsServer { server });
         }
         Ok(FileSystemMount {
             origin: MountOrigin::Nfs { server, path },
@@ -71,11 +76,12 @@ impl RawNfs {
 ///
 /// # Errors
 /// Names the field that is not safe to pass to a host command.
-pub fn from_pv(volume: &Value) -> Result<Option<FileSystemMount>, String> {
+pub fn from_pv(volume: &Value) -> Result<Option<FileSystemMount>, VolumeSourceError> {
     let spec = &volume["spec"];
     let options = mount_options(spec);
     if spec["nfs"].is_object() {
-        let nfs = RawNfs::deserialize(&spec["nfs"]).map_err(|error| format!("nfs: {error}"))?;
+        let nfs = RawNfs::deserialize(&spec["nfs"])
+            .map_err(|source| VolumeSourceError::Malformed { field: "nfs", source })?;
         return nfs.into_mount(options).map(Some);
     }
     let Some(path) = spec["local"]["path"].as_str() else { return Ok(None) };
@@ -90,11 +96,11 @@ pub(crate) fn mount_options(spec: &Value) -> Vec<String> {
 }
 
 /// Validates and defaults the `fsType` of a volume of this kind. It becomes part of the `mkfs` command name.
-pub(crate) fn fs_type(kind: &str, requested: &str) -> Result<String, String> {
+pub(crate) fn fs_type(kind: &'static str, requested: &str) -> Result<String, VolumeSourceError> {
     match requested {
         "" => Ok(DEFAULT_FS_TYPE.to_owned()),
         _ if requested.chars().all(|it| it.is_ascii_alphanumeric()) => Ok(requested.to_owned()),
-        _ => Err(format!("{kind}.fsType: {requested:?} is not a valid file system type")),
+        _ => Err(VolumeSourceError::FsType { kind, fs_type: requested.to_owned() }),
     }
 }
 
@@ -184,19 +190,19 @@ mod tests {
             let mount = from_pv(&json!({ "spec": spec })).unwrap().unwrap();
             assert_eq!(mount.arguments(Path::new("/mnt")).join("|"), expected);
         }
-        assert_eq!(from_pv(&json!({"spec": {"hostPath": {"path": "/"}}})), Ok(None));
+        assert_eq!(from_pv(&json!({"spec": {"hostPath": {"path": "/"}}})).unwrap(), None);
     }
 
     #[test]
     fn rejects_values_that_mount_could_misparse() {
         for server in ["", "-o", "a,b", "a b", "a/b", "a;b"] {
             let volume = json!({"spec": {"nfs": {"server": server, "path": "/"}}});
-            let error = from_pv(&volume).unwrap_err();
+            let error = from_pv(&volume).unwrap_err().to_string();
             assert_eq!(error, format!("nfs.server: {server:?} is not a valid host"));
         }
         let volume = json!({"spec": {"local": {"path": "/dev/sdb", "fsType": "../ext4"}}});
         assert_eq!(
-            from_pv(&volume).unwrap_err(),
+            from_pv(&volume).unwrap_err().to_string(),
             "local.fsType: \"../ext4\" is not a valid file system type"
         );
     }

@@ -10,6 +10,7 @@ use serde::Deserialize;
 
 use crate::csi::SecretReference;
 use crate::file_system::{self, FileSystemMount, MountOrigin};
+use crate::source_error::VolumeSourceError;
 use crate::volume_spec::{HostPathKind, VolumeSource};
 
 /// The attacher name of the VolumeAttachments that assign iSCSI volumes to nodes. It must equal `ISCSI_ATTACHER` in
@@ -56,14 +57,12 @@ pub(crate) struct RawLun {
 
 impl RawLun {
     /// Rejects values that `iscsiadm` could misinterpret. They also become file names.
-    pub(crate) fn validate(self) -> Result<Lun, String> {
+    pub(crate) fn validate(self) -> Result<Lun, VolumeSourceError> {
         if !self.initiator_name.is_empty() {
-            let hint =
-                "set it in /etc/iscsi/initiatorname.iscsi, or in an iscsiInterface of the host";
-            return Err(format!("iscsi.initiatorName is not supported: {hint}"));
+            return Err(VolumeSourceError::IscsiInitiatorName);
         }
         if self.chap_auth_session && self.secret_ref.is_none() {
-            return Err("iscsi.chapAuthSession needs a secretRef".to_owned());
+            return Err(VolumeSourceError::IscsiNoSecret);
         }
         let portals = std::iter::once(&self.target_portal).chain(&self.portals);
         let interface = Some(self.iscsi_interface.as_str()).filter(|it| !it.is_empty());
@@ -82,15 +81,15 @@ impl RawLun {
     }
 }
 
-fn validate_name(field: &str, text: &str) -> Result<String, String> {
+fn validate_name(field: &'static str, text: &str) -> Result<String, VolumeSourceError> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || ".:-_[]".contains(it);
     match text.is_empty() || text.starts_with(['-', '.']) || !text.chars().all(is_allowed) {
-        true => Err(format!("iscsi.{field}: {text:?} is not well formed")),
+        true => Err(VolumeSourceError::IscsiName { field, text: text.to_owned() }),
         false => Ok(text.to_owned()),
     }
 }
 
-fn normalize_portal(text: &str) -> Result<String, String> {
+fn normalize_portal(text: &str) -> Result<String, VolumeSourceError> {
     let text = validate_name("targetPortal", text)?;
     Ok(match text.matches(':').count() {
         _ if text.ends_with(']') => format!("{text}:{DEFAULT_PORT}"),
@@ -105,21 +104,19 @@ fn normalize_portal(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Names the unsupported field.
-pub fn from_pv(volume: &Value, is_claim_read_only: bool) -> Result<Option<Lun>, String> {
+pub fn from_pv(volume: &Value, is_claim_read_only: bool) -> Result<Option<Lun>, VolumeSourceError> {
     let spec = &volume["spec"];
     if !spec["iscsi"].is_object() {
         return Ok(None);
     }
-    let raw = RawLun::deserialize(&spec["iscsi"]).map_err(|error| format!("iscsi: {error}"))?;
+    let raw = RawLun::deserialize(&spec["iscsi"])
+        .map_err(|source| VolumeSourceError::Malformed { field: "iscsi", source })?;
     let mut lun = raw.validate()?;
     lun.volume = volume["metadata"]["name"].as_str().map(str::to_owned);
     lun.options = file_system::mount_options(spec);
     if spec["volumeMode"] == "Block" {
         if lun.is_read_only && !is_claim_read_only {
-            return Err(
-                "iscsi.readOnly with volumeMode Block requires persistentVolumeClaim.readOnly"
-                    .to_owned(),
-            );
+            return Err(VolumeSourceError::IscsiReadOnlyBlock);
         }
         lun.fs_type = None;
     }
@@ -163,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    fn parse_lun(mut spec: Value, is_claim_read_only: bool) -> Result<Lun, String> {
+    fn parse_lun(mut spec: Value, is_claim_read_only: bool) -> Result<Lun, VolumeSourceError> {
         for (field, default) in [("targetPortal", "192.0.2.1"), ("iqn", "iqn.2026-01.a:b")] {
             if spec["iscsi"][field].is_null() {
                 spec["iscsi"][field] = json!(default);
@@ -235,7 +232,8 @@ mod tests {
             ("readOnly", json!(true)),
         ] {
             let error = parse_lun(json!({"volumeMode": "Block", "iscsi": {field: value}}), false)
-                .unwrap_err();
+                .unwrap_err()
+                .to_string();
             assert!(error.starts_with(&format!("iscsi.{field}")), "{error}");
         }
     }

@@ -18,6 +18,7 @@ pub mod local_dir;
 pub mod ownership;
 pub mod payload;
 pub mod quota;
+pub mod source_error;
 pub mod sub_path;
 pub mod usage;
 pub mod volume_spec;

@@ -12,6 +12,7 @@ use serde::de::IgnoredAny;
 use crate::csi::{CsiSource, RawCsiSource};
 use crate::file_system::{FileSystemMount, RawNfs};
 use crate::iscsi::{Lun, RawLun};
+use crate::source_error::VolumeSourceError;
 
 /// The default mode of projected files (core/v1 defaults).
 pub const DEFAULT_MODE: u32 = 0o644;
@@ -129,12 +130,12 @@ pub struct ResourceRef {
 }
 
 /// A volume that this node does not support.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("spec.volumes[{index}] ({name}): {problem}")]
+#[derive(Debug, thiserror::Error)]
+#[error("spec.volumes[{index}] ({name}): {source}")]
 pub struct UnsupportedVolumeError {
     pub index: usize,
     pub name: String,
-    pub problem: String,
+    pub source: VolumeSourceError,
 }
 
 // The API's wire types. Only `parse` converts them to `Volume`s.
@@ -278,17 +279,15 @@ pub fn parse(volumes: &[Value]) -> Result<Vec<Volume>, UnsupportedVolumeError> {
 
 fn parse_volume(index: usize, json: &Value) -> Result<Volume, UnsupportedVolumeError> {
     let name = json["name"].as_str().unwrap_or_default().to_owned();
-    let raw: RawVolume =
-        serde_path_to_error::deserialize(json).map_err(|error| UnsupportedVolumeError {
-            index,
-            name: name.clone(),
-            problem: format!("{}: not supported by this node: {}", error.path(), error.inner()),
-        })?;
-    let reject = |problem: String| UnsupportedVolumeError { index, name: name.clone(), problem };
+    let reject = |source| UnsupportedVolumeError { index, name: name.clone(), source };
+    let raw: RawVolume = serde_path_to_error::deserialize(json).map_err(|error| {
+        let path = error.path().clone();
+        reject(VolumeSourceError::UnsupportedField { path, source: error.into_inner() })
+    })?;
     Ok(Volume { name: raw.name.clone(), source: parse_source(raw).map_err(reject)? })
 }
 
-fn parse_source(raw: RawVolume) -> Result<VolumeSource, String> {
+fn parse_source(raw: RawVolume) -> Result<VolumeSource, VolumeSourceError> {
     if let Some(it) = raw.empty_dir {
         return match it.medium.as_str() {
             "" => Ok(VolumeSource::EmptyDir { in_memory: false, size_limit: it.size_limit }),
@@ -297,7 +296,7 @@ fn parse_source(raw: RawVolume) -> Result<VolumeSource, String> {
             // The page size becomes part of the mount options.
             other => match other.strip_prefix("HugePages-").filter(|it| is_alphanumeric(it)) {
                 Some(page) => Ok(VolumeSource::HugePages { page_size: page.to_owned() }),
-                None => Err(format!("emptyDir.medium {other:?} is not supported")),
+                None => Err(VolumeSourceError::EmptyDirMedium { medium: other.to_owned() }),
             },
         };
     }
@@ -357,7 +356,7 @@ fn config_map(it: RawConfigMap) -> Projection {
     Projection::ConfigMap { name: it.name, items: it.items, optional: it.optional }
 }
 
-fn parse_projection(raw: RawSource) -> Result<Projection, String> {
+fn parse_projection(raw: RawSource) -> Result<Projection, VolumeSourceError> {
     if let Some(it) = raw.config_map {
         return Ok(config_map(it));
     }
@@ -373,7 +372,7 @@ fn parse_projection(raw: RawSource) -> Result<Projection, String> {
             expiration_seconds: it.expiration_seconds,
             path: it.path,
         }),
-        None => Err("projected.sources has an empty source".to_owned()),
+        None => Err(VolumeSourceError::EmptyProjection),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Probes of simulated containers. Results follow the container's health schedule.
 
 use async_trait::async_trait;
-use kactor_agent::ports::Prober;
+use kactor_agent::ports::{HttpHookError, Prober};
 use kactor_drivers::spec::ContainerId;
 use kactor_pod::probes::{ProbeKind, ProbeOutcome};
 use kactor_pod::spec::{Container, HttpGetAction, Probe};
@@ -49,7 +49,7 @@ impl Prober for SimProber {
         _: &Container,
         _: &HttpGetAction,
         _: Option<&str>,
-    ) -> Result<(), String> {
+    ) -> Result<(), HttpHookError> {
         Ok(())
     }
 }

@@ -22,7 +22,9 @@ use kactor_apiserver::tls::{
 };
 use kactor_apiserver::{ConnectionInfo, HttpHandler, Listener, ReplyBody};
 use kactor_kubelet::host_stats::ProcfsStats;
-use kactor_kubelet::{ClientCertificate, Kubelet, KubeletBody, KubeletDeps, KubeletPeer};
+use kactor_kubelet::{
+    ClientCertificate, Kubelet, KubeletBody, KubeletDeps, KubeletPeer, PodListError,
+};
 use kactor_protocol::{HostId, Timestamp};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
@@ -101,12 +103,12 @@ pub fn new_kubelet(
     let pods = move || {
         let (system, agent) = (system.clone(), agent.clone());
         async move {
-            let agent = system.find::<AgentActor>(&agent).ok_or("the node agent is starting")?;
+            let agent = system.find::<AgentActor>(&agent).ok_or(PodListError::Starting)?;
             let reply = agent
                 .request_sender::<ListPods>()
                 .ask(ListPods, system.deadline(LIST_PODS_TIMEOUT))
                 .await;
-            reply.map_err(|it| format!("the node agent is not responding: {it}"))
+            reply.map_err(PodListError::NoReply)
         }
         .boxed()
     };

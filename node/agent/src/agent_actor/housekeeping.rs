@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kactor_interfaces::NetworkSetupError;
+
 use crate::eviction::pressure::PressureTracker;
 use crate::images::image_gc::ImageRecords;
 use crate::node::static_pods::StaticPods;
@@ -12,7 +14,7 @@ pub struct Housekeeping {
     pub images: ImageRecords,
     pub static_pods: StaticPods,
     /// The result of configuring the pod network with the node's pod CIDR.
-    pub network_setup: Option<Result<(), String>>,
+    pub network_setup: Option<Result<(), NetworkSetupError>>,
     /// Since when a protection has been missing.
     pub unprotected_since: Option<Duration>,
     /// The last damage in the image store, and when it was found.

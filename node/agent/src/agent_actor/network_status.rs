@@ -34,7 +34,7 @@ impl AgentActor {
                 Some(crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE.to_owned())
             }
             None => self.node_state.not_ready_reason.clone(),
-            Some(Err(reason)) => Some(reason.clone()),
+            Some(Err(error)) => Some(ErrorChain(error).to_string()),
             Some(Ok(())) => self.deps.pod_network.not_ready_reason(),
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kactor_devices::pod_resources::{ActiveContainer, ActivePod, PodsProvider};
+use kactor_devices::pod_resources::{ActiveContainer, ActivePod, ActivePodsError, PodsProvider};
 use kactor_drivers::CpuSet;
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::NodeWatchKind;
@@ -35,14 +35,11 @@ pub(super) struct AgentPodsProvider {
 
 #[async_trait]
 impl PodsProvider for AgentPodsProvider {
-    async fn pods(&self) -> Result<Vec<ActivePod>, String> {
+    async fn pods(&self) -> Result<Vec<ActivePod>, ActivePodsError> {
         let agent = self.system.find::<AgentActor>(&self.agent);
-        let agent = agent.ok_or("the node agent is starting; try again")?;
+        let agent = agent.ok_or(ActivePodsError::Starting)?;
         let reply = agent.ask(ListActivePods, self.system.deadline(REPLY_TIMEOUT)).await;
-        let reply = reply.map_err(|it| format!("the node agent is not responding: {it}"))?;
-        reply.ok_or_else(|| {
-            "the node has not synced its pods from the API server yet; try again".to_owned()
-        })
+        reply.map_err(ActivePodsError::NoReply)?.ok_or(ActivePodsError::NotSynced)
     }
 
     fn cpus(&self) -> CpuSet {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kactor_model::quantity::Quantity;
+use kactor_model::quantity::{Quantity, QuantityError};
 
 use crate::eviction::eviction_resource::EvictionResource;
 
@@ -28,6 +28,39 @@ const SIGNALS: [(&str, EvictionResource); 6] = [
     ("pid.available", EvictionResource::Pids),
 ];
 
+/// An invalid value of an eviction flag.
+#[derive(Debug, thiserror::Error)]
+pub enum ThresholdError {
+    #[error("invalid entry {entry:?}: expected SIGNAL{separator}VALUE")]
+    InvalidEntry { entry: String, separator: char },
+    #[error(
+        "unknown eviction signal {name:?}; valid signals are {}",
+        SIGNALS.map(|it| it.0).join(", ")
+    )]
+    UnknownSignal { name: String },
+    #[error("{signal} is specified twice")]
+    DuplicateSignal { signal: &'static str },
+    #[error("{signal}: {source}")]
+    InvalidValue { signal: &'static str, source: ThresholdValueError },
+    #[error("eviction threshold {signal} must be positive: {text}")]
+    Zero { signal: &'static str, text: String },
+    #[error("invalid duration {text:?}: expected a value such as 90s or 1m30s")]
+    InvalidDuration { text: String },
+    #[error("grace period must be specified for the soft eviction threshold {signal}")]
+    NoGracePeriod { signal: &'static str },
+}
+
+/// An amount that is neither a quantity nor a percentage.
+#[derive(Debug, thiserror::Error)]
+pub enum ThresholdValueError {
+    #[error("invalid percentage {text}: expected 0% to 100%")]
+    Percentage { text: String },
+    #[error("{text:?}: {source}")]
+    Quantity { text: String, source: QuantityError },
+    #[error("{text} must be positive")]
+    Negative { text: String },
+}
+
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ThresholdValue {
     Units(u64),
@@ -43,17 +76,19 @@ impl ThresholdValue {
         }
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, ThresholdValueError> {
         if let Some(percent) = text.strip_suffix('%') {
             let percent = percent.parse::<f64>().ok().filter(|it| (0.0..=100.0).contains(it));
             return percent
                 .map(Self::Percent)
-                .ok_or_else(|| format!("invalid percentage {text}: expected 0% to 100%"));
+                .ok_or_else(|| ThresholdValueError::Percentage { text: text.to_owned() });
         }
-        let quantity = text.parse::<Quantity>().map_err(|reason| format!("{text:?}: {reason}"))?;
+        let quantity = text
+            .parse::<Quantity>()
+            .map_err(|source| ThresholdValueError::Quantity { text: text.to_owned(), source })?;
         u64::try_from(quantity.value())
             .map(Self::Units)
-            .map_err(|_| format!("{text} must be positive"))
+            .map_err(|_| ThresholdValueError::Negative { text: text.to_owned() })
     }
 
     /// The kubelet treats a threshold of 0% or 100% as disabled.
@@ -75,7 +110,7 @@ pub struct EvictionThreshold {
 }
 
 /// Parses `--eviction-hard`.
-pub fn parse_hard(text: &str) -> Result<Vec<EvictionThreshold>, String> {
+pub fn parse_hard(text: &str) -> Result<Vec<EvictionThreshold>, ThresholdError> {
     let mut thresholds = Vec::new();
     for (signal, resource, amount) in parse_entries(text, '<')? {
         let amount = parse_positive_value(signal, amount)?;
@@ -93,22 +128,20 @@ pub fn parse_hard(text: &str) -> Result<Vec<EvictionThreshold>, String> {
 }
 
 /// Parses `--eviction-soft` together with `--eviction-soft-grace-period`.
-pub fn parse_soft(text: &str, grace_periods: &str) -> Result<Vec<EvictionThreshold>, String> {
+pub fn parse_soft(
+    text: &str,
+    grace_periods: &str,
+) -> Result<Vec<EvictionThreshold>, ThresholdError> {
     let mut periods = BTreeMap::new();
     for (signal, _, duration) in parse_entries(grace_periods, '=')? {
-        let period = kactor_model::quantity::duration::parse(duration).ok_or_else(|| {
-            format!("invalid duration {duration:?}: expected a value such as 90s or 1m30s")
-        })?;
+        let period = kactor_model::quantity::duration::parse(duration)
+            .ok_or_else(|| ThresholdError::InvalidDuration { text: duration.to_owned() })?;
         periods.insert(signal, period);
     }
     let mut thresholds = parse_hard(text)?;
     for it in &mut thresholds {
-        let Some(grace) = periods.get(it.signal) else {
-            let signal = it.signal;
-            return Err(format!(
-                "grace period must be specified for the soft eviction threshold {signal}"
-            ));
-        };
+        let grace =
+            periods.get(it.signal).ok_or(ThresholdError::NoGracePeriod { signal: it.signal })?;
         it.grace_period = Some(*grace);
     }
     Ok(thresholds)
@@ -118,10 +151,10 @@ pub fn parse_soft(text: &str, grace_periods: &str) -> Result<Vec<EvictionThresho
 pub fn apply_minimum_reclaim(
     thresholds: &mut [EvictionThreshold],
     text: &str,
-) -> Result<(), String> {
+) -> Result<(), ThresholdError> {
     for (signal, _, amount) in parse_entries(text, '=')? {
-        let amount =
-            ThresholdValue::parse(amount).map_err(|reason| format!("{signal}: {reason}"))?;
+        let amount = ThresholdValue::parse(amount)
+            .map_err(|source| ThresholdError::InvalidValue { signal, source })?;
         for it in thresholds.iter_mut().filter(|it| it.signal == signal) {
             it.min_reclaim = Some(amount);
         }
@@ -140,18 +173,19 @@ pub fn hard_threshold(
     matching.map(|it| it.amount.resolve(capacity)).max().unwrap_or(0)
 }
 
-fn parse_positive_value(signal: &str, text: &str) -> Result<ThresholdValue, String> {
+fn parse_positive_value(
+    signal: &'static str,
+    text: &str,
+) -> Result<ThresholdValue, ThresholdError> {
     match ThresholdValue::parse(text) {
-        Ok(ThresholdValue::Units(0)) => {
-            Err(format!("eviction threshold {signal} must be positive: {text}"))
-        }
-        other => other.map_err(|reason| format!("{signal}: {reason}")),
+        Ok(ThresholdValue::Units(0)) => Err(ThresholdError::Zero { signal, text: text.to_owned() }),
+        other => other.map_err(|source| ThresholdError::InvalidValue { signal, source }),
     }
 }
 
 type SignalEntry<'a> = (&'static str, EvictionResource, &'a str);
 
-fn parse_entries(text: &str, separator: char) -> Result<Vec<SignalEntry<'_>>, String> {
+fn parse_entries(text: &str, separator: char) -> Result<Vec<SignalEntry<'_>>, ThresholdError> {
     let mut entries: Vec<SignalEntry<'_>> = Vec::new();
     if text.trim() == NONE {
         return Ok(entries);
@@ -159,16 +193,13 @@ fn parse_entries(text: &str, separator: char) -> Result<Vec<SignalEntry<'_>>, St
     for entry in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
         let (name, value) = entry
             .split_once(separator)
-            .ok_or_else(|| format!("invalid entry {entry:?}: expected SIGNAL{separator}VALUE"))?;
+            .ok_or_else(|| ThresholdError::InvalidEntry { entry: entry.to_owned(), separator })?;
         let (name, value) = (name.trim(), value.trim());
         let Some((signal, resource)) = SIGNALS.into_iter().find(|it| it.0 == name) else {
-            let valid_signals = SIGNALS.map(|it| it.0).join(", ");
-            return Err(format!(
-                "unknown eviction signal {name:?}; valid signals are {valid_signals}"
-            ));
+            return Err(ThresholdError::UnknownSignal { name: name.to_owned() });
         };
         if entries.iter().any(|it| it.0 == signal) {
-            return Err(format!("{signal} is specified twice"));
+            return Err(ThresholdError::DuplicateSignal { signal });
         }
         entries.push((signal, resource, value));
     }
@@ -182,7 +213,7 @@ mod tests {
     #[test]
     fn parses_hard_thresholds_like_kubelet() {
         let parse_signals = |text: &str| {
-            let thresholds = parse_hard(text)?;
+            let thresholds = parse_hard(text).map_err(|it| it.to_string())?;
             Ok::<_, String>(thresholds.iter().map(|it| (it.signal, it.amount)).collect::<Vec<_>>())
         };
         let default = parse_signals(EVICTION_HARD).unwrap();
@@ -235,7 +266,7 @@ mod tests {
                     assert_eq!(thresholds[0].grace_period, Some(Duration::from_secs(seconds)))
                 }
                 (Err(reason), Err(cause)) => {
-                    assert!(reason.contains(cause), "{grace_periods}: {reason}")
+                    assert!(reason.to_string().contains(cause), "{grace_periods}: {reason}")
                 }
                 (other, _) => panic!("{grace_periods}: {other:?}"),
             }

@@ -9,6 +9,7 @@ use kactor_drivers::driver::exec_sync;
 use kactor_drivers::error::DriverError;
 use kactor_drivers::spec::ContainerId;
 use kactor_drivers::status::{ContainerState, SandboxStatus};
+use kactor_interfaces::HttpHookError;
 use kactor_pod::spec::{Container, HookAction, Pod};
 use kactor_pod::state_machine::{ObservedPod, ObservedSandbox};
 
@@ -26,8 +27,8 @@ pub(crate) enum HookError {
     Driver(#[from] DriverError),
     #[error("Exec lifecycle hook {command:?} exited with {code}: {stderr}")]
     Exec { command: Vec<String>, code: i32, stderr: String },
-    #[error("{0}")]
-    Http(String),
+    #[error(transparent)]
+    Http(HttpHookError),
     #[error("the hook has no supported handler")]
     NoHandler,
     #[error("the container exited before its postStart hook finished")]

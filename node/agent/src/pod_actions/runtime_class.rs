@@ -21,8 +21,8 @@ pub(crate) enum RuntimeClassError {
     Api(#[from] ApiCallError),
     #[error("runtimeclasses.node.k8s.io \"{0}\" not found")]
     NotFound(String),
-    #[error("{0}")]
-    Unsupported(String),
+    #[error("failed to get sandbox runtime: no runtime for \"{handler}\" is configured")]
+    Unsupported { handler: String },
 }
 
 /// The handler to pass to the driver, if any.
@@ -46,18 +46,14 @@ pub(crate) async fn resolve_handler(
     let handler = class["handler"].as_str().unwrap_or_default();
     match driver.has_runtime_handlers() {
         true => Ok(Some(handler.to_owned())),
-        false => {
-            check_builtin_handler(handler).map(|()| None).map_err(RuntimeClassError::Unsupported)
-        }
+        false => check_builtin_handler(handler).map(|()| None),
     }
 }
 
-fn check_builtin_handler(handler: &str) -> Result<(), String> {
+fn check_builtin_handler(handler: &str) -> Result<(), RuntimeClassError> {
     match handler {
         "" | "runc" => Ok(()),
-        other => {
-            Err(format!("failed to get sandbox runtime: no runtime for \"{other}\" is configured"))
-        }
+        _ => Err(RuntimeClassError::Unsupported { handler: handler.to_owned() }),
     }
 }
 
@@ -67,10 +63,11 @@ mod tests {
 
     #[test]
     fn supports_only_default_handler() {
-        assert_eq!((check_builtin_handler(""), check_builtin_handler("runc")), (Ok(()), Ok(())));
+        assert!(check_builtin_handler("").is_ok() && check_builtin_handler("runc").is_ok());
         assert!(
             check_builtin_handler("kata")
                 .unwrap_err()
+                .to_string()
                 .ends_with("no runtime for \"kata\" is configured")
         );
     }

@@ -338,7 +338,7 @@ fn file_key_ref_reads_only_inside_volume() {
         });
         match (actual, expected) {
             (Ok(actual), Ok(expected)) => assert_eq!(actual, expected, "{path}"),
-            (Err(reason), Err(cause)) => assert!(reason.ends_with(cause), "{reason}"),
+            (Err(reason), Err(cause)) => assert!(reason.to_string().ends_with(cause), "{reason}"),
             (other, _) => panic!("{path}: {other:?}"),
         }
     }

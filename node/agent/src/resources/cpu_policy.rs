@@ -40,6 +40,20 @@ pub enum CpuTopologyPolicy {
     SingleNumaNode,
 }
 
+/// Settings that do not suit this host. The messages name the flags.
+#[derive(Debug, thiserror::Error)]
+pub enum CpuConfigError {
+    #[error("--reserved-cpus {reserved}: this host has no CPU {missing}; it has {host_cpus}")]
+    MissingCpus { reserved: CpuSet, missing: CpuSet, host_cpus: CpuSet },
+    #[error("--reserved-cpus {reserved} reserves all CPUs of this host; leave some for pods")]
+    AllReserved { reserved: CpuSet },
+    #[error(
+        "--cpu-manager-policy static needs --reserved-cpus (a subset of {host_cpus}); otherwise the shared pool \
+         could become empty"
+    )]
+    NoneReserved { host_cpus: CpuSet },
+}
+
 /// A pod's exclusive CPUs, by container name.
 pub type ExclusiveCpus = BTreeMap<String, CpuSet>;
 
@@ -48,26 +62,23 @@ pub fn all_cpus(assignments: &ExclusiveCpus) -> CpuSet {
 }
 
 impl CpuManagerConfig {
-    /// Validates the settings against this host. Errors name the flags.
-    pub fn validate(&self) -> Result<(), String> {
+    /// Validates the settings against this host.
+    pub fn validate(&self) -> Result<(), CpuConfigError> {
         let (host_cpus, reserved) = (self.topology.all_cpus(), &self.reserved);
         let missing = reserved.difference(&host_cpus);
         if !missing.is_empty() {
-            return Err(format!(
-                "--reserved-cpus {reserved}: this host has no CPU {missing}; it has {host_cpus}"
-            ));
+            return Err(CpuConfigError::MissingCpus {
+                reserved: reserved.clone(),
+                missing,
+                host_cpus,
+            });
         }
         if *reserved == host_cpus {
-            return Err(format!(
-                "--reserved-cpus {reserved} reserves all CPUs of this host; leave some for pods"
-            ));
+            return Err(CpuConfigError::AllReserved { reserved: host_cpus });
         }
         match self.is_static && reserved.is_empty() {
             false => Ok(()),
-            true => Err(format!(
-                "--cpu-manager-policy static needs --reserved-cpus (a subset of {host_cpus}); otherwise the \
-                     shared pool could become empty"
-            )),
+            true => Err(CpuConfigError::NoneReserved { host_cpus }),
         }
     }
 

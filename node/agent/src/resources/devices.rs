@@ -34,9 +34,14 @@ pub(crate) enum PodDeviceError {
     Plugin(#[from] DevicePluginError),
     #[error(transparent)]
     Dra(#[from] DraError),
-    /// The ResourceClaim does not exist yet, or is not for this pod.
-    #[error("{0}")]
-    ClaimUnusable(String),
+    #[error("pod claim {pod_claim:?}: ResourceClaim not created yet")]
+    ClaimNotCreated { pod_claim: String },
+    #[error("fetch ResourceClaim {name}: not found")]
+    ClaimNotFound { name: String },
+    #[error("ResourceClaim {name} was not created for Pod {pod} (Pod is not owner)")]
+    ClaimNotOwned { name: String, pod: String },
+    #[error("pod {pod} ({pod_uid}) is not allowed to use ResourceClaim {name} ({uid})")]
+    ClaimNotReserved { name: String, uid: String, pod: String, pod_uid: String },
     #[error("fetch ResourceClaim {name}: {source}")]
     FetchClaim { name: String, source: ApiCallError },
     #[error("prepare dynamic resources: {0}")]
@@ -128,12 +133,8 @@ async fn resource_claims(
     };
     let mut claims = Vec::new();
     for it in resource_claims {
-        let name = claim_name(it, &pod_object).ok_or_else(|| {
-            PodDeviceError::ClaimUnusable(format!(
-                "pod claim {:?}: ResourceClaim not created yet",
-                it.name
-            ))
-        })?;
+        let name = claim_name(it, &pod_object)
+            .ok_or_else(|| PodDeviceError::ClaimNotCreated { pod_claim: it.name.clone() })?;
         let target = ApiTarget {
             group: "resource.k8s.io".to_owned(),
             version: "v1".to_owned(),
@@ -145,10 +146,8 @@ async fn resource_claims(
         let claim = get_object(ctx.control_plane.as_ref(), target).await;
         let claim =
             claim.map_err(|source| PodDeviceError::FetchClaim { name: name.clone(), source })?;
-        let claim = claim.ok_or_else(|| {
-            PodDeviceError::ClaimUnusable(format!("fetch ResourceClaim {name}: not found"))
-        })?;
-        claims.push(check_claim(pod, it, &claim).map_err(PodDeviceError::ClaimUnusable)?);
+        let claim = claim.ok_or(PodDeviceError::ClaimNotFound { name })?;
+        claims.push(check_claim(pod, it, &claim)?);
     }
     Ok(claims)
 }
@@ -167,7 +166,7 @@ fn check_claim(
     pod: &Pod,
     pod_claim: &PodResourceClaim,
     claim: &Value,
-) -> Result<AllocatedClaim, String> {
+) -> Result<AllocatedClaim, PodDeviceError> {
     let to_string = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (meta, status) = (&claim["metadata"], &claim["status"]);
     let (name, uid, pod_meta) = (to_string(&meta["name"]), to_string(&meta["uid"]), &pod.metadata);
@@ -176,16 +175,11 @@ fn check_claim(
         list.any(|it| it["uid"] == pod_meta.uid.as_str())
     };
     if pod_claim.resource_claim_name.is_none() && !contains_pod(&meta["ownerReferences"]) {
-        return Err(format!(
-            "ResourceClaim {name} was not created for Pod {} (Pod is not owner)",
-            pod_meta.name
-        ));
+        return Err(PodDeviceError::ClaimNotOwned { name, pod: pod_meta.name.clone() });
     }
     if !contains_pod(&status["reservedFor"]) {
-        return Err(format!(
-            "pod {} ({}) is not allowed to use ResourceClaim {name} ({uid})",
-            pod_meta.name, pod_meta.uid
-        ));
+        let (pod, pod_uid) = (pod_meta.name.clone(), pod_meta.uid.clone());
+        return Err(PodDeviceError::ClaimNotReserved { name, uid, pod, pod_uid });
     }
     let results = &status["allocation"]["devices"]["results"];
     let drivers: BTreeSet<String> =
@@ -333,12 +327,12 @@ mod tests {
             uid: "cu".to_owned(),
             drivers: ["x.y".to_owned()].into(),
         };
-        assert_eq!(check_claim(&pod, named, &claim("other", "u")), Ok(expected));
+        assert_eq!(check_claim(&pod, named, &claim("other", "u")).unwrap(), expected);
         for (pod_claim, claim, error) in [
             (named, claim("u", "other"), "pod p (u) is not allowed to use ResourceClaim c (cu)"),
             (generated, claim("other", "u"), "Pod is not owner"),
         ] {
-            let message = check_claim(&pod, pod_claim, &claim).unwrap_err();
+            let message = check_claim(&pod, pod_claim, &claim).unwrap_err().to_string();
             assert!(message.contains(error), "{message}");
         }
     }

@@ -21,28 +21,38 @@ pub struct ShutdownPeriods {
     pub critical: Duration,
 }
 
+/// An invalid shutdown flag. The messages name the flag.
+#[derive(Debug, thiserror::Error)]
+pub enum ShutdownPeriodError {
+    #[error("--{flag}: invalid duration {text:?}; expected a value such as 90s or 1m30s")]
+    InvalidDuration { flag: &'static str, text: String },
+    #[error("--{flag} {text} must be 0, or from 1s to 24h")]
+    OutOfRange { flag: &'static str, text: String },
+    #[error(
+        "--shutdown-grace-period-critical-pods {critical} must not be greater than --shutdown-grace-period, which \
+         is {total}: the critical period is the last part of the total"
+    )]
+    CriticalExceedsTotal { critical: String, total: String },
+}
+
 impl ShutdownPeriods {
     /// Parses `--shutdown-grace-period` and `--shutdown-grace-period-critical-pods`. Returns `None` if graceful
-    /// shutdown is disabled. Errors name the flag.
-    pub fn parse(total_text: &str, critical: &str) -> Result<Option<Self>, String> {
-        let parse_period =
-            |flag: &str, text: &str| match kactor_model::quantity::duration::parse(text) {
-                Some(it) if it.is_zero() || (Duration::from_secs(1)..=PERIOD_MAX).contains(&it) => {
-                    Ok(it)
-                }
-                Some(_) => Err(format!("--{flag} {text} must be 0, or from 1s to 24h")),
-                None => Err(format!(
-                    "--{flag}: invalid duration {text:?}; expected a value such as 90s or 1m30s"
-                )),
-            };
+    /// shutdown is disabled.
+    pub fn parse(total_text: &str, critical: &str) -> Result<Option<Self>, ShutdownPeriodError> {
+        let parse_period = |flag, text: &str| match kactor_model::quantity::duration::parse(text) {
+            Some(it) if it.is_zero() || (Duration::from_secs(1)..=PERIOD_MAX).contains(&it) => {
+                Ok(it)
+            }
+            Some(_) => Err(ShutdownPeriodError::OutOfRange { flag, text: text.to_owned() }),
+            None => Err(ShutdownPeriodError::InvalidDuration { flag, text: text.to_owned() }),
+        };
         let total = parse_period("shutdown-grace-period", total_text)?;
         let critical_period = parse_period("shutdown-grace-period-critical-pods", critical)?;
         let regular = total.checked_sub(critical_period).ok_or_else(|| {
-            format!(
-                "--shutdown-grace-period-critical-pods {critical} must not be greater than \
-                     --shutdown-grace-period, which is {total_text}: the critical period is the last part of the \
-                     total"
-            )
+            ShutdownPeriodError::CriticalExceedsTotal {
+                critical: critical.to_owned(),
+                total: total_text.to_owned(),
+            }
         })?;
         Ok((!total.is_zero()).then_some(Self { regular, critical: critical_period }))
     }

@@ -16,7 +16,7 @@ use kactor_drivers::driver::Driver;
 use kactor_drivers::session::{AttachSpec, ExecSession, ExecSpec, OnDrop};
 use kactor_drivers::spec::{ContainerId, Stdin, Terminal};
 use kactor_drivers::status::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
-use kactor_interfaces::{LogStream, PodDialer, PodStreams, StreamSource};
+use kactor_interfaces::{Duplex, LogStream, PodDialError, PodDialer, PodStreams, StreamSource};
 use kactor_pod::spec::Metadata;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{Channels, LogOptions, OpenStream, OpenStreamError, StreamPurpose};
@@ -92,15 +92,9 @@ async fn open(ctx: &StreamOpener, request: &OpenStream) -> Result<StreamSource, 
             }
             session_or_failure(session)
         }
-        StreamPurpose::Dial { address } => ctx
-            .dialer
-            .dial(*address)
-            .await
-            .map(StreamSource::Connection)
-            .map_err(OpenStreamError::Failed),
+        StreamPurpose::Dial { address } => connection_or_failure(ctx.dialer.dial(*address).await),
         StreamPurpose::Connect { port } => {
-            let connection = ctx.dialer.connect(sandbox.netns.as_deref(), *port).await;
-            connection.map(StreamSource::Connection).map_err(OpenStreamError::Failed)
+            connection_or_failure(ctx.dialer.connect(sandbox.netns.as_deref(), *port).await)
         }
         StreamPurpose::Logs { container, options } => {
             open_logs(ctx, &sandbox, request, (container, options))
@@ -109,6 +103,14 @@ async fn open(ctx: &StreamOpener, request: &OpenStream) -> Result<StreamSource, 
             Err(OpenStreamError::Failed("the kubelet API is not a pod stream".to_owned()))
         }
     }
+}
+
+fn connection_or_failure(
+    dialed: Result<Box<dyn Duplex>, PodDialError>,
+) -> Result<StreamSource, OpenStreamError> {
+    dialed
+        .map(StreamSource::Connection)
+        .map_err(|it| OpenStreamError::Failed(ErrorChain(&it).to_string()))
 }
 
 /// Fails the HTTP upgrade only if the container is missing or not running. Any other failure is returned as a session

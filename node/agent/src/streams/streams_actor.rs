@@ -21,7 +21,7 @@ use kactor_protocol::node::{
 use kactor_protocol::{ActorAddress, ActorName, ErrorChain, HostId, Incarnation};
 use kactor_runtime::prelude::*;
 use kactor_runtime::window::{CHUNKS_MAX, SendWindow, chunk_cost};
-use kactor_runtime::{MessageOrigin, PeerDown};
+use kactor_runtime::{MessageOrigin, PeerDown, TooManyWatches};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 
@@ -68,6 +68,17 @@ pub struct StreamRoutes {
     pub local: Option<ControlRecipients>,
 }
 
+/// Why there is no route back to the opener of a stream.
+#[derive(Debug, thiserror::Error)]
+enum ReturnRouteError {
+    #[error("this host has no control plane")]
+    NoControlPlane,
+    #[error("the node is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Watch(#[from] TooManyWatches),
+}
+
 pub struct NodeStreamsActor {
     routes: StreamRoutes,
     pod_streams: Arc<dyn PodStreams>,
@@ -109,19 +120,18 @@ impl NodeStreamsActor {
     fn return_route(
         &mut self,
         origin: &MessageOrigin,
-    ) -> Result<(ControlRecipients, Option<HostId>), String> {
+    ) -> Result<(ControlRecipients, Option<HostId>), ReturnRouteError> {
         let host = match origin {
             MessageOrigin::Local(_) => {
                 let local = self.routes.local.clone();
-                return Ok((local.ok_or("this host has no control plane")?, None));
+                return Ok((local.ok_or(ReturnRouteError::NoControlPlane)?, None));
             }
             MessageOrigin::Peer { host, .. } => host,
         };
         let system = &self.routes.system;
         if !self.watched.contains(host) {
-            let self_ref = system.find::<Self>(NAME).ok_or("the node is stopping")?;
-            let watched = system.watch_peer(host.clone(), self_ref.recipient::<PeerDown>());
-            watched.map_err(|it| it.to_string())?;
+            let self_ref = system.find::<Self>(NAME).ok_or(ReturnRouteError::Stopping)?;
+            system.watch_peer(host.clone(), self_ref.recipient::<PeerDown>())?;
             self.watched.insert(host.clone());
         }
         Ok((ControlRecipients::remote(system, host), Some(host.clone())))
@@ -348,7 +358,7 @@ impl Handler<Ask<OpenStream>> for NodeStreamsActor {
         }
         let route = match self.return_route(&ask.trace_context.from) {
             Ok(route) => route,
-            Err(reason) => return ask.reply.reply(Err(OpenStreamError::Failed(reason))),
+            Err(error) => return ask.reply.reply(Err(OpenStreamError::Failed(error.to_string()))),
         };
         let (pod_streams, reply) = (self.pod_streams.clone(), ask.reply);
         let kubelet = self.kubelet.clone();

@@ -19,7 +19,7 @@ use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
 use crate::api::{ApiCallError, core_target, get_namespaced, get_object};
 use crate::volumes::VolumeContext;
-use crate::volumes::error::PodVolumeError;
+use crate::volumes::error::{PodVolumeError, UnusableVolumeError};
 use crate::volumes::pvc::is_read_only_pvc;
 
 /// How long one attempt waits for a volume to be attached, and the poll interval.
@@ -192,10 +192,8 @@ impl CsiMounter<'_> {
         if settings.modes.iter().any(|it| it == mode) {
             return Ok(());
         }
-        let (driver, modes) = (&self.csi.driver, &settings.modes);
-        Err(PodVolumeError::Unusable(format!(
-            "volume mode \"{mode}\" not supported by driver {driver} (only supports {modes:?})"
-        )))
+        let (driver, modes) = (self.csi.driver.clone(), settings.modes.clone());
+        Err(UnusableVolumeError::LifecycleMode { mode: mode.to_owned(), driver, modes }.into())
     }
 
     /// Builds the parts of the request that need no API calls.
@@ -334,24 +332,19 @@ async fn wait_for_attach(
         if is_attached && is_in_use {
             return Ok(string_map(&status["attachmentMetadata"]));
         }
-        if let Some(reason) = status["attachError"]["message"].as_str() {
-            return Err(PodVolumeError::Unusable(reason.to_owned()));
+        if let Some(message) = status["attachError"]["message"].as_str() {
+            return Err(UnusableVolumeError::AttachFailed { message: message.to_owned() }.into());
         }
         if ctx.env.monotonic() >= deadline {
-            if is_attached {
-                return Err(PodVolumeError::Unusable(format!(
-                    "volume {volume} not attached according to node status"
-                )));
-            }
-            if driver == iscsi::ATTACHER {
-                let hint = "`kubectl get volumeattachments` shows which node uses it";
-                return Err(PodVolumeError::Unusable(format!(
-                    "volume {handle} has no VolumeAttachment for this node: {hint}"
-                )));
-            }
-            return Err(PodVolumeError::Unusable(format!(
-                "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
-            )));
+            let (driver, handle) = (driver.to_owned(), handle.to_owned());
+            let error = if is_attached {
+                UnusableVolumeError::NotInNodeStatus { volume }
+            } else if driver == iscsi::ATTACHER {
+                UnusableVolumeError::NoAttachment { handle }
+            } else {
+                UnusableVolumeError::AttachTimeout { driver, handle }
+            };
+            return Err(error.into());
         }
         ctx.env.sleep(ATTACH_POLL_INTERVAL).await;
     }
@@ -367,8 +360,10 @@ async fn read_secret(
         namespace.as_deref().filter(|it| !it.is_empty()).unwrap_or(&pod.metadata.namespace);
     let secret =
         get_object(ctx.control_plane.as_ref(), core_target("secrets", namespace, name)).await?;
-    let secret = secret
-        .ok_or_else(|| PodVolumeError::Unusable(format!("secret {namespace}/{name} not found")))?;
+    let secret = secret.ok_or_else(|| UnusableVolumeError::SecretNotFound {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+    })?;
     let to_string = |it: Vec<u8>| String::from_utf8_lossy(&it).into_owned();
     Ok(secret_entries(&secret).into_iter().map(|(key, value)| (key, to_string(value))).collect())
 }

@@ -2,6 +2,7 @@
 
 use kactor_csi::CsiError;
 use kactor_volumes::content::ContentError;
+use kactor_volumes::source_error::VolumeSourceError;
 use kactor_volumes::volume_spec::UnsupportedVolumeError;
 
 use crate::api::ApiCallError;
@@ -23,9 +24,8 @@ pub(crate) enum PodVolumeError {
     Unsupported(#[from] UnsupportedVolumeError),
     #[error(transparent)]
     Content(#[from] ContentError),
-    /// The volume's API objects are missing, or do not allow this use yet.
-    #[error("{0}")]
-    Unusable(String),
+    #[error(transparent)]
+    Unusable(#[from] UnusableVolumeError),
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
     SetUp { volume: String, source: Box<PodVolumeError> },
     /// `claim` is `NAMESPACE/NAME`.
@@ -37,4 +37,58 @@ impl PodVolumeError {
     pub fn set_up(volume: &str, source: impl Into<Self>) -> Self {
         Self::SetUp { volume: volume.to_owned(), source: Box::new(source.into()) }
     }
+}
+
+/// The volume's API objects are missing, or do not allow this use yet.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UnusableVolumeError {
+    #[error("persistentvolumeclaim \"{name}\" not found")]
+    PvcNotFound { name: String },
+    #[error("the PVC was not created for the pod (pod is not owner)")]
+    PvcNotOwned,
+    #[error("PVC is not bound")]
+    PvcNotBound,
+    #[error("the PVC was modified while its capacity was being updated")]
+    PvcModified,
+    #[error("persistentvolume \"{name}\" not found")]
+    PvNotFound { name: String },
+    #[error("persistentvolume \"{name}\": {source}")]
+    PvUnsupported { name: String, source: PvSourceError },
+    #[error("secret {namespace}/{name} not found")]
+    SecretNotFound { namespace: String, name: String },
+    #[error("volume mode \"{mode}\" not supported by driver {driver} (only supports {modes:?})")]
+    LifecycleMode { mode: String, driver: String, modes: Vec<String> },
+    /// `message` is the VolumeAttachment's `attachError`.
+    #[error("{message}")]
+    AttachFailed { message: String },
+    #[error("volume {volume} not attached according to node status")]
+    NotInNodeStatus { volume: String },
+    #[error(
+        "volume {handle} has no VolumeAttachment for this node: `kubectl get volumeattachments` shows which node \
+         uses it"
+    )]
+    NoAttachment { handle: String },
+    #[error(
+        "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
+    )]
+    AttachTimeout { driver: String, handle: String },
+}
+
+/// Why this node cannot use a PersistentVolume as the pod requests.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PvSourceError {
+    #[error(transparent)]
+    Invalid(#[from] VolumeSourceError),
+    #[error("has volumeMode {mode}, but is specified in {field}")]
+    VolumeModeMismatch { mode: &'static str, field: &'static str },
+    #[error("volumeMode Block is supported only for csi, iscsi and local volumes")]
+    BlockUnsupported,
+    #[error("mountOptions are not supported for this volume type")]
+    MountOptionsUnsupported,
+    #[error("its directory is on node \"{node}\", not on this node")]
+    OnOtherNode { node: String },
+    #[error(
+        "unsupported volume type {kind}; supported types are csi, hostPath, iscsi, local and nfs"
+    )]
+    UnsupportedType { kind: String },
 }

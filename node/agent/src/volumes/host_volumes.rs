@@ -30,6 +30,7 @@ use kactor_volumes::{local_dir, payload, usage};
 use self::iscsi::IscsiInitiator;
 use crate::volumes::backend::{KUBELET_DIR, NestedMount, VolumeBackend, VolumeBackendError};
 
+mod command;
 mod file_systems;
 mod iscsi;
 mod log_links;
@@ -261,10 +262,7 @@ impl VolumeBackend for HostVolumes {
     }
 
     async fn mark_lun_in_use(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeBackendError> {
-        self.initiator()?
-            .mark_in_use(pod_uid, volume)
-            .await
-            .map_err(|reason| VolumeBackendError { message: reason })
+        self.initiator()?.mark_in_use(pod_uid, volume).await.map_err(|it| to_failure(&it))
     }
 
     async fn iscsi_login(
@@ -273,10 +271,7 @@ impl VolumeBackend for HostVolumes {
         lun: &Lun,
         secret: &BTreeMap<String, String>,
     ) -> Result<PathBuf, VolumeBackendError> {
-        self.initiator()?
-            .log_in(pod_uid, lun, secret)
-            .await
-            .map_err(|reason| VolumeBackendError { message: reason })
+        self.initiator()?.log_in(pod_uid, lun, secret).await.map_err(|it| to_failure(&it))
     }
 
     fn iscsi_pods(&self) -> BTreeSet<String> {
@@ -309,7 +304,7 @@ impl VolumeBackend for HostVolumes {
         })
         .await?;
         let Some(initiator) = &self.initiator else { return Ok(()) };
-        initiator.log_out(pod_uid).await.map_err(|reason| VolumeBackendError { message: reason })
+        initiator.log_out(pod_uid).await.map_err(|it| to_failure(&it))
     }
 
     async fn write_file(

@@ -18,7 +18,7 @@ use crate::api::{ApiCallError, core_target};
 use crate::node::object_event::build_event;
 use crate::volumes::VolumeContext;
 use crate::volumes::csi::{patch_pvc_capacity, pending_expansion};
-use crate::volumes::error::PodVolumeError;
+use crate::volumes::error::{PodVolumeError, UnusableVolumeError};
 
 #[derive(Debug, Default)]
 pub struct QuotaTracker(Mutex<QuotaState>);
@@ -146,9 +146,7 @@ pub(crate) async fn expand(ctx: &VolumeContext, volume: &Value) -> Result<(), Po
         || update_pvc_capacity(ctx, &claim, volume).await?
     {
         true => Ok(()),
-        false => Err(PodVolumeError::Unusable(
-            "the PVC was modified while its capacity was being updated".to_owned(),
-        )),
+        false => Err(UnusableVolumeError::PvcModified.into()),
     }
 }
 

@@ -9,12 +9,13 @@ use kactor_json::Value;
 use kactor_model::well_known::PROVISIONED_BY_ANNOTATION;
 use kactor_pod::spec::Pod;
 use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
+use kactor_volumes::source_error::VolumeSourceError;
 use kactor_volumes::volume_spec::{HostPathKind, Volume, VolumeSource};
 use kactor_volumes::{csi, file_system, iscsi};
 
 use crate::api::{get_namespaced, get_object};
 use crate::volumes::VolumeContext;
-use crate::volumes::error::PodVolumeError;
+use crate::volumes::error::{PodVolumeError, PvSourceError, UnusableVolumeError};
 use crate::volumes::local_volume_quota::ClaimedVolume;
 use crate::volumes::local_volumes::volume_target;
 
@@ -59,7 +60,7 @@ pub(crate) async fn resolve_all(
         };
         let (claim, pv) = get_pvc_and_pv(ctx, pod, &name, is_ephemeral).await.map_err(failed)?;
         volume.source = source_for(pod, &volume_name, &pv, &ctx.config.node_name)
-            .map_err(|it| failed(PodVolumeError::Unusable(it)))?;
+            .map_err(|it| failed(it.into()))?;
         sources.insert(volume_name.clone(), volume.source.clone());
         if matches!(volume.source, VolumeSource::LocalDir { .. }) {
             local_volumes.push(ClaimedVolume { volume_name, claim, volume: pv });
@@ -86,25 +87,18 @@ async fn get_pvc_and_pv(
 ) -> Result<(Value, Value), PodVolumeError> {
     let claim =
         get_namespaced(ctx.control_plane.as_ref(), pod, "persistentvolumeclaims", name).await?;
-    let claim = claim.ok_or_else(|| {
-        PodVolumeError::Unusable(format!("persistentvolumeclaim \"{name}\" not found"))
-    })?;
+    let claim = claim.ok_or_else(|| UnusableVolumeError::PvcNotFound { name: name.to_owned() })?;
     if is_ephemeral && !is_owned(&claim, &pod.metadata.uid) {
-        return Err(PodVolumeError::Unusable(
-            "the PVC was not created for the pod (pod is not owner)".to_owned(),
-        ));
+        return Err(UnusableVolumeError::PvcNotOwned.into());
     }
-    let unbound = || PodVolumeError::Unusable("PVC is not bound".to_owned());
     let volume = claim["spec"]["volumeName"].as_str().filter(|it| !it.is_empty());
-    let volume = volume.ok_or_else(unbound)?;
+    let volume = volume.ok_or(UnusableVolumeError::PvcNotBound)?;
     let pv = get_object(ctx.control_plane.as_ref(), volume_target(volume)).await?;
-    let pv = pv.ok_or_else(|| {
-        PodVolumeError::Unusable(format!("persistentvolume \"{volume}\" not found"))
-    })?;
+    let pv = pv.ok_or_else(|| UnusableVolumeError::PvNotFound { name: volume.to_owned() })?;
     // Check that the PV and the PVC reference each other instead of checking the PVC's phase, because `Bound` may be
     // written after the pod arrives.
     if pv["spec"]["claimRef"]["uid"] != claim["metadata"]["uid"] {
-        return Err(unbound());
+        return Err(UnusableVolumeError::PvcNotBound.into());
     }
     Ok((claim, pv))
 }
@@ -114,7 +108,7 @@ fn source_for(
     volume_name: &str,
     volume: &Value,
     node: &str,
-) -> Result<VolumeSource, String> {
+) -> Result<VolumeSource, UnusableVolumeError> {
     let source = check_volume_mode(pod, volume_name, volume).and_then(|()| {
         match iscsi::from_pv(volume, is_read_only_pvc(pod, volume_name))? {
             Some(lun) => Ok(VolumeSource::Iscsi(Box::new(lun))),
@@ -122,7 +116,7 @@ fn source_for(
         }
     });
     let name = volume["metadata"]["name"].as_str().unwrap_or_default();
-    source.map_err(|reason| format!("persistentvolume \"{name}\": {reason}"))
+    source.map_err(|source| UnusableVolumeError::PvUnsupported { name: name.to_owned(), source })
 }
 
 pub(crate) fn is_read_only_pvc(pod: &Pod, volume_name: &str) -> bool {
@@ -131,7 +125,7 @@ pub(crate) fn is_read_only_pvc(pod: &Pod, volume_name: &str) -> bool {
 }
 
 /// Checks that Filesystem volumes are used in `volumeMounts` and Block volumes in `volumeDevices`.
-fn check_volume_mode(pod: &Pod, volume_name: &str, volume: &Value) -> Result<(), String> {
+fn check_volume_mode(pod: &Pod, volume_name: &str, volume: &Value) -> Result<(), PvSourceError> {
     let mut containers = pod.spec.all_containers();
     let (mode, field, is_mismatch) = match is_block(volume) {
         true => {
@@ -146,7 +140,7 @@ fn check_volume_mode(pod: &Pod, volume_name: &str, volume: &Value) -> Result<(),
         }
     };
     match is_mismatch {
-        true => Err(format!("has volumeMode {mode}, but is specified in {field}")),
+        true => Err(PvSourceError::VolumeModeMismatch { mode, field }),
         false => Ok(()),
     }
 }
@@ -161,15 +155,14 @@ fn is_owned(claim: &Value, pod_uid: &str) -> bool {
 }
 
 /// Converts a PersistentVolume to its volume source on this node.
-fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, String> {
+fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, PvSourceError> {
     let (meta, spec) = (&volume["metadata"], &volume["spec"]);
     if let Some(source) = csi::from_pv(volume) {
         return Ok(VolumeSource::Csi(Box::new(source)));
     }
     if is_block(volume) {
         let disk = spec["local"]["path"].as_str().map(str::to_owned);
-        let path =
-            disk.ok_or("volumeMode Block is supported only for csi, iscsi and local volumes")?;
+        let path = disk.ok_or(PvSourceError::BlockUnsupported)?;
         return Ok(VolumeSource::HostPath { path, kind: HostPathKind::BlockDevice });
     }
     let is_local_dir = meta["annotations"][PROVISIONED_BY_ANNOTATION] == LOCAL_PV_PROVISIONER;
@@ -177,19 +170,19 @@ fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, String> {
         return Ok(VolumeSource::FileSystem(Box::new(mount)));
     }
     if spec["mountOptions"].as_array().is_some_and(|it| !it.is_empty()) {
-        return Err("mountOptions are not supported for this volume type".to_owned());
+        return Err(PvSourceError::MountOptionsUnsupported);
     }
     if is_local_dir {
         let owner_node = meta["labels"][LOCAL_PV_NODE_LABEL].as_str().unwrap_or_default();
         if owner_node != node {
-            return Err(format!("its directory is on node \"{owner_node}\", not on this node"));
+            return Err(PvSourceError::OnOtherNode { node: owner_node.to_owned() });
         }
         let volume = meta["name"].as_str().unwrap_or_default().to_owned();
         return Ok(VolumeSource::LocalDir { volume });
     }
     if let Some(path) = spec["hostPath"]["path"].as_str() {
         let kind: Option<HostPathKind> = kactor_json::from_value(spec["hostPath"]["type"].clone())
-            .map_err(|error| format!("hostPath.type: {error}"))?;
+            .map_err(|source| VolumeSourceError::Malformed { field: "hostPath.type", source })?;
         return Ok(VolumeSource::HostPath {
             path: path.to_owned(),
             kind: kind.unwrap_or_default(),
@@ -200,9 +193,7 @@ fn pv_source(volume: &Value, node: &str) -> Result<VolumeSource, String> {
         .map(|it| it.as_str())
         .find(|it| !NON_SOURCE_FIELDS.contains(it))
         .unwrap_or("unknown");
-    Err(format!(
-        "unsupported volume type {kind}; supported types are csi, hostPath, iscsi, local and nfs"
-    ))
+    Err(PvSourceError::UnsupportedType { kind: kind.to_owned() })
 }
 
 #[cfg(test)]
@@ -252,7 +243,11 @@ mod tests {
                 Err("mountOptions are not supported for this volume type"),
             ),
         ] {
-            assert_eq!(pv_source(&volume, "n1"), expected.map_err(str::to_owned), "{volume}");
+            assert_eq!(
+                pv_source(&volume, "n1").map_err(|it| it.to_string()),
+                expected.map_err(str::to_owned),
+                "{volume}"
+            );
         }
         for source_spec in
             [json!({"local": {"path": "/disk"}}), json!({"nfs": {"path": "/", "server": "s"}})]
@@ -282,7 +277,7 @@ mod tests {
         ] {
             let volume = json!({"spec": {"volumeMode": mode}});
             assert_eq!(
-                check_volume_mode(&pod, volume_name, &volume),
+                check_volume_mode(&pod, volume_name, &volume).map_err(|it| it.to_string()),
                 expected.map_err(str::to_owned),
                 "{volume_name} {mode}"
             );

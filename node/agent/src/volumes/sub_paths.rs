@@ -16,28 +16,44 @@ use crate::volumes::backend::VolumeBackend;
 /// Linux's maximum path length (PATH_MAX).
 const PATH_BYTES_MAX: usize = 4096;
 
+/// Why a subPath could not be mounted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SubPathError {
+    #[error("error SubPath `{path}` must not be an absolute path")]
+    Absolute { path: String },
+    #[error("unable to provision SubPath `{path}`: must not contain '..'")]
+    ParentDir { path: String },
+    #[error("subPathExpr is too long: a path has at most {PATH_BYTES_MAX} bytes")]
+    TooLong,
+    #[error("missing value for {}", names.join(", "))]
+    MissingVariables { names: Vec<String> },
+    /// Has no source, because the cause may reveal details of the host.
+    #[error("failed to prepare subPath for volumeMount \"{volume}\" of container \"{container}\"")]
+    Bind { volume: String, container: String },
+}
+
 /// Returns a mount's validated subPath, or `None` if it mounts the entire volume.
 fn resolve_sub_path(
     mount: &VolumeMount,
     env: &BTreeMap<&str, &str>,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, SubPathError> {
     let path = match (mount.sub_path.is_empty(), mount.sub_path_expr.is_empty()) {
         (true, true) => return Ok(None),
         (false, _) => mount.sub_path.clone(),
         (true, false) => expand_sub_path(&mount.sub_path_expr, env)?,
     };
     if path.starts_with('/') {
-        return Err(format!("error SubPath `{path}` must not be an absolute path"));
+        return Err(SubPathError::Absolute { path });
     }
     if path.split('/').any(|it| it == "..") {
-        return Err(format!("unable to provision SubPath `{path}`: must not contain '..'"));
+        return Err(SubPathError::ParentDir { path });
     }
     Ok(Some(path))
 }
 
 /// Expands a `subPathExpr`. Every variable must have a value; otherwise a directory literally named `$(POD)` would be
 /// created.
-fn expand_sub_path(text: &str, env: &BTreeMap<&str, &str>) -> Result<String, String> {
+fn expand_sub_path(text: &str, env: &BTreeMap<&str, &str>) -> Result<String, SubPathError> {
     let mut missing = BTreeSet::new();
     let path = expand(text, PATH_BYTES_MAX, |name| {
         let value = env.get(name).copied().filter(|it| !it.is_empty());
@@ -46,13 +62,11 @@ fn expand_sub_path(text: &str, env: &BTreeMap<&str, &str>) -> Result<String, Str
         }
         value
     });
-    let path = path.ok_or_else(|| {
-        format!("subPathExpr is too long: a path has at most {PATH_BYTES_MAX} bytes")
-    })?;
+    let path = path.ok_or(SubPathError::TooLong)?;
     if missing.is_empty() {
         Ok(path)
     } else {
-        Err(format!("missing value for {}", Vec::from_iter(missing).join(", ")))
+        Err(SubPathError::MissingVariables { names: Vec::from_iter(missing) })
     }
 }
 
@@ -64,7 +78,7 @@ pub async fn prepare(
     container: &Container,
     volume_dirs: &BTreeMap<String, PathBuf>,
     env: &[(String, String)],
-) -> Result<BTreeMap<usize, PathBuf>, String> {
+) -> Result<BTreeMap<usize, PathBuf>, SubPathError> {
     let mut host_paths = BTreeMap::new();
     let env = index_by_name(env);
     for (index, mount) in container.volume_mounts.iter().enumerate() {
@@ -75,14 +89,12 @@ pub async fn prepare(
             continue;
         };
         let (volume, container) = (mount.name.clone(), container.name.clone());
-        let message = format!(
-            "failed to prepare subPath for volumeMount \"{volume}\" of container \"{container}\""
-        );
+        let failure = SubPathError::Bind { volume: volume.clone(), container: container.clone() };
         let sub_path =
             SubPath { volume, volume_dir: dir.clone(), path: path.into(), container, index };
         let bound = volumes.bind_sub_path(&pod.metadata.uid, sub_path).await.map_err(|error| {
-            tracing::warn!(pod = pod.metadata.name, error = %ErrorChain(&error), "{message}");
-            message
+            tracing::warn!(pod = pod.metadata.name, error = %ErrorChain(&error), "{failure}");
+            failure
         });
         host_paths.insert(index, bound?);
     }
@@ -116,7 +128,7 @@ mod tests {
                 "subPathExpr is too long: a path has at most 4096 bytes",
             ),
         ] {
-            assert_eq!(resolve(fields).unwrap_err(), message);
+            assert_eq!(resolve(fields).unwrap_err().to_string(), message);
         }
     }
 }

@@ -8,7 +8,7 @@ use kactor_devices::pod_resources::messages::{
     AllocatableResourcesResponse, ContainerDevices, GetPodResourcesRequest,
     GetPodResourcesResponse, ListPodResourcesResponse,
 };
-use kactor_devices::pod_resources::{ActiveContainer, ActivePod, PodsProvider};
+use kactor_devices::pod_resources::{ActiveContainer, ActivePod, ActivePodsError, PodsProvider};
 use kactor_drivers::CpuSet;
 use kactor_plugins::PluginClient;
 use kactor_runtime::env::Executor;
@@ -18,11 +18,11 @@ use super::*;
 const LIST: &str = "/v1.PodResourcesLister/List";
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-struct FixedPods(Result<Vec<ActivePod>, String>);
+struct FixedPods(Result<Vec<ActivePod>, ActivePodsError>);
 
 #[async_trait]
 impl PodsProvider for FixedPods {
-    async fn pods(&self) -> Result<Vec<ActivePod>, String> {
+    async fn pods(&self) -> Result<Vec<ActivePod>, ActivePodsError> {
         self.0.clone()
     }
 
@@ -123,9 +123,10 @@ fn lists_devices_cpus_and_claims_of_each_container() {
 #[test]
 fn returns_error_when_pods_are_unknown() {
     run(|env, root| async move {
-        let (_, client) = start_server(&env, &root, FixedPods(Err("not yet".to_owned()))).await;
+        let (_, client) =
+            start_server(&env, &root, FixedPods(Err(ActivePodsError::NotSynced))).await;
         for (method, cause) in
-            [(LIST, "not yet"), ("/v1alpha1.PodResourcesLister/List", "unknown method")]
+            [(LIST, "has not synced"), ("/v1alpha1.PodResourcesLister/List", "unknown method")]
         {
             let error = client
                 .call::<Empty>(method, &Empty {}, CALL_TIMEOUT)

@@ -36,7 +36,8 @@ fn invalid_object_is_removed_and_named_in_error() {
     let good = json!({"spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 80}]}});
     let bad = json!({"spec": {"ports": [{"port": 80, "protocol": "QUIC"}]}});
     cache.apply_change(NodeWatchKind::Services, name("a"), Some(&good)).unwrap();
-    let error = cache.apply_change(NodeWatchKind::Services, name("a"), Some(&bad)).unwrap_err();
+    let error =
+        cache.apply_change(NodeWatchKind::Services, name("a"), Some(&bad)).unwrap_err().to_string();
     assert_eq!(error, "default/a: unknown protocol `QUIC`");
     assert_eq!(cache.services().count(), 0);
 }

@@ -2,7 +2,7 @@
 //!
 //! No IO. See "Dynamic Plugin specific fields" in CONVENTIONS.md of containernetworking/cni.
 
-use kactor_interfaces::{PodNetworkRequest, PortMapping};
+use kactor_interfaces::{NetworkAnnotationError, PodNetworkRequest, PortMapping};
 use kactor_json::{Map, Value, json};
 
 pub const PORT_MAPPINGS: &str = "portMappings";
@@ -10,7 +10,7 @@ pub const PORT_MAPPINGS: &str = "portMappings";
 const BURST_BITS: u64 = u32::MAX as u64;
 
 /// Returns the arguments by capability, omitting those that the pod does not need.
-pub fn build(request: &PodNetworkRequest) -> Result<Map, String> {
+pub fn build(request: &PodNetworkRequest) -> Result<Map, NetworkAnnotationError> {
     let mut out = Map::new();
     let ports: Vec<Value> = request.ports.iter().map(port_mapping).collect();
     if !ports.is_empty() {

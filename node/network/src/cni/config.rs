@@ -2,8 +2,11 @@
 //!
 //! No IO. As in containerd, the first file in lexical order is used. An invalid file is an error and is not skipped.
 
+use std::io;
+use std::path::PathBuf;
+
 use kactor_json::{Map, Value};
-use kactor_protocol::text_encoding;
+use kactor_protocol::text_encoding::{self, TextEncodingError};
 use serde::{Deserialize, Serialize};
 
 /// Supported CNI specification versions, oldest first.
@@ -36,16 +39,31 @@ pub enum PolicyLimitation {
     UnfilteredBridge,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum CniConfigError {
-    #[error("failed to load the configuration: {reason}")]
-    Unreadable { reason: String },
+    #[error("failed to load the configuration: {0}")]
+    Unreadable(#[from] CniLoadError),
     #[error("missing field {field}")]
     Missing { field: &'static str },
     #[error("cniVersion {version} is not supported; use one from {} to {}", VERSIONS[0], VERSIONS[6])]
     UnsupportedVersion { version: String },
     #[error("invalid plugin type {kind:?}")]
     InvalidType { kind: String },
+}
+
+/// A configuration file that cannot be read as JSON of the expected shape.
+#[derive(Debug, thiserror::Error)]
+pub enum CniLoadError {
+    #[error(transparent)]
+    Encoding(#[from] TextEncodingError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("plugins: {0}")]
+    PluginList(#[source] serde_json::Error),
+    #[error("{}: {source}", file.display())]
+    ReadPluginFile { file: PathBuf, source: io::Error },
+    #[error("a file in {network}/: {source}")]
+    InvalidPluginFile { network: String, source: Box<CniLoadError> },
 }
 
 /// A CNI network configuration.
@@ -64,9 +82,8 @@ pub fn select_file(names: &[String]) -> Option<&String> {
     names.iter().filter(|name| EXTENSIONS.iter().any(|it| name.ends_with(*it))).min()
 }
 
-fn parse_object(file: &[u8]) -> Result<Map, String> {
-    let text = text_encoding::decode(file).map_err(|it| it.to_string())?;
-    serde_json::from_str(&text).map_err(|it| it.to_string())
+fn parse_object(file: &[u8]) -> Result<Map, CniLoadError> {
+    Ok(serde_json::from_str(&text_encoding::decode(file)?)?)
 }
 
 impl CniConfig {
@@ -79,10 +96,9 @@ impl CniConfig {
     /// network name.
     pub fn parse_with(
         text: &[u8],
-        read_dir: impl FnOnce(&str) -> Result<Vec<Vec<u8>>, String>,
+        read_dir: impl FnOnce(&str) -> Result<Vec<Vec<u8>>, CniLoadError>,
     ) -> Result<Self, CniConfigError> {
-        let unreadable = |reason: String| CniConfigError::Unreadable { reason };
-        let fields = parse_object(text).map_err(unreadable)?;
+        let fields = parse_object(text)?;
         let name = fields.get("name").and_then(Value::as_str).filter(|it| !it.is_empty());
         let name = name.ok_or(CniConfigError::Missing { field: "name" })?;
         let is_single = fields.contains_key("type") && !fields.contains_key("plugins");
@@ -90,12 +106,15 @@ impl CniConfig {
             None if is_single => vec![fields.clone()],
             None => Vec::new(),
             Some(list) => kactor_json::from_value::<Vec<Map>>(list.clone())
-                .map_err(|it| unreadable(format!("plugins: {it}")))?,
+                .map_err(CniLoadError::PluginList)?,
         };
         if !is_single && !is_true(&fields, "loadOnlyInlinedPlugins") {
-            for text in read_dir(name).map_err(unreadable)? {
-                let plugin = parse_object(&text);
-                plugins.push(plugin.map_err(|it| unreadable(format!("a file in {name}/: {it}")))?);
+            for text in read_dir(name)? {
+                let invalid = |it| CniLoadError::InvalidPluginFile {
+                    network: name.to_owned(),
+                    source: Box::new(it),
+                };
+                plugins.push(parse_object(&text).map_err(invalid)?);
             }
         }
         if plugins.is_empty() {

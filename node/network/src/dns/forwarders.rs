@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use hickory_proto::ProtoError;
 use hickory_proto::rr::Name;
 
 /// Annotation on the Service `kube-system/kube-dns`.
@@ -15,13 +16,22 @@ pub const ANNOTATION: &str = kactor_protocol::node::NAMESERVERS_ANNOTATION;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forwarders(Vec<(Name, Vec<SocketAddr>)>);
 
+/// An invalid value of the annotation.
+#[derive(Debug, thiserror::Error)]
+pub enum ForwardersError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("{domain}: {source}")]
+    Domain { domain: String, source: ProtoError },
+}
+
 impl Forwarders {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let by_domain: BTreeMap<String, Vec<SocketAddr>> =
-            serde_json::from_str(text).map_err(|it| it.to_string())?;
+    pub fn parse(text: &str) -> Result<Self, ForwardersError> {
+        let by_domain: BTreeMap<String, Vec<SocketAddr>> = serde_json::from_str(text)?;
         let mut out = Vec::new();
         for (domain, servers) in by_domain {
-            out.push((Name::from_ascii(&domain).map_err(|it| format!("{domain}: {it}"))?, servers));
+            let name = Name::from_ascii(&domain);
+            out.push((name.map_err(|source| ForwardersError::Domain { domain, source })?, servers));
         }
         out.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.iter().count()));
         Ok(Self(out))

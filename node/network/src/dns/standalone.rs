@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde_json::value::RawValue;
 
 use super::source_objects::{ZoneChange, ZoneObjectKind, ZoneSettings, ZoneSnapshot};
-use super::zone::{DNS_INDEX, DnsZone};
+use super::zone::{ClusterDomainError, DNS_INDEX, DnsZone};
 use super::{DNS_PORT, DnsListenError, DnsServer, DnsSockets, LISTEN_PORT};
 use crate::cache::NetworkCache;
 use crate::cidr::Cidr;
@@ -26,7 +26,7 @@ pub enum ZoneSettingsError {
     #[error("invalid Service CIDR {cidr:?}")]
     ServiceCidr { cidr: String },
     #[error("invalid cluster domain {domain:?}: {reason}")]
-    Domain { domain: String, reason: String },
+    Domain { domain: String, reason: ClusterDomainError },
 }
 
 /// A DNS server's state, and the objects that it was built from.
@@ -117,7 +117,8 @@ fn put(cache: &mut NetworkCache, kind: ZoneObjectKind, key: &str, object: Option
     let (namespace, name) = key.split_once('/').unwrap_or(("", key));
     let object: Option<Value> = object.and_then(|it| serde_json::from_str(it.get()).ok());
     let name = (namespace.to_owned(), name.to_owned());
-    if let Err(reason) = cache.apply_change(kind.watch_kind(), name, object.as_ref()) {
+    if let Err(error) = cache.apply_change(kind.watch_kind(), name, object.as_ref()) {
+        let reason = error.to_string();
         tracing::warn!(?kind, reason, "ignoring an object that failed to parse");
     }
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use hickory_proto::ProtoError;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
@@ -57,14 +58,22 @@ struct LabeledEndpoint<'a> {
     endpoint: &'a EndpointInfo,
 }
 
+/// Why a name cannot be the cluster domain.
+#[derive(Debug, thiserror::Error)]
+pub enum ClusterDomainError {
+    #[error(transparent)]
+    InvalidName(#[from] ProtoError),
+    #[error("the cluster domain must not be the DNS root")]
+    Root,
+}
+
 impl DnsZone {
-    /// Fails if `domain` is not a valid DNS name or is the root.
-    pub fn new(domain: &str, service_cidr: Cidr) -> Result<Self, String> {
-        let mut domain = Name::from_ascii(domain).map_err(|it| it.to_string())?.to_lowercase();
+    pub fn new(domain: &str, service_cidr: Cidr) -> Result<Self, ClusterDomainError> {
+        let mut domain = Name::from_ascii(domain)?.to_lowercase();
         domain.set_fqdn(true);
         let labels = labels_of(&domain);
         if labels.is_empty() {
-            return Err("the cluster domain must not be the DNS root".to_owned());
+            return Err(ClusterDomainError::Root);
         }
         Ok(Self { domain, labels, service_cidr, service_cidr6: None })
     }

@@ -5,8 +5,9 @@ use std::net::Ipv4Addr;
 use kactor_protocol::ErrorChain;
 
 use crate::cidr::IpFamily;
-use crate::conntrack::{UdpFrontends, kernel};
-use crate::links;
+use crate::conntrack::UdpFrontends;
+use crate::conntrack::kernel::{self, ConntrackError};
+use crate::links::{self, LinkError};
 use crate::ruleset::planner::RulesetChange;
 
 /// The UDP frontends (Service or host addresses with a port) that may have stale conntrack entries.
@@ -28,7 +29,8 @@ impl ConntrackCleanup {
         if self.pending.is_empty() {
             return;
         }
-        match delete_stale_entries(family, &self.pending, dns_address) {
+        let result = delete_stale_entries(family, &self.pending, dns_address);
+        match result.map_err(|it| ErrorChain(&it).to_string()) {
             Ok(n_deleted) => {
                 tracing::debug!(n_deleted, "deleted stale UDP conntrack entries");
                 *self = Self::default();
@@ -45,14 +47,20 @@ impl ConntrackCleanup {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum CleanupError {
+    #[error(transparent)]
+    ListAddresses(#[from] LinkError),
+    #[error(transparent)]
+    Delete(#[from] ConntrackError),
+}
+
 fn delete_stale_entries(
     family: IpFamily,
     frontends: &UdpFrontends,
     dns_address: Ipv4Addr,
-) -> Result<usize, String> {
-    let mut host_addresses =
-        links::local_addresses(family).map_err(|it| ErrorChain(&it).to_string())?;
+) -> Result<usize, CleanupError> {
+    let mut host_addresses = links::local_addresses(family)?;
     host_addresses.remove(&dns_address.into());
-    kernel::delete_stale(family, frontends, &host_addresses)
-        .map_err(|it| ErrorChain(&it).to_string())
+    Ok(kernel::delete_stale(family, frontends, &host_addresses)?)
 }

@@ -35,7 +35,7 @@ use super::encryption_status::{EncryptionReporter, ProblemSource};
 use super::{RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::cidr::Cidr;
 use crate::encryption::PORT;
-use crate::links::tun;
+use crate::links::{LinkError, tun};
 use crate::routes::encrypted::{EncryptedPeer, EncryptedRoutes, packet_addresses};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,12 +60,38 @@ pub(super) struct EncryptedTunnelConfig {
     pub(super) reporter: Arc<EncryptionReporter>,
 }
 
+/// Why the tunnel stopped.
+#[derive(Debug, thiserror::Error)]
+enum TunnelError {
+    #[error(transparent)]
+    OpenDevice(#[from] LinkError),
+    #[error("TUN device {device}")]
+    Device { device: String, source: io::Error },
+    #[error("port {PORT}/udp")]
+    Listen(#[source] PacketTunnelError),
+    #[error("the socket on port {PORT}/udp failed")]
+    SocketClosed,
+    #[error("kactor is stopping")]
+    Stopping,
+}
+
+/// Why a connection to a peer was not established.
+#[derive(Debug, thiserror::Error)]
+enum HandshakeError {
+    #[error(transparent)]
+    Failed(#[from] PacketTunnelError),
+    #[error(
+        "handshake timed out; check that kactor is running on that node and that firewalls allow this port"
+    )]
+    Timeout,
+}
+
 /// Runs the tunnel forever, restarting it after failures.
 pub(super) async fn run(config: EncryptedTunnelConfig) {
     let mut retry_delay = RETRY_DELAY_MIN;
     loop {
-        let Err(reason) = run_once(&config).await;
-        let message = format!("pods on other nodes are unreachable: {reason}");
+        let Err(error) = run_once(&config).await;
+        let message = format!("pods on other nodes are unreachable: {}", ErrorChain(&error));
         tracing::error!(error = %message, "encrypted pod tunnel failed; will retry");
         config.reporter.set_problem(ProblemSource::Tunnel, Some(message));
         config.env.sleep(retry_delay).await;
@@ -73,13 +99,13 @@ pub(super) async fn run(config: EncryptedTunnelConfig) {
     }
 }
 
-async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, String> {
-    let device = tun::open(&config.device).map_err(|it| ErrorChain(&it).to_string())?;
-    let device_error = |it: io::Error| format!("TUN device {}: {it}", config.device);
+async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, TunnelError> {
+    let device = tun::open(&config.device)?;
+    let device_error = |source| TunnelError::Device { device: config.device.clone(), source };
     // SAFETY: a `File` owns its descriptor, and nothing here replaces it.
     let device = unsafe { AsyncFd::register_with_interest(device, Interest::READABLE) };
     let device = device.map_err(|it| device_error(it.into()))?;
-    let endpoint = listen(config).map_err(|it| format!("port {PORT}/udp: {}", ErrorChain(&it)))?;
+    let endpoint = listen(config).map_err(TunnelError::Listen)?;
     config.reporter.set_problem(ProblemSource::Tunnel, None);
     let context = Arc::new(TunnelContext {
         env: config.env.clone(),
@@ -90,8 +116,8 @@ async fn run_once(config: &EncryptedTunnelConfig) -> Result<Infallible, String> 
     });
     let tunnel = EncryptedTunnel { context, peers: Mutex::default() };
     tokio::select! { biased;
-        () = tunnel.watch_routes(config.routes.clone()) => Err("kactor is stopping".to_owned()),
-        () = tunnel.accept_loop() => Err(format!("the socket on port {PORT}/udp failed")),
+        () = tunnel.watch_routes(config.routes.clone()) => Err(TunnelError::Stopping),
+        () = tunnel.accept_loop() => Err(TunnelError::SocketClosed),
         Err(error) = tunnel.forward_outgoing() => Err(device_error(error)),
     }
 }
@@ -252,13 +278,10 @@ impl TunnelContext {
     async fn with_timeout(
         &self,
         handshake: impl Future<Output = Result<PacketTunnel, PacketTunnelError>>,
-    ) -> Result<PacketTunnel, String> {
+    ) -> Result<PacketTunnel, HandshakeError> {
         tokio::select! { biased;
-            result = handshake => result.map_err(|it| ErrorChain(&it).to_string()),
-            () = self.env.sleep(HANDSHAKE_TIMEOUT) => {
-                Err("handshake timed out; check that kactor is running on that node and that firewalls allow \
-                     this port".to_owned())
-            }
+            result = handshake => Ok(result?),
+            () = self.env.sleep(HANDSHAKE_TIMEOUT) => Err(HandshakeError::Timeout),
         }
     }
 }
@@ -328,7 +351,7 @@ impl TunnelPeer {
                 .with_timeout(context.endpoint.dial(address, self.key, mtu))
                 .await
             {
-                Err(reason) => reason,
+                Err(error) => ErrorChain(&error).to_string(),
                 Ok(connection) => {
                     self.set_connection(Some(connection.clone()));
                     let accepted = async {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_interfaces::NetworkNodeClient;
+use kactor_interfaces::{NetworkNodeClient, NoResponseError};
 use kactor_json::json;
 use kactor_protocol::ErrorChain;
 use kactor_protocol::node::{ApiTarget, ApiVerb, CallApi};
@@ -77,6 +77,15 @@ impl ReportSchedule {
     }
 }
 
+/// Why the node's key annotation was not updated.
+#[derive(Debug, thiserror::Error)]
+enum PublishKeyError {
+    #[error(transparent)]
+    NoResponse(#[from] NoResponseError),
+    #[error("{code} {message}")]
+    Rejected { code: u16, message: String },
+}
+
 impl NodeNetwork {
     pub(super) async fn run_encryption_reporter(self: Arc<Self>, api: NetworkNodeClient) {
         let node = self.config.node_name.as_str();
@@ -90,7 +99,8 @@ impl NodeNetwork {
             } else {
                 RETRY_DELAY_MIN
             };
-            let message = |reason| {
+            let message = |error: PublishKeyError| {
+                let reason = ErrorChain(&error);
                 format!("failed to update annotation {KEY_ANNOTATION} of node {node}: {reason}")
             };
             self.encryption_reporter.set_problem(ProblemSource::Key, error.map(message));
@@ -118,7 +128,7 @@ impl NodeNetwork {
         &self,
         api: &NetworkNodeClient,
         key: Option<PublicKey>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PublishKeyError> {
         let (node, key) = (&self.config.node_name, key.map(|it| it.to_string()));
         if !self.cache().node_networks().any(|(name, it)| name == node && it.public_key != key) {
             return Ok(());
@@ -133,12 +143,13 @@ impl NodeNetwork {
         };
         let body = json!({"metadata": {"annotations": {KEY_ANNOTATION: key}}}).to_string().into();
         let call = CallApi { verb: ApiVerb::MergePatch, target, options: vec![], body };
-        let reply = api.control_plane.call(call).await.map_err(|it| ErrorChain(&it).to_string())?;
+        let reply = api.control_plane.call(call).await?;
         if reply.code < 300 {
             return Ok(());
         }
         let status = kactor_json::parse(&reply.body).unwrap_or_default();
-        Err(format!("{} {}", reply.code, status["message"].as_str().unwrap_or_default()))
+        let message = status["message"].as_str().unwrap_or_default().to_owned();
+        Err(PublishKeyError::Rejected { code: reply.code, message })
     }
 }
 

@@ -1,4 +1,4 @@
-//! The error of `NodeNetwork`'s operations. It is converted to a string only when it is returned to the node agent.
+//! The error of `NodeNetwork`'s operations.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use kactor_protocol::ErrorChain;
 
 use crate::cidr::{Cidr, CidrError};
-use crate::cni::CniError;
+use crate::cni::{CniError, HostPortError};
 use crate::ipam::IpamError;
 use crate::links::LinkError;
 use crate::nft::NftError;
@@ -36,8 +36,8 @@ pub(super) enum NodeNetworkError {
     PodCidrChanged { old_cidr: String, new_cidr: String },
     #[error("the cluster is dual-stack, but this kernel's nftables does not support IPv6")]
     Ipv6Unsupported(#[source] NftError),
-    #[error("{reason}")]
-    InvalidHostPort { reason: String },
+    #[error(transparent)]
+    InvalidHostPort(#[from] HostPortError),
     #[error("{}", path.display())]
     IpamFileAccess { path: PathBuf, source: io::Error },
     #[error("{}", path.display())]

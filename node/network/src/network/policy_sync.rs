@@ -28,7 +28,7 @@ use crate::nft::table::source_filter::AllowedSources;
 use crate::nft::table::tunnel::VxlanPortFilter;
 use crate::nft::{self, TableId};
 use crate::policies::dns::{DnsAddresses, DnsFilter};
-use crate::policies::{self, PolicyCache, PolicyRules};
+use crate::policies::{self, PolicyCache, PolicyChunkError, PolicyRules};
 
 /// How long a pod waits for its policies before the attempt to connect it fails, and for its rules before it starts
 /// on a host that cannot enforce them.
@@ -67,7 +67,11 @@ impl PolicySync {
         self.cache().begin_relist();
     }
 
-    pub(super) fn apply_change(&self, name: &str, chunk: Option<&Value>) -> Result<(), String> {
+    pub(super) fn apply_change(
+        &self,
+        name: &str,
+        chunk: Option<&Value>,
+    ) -> Result<(), PolicyChunkError> {
         let result = self.cache().apply_change(name, chunk);
         self.cache_changed.send_replace(());
         result

@@ -129,7 +129,7 @@ fn pod_is_known_once_listed_or_without_policies() {
 #[test]
 fn invalid_chunk_is_removed_and_named_in_error() {
     let mut cache = cache_with_policy(json!([]), Value::Null);
-    let error = cache.apply_change("subjects", Some(&json!({"Bogus": 1}))).unwrap_err();
+    let error = cache.apply_change("subjects", Some(&json!({"Bogus": 1}))).unwrap_err().to_string();
     assert!(error.starts_with("subjects: unknown variant `Bogus`"), "{error}");
     assert!(!cache.isolates("uid-db"));
 }

@@ -3,10 +3,11 @@
 //! Follows Kubernetes' pkg/probe/grpc and gRPC's doc/health-checking.md. The two messages have one field each, so they
 //! are encoded by hand, which avoids a protobuf compiler.
 
+use std::error::Error;
+
 use bytes::{BufMut, Bytes, BytesMut};
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::http::connect_http2;
 use tokio::net::TcpStream;
@@ -16,17 +17,40 @@ const RESPONSE_BYTES_MAX: usize = 4 << 10;
 const SERVING: u64 = 1;
 const UNIMPLEMENTED: &str = "12";
 
-/// Succeeds if the service reports SERVING. Errors use the kubelet's wording.
-pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Result<(), String> {
+/// The messages use the kubelet's wording.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum GrpcProbeError {
+    #[error("error: failed to connect service at {address:?}")]
+    Connect { address: String, source: Box<dyn Error + Send + Sync> },
+    #[error("error: health rpc probe failed")]
+    Call(#[source] Box<dyn Error + Send + Sync>),
+    #[error("error: health rpc probe failed: unexpected HTTP status {status}")]
+    HttpStatus { status: StatusCode },
+    #[error("error: health rpc probe failed: rpc error: code = {code} desc = {message}")]
+    Status { code: String, message: String },
+    #[error("error: health rpc probe failed: the response is not a HealthCheckResponse")]
+    InvalidResponse,
+    #[error(
+        "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
+    )]
+    Unimplemented { message: String },
+    #[error("service unhealthy (responded with {:?})", status_name(*status))]
+    Unhealthy { status: u64 },
+}
+
+/// Succeeds if the service reports SERVING.
+pub(super) async fn check(
+    env: &Env,
+    host: &str,
+    port: u16,
+    service: &str,
+) -> Result<(), GrpcProbeError> {
     let address =
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-    let connect_failed = |it: &dyn std::fmt::Display| {
-        format!("error: failed to connect service at {address:?}: {it}")
-    };
-    let stream = TcpStream::connect((host, port)).await.map_err(|it| connect_failed(&it))?;
-    let (mut sender, connection) = connect_http2(env, Executor::Node, stream)
-        .await
-        .map_err(|it| connect_failed(&ErrorChain(&it)))?;
+    let connect_failed = |source| GrpcProbeError::Connect { address: address.clone(), source };
+    let stream = TcpStream::connect((host, port)).await.map_err(|it| connect_failed(it.into()))?;
+    let (mut sender, connection) =
+        connect_http2(env, Executor::Node, stream).await.map_err(|it| connect_failed(it.into()))?;
     let request = http::Request::builder()
         .method(Method::POST)
         .uri(format!("http://{address}/grpc.health.v1.Health/Check"))
@@ -34,27 +58,22 @@ pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Re
         .header("te", "trailers")
         .header("user-agent", "kube-probe/1.36")
         .body(Full::new(encode_request(service)));
-    let probe_error = |it: &dyn std::fmt::Display| format!("error: health rpc probe failed: {it}");
-    let request = request.map_err(|it| probe_error(&it))?;
+    let request = request.map_err(|it| GrpcProbeError::Call(it.into()))?;
     let result = async {
         let response =
-            sender.send_request(request).await.map_err(|it| probe_error(&ErrorChain(&it)))?;
+            sender.send_request(request).await.map_err(|it| GrpcProbeError::Call(it.into()))?;
         let (parts, body) = response.into_parts();
         if !parts.status.is_success() {
-            return Err(probe_error(&format!("unexpected HTTP status {}", parts.status)));
+            return Err(GrpcProbeError::HttpStatus { status: parts.status });
         }
-        let body = Limited::new(body, RESPONSE_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(|it| probe_error(&ErrorChain(&*it)))?;
+        let body =
+            Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(GrpcProbeError::Call)?;
         let trailers = body.trailers().cloned().unwrap_or(parts.headers);
         check_grpc_status(&trailers)?;
         match decode_status(&body.to_bytes()) {
             Some(SERVING) => Ok(()),
-            Some(other) => {
-                Err(format!("service unhealthy (responded with {:?})", status_name(other)))
-            }
-            None => Err(probe_error(&"the response is not a HealthCheckResponse")),
+            Some(status) => Err(GrpcProbeError::Unhealthy { status }),
+            None => Err(GrpcProbeError::InvalidResponse),
         }
     };
     let result = result.await;
@@ -62,17 +81,13 @@ pub(super) async fn check(env: &Env, host: &str, port: u16, service: &str) -> Re
     result
 }
 
-fn check_grpc_status(trailers: &HeaderMap) -> Result<(), String> {
+fn check_grpc_status(trailers: &HeaderMap) -> Result<(), GrpcProbeError> {
     let text = |name: &str| trailers.get(name).map(|it| String::from_utf8_lossy(it.as_bytes()));
-    let message = text("grpc-message").unwrap_or_default();
+    let message = text("grpc-message").unwrap_or_default().into_owned();
     match text("grpc-status").as_deref() {
         None | Some("0") => Ok(()),
-        Some(UNIMPLEMENTED) => Err(format!(
-            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
-        )),
-        Some(code) => Err(format!(
-            "error: health rpc probe failed: rpc error: code = {code} desc = {message}"
-        )),
+        Some(UNIMPLEMENTED) => Err(GrpcProbeError::Unimplemented { message }),
+        Some(code) => Err(GrpcProbeError::Status { code: code.to_owned(), message }),
     }
 }
 
@@ -167,12 +182,12 @@ mod tests {
             results
         });
         let results = outcome.unwrap();
-        assert_eq!(results[0], Ok(()));
+        assert!(results[0].is_ok(), "{results:?}");
         assert_eq!(
-            results[1],
-            Err("service unhealthy (responded with \"NOT_SERVING\")".to_owned())
+            results[1].as_ref().unwrap_err().to_string(),
+            "service unhealthy (responded with \"NOT_SERVING\")"
         );
-        assert!(results[2].as_ref().unwrap_err().contains("code = 5"), "{results:?}");
+        assert!(results[2].as_ref().unwrap_err().to_string().contains("code = 5"), "{results:?}");
     }
 
     #[test]
@@ -197,14 +212,17 @@ mod tests {
     #[test]
     fn grpc_errors_use_kubelet_wording() {
         let mut trailers = HeaderMap::new();
-        assert_eq!(check_grpc_status(&trailers), Ok(()));
+        check_grpc_status(&trailers).unwrap();
         trailers.insert("grpc-status", UNIMPLEMENTED.parse().unwrap());
         trailers.insert("grpc-message", "unknown service".parse().unwrap());
-        let error = check_grpc_status(&trailers).unwrap_err();
+        let error = check_grpc_status(&trailers).unwrap_err().to_string();
         assert!(error.contains("does not implement the grpc health protocol"), "{error}");
         trailers.insert("grpc-status", "5".parse().unwrap());
         assert!(
-            check_grpc_status(&trailers).unwrap_err().contains("code = 5 desc = unknown service")
+            check_grpc_status(&trailers)
+                .unwrap_err()
+                .to_string()
+                .contains("code = 5 desc = unknown service")
         );
     }
 }

@@ -14,7 +14,6 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kactor_pod::spec::{HttpGetAction, Scheme};
-use kactor_protocol::ErrorChain;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use url::{Host, Url};
@@ -33,9 +32,24 @@ pub(super) struct ProbeResponse {
     pub body: String,
 }
 
+/// Failure to get a final response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HttpGetError {
+    #[error("invalid URL {url:?}")]
+    InvalidUrl { url: String, source: url::ParseError },
+    #[error("header {name:?}")]
+    InvalidHeader { name: String, source: http::Error },
+    #[error("Get \"{url}\"")]
+    Request { url: String, source: ProbeRequestError },
+    #[error("Get \"{url}\": failed to parse Location header {location:?}")]
+    InvalidLocation { url: String, location: String, source: url::ParseError },
+    #[error("Get \"{url}\": stopped after {REQUESTS_MAX} redirects")]
+    TooManyRedirects { url: String },
+}
+
 /// Failure of one request.
 #[derive(Debug, thiserror::Error)]
-enum ProbeRequestError {
+pub(super) enum ProbeRequestError {
     #[error("the URL has no {0}")]
     IncompleteUrl(&'static str),
     #[error("dial tcp {host}:{port}")]
@@ -54,20 +68,21 @@ pub(super) async fn send(
     port: u16,
     get: &HttpGetAction,
     purpose: &str,
-) -> Result<ProbeResponse, String> {
+) -> Result<ProbeResponse, HttpGetError> {
     let mut url = build_url(host, port, get)?;
     let original_host = url.host().map(|it| it.to_owned());
     let mut headers = headers(get, purpose)?;
     for _ in 0..REQUESTS_MAX {
-        let request_error = |reason: String| format!("Get \"{url}\": {reason}");
         let (response, location) = request(&url, &headers)
             .await
-            .map_err(|it| request_error(ErrorChain(&it).to_string()))?;
+            .map_err(|source| HttpGetError::Request { url: url.to_string(), source })?;
         let Some(next) = location.filter(|_| is_redirect(response.status)) else {
             return Ok(response);
         };
-        let next_url = url.join(&next).map_err(|it| {
-            request_error(format!("failed to parse Location header {next:?}: {it}"))
+        let next_url = url.join(&next).map_err(|source| HttpGetError::InvalidLocation {
+            url: url.to_string(),
+            location: next.clone(),
+            source,
         })?;
         if next_url.host().map(|it| it.to_owned()) != original_host {
             return Ok(response);
@@ -78,27 +93,27 @@ pub(super) async fn send(
         }
         url = next_url;
     }
-    Err(format!("Get \"{url}\": stopped after {REQUESTS_MAX} redirects"))
+    Err(HttpGetError::TooManyRedirects { url: url.into() })
 }
 
 fn is_redirect(status: StatusCode) -> bool {
     matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308)
 }
 
-fn build_url(host: &str, port: u16, get: &HttpGetAction) -> Result<Url, String> {
+fn build_url(host: &str, port: u16, get: &HttpGetAction) -> Result<Url, HttpGetError> {
     let scheme = if get.scheme == Scheme::Https { "https" } else { "http" };
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
     let path = if get.path.starts_with('/') { get.path.clone() } else { format!("/{}", get.path) };
     let text = format!("{scheme}://{host}:{port}{path}");
-    Url::parse(&text).map_err(|it| format!("invalid URL {text:?}: {it}"))
+    Url::parse(&text).map_err(|source| HttpGetError::InvalidUrl { url: text, source })
 }
 
-fn headers(get: &HttpGetAction, purpose: &str) -> Result<HeaderMap, String> {
+fn headers(get: &HttpGetAction, purpose: &str) -> Result<HeaderMap, HttpGetError> {
     let mut headers = HeaderMap::new();
     for it in &get.http_headers {
-        let invalid = |reason: &dyn std::fmt::Display| format!("header {:?}: {reason}", it.name);
-        let name = HeaderName::from_bytes(it.name.as_bytes()).map_err(|it| invalid(&it))?;
-        let value = HeaderValue::from_str(&it.value).map_err(|it| invalid(&it))?;
+        let invalid = |source| HttpGetError::InvalidHeader { name: it.name.clone(), source };
+        let name = HeaderName::from_bytes(it.name.as_bytes()).map_err(|it| invalid(it.into()))?;
+        let value = HeaderValue::from_str(&it.value).map_err(|it| invalid(it.into()))?;
         headers.append(name, value);
     }
     if !headers.contains_key(header::USER_AGENT) {
@@ -225,7 +240,8 @@ mod tests {
         let get = json!({"port": port, "path": path, "httpHeaders": headers});
         let get: HttpGetAction = kactor_json::from_value(get).unwrap();
         let runtime = HostRuntime::start();
-        runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await }).unwrap()
+        let sent = runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await });
+        sent.unwrap().map_err(|it| kactor_protocol::ErrorChain(&it).to_string())
     }
 
     #[test]

@@ -432,9 +432,11 @@ fn ipv6_disabled_host_runs_ipv4_and_rejects_dual_stack() {
         assert_eq!(fs::read_to_string(setting("forwarding")).unwrap(), "0\n");
         let dual = NodeNetwork::new(node.runtime.env().clone(), dual_stack_config(data_dir.path()))
             .unwrap();
-        let error = dual.configure("10.244.0.0/24,fd00:244::/64").unwrap_err();
+        let error =
+            ErrorChain(&dual.configure("10.244.0.0/24,fd00:244::/64").unwrap_err()).to_string();
         assert!(error.contains("IPv6 is disabled on this host"), "{error}");
-        let error = dual.configure("10.244.0.0/24,fd00:96::/64").unwrap_err();
+        let error =
+            ErrorChain(&dual.configure("10.244.0.0/24,fd00:96::/64").unwrap_err()).to_string();
         assert_eq!(error, "the pod CIDR fd00:96::/64 overlaps the Service CIDR fd00:96::/112");
         node.runtime.stop();
         purge(NODE_ID).unwrap();

@@ -95,8 +95,8 @@ fn rejects_or_skips_ipv6_cidr_where_ipv4_is_required() {
     let service_cidr_error =
         NodeNetwork::new(runtime.env().clone(), ipv6_service_config).err().unwrap().to_string();
     let network = NodeNetwork::new(runtime.env().clone(), config(data_dir.path())).unwrap();
-    let pod_cidr_errors =
-        [IPV6_CIDR, "fd00::/64,10.244.0.0/24"].map(|it| network.configure(it).unwrap_err());
+    let pod_cidr_errors = [IPV6_CIDR, "fd00::/64,10.244.0.0/24"]
+        .map(|it| ErrorChain(&network.configure(it).unwrap_err()).to_string());
     for error in pod_cidr_errors.iter().chain([&service_cidr_error]) {
         assert!(error.contains("`fd00::/64` is not an IPv4 network"), "{error}");
     }

@@ -22,6 +22,7 @@ use kactor_json::{Value, json};
 use kactor_network::cidr::IpFamily;
 use kactor_network::netns;
 use kactor_network::network::{NetworkConfig, NodeNetwork, purge};
+use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::HostRuntime;
 use nix::sched::{CloneFlags, unshare};
@@ -355,7 +356,8 @@ fn assert_port_forward_works(
         stream.flush().await.unwrap();
         let mut text = String::new();
         stream.read_to_string(&mut text).await.unwrap();
-        let error = net.connect(Some(&path), 1).await.map(|_| ()).unwrap_err();
+        let error =
+            ErrorChain(&net.connect(Some(&path), 1).await.map(|_| ()).unwrap_err()).to_string();
         assert!(error.starts_with("failed to connect to port 1 inside the pod: "), "{error}");
         text
     });
@@ -419,7 +421,7 @@ fn restart_keeps_addresses_and_rules_until_synced() {
         result.unwrap();
         let connect_error = fetch(service).unwrap_err();
         assert_eq!(connect_error.kind(), std::io::ErrorKind::ConnectionRefused);
-        let error = network.configure("10.245.0.0/24").unwrap_err();
+        let error = ErrorChain(&network.configure("10.245.0.0/24").unwrap_err()).to_string();
         assert!(error.contains("from 10.244.0.0/24 to 10.245.0.0/24"), "{error}");
         runtime.stop();
         purge(NODE_ID).unwrap();
@@ -440,18 +442,18 @@ fn rejects_cidr_that_overlaps_host_network() {
         let other_data_dir = tempfile::tempdir().unwrap();
         let other_config = NetworkConfig { data_dir: other_data_dir.path().to_owned(), ..other };
         let other = NodeNetwork::new(runtime.env().clone(), other_config.clone()).unwrap();
-        let error = other.configure("10.244.0.128/25").unwrap_err();
+        let error = ErrorChain(&other.configure("10.244.0.128/25").unwrap_err()).to_string();
         assert!(
             error.contains("overlaps 10.244.0.1/24 on host interface kb-kernel-test"),
             "{error}"
         );
-        let error = other.configure("10.244.1.0/24").unwrap_err();
+        let error = ErrorChain(&other.configure("10.244.1.0/24").unwrap_err()).to_string();
         assert!(error.contains("10.96.0.0/16 overlaps 10.96.0.10/32"), "{error}");
         let services = "10.97.0.0/16".to_owned();
         let non_overlapping = NetworkConfig { service_cidr: services, ..other_config.clone() };
         let other = NodeNetwork::new(runtime.env().clone(), non_overlapping).unwrap();
         other.configure("10.244.1.0/24").unwrap();
-        let error = network.configure("10.96.7.0/24").unwrap_err();
+        let error = ErrorChain(&network.configure("10.96.7.0/24").unwrap_err()).to_string();
         assert!(error.contains("overlap"), "{error}");
         runtime.stop();
         purge("other").unwrap();

@@ -120,7 +120,7 @@ fn pod_resources_lists_active_pods_with_their_cpus() {
         let error = list_pods(&TestNode::start_unsynced(&env, &runtime, static_policy_config()))
             .await
             .unwrap_err();
-        assert!(error.contains("has not synced its pods"), "{error}");
+        assert!(error.to_string().contains("has not synced its pods"), "{error}");
 
         let (mut pinned, mut with_sidecar) =
             (guaranteed_pod("pinned", "2"), guaranteed_pod("has-sidecar", "100m"));

@@ -1,12 +1,14 @@
 //! Tests that the network holds new pods back from the start, whichever watch delivers its list first.
 
+use kactor_interfaces::NetworkSetupError;
+
 use super::*;
 
 #[derive(Default)]
 struct RelistRecorder(Mutex<Vec<NodeWatchKind>>);
 
 impl NetworkWatchSink for RelistRecorder {
-    fn configure(&self, _: &str) -> Result<(), String> {
+    fn configure(&self, _: &str) -> Result<(), NetworkSetupError> {
         Ok(())
     }
 

@@ -129,7 +129,7 @@ fn rejects_invalid_flags() {
             is_static,
             ..test_config(CpuTopologyPolicy::BestEffort)
         };
-        match (it.validate(), cause) {
+        match (it.validate().map_err(|it| it.to_string()), cause) {
             (Ok(()), None) => {}
             (Err(reason), Some(cause)) => assert!(reason.contains(cause), "{reason}"),
             (other, _) => panic!("{reserved}: {other:?}"),

@@ -8,23 +8,48 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::future::{Either, select};
-use kactor_runtime::env::{Env, ProcessOutput, ProcessSpec};
+use kactor_runtime::env::{Env, ProcessOutput};
 use kactor_volumes::file_system::{FileSystemMount, MountOrigin};
 use kactor_volumes::host::is_mount_point;
 use kactor_volumes::volume_spec::{HostPathKind, VolumeSource};
 
-use super::HostVolumes;
+use super::command::{CommandFailure, run};
+use super::{HostVolumes, to_failure};
 use crate::volumes::backend::VolumeBackendError;
 
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// `mkfs` may first discard all blocks of a large disk.
 const MKFS_TIMEOUT: Duration = Duration::from_secs(600);
-const OUTPUT_BYTES_MAX: usize = 4096;
 /// Where `mount` looks for the NFS mount helper.
 const NFS_HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
 /// Exit code of `blkid` if it found no signature on the disk, or could not read it.
 const BLKID_NOT_FOUND: i32 = 2;
+
+/// Why a file system could not be mounted.
+#[derive(Debug, thiserror::Error)]
+enum MountError {
+    /// A command that inspects or formats the disk did not start, or timed out.
+    #[error(transparent)]
+    Run(#[from] io::Error),
+    #[error("failed to read disk {disk}; not formatting it: {program}: {source}")]
+    UnreadableDisk { disk: String, program: &'static str, source: CommandFailure },
+    #[error("cannot mount unformatted disk {disk} as we are manipulating it in read-only mode")]
+    UnformattedReadOnly { disk: String },
+    #[error("{program} {disk} failed: {source}")]
+    Format { program: String, disk: String, source: CommandFailure },
+    #[error(
+        "mount failed: {source}\nMounting command: mount\nMounting arguments: {command_line}{hint}"
+    )]
+    Mount { command_line: String, hint: &'static str, source: MountCommandError },
+}
+
+#[derive(Debug, thiserror::Error)]
+enum MountCommandError {
+    #[error(transparent)]
+    Run(io::Error),
+    #[error("{}\nOutput: {}", .0.status(), .0.output)]
+    Failed(CommandFailure),
+}
 
 impl HostVolumes {
     /// Mounts the file system at `target` unless it is already mounted. A `local` volume may be a plain directory,
@@ -72,8 +97,7 @@ impl HostVolumes {
             prepare_mount_point(&mount_point).map_err(failed)
         });
         if !is_mounted.await? {
-            let mounted = mount(&self.env, file_system, &target).await;
-            mounted.map_err(|reason| VolumeBackendError { message: reason })?;
+            mount(&self.env, file_system, &target).await.map_err(|it| to_failure(&it))?;
         }
         Ok(())
     }
@@ -96,16 +120,16 @@ fn prepare_mount_point(target: &Path) -> io::Result<bool> {
     Ok(is_mounted)
 }
 
-async fn mount(env: &Env, file_system: &FileSystemMount, target: &Path) -> Result<(), String> {
+async fn mount(env: &Env, file_system: &FileSystemMount, target: &Path) -> Result<(), MountError> {
     if let Some(path) = file_system.path() {
         format_if_empty(env, path, file_system.fs_type(), !file_system.may_format()).await?;
     }
     let arguments = file_system.arguments(target);
     let command_line = arguments.join(" ");
-    let reason = match run(env, "mount", arguments, MOUNT_TIMEOUT).await {
+    let source = match run(env, "mount", arguments, MOUNT_TIMEOUT).await {
         Ok(it) if it.code == Some(0) => return Ok(()),
-        Ok(it) => format!("{}\nOutput: {}", exit_status(&it), combined_output(&it)),
-        Err(reason) => reason,
+        Ok(it) => MountCommandError::Failed(CommandFailure::from(&it)),
+        Err(error) => MountCommandError::Run(error),
     };
     let hint = match file_system.origin {
         MountOrigin::Nfs { .. } if !NFS_HELPERS.iter().any(|it| Path::new(it).exists()) => {
@@ -113,9 +137,7 @@ async fn mount(env: &Env, file_system: &FileSystemMount, target: &Path) -> Resul
         }
         _ => "",
     };
-    Err(format!(
-        "mount failed: {reason}\nMounting command: mount\nMounting arguments: {command_line}{hint}"
-    ))
+    Err(MountError::Mount { command_line, hint, source })
 }
 
 /// Formats the disk only if it has no file system or partition table, as the kubelet does.
@@ -124,16 +146,17 @@ async fn format_if_empty(
     disk: &str,
     fs_type: &str,
     is_read_only: bool,
-) -> Result<(), String> {
+) -> Result<(), MountError> {
     let strings = |it: &[&str]| it.iter().map(|it| (*it).to_owned()).collect::<Vec<_>>();
     let blkid_args = strings(&["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", disk]);
     let probe = run(env, "blkid", blkid_args, MOUNT_TIMEOUT).await?;
     if probe.code != Some(BLKID_NOT_FOUND) {
         return Ok(());
     }
-    let read_error = |program: &str, it: &ProcessOutput| {
-        let (status, output) = (exit_status(it), combined_output(it));
-        format!("failed to read disk {disk}; not formatting it: {program}: {status}: {output}")
+    let read_error = |program, it: &ProcessOutput| MountError::UnreadableDisk {
+        disk: disk.to_owned(),
+        program,
+        source: it.into(),
     };
     if !probe.stderr.is_empty() {
         return Err(read_error("blkid", &probe));
@@ -145,9 +168,7 @@ async fn format_if_empty(
         return Err(read_error("dd", &read));
     }
     if is_read_only {
-        return Err(format!(
-            "cannot mount unformatted disk {disk} as we are manipulating it in read-only mode"
-        ));
+        return Err(MountError::UnformattedReadOnly { disk: disk.to_owned() });
     }
     let arguments = match fs_type {
         "ext3" | "ext4" => strings(&["-F", "-m0", disk]),
@@ -158,44 +179,9 @@ async fn format_if_empty(
     let formatted = run(env, &program, arguments, MKFS_TIMEOUT).await?;
     match formatted.code {
         Some(0) => Ok(()),
-        _ => Err(format!(
-            "{program} {disk} failed: {}: {}",
-            exit_status(&formatted),
-            combined_output(&formatted)
-        )),
-    }
-}
-
-pub(super) fn exit_status(it: &ProcessOutput) -> String {
-    it.code.map_or("killed by a signal".to_owned(), |code| format!("exit status {code}"))
-}
-
-pub(super) fn combined_output(it: &ProcessOutput) -> String {
-    let bytes = [it.stdout.as_slice(), it.stderr.as_slice()].concat();
-    String::from_utf8_lossy(&bytes).trim().to_owned()
-}
-
-async fn run(
-    env: &Env,
-    program: &str,
-    args: Vec<String>,
-    timeout: Duration,
-) -> Result<ProcessOutput, String> {
-    try_run(env, program, args, timeout).await.map_err(|it| it.to_string())
-}
-
-/// Runs a command. On timeout or cancellation, it is killed with all its children.
-pub(super) async fn try_run(
-    env: &Env,
-    program: &str,
-    args: Vec<String>,
-    timeout: Duration,
-) -> io::Result<ProcessOutput> {
-    let command = ProcessSpec { program: PathBuf::from(program), args, env: Vec::new(), dir: None };
-    let running = env.processes.run(&command, Vec::new(), OUTPUT_BYTES_MAX);
-    match select(running, env.sleep(timeout)).await {
-        Either::Left((result, _)) => result,
-        Either::Right(_) => Err(io::Error::other(format!("{program} timed out after {timeout:?}"))),
+        _ => {
+            Err(MountError::Format { program, disk: disk.to_owned(), source: (&formatted).into() })
+        }
     }
 }
 
@@ -204,7 +190,7 @@ mod tests {
     use std::sync::Arc;
 
     use kactor_json::json;
-    use kactor_runtime::env::{BoxFuture, HostRuntime, Processes};
+    use kactor_runtime::env::{BoxFuture, HostRuntime, ProcessSpec, Processes};
     use kactor_volumes::volume_spec::{Volume, parse};
     use parking_lot::Mutex;
 
@@ -295,7 +281,7 @@ mod tests {
         let runtime = HostRuntime::start();
         let (env, _) = fake_env(&runtime, &[("mount", None)]);
         let work = async move { run(&env, "mount", vec![], Duration::from_millis(10)).await };
-        let reason = runtime.block_on(work).unwrap().unwrap_err();
+        let reason = runtime.block_on(work).unwrap().unwrap_err().to_string();
         assert_eq!(reason, "mount timed out after 10ms");
     }
 
@@ -327,7 +313,7 @@ mod tests {
             let codes = [("blkid", Some(2)), ("dd", Some(dd_code)), ("mkfs.ext4", Some(0))];
             let (env, processes) = fake_env(&runtime, &codes);
             let work = async move { format_if_empty(&env, disk, "ext4", false).await };
-            let reason = runtime.block_on(work).unwrap().unwrap_err();
+            let reason = runtime.block_on(work).unwrap().unwrap_err().to_string();
             assert!(reason.ends_with(&format!("{expected}: tool output")), "{reason}");
             assert!(!processes.commands.lock().iter().any(|it| it.starts_with("mkfs")));
         }

@@ -20,7 +20,10 @@ use kactor_runtime::env::Env;
 use kactor_volumes::iscsi::{ATTACHER, Lun, device_name};
 use serde::{Deserialize, Serialize};
 
-use super::file_systems::{combined_output, exit_status, try_run};
+use self::error::{IscsiError, IscsiadmError, PortalFailure};
+use super::command::run;
+
+mod error;
 
 /// Must exceed iscsid's login timeout (see `record_settings`); otherwise iscsid could complete a login that nothing
 /// tracks.
@@ -118,14 +121,14 @@ impl IscsiInitiator {
     async fn update_state<T>(
         &self,
         change: impl FnOnce(&mut IscsiState) -> T,
-    ) -> Result<(), String> {
+    ) -> Result<(), IscsiError> {
         let written = self.state.update(|it| drop(change(it))).await;
         self.report_volumes_in_use();
-        written.map_err(|it| format!("failed to save the iSCSI state: {it}"))
+        written.map_err(IscsiError::SaveState)
     }
 
     /// Reports the PersistentVolume as in use until the pod logs out.
-    pub async fn mark_in_use(&self, pod: &str, volume: &str) -> Result<(), String> {
+    pub async fn mark_in_use(&self, pod: &str, volume: &str) -> Result<(), IscsiError> {
         self.update_state(|it| it.pod_entry(pod).volumes.insert(volume.to_owned())).await?;
         self.csi_manager.republish_state();
         Ok(())
@@ -137,7 +140,7 @@ impl IscsiInitiator {
         pod: &str,
         lun: &Lun,
         secret: &StringMap,
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, IscsiError> {
         let settings = record_settings(lun, secret)?;
         let _guard = self.target_locks.lock(&lun.iqn).await;
         let via_portal = |portal: &String| {
@@ -158,27 +161,21 @@ impl IscsiInitiator {
                 return Ok(device);
             }
         }
-        let mut errors = Vec::new();
+        let mut failures = Vec::new();
         for portal in &lun.portals {
             let disk = via_portal(portal);
-            let error = match self.attach_disk(pod, &disk, &settings).await {
+            match self.attach_disk(pod, &disk, &settings).await {
                 Ok(device) => return Ok(device),
-                Err(error) => error,
-            };
-            errors.push(format!("portal {}: {error}", disk.0.portal));
+                Err(source) => failures.push(PortalFailure { portal: portal.clone(), source }),
+            }
             if let Err(error) = self.detach_disk(pod, &disk).await {
                 tracing::warn!(
-                    error,
+                    error = error.to_string(),
                     "failed to clean up after a failed iSCSI login; will retry when the pod is removed"
                 );
             }
         }
-        Err(format!(
-            "iscsi: failed to attach lun {} of {}: {}",
-            lun.number,
-            lun.iqn,
-            errors.join("; ")
-        ))
+        Err(IscsiError::Attach { lun: lun.number, iqn: lun.iqn.clone(), failures })
     }
 
     async fn attach_disk(
@@ -186,7 +183,7 @@ impl IscsiInitiator {
         pod: &str,
         disk: &SessionLun,
         settings: &[(&str, &str)],
-    ) -> Result<PathBuf, String> {
+    ) -> Result<PathBuf, IscsiError> {
         let session = &disk.0;
         // A rescan makes an existing session discover new LUNs.
         let has_session =
@@ -212,13 +209,9 @@ impl IscsiInitiator {
                 return Ok(device);
             }
             if self.env.monotonic() >= deadline {
-                let path =
+                let device =
                     self.by_path_dir.join(device_name(&session.portal, &session.iqn, disk.1));
-                return Err(format!(
-                    "logged in, but {} has not appeared within {DEVICE_TIMEOUT:?}: check that the target \
-                         exports that LUN to this host and that udev is running",
-                    path.display()
-                ));
+                return Err(IscsiError::NoDevice { device, timeout: DEVICE_TIMEOUT });
             }
             self.env.sleep(DEVICE_POLL_INTERVAL).await;
         }
@@ -228,27 +221,25 @@ impl IscsiInitiator {
         &self,
         session: &IscsiSession,
         settings: &[(&str, &str)],
-    ) -> Result<(), String> {
+    ) -> Result<(), IscsiError> {
         if !self.state.inspect(|it| it.owned_records.contains(session)) {
-            let hint = "the host has an existing iscsiadm node record for this target, which is used unchanged; \
-                 secretRef is ignored";
             let result = self.iscsiadm(session, &["--login"], &[SESSION_EXISTS]).await;
-            return result.map(drop).map_err(|error| format!("{error} ({hint})"));
+            return result.map(drop).map_err(IscsiError::LoginWithHostRecord);
         }
         for (name, value) in settings {
             let result =
                 self.iscsiadm(session, &["-o", "update", "-n", name, "-v", value], &[]).await;
-            // iscsiadm may echo the value, and more people can read Events than Secrets.
             result.map_err(|error| match CHAP_KEYS.contains(name) {
-                true => format!("iscsiadm rejected {name} of the Secret"),
-                false => error,
+                true => IscsiError::ChapKeyRejected { key: (*name).to_owned() },
+                false => error.into(),
             })?;
         }
-        self.iscsiadm(session, &["--login"], &[SESSION_EXISTS]).await.map(drop)
+        self.iscsiadm(session, &["--login"], &[SESSION_EXISTS]).await?;
+        Ok(())
     }
 
     /// Logs out of the sessions that only this pod uses. Call this after the pod's volumes are unmounted. Idempotent.
-    pub async fn log_out(&self, pod: &str) -> Result<(), String> {
+    pub async fn log_out(&self, pod: &str) -> Result<(), IscsiError> {
         let Some(disks) = self.state.inspect(|it| Some(it.pods.get(pod)?.disks.clone())) else {
             return Ok(());
         };
@@ -256,15 +247,17 @@ impl IscsiInitiator {
             let _guard = self.target_locks.lock(&disk.0.iqn).await;
             let IscsiSession { portal, iqn, .. } = &disk.0;
             let result = self.detach_disk(pod, &disk).await;
-            result.map_err(|error| {
-                format!("iscsi: failed to log out of {iqn} at {portal}: {error}")
+            result.map_err(|error| IscsiError::LogOut {
+                iqn: iqn.clone(),
+                portal: portal.clone(),
+                source: Box::new(error),
             })?;
         }
         self.update_state(|it| it.pods.remove(pod)).await
     }
 
     /// Updates the state file last, so that the detach is repeated after a crash.
-    async fn detach_disk(&self, pod: &str, disk: &SessionLun) -> Result<(), String> {
+    async fn detach_disk(&self, pod: &str, disk: &SessionLun) -> Result<(), IscsiError> {
         let session = &disk.0;
         let (shares_disk, should_log_out) = self.state.inspect(|state| {
             let others = || state.pod_disks().filter(|it| *it != (pod, disk)).map(|it| it.1);
@@ -324,28 +317,21 @@ impl IscsiInitiator {
         session: &IscsiSession,
         operation: &[&str],
         allowed: &[i32],
-    ) -> Result<i32, String> {
+    ) -> Result<i32, IscsiadmError> {
         let IscsiSession { portal, iqn, interface } = session;
         let record: [&str; 8] = ["-m", "node", "-T", iqn, "-p", portal, "-I", interface];
         let arguments = record.iter().chain(operation).map(|it| (*it).to_owned()).collect();
-        let output = try_run(&self.env, "iscsiadm", arguments, CALL_TIMEOUT).await;
+        let output = run(&self.env, "iscsiadm", arguments, CALL_TIMEOUT).await;
         let mut output = output.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                "this host has no iscsiadm, which comes with open-iscsi or iscsi-initiator-utils"
-                    .to_owned()
-            }
-            _ => error.to_string(),
+            io::ErrorKind::NotFound => IscsiadmError::NotInstalled,
+            _ => IscsiadmError::Run(error),
         })?;
         if let Some(code) = output.code.filter(|it| *it == 0 || allowed.contains(it)) {
             return Ok(code);
         }
         output.stdout.clear(); // Stdout may contain records, including passwords.
         let verb = operation[..operation.len().min(2)].join(" ");
-        Err(format!(
-            "iscsiadm {verb} failed: {}: {}",
-            exit_status(&output),
-            combined_output(&output)
-        ))
+        Err(IscsiadmError::Failed { verb, source: (&output).into() })
     }
 }
 
@@ -360,7 +346,7 @@ fn open_exclusive(device: &Path) -> io::Result<()> {
 fn record_settings<'a>(
     lun: &Lun,
     secret: &'a StringMap,
-) -> Result<Vec<(&'static str, &'a str)>, String> {
+) -> Result<Vec<(&'static str, &'a str)>, IscsiError> {
     // Try an unresponsive portal twice for 15 s each, instead of the default eight times.
     let mut settings = vec![
         ("node.startup", "manual"),
@@ -373,14 +359,11 @@ fn record_settings<'a>(
         match secret.get(key).filter(|it| !it.is_empty()) {
             // Records are line-based, so a newline would inject another setting.
             Some(value) if value.contains(char::is_control) => {
-                return Err(format!(
-                    "iscsi: {key} of secret {} has a control character, such as a newline",
-                    secret_ref.name
-                ));
+                return Err(IscsiError::InvalidChapKey { secret: secret_ref.name.clone(), key });
             }
             Some(value) => settings.push((key, value.as_str())),
             None if index < 2 => {
-                return Err(format!("iscsi: secret {} has no {key}", secret_ref.name));
+                return Err(IscsiError::MissingChapKey { secret: secret_ref.name.clone(), key });
             }
             None => {}
         }

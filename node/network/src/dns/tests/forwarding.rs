@@ -119,7 +119,10 @@ async fn start_server_with_attempt_timeout(
 fn set_forwarders(server: &DnsServer, text: &str) -> Result<(), String> {
     let service = json!({"metadata": {"annotations": {"kactor.dev/nameservers": text}}});
     let name = ("kube-system".to_owned(), "kube-dns".to_owned());
-    server.cache().apply_change(NodeWatchKind::Services, name, Some(&service))
+    server
+        .cache()
+        .apply_change(NodeWatchKind::Services, name, Some(&service))
+        .map_err(|it| it.to_string())
 }
 
 async fn resolve(server_address: SocketAddr, name: &str) -> Message {

@@ -132,7 +132,9 @@ fn session_ends_with_last_pod_across_restart_and_failure() {
         initiator.log_out("second").await.unwrap();
         assert_eq!((fake.sessions().len(), in_use()), (1, 1));
         fake.state().failing_arg = Some("delete");
-        assert!(initiator.log_out("first").await.unwrap_err().contains("exit status 7"));
+        assert!(
+            initiator.log_out("first").await.unwrap_err().to_string().contains("exit status 7")
+        );
         assert_eq!(initiator.pods(), ["first".to_owned()].into());
         fake.state().failing_arg = None;
         initiator.log_out("first").await.unwrap();
@@ -149,7 +151,7 @@ fn pods_share_the_first_working_portal() {
         let first = initiator.log_in("first", &lun(0), &secret(PASSWORD)).await.unwrap();
         assert_eq!(fake.state().records.keys().collect::<Vec<_>>(), ["b:3260"]);
         fake.state().down.clear();
-        assert_eq!(initiator.log_in("second", &lun(0), &secret(PASSWORD)).await, Ok(first));
+        assert_eq!(initiator.log_in("second", &lun(0), &secret(PASSWORD)).await.unwrap(), first);
         assert_eq!(fake.sessions(), ["b:3260"]);
     });
 }
@@ -176,7 +178,8 @@ fn reuses_and_keeps_existing_host_record() {
                 Ok(_) => assert_eq!(password, PASSWORD),
                 Err(error) => {
                     assert!(
-                        password != PASSWORD && error.contains("existing iscsiadm node record"),
+                        password != PASSWORD
+                            && error.to_string().contains("existing iscsiadm node record"),
                         "{error}"
                     )
                 }
@@ -206,7 +209,8 @@ fn failure_reports_cause_without_password_and_cleans_up() {
         with_fake_iscsiadm(async |fake, start_initiator| {
             *fake.state() = FakeState { failing_arg, is_not_installed, ..FakeState::default() };
             let initiator = start_initiator();
-            let error = initiator.log_in("p", &lun(0), &secret(password)).await.unwrap_err();
+            let error =
+                initiator.log_in("p", &lun(0), &secret(password)).await.unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("s3cret"), "{error}");
             assert!(fake.state().records.is_empty());
             initiator.log_out("p").await.unwrap();
