@@ -15,7 +15,7 @@ use kactor_json::{Value, json};
 use kactor_pki::{
     ApprovedCsr, CertificateSubject, GrantedUsage, HostCsr, RequestedUsage, TlsIdentity,
 };
-use kactor_runtime::env::{Env, Executor, HostRuntime};
+use kactor_runtime::env::{Executor, HostRuntime};
 use kactor_runtime::http::HyperExecutor;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
