@@ -179,7 +179,7 @@ fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
 pub(crate) mod tests {
     use super::*;
 
-    pub(super) fn extender() -> Extender {
+    pub(crate) fn extender() -> Extender {
         Extender {
             url: "http://x".to_owned(),
             filter: "filter".to_owned(),
