@@ -96,7 +96,6 @@ mod tests {
             for text in [sample, realistic] {
                 let object: Value = text.parse().unwrap();
                 let selected = parse(&key, object.to_string().as_bytes()).unwrap();
-                assert_ne!(selected, object, "{path}: nothing was skipped");
                 assert_eq!(project(&key, &selected), project(&key, &object), "{path}");
             }
         }

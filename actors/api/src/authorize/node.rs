@@ -322,8 +322,9 @@ mod tests {
     fn pod_reader_keeps_every_reference_of_the_full_sample() {
         // Distinct names, so that one reference cannot stand in for another.
         let sample = include_str!("../../../../wire/objects/testdata/core.v1.Pod.json");
-        let number = |(nth, line): (usize, &str)| line.replace("ameValue", &format!("ame{nth}"));
-        let text: String = sample.lines().enumerate().map(number).collect();
+        let parts = sample.split_inclusive("ameValue").enumerate();
+        let text: String =
+            parts.map(|(nth, part)| part.replace("ameValue", &format!("ame{nth}"))).collect();
         let pod: Value = text.parse().unwrap();
         let mut reader = pod_reader();
         let selected = reader.read(JsonCursor::new(pod.to_string().as_bytes())).unwrap();
