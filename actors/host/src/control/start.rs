@@ -249,7 +249,7 @@ impl<'a> OpenHost<'a> {
         });
         api.set_ca(pki.current().client_cas(), pki.current().keyring_keys());
         let host = (&config.dir, system.host());
-        let key_proof = KeyProof::new(&api, &records, host, keys.loaded, keys.is_new_cluster);
+        let key_proof = KeyProof::new(&api, records, host, keys.loaded, keys.is_new_cluster);
 
         let history = match config.history.zip(self.change_feed.clone()) {
             Some((limits, feed)) => {
