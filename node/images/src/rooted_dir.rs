@@ -172,6 +172,10 @@ impl RootedDir {
         mode: u32,
         device: Dev,
     ) -> io::Result<()> {
+        // The kernel would truncate the number to 32 bits and create a different device.
+        if u32::try_from(device).is_err() {
+            return Err(Errno::INVAL.into());
+        }
         let (parent, name) = self.open_parent(path)?;
         allow_existing(mknodat(&parent, &name, kind, Mode::from(mode), device))
     }
@@ -266,6 +270,16 @@ mod tests {
         }
         let error = rooted.resolve(Path::new("/loop/x")).unwrap_err();
         assert_eq!(Errno::from_io_error(&error), Some(Errno::LOOP));
+    }
+
+    #[test]
+    fn rejects_device_numbers_that_the_kernel_would_truncate() {
+        let root = tempfile::tempdir().unwrap();
+        let rooted = RootedDir::open(root.path()).unwrap();
+        let device = rustix::fs::makedev(4097, 3);
+        let result = rooted.create_node(Path::new("node"), FileType::CharacterDevice, 0, device);
+        assert_eq!(Errno::from_io_error(&result.unwrap_err()), Some(Errno::INVAL));
+        assert!(!root.path().join("node").exists());
     }
 
     #[test]
