@@ -50,11 +50,11 @@ pub fn pin(layout: &PodLayout, config: &ShimConfig) -> io::Result<Option<i32>> {
     }
     match config.pid {
         PidScope::Pod => {
+            // `with_context` allocates, which the child must not do.
+            let context = with_context("starting the pause process");
             let forked = process::fork_into_pid_namespace();
-            let Some(pause_pid) = forked.map_err(with_context("starting the pause process"))?
-            else {
-                run_pause()
-            };
+            let Some(pause_pid) = forked.transpose() else { run_pause() };
+            let pause_pid = pause_pid.map_err(context)?;
             bind(&PathBuf::from(format!("/proc/{pause_pid}/ns/pid")), &layout.namespace("pid"))?;
             Ok(Some(pause_pid.as_raw_pid()))
         }
