@@ -179,6 +179,33 @@ fn failed_add_is_rolled_back_and_reports_cause() {
 }
 
 #[test]
+fn damaged_record_is_torn_down_with_the_current_config() {
+    let fixture = CniFixture::new(&["one"], &[("one.ADD", PRINT_RESULT)]);
+    fixture.configure(&json!([{ "type": "one" }]));
+    let record = fixture.add(LONG_TIMEOUT, &pod_request()).unwrap();
+    let file = fixture.path("records/uid-1.json");
+    let operations =
+        || -> Vec<String> { fixture.calls().iter().map(|it| it.0[..3].to_owned()).collect() };
+    assert_eq!(operations(), ["ADD"]);
+
+    fs::write(&file, r#"{"version":2}"#).unwrap();
+    assert!(fixture.add(LONG_TIMEOUT, &pod_request()).is_err() && fixture.del().is_err());
+    assert!(operations().is_empty(), "a newer record is not damaged");
+
+    for text in ["", r#"{"version":1,"name"#, r#"{"version":1}"#] {
+        fs::write(&file, text).unwrap();
+        assert_eq!(fixture.add(LONG_TIMEOUT, &pod_request()).unwrap(), record, "{text}");
+        assert_eq!(operations(), ["DEL", "ADD"], "{text}");
+    }
+
+    fs::write(&file, "").unwrap();
+    fs::write(fixture.path("one.DEL"), "exit 3").unwrap();
+    fixture.del().unwrap();
+    assert_eq!(operations(), ["DEL"]);
+    assert!(!file.exists());
+}
+
+#[test]
 fn failed_del_can_be_retried() {
     let fixture = CniFixture::new(&["one"], &[("one.ADD", PRINT_RESULT), ("one.DEL", "exit 3")]);
     fixture.configure(&json!([{ "type": "one" }]));
