@@ -180,28 +180,22 @@ impl CniRunner {
         }
         let lock = self.pod_lock(uid);
         let _guard = lock.lock().await;
-        if let Some(record) = self.read_record(uid)? {
+        let previous = match self.read_record(uid) {
+            // The pod's address is unknown, so no policy can isolate it until it is attached again.
+            Err(CniError::Record { source, .. }) if records::is_damage(&source) => {
+                tracing::warn!(uid, error = %source, "a CNI record is damaged; attaching the pod again");
+                Some(self.new_record(netns, request)?)
+            }
+            other => other?,
+        };
+        if let Some(record) = previous {
             if record.result.is_some() && record.netns == netns {
                 self.check(uid, &record).await;
                 return Ok(record);
             }
             self.tear_down(uid, &record).await?; // The attachment is incomplete, or belongs to a previous network namespace.
         }
-        let network = self.load_config()?;
-        let ports: Result<Vec<_>, _> = match network.has_capability(capability_args::PORT_MAPPINGS)
-        {
-            true => Ok(Vec::new()),
-            false => request.ports.iter().map(port_mapping).collect(),
-        };
-        let mut record = CniAttachment {
-            namespace: request.namespace.clone(),
-            name: request.name.clone(),
-            netns: netns.to_owned(),
-            network,
-            capability_args: capability_args::build(request)?,
-            ports: ports?,
-            result: None,
-        };
+        let mut record = self.new_record(netns, request)?;
         self.write_record(uid, &record).await?;
         match self.run_add_plugins(uid, &record).await {
             Ok(result) => {
@@ -225,10 +219,51 @@ impl CniRunner {
         }
         let lock = self.pod_lock(uid);
         let _guard = lock.lock().await;
-        match self.read_record(uid)? {
-            Some(record) => self.tear_down(uid, &record).await,
-            None => Ok(()),
+        match self.read_record(uid) {
+            Ok(Some(record)) => self.tear_down(uid, &record).await,
+            Ok(None) => Ok(()),
+            Err(CniError::Record { source, .. }) if records::is_damage(&source) => {
+                tracing::warn!(uid, error = %source, "a CNI record is damaged; detaching the pod without it");
+                self.tear_down_without_record(uid).await
+            }
+            Err(error) => Err(error),
         }
+    }
+
+    /// Runs DEL with the current configuration. A plugin may need what the record held, so a failure is not retried.
+    async fn tear_down_without_record(&self, uid: &str) -> Result<(), CniError> {
+        let guessed = self.new_record(Path::new(""), &PodNetworkRequest::default());
+        let result = match guessed {
+            Ok(record) => self.tear_down(uid, &record).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result {
+            tracing::warn!(uid, error = %ErrorChain(&error), "CNI DEL failed; the pod's network resources may remain");
+        }
+        self.records.remove(uid).map_err(|source| CniError::Record { uid: uid.to_owned(), source })
+    }
+
+    /// Returns the record of an attachment with the current configuration, before ADD.
+    fn new_record(
+        &self,
+        netns: &Path,
+        request: &PodNetworkRequest,
+    ) -> Result<CniAttachment, CniError> {
+        let network = self.load_config()?;
+        let ports: Result<Vec<_>, _> = match network.has_capability(capability_args::PORT_MAPPINGS)
+        {
+            true => Ok(Vec::new()),
+            false => request.ports.iter().map(port_mapping).collect(),
+        };
+        Ok(CniAttachment {
+            namespace: request.namespace.clone(),
+            name: request.name.clone(),
+            netns: netns.to_owned(),
+            network,
+            capability_args: capability_args::build(request)?,
+            ports: ports?,
+            result: None,
+        })
     }
 
     fn pod_lock(&self, uid: &str) -> Arc<tokio::sync::Mutex<()>> {

@@ -36,6 +36,12 @@ pub struct CniAttachment {
     pub result: Option<Value>,
 }
 
+/// Whether an error from reading a record means that its contents are lost. A newer version does not, and neither does
+/// a lack of memory or file descriptors.
+pub(super) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::InvalidData || error.raw_os_error() == Some(libc::EIO)
+}
+
 /// A directory with one attachment file per pod, named after its UID.
 pub struct AttachmentStore {
     disk: Arc<dyn Disk>,
