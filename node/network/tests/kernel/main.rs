@@ -28,6 +28,7 @@ use kactor_runtime::env::HostRuntime;
 use nix::sched::{CloneFlags, unshare};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+mod address_file;
 mod affinity;
 mod cni_plugins;
 mod dual_stack;
