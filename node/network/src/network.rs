@@ -391,15 +391,19 @@ impl NodeNetwork {
             ports.iter().map(cni::port_mapping).collect::<Result<_, _>>()?;
         self.wait_for_policy_data(pod_uid).await?;
         let guard = self.attach_lock.lock().await;
-        let (addresses, is_new) = {
+        let (addresses, previous) = {
             let mut ipam = self.ipam();
             let ipam = ipam.as_mut().ok_or(NodeNetworkError::NoPodCidr)?;
             let before = ipam.clone();
             ipam.allocate(pod_uid, ports)?;
-            (ipam.addresses(pod_uid), *ipam != before)
+            (ipam.addresses(pod_uid), (*ipam != before).then_some(before))
         };
-        if is_new {
-            self.save_ipam().await?;
+        if let Some(previous) = previous {
+            if let Err(error) = self.save_ipam().await {
+                // Otherwise the next attempt would find the lease, and neither save it nor write its rules.
+                *self.ipam() = Some(previous);
+                return Err(error);
+            }
             self.request_sync();
         }
         let (names, uid, netns) = (self.names.clone(), pod_uid.to_owned(), netns.to_owned());
