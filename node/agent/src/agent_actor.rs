@@ -574,6 +574,7 @@ impl AgentActor {
         let affects_this_node = watch_kind == NodeWatchKind::Nodes
             && (matches!(outcome, BatchOutcome::Complete { .. })
                 || changes.iter().any(is_this_node));
+        let was_network_set_up = self.is_network_set_up();
         for change in changes {
             match watch_kind {
                 NodeWatchKind::Pods => self.pod_changed(change, ctx),
@@ -592,6 +593,9 @@ impl AgentActor {
             }
             (other, BatchOutcome::Complete { .. }) => self.network.complete_relist(other),
             _ => {}
+        }
+        if !was_network_set_up && self.is_network_set_up() {
+            self.detach_leaked_pods(ctx); // The pods may have been listed before the Node.
         }
         if watch_kind == NodeWatchKind::Pods {
             self.reconcile_cpusets(ctx);

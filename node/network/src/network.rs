@@ -422,8 +422,10 @@ impl NodeNetwork {
         // Release the address only now, so that no other pod gets it while this one still uses it.
         let was_released = self.ipam().as_mut().is_some_and(|it| it.release(pod_uid).is_some());
         if was_released {
-            self.save_ipam().await?;
             self.request_sync();
+            // If this fails, the next attempt succeeds, so that a full disk blocks no deletion. After a restart,
+            // `attached_pods` reveals the lease that is left in the file.
+            self.save_ipam().await?;
         }
         Ok(())
     }
@@ -514,7 +516,11 @@ impl PodNetworkBackend for NodeNetwork {
     }
 
     fn attached_pods(&self) -> Vec<String> {
-        self.cni.as_ref().map(|it| it.uids()).unwrap_or_default()
+        if let Some(cni) = &self.cni {
+            return cni.uids();
+        }
+        let ipam = self.ipam();
+        ipam.iter().flat_map(|it| it.leases()).map(|(uid, _)| uid.to_owned()).collect()
     }
 
     fn cluster_dns(&self) -> Option<IpAddr> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use kactor_protocol::ErrorChain;
+use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::prelude::*;
 
 use super::AgentActor;
@@ -28,6 +29,27 @@ impl AgentActor {
         }
     }
 
+    /// Whether the network has been set up, and so knows which pods are attached.
+    pub(super) fn is_network_set_up(&self) -> bool {
+        matches!(self.housekeeping.network_setup, Some(Ok(())))
+    }
+
+    /// Detaches pods that are still attached to the network but no longer on this node. Their sandboxes may be gone, so
+    /// nothing else would find them. Does nothing until the node's pods are known.
+    pub(super) fn detach_leaked_pods(&mut self, ctx: &mut Context<Self>) {
+        if !self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete()) {
+            return;
+        }
+        let live: BTreeSet<String> =
+            self.pods.keys().chain(self.pending_admission.pods.keys()).cloned().collect();
+        let mut leaked = self.deps.pod_network.attached_pods();
+        leaked.retain(|it| !live.contains(it));
+        if !leaked.is_empty() {
+            let deps = self.deps.clone();
+            ctx.spawn(async move { detach_leaked(&deps, leaked).await }.into_actor(self));
+        }
+    }
+
     fn not_ready_reason(&self) -> Option<String> {
         match &self.housekeeping.network_setup {
             _ if self.housekeeping.is_shutting_down => {
@@ -40,13 +62,7 @@ impl AgentActor {
     }
 }
 
-/// Returns pods that are still attached to the network but no longer on this node. Their sandboxes may be gone, so
-/// nothing else would find them.
-pub(super) fn leaked_attachments(deps: &AgentDependencies, live: &BTreeSet<String>) -> Vec<String> {
-    deps.pod_network.attached_pods().into_iter().filter(|it| !live.contains(it)).collect()
-}
-
-pub(super) async fn detach_leaked(deps: &AgentDependencies, leaked: Vec<String>) {
+async fn detach_leaked(deps: &AgentDependencies, leaked: Vec<String>) {
     for uid in leaked {
         if let Err(error) = deps.pod_network.detach(&uid).await {
             tracing::warn!(

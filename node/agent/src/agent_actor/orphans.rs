@@ -7,8 +7,8 @@ use kactor_protocol::ErrorChain;
 use kactor_protocol::node::NodeWatchChange;
 use kactor_runtime::prelude::*;
 
+use super::AgentActor;
 use super::notify_deleted::NotifyDeleted;
-use super::{AgentActor, network_status};
 use crate::dependencies::AgentDependencies;
 use crate::pod_actions::{ActionError, detach_and_remove_sandbox};
 use crate::resources::devices::release_orphaned_devices;
@@ -42,7 +42,6 @@ impl AgentActor {
         orphaned_volumes.extend(deps.volumes.pods_with_dirs().into_iter().filter(is_deleted));
         let release_devices = release_orphaned_devices(&deps.device_context(), &live);
         let logs = deps.logs();
-        let leaked = network_status::leaked_attachments(&deps, &live);
         let sweep = async move {
             // List the sandboxes concurrently with the log cleanup, not after it. A pod that arrives during the cleanup
             // is not in `live`, so its sandbox would be taken for an orphan.
@@ -63,10 +62,10 @@ impl AgentActor {
                 }
             }
             csi_node_info::unmount_orphans(&deps.volume_context(), orphaned_volumes).await;
-            network_status::detach_leaked(&deps, leaked).await;
             release_devices.await;
         };
         ctx.spawn(sweep.into_actor(self));
+        self.detach_leaked_pods(ctx);
         self.start_static_pod_sync(ctx);
     }
 }
