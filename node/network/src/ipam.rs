@@ -41,7 +41,8 @@ pub enum IpamError {
     #[error("host port {port}/{protocol} is in use by pod {owner}")]
     PortInUse { port: u16, protocol: Protocol, owner: String },
     #[error(
-        "the pod IP allocation file is corrupt; delete it once this node has no pods: {reason}"
+        "the pod IP allocation file is corrupt ({reason}); remove it and restart kactor, and running pods get new \
+         addresses"
     )]
     Corrupt { reason: String },
 }
