@@ -207,3 +207,14 @@ fn claim_is_prepared_for_first_pod_and_unprepared_after_last() {
         assert!(manager.pods().is_empty() && driver.lock().prepared.is_empty());
     });
 }
+
+#[test]
+fn remedy_for_a_damaged_file_covers_pods_that_start_before_their_plugin() {
+    run(|env, root| async move {
+        let state_dir = root.join("state");
+        std::fs::create_dir(&state_dir).unwrap();
+        std::fs::write(state_dir.join("devices.json"), "").unwrap();
+        let error = NodeDevices::start(&env, &root, &state_dir, TIMEOUTS).err().unwrap();
+        assert!(error.to_string().contains("delete the pods that use"), "{error}");
+    });
+}
