@@ -74,7 +74,7 @@ impl DevicePluginManager {
         timeouts: PluginTimeouts,
     ) -> io::Result<Arc<Self>> {
         let checkpoint: Checkpoint<DeviceState> =
-            Checkpoint::open(env.clone(), checkpoint_path.to_owned())?;
+            Checkpoint::open(env.clone(), checkpoint_path.to_owned()).map_err(extend_remedy)?;
         let manager = Arc::new(Self {
             env: env.clone(),
             dir: dir.to_owned(),
@@ -421,6 +421,19 @@ impl DevicePluginManager {
         self.inner().terminated.remove(pod);
         Ok(())
     }
+}
+
+/// Only the checkpoint tells which resources come from plugins. Without it, a pod that starts before its plugin has
+/// registered gets no devices.
+fn extend_remedy(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error;
+    }
+    let message = format!(
+        "{error}; once the device plugins run again, delete the pods that use them, because those may have started \
+         without their devices"
+    );
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// Why a plugin's registration is rejected.

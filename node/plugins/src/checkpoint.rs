@@ -84,7 +84,7 @@ fn add_remedy(error: io::Error) -> io::Error {
         return error;
     }
     let message = format!(
-        "{error}; move the file away and reboot the machine, so that its pods get their volumes and devices again"
+        "{error}; move the file away and reboot the machine, so that its pods are set up again"
     );
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
