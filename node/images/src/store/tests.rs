@@ -240,7 +240,10 @@ fn image_with_damaged_blob_is_absent_until_it_is_stored_again() {
 #[test]
 fn damaged_manifest_or_config_affects_only_its_image() {
     type Damage = fn(&Path) -> io::Result<()>;
-    let damages: [Damage; 3] = [
+    let damages: [Damage; 5] = [
+        // Reading a link to itself or a directory fails, as reading a bad sector does.
+        |it| fs::remove_file(it).and_then(|()| std::os::unix::fs::symlink(it, it)),
+        |it| fs::remove_file(it).and_then(|()| fs::create_dir(it)),
         |it| fs::write(it, ""),
         |it| fs::write(it, fs::read_to_string(it)? + " "),
         |it| fs::remove_file(it),
@@ -351,4 +354,12 @@ fn altered_or_unreadable_index_is_restored() {
         assert_eq!((&loaded, damage.is_some()), (&expected, true), "{change:?}");
         assert_eq!(fs::read_to_string(&index).unwrap(), intact, "{change:?}");
     }
+}
+
+#[test]
+fn missing_index_with_a_damaged_copy_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(open(dir.path()).take_damage(), None);
+    fs::write(dir.path().join("index.copy.json"), "").unwrap();
+    assert!(open(dir.path()).take_damage().is_some());
 }
