@@ -215,9 +215,12 @@ impl ImageStore {
 
     pub fn read_json_blob(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
         let path = self.blob_path(digest);
-        let file = File::open(&path).io_context(|| format!("opening {}", path.display()))?;
         let mut bytes = Vec::new();
-        let read = file.take(JSON_BLOB_BYTES_MAX + 1).read_to_end(&mut bytes);
+        let read = File::open(&path)
+            .and_then(|it| it.take(JSON_BLOB_BYTES_MAX + 1).read_to_end(&mut bytes));
+        if read.as_ref().is_err_and(damage::is_unreadable) {
+            return Err(self.discard_damaged_blob(digest));
+        }
         read.io_context(|| format!("reading {}", path.display()))?;
         match bytes.len() as u64 > JSON_BLOB_BYTES_MAX {
             true => Err(ImageError::TooLarge {

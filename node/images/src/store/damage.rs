@@ -4,8 +4,10 @@
 //! are unknown, so garbage collection keeps all unpacked layers while a container uses one.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::atomic::Ordering;
-use std::{fs, io};
+
+use kactor_runtime::env::tree;
 
 use super::{ImageStore, ResolvedImage};
 use crate::digest::Digest;
@@ -20,6 +22,14 @@ pub(super) fn is_lost_blob(error: &ImageError) -> bool {
     }
 }
 
+/// Whether the file itself is at fault, and not a lack of memory, file descriptors or permissions.
+pub(super) fn is_unreadable(error: &io::Error) -> bool {
+    matches!(
+        error.raw_os_error(),
+        Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::EISDIR | libc::ELOOP)
+    )
+}
+
 impl ImageStore {
     /// Describes the damage that was last found, once.
     pub fn take_damage(&self) -> Option<String> {
@@ -31,14 +41,14 @@ impl ImageStore {
         *self.damage.lock() = Some(damage);
     }
 
-    /// Removes a blob that does not match its digest, so that a pull fetches it again. Returns the error to report.
+    /// Removes an unreadable or altered blob, so that a pull fetches it again. Returns the error to report.
     pub(super) fn discard_damaged_blob(&self, digest: &Digest) -> ImageError {
         let path = self.blob_path(digest);
         self.record_damage(format!(
             "{} was damaged, so its image must be pulled or imported again",
             path.display()
         ));
-        match fs::remove_file(&path) {
+        match tree::remove(&path) {
             Ok(()) => ImageError::DamagedBlob { digest: digest.clone() },
             Err(error) => ImageError::io(format!("removing {}", path.display()), error),
         }
