@@ -24,7 +24,9 @@ const CHECKSUM_PREFIX: &str = r#"{"checksum":""#;
 
 /// Returns the index and a description of its damage, and repairs whichever of the two files is damaged.
 pub(super) fn load(root: &Path) -> Result<(StoreIndex, Option<String>), ImageError> {
-    let copy = read(&root.join(COPY)).ok().flatten();
+    let copy = read(&root.join(COPY));
+    let is_copy_damaged = copy.is_err();
+    let copy = copy.ok().flatten();
     let (index, is_restored) = match (read(&root.join(FILE)), &copy) {
         (Ok(Some(index)), Some(copy))
             if index.version <= 1 && !is_consistent(&index) && is_consistent(copy) =>
@@ -32,6 +34,13 @@ pub(super) fn load(root: &Path) -> Result<(StoreIndex, Option<String>), ImageErr
             (copy.clone(), true)
         }
         (Ok(Some(index)), _) => (index, false),
+        (Ok(None), None) if is_copy_damaged => {
+            let damage = format!(
+                "{DESCRIPTION} is missing and its copy is damaged, so all images must be pulled or imported again"
+            );
+            tracing::warn!("{damage}");
+            return Ok((StoreIndex::default(), Some(damage)));
+        }
         (Ok(None), None) => return Ok((StoreIndex::default(), None)),
         (Ok(None) | Err(_), Some(copy)) => (copy.clone(), true),
         (Err(error), _) => return Err(error),
