@@ -84,14 +84,22 @@ fn encode(index: &StoreIndex) -> Vec<u8> {
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Result<StoreIndex, String> {
+#[derive(Debug, thiserror::Error)]
+enum IndexDecodeError {
+    #[error("checksum mismatch")]
+    ChecksumMismatch,
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
+fn decode(bytes: &[u8]) -> Result<StoreIndex, IndexDecodeError> {
     if let Some(rest) = String::from_utf8_lossy(bytes).strip_prefix(CHECKSUM_PREFIX) {
         let (checksum, fields) = rest.split_once("\",").unwrap_or_default();
         if Digest::of(["{", fields].concat().as_bytes()).as_str() != checksum {
-            return Err("checksum mismatch".to_owned());
+            return Err(IndexDecodeError::ChecksumMismatch);
         }
     }
-    serde_json::from_slice(bytes).map_err(|it| it.to_string())
+    Ok(serde_json::from_slice(bytes)?)
 }
 
 fn read(path: &Path) -> Result<Option<StoreIndex>, ImageError> {
