@@ -7,7 +7,6 @@
 //! [`plugin`] is the API for plugins, and the only stable part of this crate.
 
 #![warn(unreachable_pub)]
-
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "shell")]

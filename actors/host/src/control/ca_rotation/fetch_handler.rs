@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use kactor_apiserver::tls::ClientIdentity;
 use kactor_apiserver::{ApiServer, ConnectionInfo, HttpHandler, ReplyBody};
 use kactor_json::{Value, json};
-use kactor_protocol::certificates::RenewedCertificate;
+use kactor_protocol::certificates::{RenewError, RenewedCertificate};
 use kactor_runtime::env::Env;
 use kactor_transport::{HostCertificateIssuer, HostDirectory};
 
@@ -101,7 +101,11 @@ impl CaFetchHandler {
         }
         let mut certificates = Vec::new();
         for csr in request.csrs.iter().take(CSRS_MAX) {
-            let issued = self.issuer.issue(host, csr).map_err(|it| (400, it))?;
+            let issued = self.issuer.issue(host, csr).map_err(|error| match error {
+                RenewError::Rejected { reason } | RenewError::Unavailable { reason } => {
+                    (400, reason)
+                }
+            })?;
             if issued.key_hash != key_hash {
                 return Err((403, format!("the name {host} is bound to another key")));
             }
