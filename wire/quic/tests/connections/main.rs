@@ -77,6 +77,23 @@ async fn new_credentials_take_over_without_losing_a_frame() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closes_connections_to_a_peer_whose_ca_is_no_longer_trusted() {
+    let (old_ca, new_ca) = (Ca::new(), Ca::new());
+    for (dialer, other) in [("a", "b"), ("b", "a")] {
+        let (a, b) = (new_host("a", &old_ca), new_host("b", &old_ca));
+        let (from, to) = if dialer == "a" { (&a, &b) } else { (&b, &a) };
+        from.dial(other, to.address);
+        a.wait_for_live("b", true).await;
+        b.wait_for_live("a", true).await;
+        a.manager.set_credentials(&new_ca.credentials("a")).unwrap();
+        a.wait_for_live("b", false).await;
+        b.wait_for_live("a", false).await;
+        b.manager.set_credentials(&new_ca.credentials("b")).unwrap();
+        a.wait_for_live("b", true).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maximum_size_frame_does_not_delay_urgent_frame() {
     let ca = Ca::new();
     let (a, b) = (new_host("a", &ca), new_host("b", &ca));
