@@ -198,7 +198,7 @@ impl HostTransport {
     }
 
     /// Uses these credentials for new handshakes. Existing connections are replaced one at a time, without
-    /// interruption.
+    /// interruption. Those to hosts whose CA is no longer trusted are closed.
     pub fn set_credentials(&self, pems: &PemCredentials) -> Result<(), TransportStartError> {
         let (credentials, validity) = parse_credentials(&self.host, pems)?;
         self.connections.set_credentials(&credentials)?;

@@ -173,14 +173,21 @@ impl ConnectionManager {
     }
 
     /// Uses these credentials for new handshakes, and replaces live connections one by one without interruption.
+    /// Closes those to peers whose CA is no longer trusted, which would otherwise stay open for lack of a replacement.
     pub fn set_credentials(&self, credentials: &Credentials) -> Result<(), ConnectionSetupError> {
         let server = settings::server_config(credentials)?;
         let clients = settings::client_configs(credentials)?;
+        let verifier = settings::client_verifier(credentials)?;
         self.0.endpoint.set_server_config(Some(server));
         *self.0.client_configs.lock() = clients;
         for peer in self.peers().values() {
             for dial_state in peer.connections.iter().filter_map(|it| it.dial_state.as_ref()) {
                 dial_state.send_modify(|it| it.renewal += 1);
+            }
+        }
+        for channel in self.live_channels() {
+            if !verifier.trusts_issuer(&channel.connection) {
+                channel.connection.close(CLOSE_REJECTED, b"the certificate is from a revoked CA");
             }
         }
         Ok(())
@@ -233,16 +240,17 @@ impl ConnectionManager {
 
     /// Rechecks admission for every connected peer, and disconnects those that are now rejected.
     pub fn recheck_admission(&self) {
-        let live_channels: Vec<_> = {
-            let peers = self.peers();
-            let states = peers.values().flat_map(|it| &it.connections);
-            states.filter_map(|it| it.current.clone()).collect()
-        };
-        for channel in live_channels {
+        for channel in self.live_channels() {
             if let Err(reason) = self.0.handler.admit(&channel.identity) {
                 channel.connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
             }
         }
+    }
+
+    fn live_channels(&self) -> Vec<Arc<SendChannel>> {
+        let peers = self.peers();
+        let states = peers.values().flat_map(|it| &it.connections);
+        states.filter_map(|it| it.current.clone()).collect()
     }
 
     pub fn status(&self) -> Vec<PeerConnectionStatus> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kactor_protocol::message::Priority;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{ClientConfig, IdleTimeout, ServerConfig, TransportConfig, VarInt};
+use quinn::{ClientConfig, Connection, IdleTimeout, ServerConfig, TransportConfig, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
@@ -50,20 +50,27 @@ fn transport() -> Arc<TransportConfig> {
     Arc::new(transport)
 }
 
+pub(crate) fn client_verifier(
+    credentials: &Credentials,
+) -> Result<HostClientVerifier, ConnectionSetupError> {
+    let provider = Arc::new(ring::default_provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(credentials.roots.clone(), provider);
+    let verifier =
+        builder.build().map_err(|it| ConnectionSetupError::Credentials(it.to_string()))?;
+    Ok(HostClientVerifier(verifier))
+}
+
 pub(crate) fn server_config(
     credentials: &Credentials,
 ) -> Result<ServerConfig, ConnectionSetupError> {
     let provider = Arc::new(ring::default_provider());
     let invalid =
         |error: &dyn std::fmt::Display| ConnectionSetupError::Credentials(error.to_string());
-    let verifier =
-        WebPkiClientVerifier::builder_with_provider(credentials.roots.clone(), provider.clone())
-            .build()
-            .map_err(|it| invalid(&it))?;
+    let verifier = client_verifier(credentials)?;
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|it| invalid(&it))?
-        .with_client_cert_verifier(Arc::new(HostClientVerifier(verifier)))
+        .with_client_cert_verifier(Arc::new(verifier))
         .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
         .map_err(|it| invalid(&it))?;
     tls.alpn_protocols = Priority::ALL.iter().map(|it| alpn_protocol(*it).to_vec()).collect();
@@ -118,7 +125,22 @@ fn verification_time(leaf: &CertificateDer<'_>, now: UnixTime) -> UnixTime {
 
 /// Verifies a client's chain, validity period and key usage. Admission is checked after the handshake.
 #[derive(Debug)]
-struct HostClientVerifier(Arc<dyn ClientCertVerifier>);
+pub(crate) struct HostClientVerifier(Arc<dyn ClientCertVerifier>);
+
+impl HostClientVerifier {
+    /// Whether a trusted CA issued the certificate of a connection's peer. Every host's certificate is a client
+    /// certificate, so it does not matter who dialed. Expiry is ignored.
+    pub(crate) fn trusts_issuer(&self, connection: &Connection) -> bool {
+        let presented = connection.peer_identity();
+        let chain = presented.and_then(|it| it.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let Some((leaf, intermediates)) = chain.as_ref().and_then(|it| it.split_first()) else {
+            return false;
+        };
+        // `verification_time` advances this to the start of the certificate's validity.
+        let epoch = UnixTime::since_unix_epoch(Duration::ZERO);
+        self.verify_client_cert(leaf, intermediates, epoch).is_ok()
+    }
+}
 
 impl ClientCertVerifier for HostClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
