@@ -38,6 +38,8 @@ pub struct FakeState {
     /// Every mutating call, as a short method name and its pod.
     pub calls: Vec<String>,
     pub fault: Option<InjectedFault>,
+    /// Like `fault`, but waits for the next unstage call.
+    pub unstage_fault: Option<InjectedFault>,
     /// The used part of each volume's 100 bytes; `None` makes the stats call fail.
     pub used_bytes: Option<i64>,
     /// The registration status that the node reported.
@@ -143,6 +145,9 @@ impl FakeState {
         call: String,
         work: impl FnOnce(&mut Self) -> Result<T, CallStatus>,
     ) -> Result<T, CallStatus> {
+        if call == "unstage" && self.unstage_fault.is_some() {
+            self.fault = self.unstage_fault.take();
+        }
         self.calls.push(call);
         match self.fault.take() {
             None => work(self),

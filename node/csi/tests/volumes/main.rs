@@ -324,3 +324,27 @@ fn reports_usage_while_driver_responds_and_pod_exists() {
         );
     });
 }
+
+#[test]
+fn stages_again_after_an_unstage_that_was_not_recorded() {
+    for is_write_lost in [true, false] {
+        run(move |env, root| async move {
+            let (driver, mut manager) = with_driver(&env, &root).await;
+            manager.publish(&mount("a")).await.unwrap();
+            if is_write_lost {
+                let outdated = fs::read(state_path(&root)).unwrap();
+                manager.unpublish("a").await.unwrap();
+                fs::write(state_path(&root), outdated).unwrap();
+                manager = start(&env, &root);
+                wait_for_state(&manager, |it| !it.drivers.is_empty()).await;
+            } else {
+                // The driver unstages the volume, but the call fails.
+                driver.state().unstage_fault =
+                    Some(InjectedFault::FailAfter(GrpcCode::UNAVAILABLE));
+                manager.unpublish("a").await.unwrap();
+            }
+            assert!(driver.state().is_empty());
+            manager.publish(&mount("b")).await.unwrap();
+        });
+    }
+}
