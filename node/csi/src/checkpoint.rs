@@ -11,7 +11,14 @@ use crate::state::CsiState;
 pub(crate) fn open(env: Env, file: PathBuf) -> io::Result<Checkpoint<CsiState>> {
     let state: Checkpoint<CsiState> = Checkpoint::open(env, file)?;
     let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    state.update_in_memory(|it| it.set_boot_id(&boot_id));
+    state.update_in_memory(|it| {
+        it.set_boot_id(&boot_id);
+        // After a crash or on a full disk, the file may not show that a volume was unstaged. Publishing it then would
+        // give a pod the empty staging directory instead of the volume.
+        for volume in it.names() {
+            it.mark_staging_uncertain(&volume);
+        }
+    });
     Ok(state)
 }
 

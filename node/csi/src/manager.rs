@@ -376,7 +376,11 @@ impl CsiManager {
         match result {
             Ok(_) => self.update_state(|it| it.end_staging(id, true)).await?,
             Err(error) => {
-                if has_no_effect(&error, is_first) {
+                // A volume that a pod uses may be staged from an earlier call.
+                let is_unused = self
+                    .checkpoint
+                    .inspect(|it| it.get(&name).is_none_or(|it| it.published.is_empty()));
+                if is_unused && has_no_effect(&error, is_first) {
                     self.remove_mount_path(&staging_path).await?;
                     self.update_state(|it| it.end_staging(id, false)).await?;
                 }
@@ -431,6 +435,8 @@ impl CsiManager {
             staging_target_path: path_string(&staged.path),
         };
         let driver = self.driver(&record.driver)?;
+        // A call that fails may still take effect.
+        self.checkpoint.update_in_memory(|it| it.mark_staging_uncertain(volume));
         driver.call::<Empty>("NodeUnstageVolume", &request, self.call_timeout).await?;
         self.remove_mount_path(&staged.path).await?;
         self.update_state(|it| it.mark_unstaged(volume)).await

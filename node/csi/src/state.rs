@@ -134,6 +134,13 @@ impl CsiState {
         self.forget_unused(volume);
     }
 
+    /// Has the volume staged again before it is next published. Staging is idempotent.
+    pub fn mark_staging_uncertain(&mut self, volume: &str) {
+        if let Some(staged) = self.volumes.get_mut(volume).and_then(|it| it.staged.as_mut()) {
+            staged.is_certain = false;
+        }
+    }
+
     pub fn mark_unstaged(&mut self, volume: &str) {
         if let Some(record) = self.volumes.get_mut(volume) {
             record.staged = None;
