@@ -206,4 +206,16 @@ mod tests {
         problems.observe(&pod("p"), &ObservedPod::default(), None, Duration::ZERO);
         assert!(problems.pods().is_empty());
     }
+
+    #[test]
+    fn reports_a_running_pod_until_it_is_attached_again() {
+        let (problems, pod) = (PodProblems::default(), pod("p"));
+        for now in [Duration::ZERO, REPORT_AFTER] {
+            problems.observe(&pod, &ObservedPod::default(), None, now);
+            problems.record(&pod, PodStep::Reattach, Some("e"), now);
+        }
+        assert_eq!(problems.lasting_failures().unwrap(), "pod d/p: e");
+        problems.record(&pod, PodStep::Reattach, None, REPORT_AFTER);
+        assert!(problems.pods().is_empty());
+    }
 }
