@@ -60,7 +60,7 @@ mod status_delay;
 
 /// How often projected volumes are refreshed (kubelet syncFrequency).
 const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay before retrying after the container runtime failed to respond.
+/// Delay before retrying after the container runtime failed to respond, or a running pod could not be attached.
 const SYNC_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The pod's latest spec and status from the API server. Queued updates are coalesced to the newest.
@@ -130,6 +130,8 @@ pub struct PodActor {
     events: PodEventCorrelator,
     /// Whether an Event has reported that the pod is quarantined: skipped because it repeatedly crashed kactor.
     has_reported_quarantine: bool,
+    /// Whether the last sync failed to attach the running pod to the network.
+    has_reattach_failed: bool,
     /// When the node first saw the pod. `None` once it has started, or if it was seen before a restart.
     starting_since: Option<Duration>,
     start_permit: Option<StartPermit>,
@@ -194,6 +196,7 @@ impl PodActor {
             n_volume_refreshes: 0,
             events: PodEventCorrelator::default(),
             has_reported_quarantine: false,
+            has_reattach_failed: false,
             starting_since,
             start_permit: None,
         }
@@ -309,6 +312,12 @@ impl PodActor {
         {
             *addresses = recovered;
         }
+        let (error, now) = (runtime.reattach_error.as_deref(), self.deps.env.monotonic());
+        if error.is_some() && !self.has_reattach_failed {
+            tracing::warn!(error, "failed to attach a running pod to the network; will retry");
+        }
+        self.has_reattach_failed = error.is_some();
+        self.deps.pod_problems.record(pod, PodStep::Reattach, error, now);
         if let Some(message) = runtime.attach_error {
             let outcome = ActionOutcome::SandboxFailed { message };
             apply(&mut self.observed, &outcome, self.deps.env.wall());
@@ -368,7 +377,8 @@ impl PodActor {
         let next_probe_in = probed.filter_map(|it| self.probes.get(&it.name)?.1.next_due()).min();
         let next_probe_in = next_probe_in
             .map(|it| it.saturating_sub(self.deps.env.monotonic()).max(Duration::from_millis(1)));
-        self.set_timer([resync_in, next_probe_in].into_iter().flatten().min(), ctx);
+        let reattach_in = self.has_reattach_failed.then_some(SYNC_RETRY_DELAY);
+        self.set_timer([resync_in, next_probe_in, reattach_in].into_iter().flatten().min(), ctx);
         self.report_status(ctx);
         // A B-tree keeps its last node when its entries are removed one by one, and most pods are idle for long.
         if self.observed.actions_in_flight.is_empty() && self.action_tasks.is_empty() {

@@ -53,6 +53,8 @@ pub enum PodStep {
     ReadStatus,
     Volumes,
     Sandbox,
+    /// A running pod is attached to the network again after kactor restarts. Each sync records the result.
+    Reattach,
     Pull(String),
     Create(String),
     /// The runtime starts the container's process. A failure is an exit with the reason `StartError`.
@@ -98,7 +100,7 @@ impl PodStep {
             Self::Pull(name) | Self::Create(name) => is_active && !is_running(name),
             Self::Run(name) => is_active && start_errors(pod, observed).any(|it| it.0 == name),
             Self::Stop(name) => is_running(name),
-            Self::Cleanup => true,
+            Self::Reattach | Self::Cleanup => true,
         }
     }
 }

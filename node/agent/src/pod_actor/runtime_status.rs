@@ -21,6 +21,8 @@ pub struct PodRuntimeStatus {
     /// Why a recovered sandbox without containers could not be attached to the network. The earlier run may never have
     /// attached it, so it is not ready for containers.
     pub attach_error: Option<String>,
+    /// Why a recovered sandbox with containers could not be attached. They keep running.
+    pub reattach_error: Option<String>,
     /// Termination messages of the containers that exited since the previous read.
     pub termination_messages: Vec<(String, String)>,
 }
@@ -36,12 +38,17 @@ pub async fn read_runtime_status(
         Err(DriverError::SandboxNotFound(_)) => None,
         Err(error) => return Err(error),
     };
-    let (mut addresses, mut attach_error) = (None, None);
+    let (mut addresses, mut attach_error, mut reattach_error) = (None, None, None);
     if let Some(it) = sandbox.as_ref().filter(|it| needs_network_attach(pod, observed, it)) {
         let is_unused = observed.sandbox == ObservedSandbox::Absent && it.containers.is_empty();
         match attach_network(deps, pod, it).await {
             Ok(recovered) => addresses = Some(recovered),
-            Err(error) => attach_error = is_unused.then(|| ErrorChain(&error).to_string()),
+            Err(error) if is_unused => attach_error = Some(ErrorChain(&error).to_string()),
+            Err(error) => {
+                let error = ErrorChain(&error);
+                reattach_error =
+                    Some(format!("it runs, but NetworkPolicies may not isolate it: {error}"));
+            }
         }
     }
     let mut termination_messages = Vec::new();
@@ -64,7 +71,7 @@ pub async fn read_runtime_status(
             termination_messages.extend(message.map(|it| (container.name.clone(), it)));
         }
     }
-    Ok(PodRuntimeStatus { sandbox, addresses, attach_error, termination_messages })
+    Ok(PodRuntimeStatus { sandbox, addresses, attach_error, reattach_error, termination_messages })
 }
 
 /// Creates the log symlink when an attempt is first observed rather than when it starts, so that containers started
