@@ -116,6 +116,17 @@ mod tests {
     }
 
     #[test]
+    fn read_error_names_the_file_and_for_lost_contents_the_remedy() {
+        const EMFILE: i32 = 24;
+        for (code, is_damaged) in [(EIO, true), (EMFILE, false)] {
+            let error = read_error(Path::new("/d/state.json"), &io::Error::from_raw_os_error(code))
+                .to_string();
+            assert!(error.starts_with("/d/state.json: "), "{error}");
+            assert_eq!(error.contains("move the file away"), is_damaged, "{error}");
+        }
+    }
+
+    #[test]
     fn update_waits_for_canceled_previous_write() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("state.json");
