@@ -13,6 +13,9 @@ use serde::de::DeserializeOwned;
 
 use crate::versioned;
 
+/// The errno of a failed disk, for which `io::ErrorKind` has no variant.
+const EIO: i32 = 5;
+
 /// In-memory state and the file that persists it.
 pub struct Checkpoint<L> {
     env: Env,
@@ -74,8 +77,15 @@ pub fn read<L: Default + DeserializeOwned>(file: &Path) -> io::Result<L> {
     match fs::read(file) {
         Ok(text) => versioned::parse(file, &text).map_err(add_remedy),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(L::default()),
-        Err(error) => Err(error),
+        Err(error) => Err(read_error(file, &error)),
     }
+}
+
+/// Adds the path. A file that the disk cannot read counts as damaged.
+fn read_error(file: &Path, error: &io::Error) -> io::Error {
+    let kind =
+        if error.raw_os_error() == Some(EIO) { io::ErrorKind::InvalidData } else { error.kind() };
+    add_remedy(io::Error::new(kind, format!("{}: {error}", file.display())))
 }
 
 /// A damaged file is not discarded, because running pods may still use the mounts and devices that it recorded.
@@ -90,8 +100,10 @@ fn add_remedy(error: io::Error) -> io::Error {
 }
 
 fn write(file: &Path, text: &[u8]) -> io::Result<()> {
-    file.parent().map_or(Ok(()), durable::create_dir_all)?;
-    durable::replace(file, text, FileAccess::Everyone)
+    file.parent()
+        .map_or(Ok(()), durable::create_dir_all)
+        .and_then(|()| durable::replace(file, text, FileAccess::Everyone))
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
 }
 
 #[cfg(test)]
