@@ -295,6 +295,34 @@ fn new_device_cleanup_aborts_previous_one() {
     assert!(is_aborted.unwrap());
 }
 
+/// Returns a node whose `devices.json` has these allocations, and a pod that requests one device.
+fn node_with_devices(
+    runtime: &HostRuntime,
+    dir: &std::path::Path,
+    allocations: &str,
+) -> (AgentDependencies, Pod) {
+    let checkpoint = format!(r#"{{"resources":["x.io/gpu"],"given":[{allocations}]}}"#);
+    std::fs::write(dir.join("devices.json"), checkpoint).unwrap();
+    let node_devices =
+        NodeDevices::start(runtime.env(), dir, dir, PluginTimeouts::default()).unwrap();
+    let mut deps = test_dependencies(runtime, Arc::new(EmptyApi::default()));
+    deps.devices = Some(Arc::new(node_devices));
+    let pod = br#"{"metadata":{"uid":"u"},"spec":{"containers":[{"name":"c","resources":{"limits":{"x.io/gpu":"1"}}}]}}"#;
+    (deps, kactor_pod::spec::parse(pod).unwrap())
+}
+
+#[test]
+fn failed_write_of_device_allocations_does_not_reject_the_pod() {
+    let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+    let reserved =
+        r#"{"pod":"u","container":"c","resource":"x.io/gpu","ids":["1"],"equipment":null}"#;
+    let (deps, pod) = node_with_devices(&runtime, dir.path(), reserved);
+    std::fs::create_dir(dir.path().join("devices.json.new")).unwrap();
+    let work = async move { devices::allocate(&deps.device_context(), &pod).await };
+    let outcome = runtime.block_on(work).unwrap().unwrap_err();
+    assert!(matches!(outcome, ActionOutcome::SetupFailed { .. }), "{outcome}");
+}
+
 #[test]
 fn file_key_ref_reads_only_inside_volume() {
     let (runtime, root) = (HostRuntime::start(), tempfile::tempdir().unwrap());
