@@ -131,11 +131,15 @@ async fn mount(
         }
         return outcome;
     }
-    if is_starting
-        && let Err(rejection) = devices::allocate(&deps.device_context(), &task.pod).await
+    if is_starting && let Err(outcome) = devices::allocate(&deps.device_context(), &task.pod).await
     {
-        events.push(warning("UnexpectedAdmissionError", rejection.message.clone()));
-        return ActionOutcome::Rejected { reason: rejection };
+        events.push(match &outcome {
+            ActionOutcome::Rejected { reason } => {
+                warning("UnexpectedAdmissionError", reason.message.clone())
+            }
+            other => warning("Failed", format!("Error: {other}")),
+        });
+        return outcome;
     }
     if let Err(error) = devices::prepare(&deps.device_context(), &task.pod).await {
         let message = ErrorChain(&error).to_string();

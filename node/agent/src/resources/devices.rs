@@ -13,6 +13,7 @@ use kactor_drivers::spec::ContainerSpec;
 use kactor_interfaces::ControlPlaneClient;
 use kactor_json::Value;
 use kactor_model::quantity;
+use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::spec::{Container, Pod, PodResourceClaim};
 use kactor_pod::termination::TerminationReason;
 use kactor_protocol::ErrorChain;
@@ -76,13 +77,22 @@ impl DeviceCleanup {
     }
 }
 
-/// Allocates the pod's device plugin resources, or returns why the pod is rejected.
-pub(crate) async fn allocate(ctx: &DeviceContext, pod: &Pod) -> Result<(), TerminationReason> {
+/// Allocates the pod's device plugin resources. On failure, the pod is rejected or retried.
+pub(crate) async fn allocate(ctx: &DeviceContext, pod: &Pod) -> Result<(), ActionOutcome> {
     let Some(devices) = &ctx.devices else { return Ok(()) };
     let allocated = devices.device_plugins.allocate(&pod.metadata.uid, &device_requests(pod)).await;
-    allocated.map_err(|error| TerminationReason {
-        reason: "UnexpectedAdmissionError".to_owned(),
-        message: format!("Pod was rejected: Allocate failed due to {error}, which is unexpected"),
+    allocated.map_err(|error| match error {
+        DevicePluginError::Checkpoint(error) => ActionOutcome::SetupFailed {
+            message: format!("failed to save the device allocations: {error}"),
+        },
+        error => ActionOutcome::Rejected {
+            reason: TerminationReason {
+                reason: "UnexpectedAdmissionError".to_owned(),
+                message: format!(
+                    "Pod was rejected: Allocate failed due to {error}, which is unexpected"
+                ),
+            },
+        },
     })
 }
 
