@@ -324,6 +324,25 @@ fn failed_write_of_device_allocations_does_not_reject_the_pod() {
 }
 
 #[test]
+fn container_does_not_start_without_its_devices() {
+    let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+    let (deps, pod) = node_with_devices(&runtime, dir.path(), "");
+    let work = async move {
+        let id = kactor_drivers::ContainerId {
+            sandbox: SandboxId("u".to_owned()),
+            name: "c".to_owned(),
+            attempt: 1,
+        };
+        let mut spec = kactor_drivers::ContainerSpec::new(id, "i", "/log");
+        let (ctx, container) = (deps.device_context(), &pod.spec.containers[0]);
+        let error =
+            devices::add_container_devices(&ctx, &pod, container, &mut spec).await.unwrap_err();
+        failure_cause::of_prepare_error(&pod, &PrepareError::from(error))
+    };
+    assert_eq!(runtime.block_on(work).unwrap(), FailureCause::Node);
+}
+
+#[test]
 fn file_key_ref_reads_only_inside_volume() {
     let (runtime, root) = (HostRuntime::start(), tempfile::tempdir().unwrap());
     let volume = root.path().join("volume");
