@@ -385,6 +385,23 @@ impl DevicePluginManager {
         Ok(plugin.call(&method, request, self.timeouts.call_timeout).await?)
     }
 
+    /// Returns a plugin's resource that the container requests but has no devices of.
+    pub fn unallocated_resource(
+        &self,
+        pod: &str,
+        request: &ContainerDeviceRequest,
+    ) -> Option<String> {
+        self.checkpoint.inspect(|state| {
+            let mut requested = request.resources.iter().filter(|it| *it.1 > 0).map(|it| it.0);
+            requested
+                .find(|it| {
+                    state.resources.contains(it.as_str())
+                        && state.find(pod, &request.container, it).is_none()
+                })
+                .cloned()
+        })
+    }
+
     /// Returns the container's run options, after calling `PreStartContainer` on the plugins that require it.
     pub async fn run_options(
         &self,

@@ -6,6 +6,7 @@ use kactor_pod::spec::Pod;
 
 use super::ActionError;
 use crate::prepare_error::PrepareError;
+use crate::resources::devices::PodDeviceError;
 use crate::volumes::error::PodVolumeError;
 
 pub(super) fn of_driver_error(error: &DriverError) -> FailureCause {
@@ -51,6 +52,12 @@ pub(super) fn of_volume_error(pod: &Pod, error: &PodVolumeError) -> FailureCause
 
 /// Most errors in a container's preparation are about its environment variables or its spec.
 pub(super) fn of_prepare_error(pod: &Pod, error: &PrepareError) -> FailureCause {
+    if matches!(
+        error.source.downcast_ref::<PodDeviceError>(),
+        Some(PodDeviceError::NotAllocated { .. })
+    ) {
+        return FailureCause::Node;
+    }
     let of_volume = error.source.downcast_ref().map(|it| of_volume_error(pod, it));
     let of_driver = error.source.downcast_ref().map(of_driver_error);
     of_volume.or(of_driver).unwrap_or(FailureCause::Other)

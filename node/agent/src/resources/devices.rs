@@ -49,6 +49,8 @@ pub(crate) enum PodDeviceError {
     Prepare(#[source] Box<PodDeviceError>),
     #[error("unprepare dynamic resources: {0}")]
     Unprepare(#[source] DraError),
+    #[error("the node has no record of the container's {resource} devices; delete the pod")]
+    NotAllocated { resource: String },
     #[error("failed to release devices: {0}")]
     Release(#[source] std::io::Error),
 }
@@ -207,6 +209,13 @@ pub(crate) async fn add_container_devices(
 ) -> Result<(), PodDeviceError> {
     let Some(devices) = &ctx.devices else { return Ok(()) };
     let uid = &pod.metadata.uid;
+    // `devices.json` may have been lost while the pod was running.
+    let request = device_requests(pod).into_iter().find(|it| it.container == container.name);
+    if let Some(resource) =
+        request.and_then(|it| devices.device_plugins.unallocated_resource(uid, &it))
+    {
+        return Err(PodDeviceError::NotAllocated { resource });
+    }
     let mut options = devices.device_plugins.run_options(uid, &container.name).await?;
     for it in &container.resources.claims {
         let cdi_devices = devices.claims.cdi_devices(uid, &it.name, &it.request)?;
