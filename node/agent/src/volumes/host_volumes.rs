@@ -554,6 +554,18 @@ mod tests {
     }
 
     #[test]
+    fn unchanged_pod_file_is_not_rewritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, epoch) = (dir.path().join("resolv.conf"), std::time::SystemTime::UNIX_EPOCH);
+        write_file(&path, b"old").unwrap();
+        std::fs::File::open(&path).unwrap().set_modified(epoch).unwrap();
+        for (content, is_rewritten) in [(b"old", false), (b"new", true)] {
+            write_file(&path, content).unwrap();
+            assert_eq!(path.metadata().unwrap().modified().unwrap() != epoch, is_rewritten);
+        }
+    }
+
+    #[test]
     fn seccomp_profile_falls_back_to_default_kubelet_dir() {
         let root = tempfile::tempdir().unwrap();
         let (primary, fallback) = (root.path().join("primary"), root.path().join("fallback"));
