@@ -206,8 +206,14 @@ fn write_file(path: &Path, content: &[u8]) -> std::io::Result<()> {
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir)?;
     }
-    // Write in place, because a container has this inode bind-mounted.
-    std::fs::write(path, content)?;
+    // Write in place, because a container has this inode bind-mounted. On a full disk that can leave the file
+    // empty for the pod's running containers, so an unchanged file is left alone. The length is compared first, because
+    // a container can make its termination log any size.
+    let is_unchanged = path.metadata().is_ok_and(|it| it.len() == content.len() as u64)
+        && std::fs::read(path).is_ok_and(|it| it == content);
+    if !is_unchanged {
+        std::fs::write(path, content)?;
+    }
     // Any container user can read the file, but only the termination log is world-writable.
     let mode = if path.ends_with(TERMINATION_LOG) { 0o666 } else { 0o644 };
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))
