@@ -20,6 +20,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 #[path = "suite/cgroup_mounts.rs"]
 mod cgroup_mounts;
+#[path = "suite/lost_records.rs"]
+mod lost_records;
 #[path = "suite/node.rs"]
 mod node;
 #[path = "suite/shim_processes.rs"]
