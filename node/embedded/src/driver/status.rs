@@ -20,7 +20,7 @@ use super::unsaved_exits::UnsavedExits;
 use super::{EmbeddedDriverInner, image_volume};
 use crate::config_json::RUNTIME_NAME;
 use crate::layout::{ContainerLayout, PodLayout, parse_container_dir_name};
-use crate::protocol::ShimRecord;
+use crate::protocol::{ShimConfig, ShimRecord};
 use crate::records::{self, ContainerRecord, FORMAT_VERSION, SandboxRecord, StoredRecord};
 
 impl EmbeddedDriverInner {
@@ -50,6 +50,12 @@ impl EmbeddedDriverInner {
             StoredRecord::Intact(record) => (record, false),
         };
         let is_alive = is_shim_alive(&pod);
+        // Only `shim.json` has the pod's user IDs. Without it, no container starts, and another pod gets the same IDs.
+        is_damaged |= record.spec.user_namespace
+            && matches!(
+                records::inspect::<ShimConfig>(&pod.shim_json()),
+                Ok(StoredRecord::Missing | StoredRecord::Damaged)
+            );
         let mut containers = BTreeMap::new();
         for name in list_dir(&pod.containers())? {
             let Some(id) = parse_container_dir_name(id, &name) else { continue };
