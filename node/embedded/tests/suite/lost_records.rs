@@ -16,3 +16,19 @@ fn pod_is_lost_without_the_record_of_its_user_ids() {
         assert_eq!(node.driver.sandbox(&spec.id).await.unwrap().state, SandboxState::Lost);
     });
 }
+
+#[test]
+fn limits_that_cannot_be_recorded_are_taken_back() {
+    with_node("unsaved-limits", async |node| {
+        let mut spec = SandboxSpec::new("limits", "d", "p");
+        spec.resources.pids_max = Some(100);
+        node.driver.create_sandbox(&spec).await.unwrap();
+        fs::create_dir(node.dir.join("state/pods/limits/sandbox.json.new")).unwrap();
+        spec.resources.pids_max = Some(200);
+        node.driver.resize_sandbox(&spec.id, &spec.resources).await.unwrap_err();
+        let file = format!("kactor-{}/kubepods/besteffort/podlimits/pids.max", node.id);
+        let read = |tree: &str| fs::read_to_string(format!("{tree}/{file}"));
+        let limit = read("/sys/fs/cgroup/pids").or_else(|_| read("/sys/fs/cgroup")).unwrap();
+        assert_eq!(limit.trim(), "100");
+    });
+}
