@@ -19,8 +19,18 @@ impl EmbeddedDriverInner {
         let io_error = |it| DriverError::io(format!("changing the limits of pod {id}"), it);
         let cgroup = self.cgroup(&record.spec);
         self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
-        record.spec.resources = limits.clone();
-        write_record(&file, &record).map_err(io_error)
+        let previous = std::mem::replace(&mut record.spec.resources, limits.clone());
+        write_record(&file, &record)
+            .inspect_err(|_| self.restore_limits(&cgroup, &previous))
+            .map_err(io_error)
+    }
+
+    /// Takes back limits that could not be recorded. The agent compares the spec with the record, so they would stay in
+    /// effect unnoticed if the resize were reverted.
+    fn restore_limits(&self, cgroup: &str, recorded: &CgroupLimits) {
+        if let Err(error) = self.hierarchy.update(cgroup, recorded) {
+            tracing::warn!(cgroup, %error, "failed to restore the limits of a cgroup after a failed resize");
+        }
     }
 
     /// Pins a container to `cpus`. The record is not updated: the agent tracks CPU assignments and reapplies them after
@@ -48,7 +58,9 @@ impl EmbeddedDriverInner {
         let cgroup = format!("{}/{}", self.cgroup(&sandbox.spec), container_dir_name(id));
         let io_error = |it| DriverError::io(format!("changing the limits of {id}"), it);
         self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
-        record.spec.resources = limits.clone();
-        write_record(&file, &record).map_err(io_error)
+        let previous = std::mem::replace(&mut record.spec.resources, limits.clone());
+        write_record(&file, &record)
+            .inspect_err(|_| self.restore_limits(&cgroup, &previous))
+            .map_err(io_error)
     }
 }
