@@ -24,6 +24,13 @@ fn user_namespace_maps_root_to_unprivileged_host_user() {
     let [0, host_uid_base, 65536] = map[..] else { panic!("{log}") };
     assert!(host_uid_base >= 65536, "{log}");
     assert_eq!(kubectl.ok(&["exec", "userns", "--", "id", "-u"]), "0\n");
+    // An executed command has the container's user namespace, IDs and capabilities.
+    let credentials = |pid: &str| {
+        let script =
+            format!("cat /proc/{pid}/uid_map; grep -E '^(Uid|Gid|Groups|Cap)' /proc/{pid}/status");
+        kubectl.ok(&["exec", "userns", "--", "sh", "-c", &script])
+    };
+    assert_eq!(credentials("self"), credentials("1"));
     // Deleting the pod removes all of its ID-mapped mounts.
     kubectl.ok(&["delete", "pod", "userns", "--now"]);
 }
