@@ -31,6 +31,7 @@ mod console;
 mod container;
 mod error_capture;
 mod error_context;
+mod exec_user;
 mod execute;
 mod guard;
 mod launcher;

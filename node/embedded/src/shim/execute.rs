@@ -14,6 +14,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{FromRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use kactor_protocol::ErrorChain;
 use libcontainer::oci_spec::runtime::{Process, Spec};
@@ -21,6 +22,7 @@ use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::sys::signal::SigSet;
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 
+use super::exec_user::ExecUser;
 use super::process::{die_with_parent, exit};
 use crate::protocol::{ContainerLaunchConfig, SeccompMode};
 use crate::seccomp::{self, SockFilter};
@@ -31,6 +33,7 @@ pub struct CommandExecutor {
     filter: Vec<SockFilter>,
     start_signal_fd: Option<RawFd>,
     sets_controlling_terminal: bool,
+    exec_user: Option<Arc<ExecUser>>,
 }
 
 /// Why a container's command cannot run, in runc's wording.
@@ -52,6 +55,8 @@ enum CommandError {
     IsADirectory(String),
     #[error("failed to set the controlling terminal")]
     ControllingTerminal(#[source] io::Error),
+    #[error("failed to join the pod's user namespace: {0}")]
+    UserNamespace(io::Error),
     #[error("failed to install the seccomp filter")]
     Seccomp(#[source] io::Error),
     #[error("exec {}: {}", program.display(), describe(error))]
@@ -68,6 +73,7 @@ impl CommandExecutor {
             filter: launch.seccomp_filter.clone(),
             start_signal_fd: None,
             sets_controlling_terminal: false,
+            exec_user: None,
         }
     }
 
@@ -81,6 +87,11 @@ impl CommandExecutor {
     /// that it creates.
     pub fn with_controlling_terminal(self, sets_controlling_terminal: bool) -> Self {
         Self { sets_controlling_terminal, ..self }
+    }
+
+    /// Sets the user namespace that an exec process joins.
+    pub fn with_exec_user(self, exec_user: Option<ExecUser>) -> Self {
+        Self { exec_user: exec_user.map(Arc::new), ..self }
     }
 
     /// Executes the command. Returns only on failure.
@@ -129,10 +140,13 @@ impl CommandExecutor {
 }
 
 impl Executor for CommandExecutor {
-    /// Runs inside the container. An error here reaches the agent before the container counts as started.
+    /// Runs once, inside the container. An error here reaches the agent before the container counts as started.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let process = spec.process().as_ref();
-        find_executable(process).map(drop).map_err(|error| {
+        let entered = self.exec_user.as_ref().map_or(Ok(()), |it| it.enter(process));
+        let found =
+            entered.map_err(CommandError::UserNamespace).and_then(|()| find_executable(process));
+        found.map(drop).map_err(|error| {
             let reason = error.to_string();
             tracing::error!("{reason}"); // The shim reports the first logged line.
             ExecutorValidationError::ArgValidationError(reason)

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::console::{self, ConsoleSocket};
 use super::container::{ShimContainer, read_existing_record, set_oom_score};
 use super::error_capture;
+use super::exec_user::ExecUser;
 use super::execute::CommandExecutor;
 use super::mount_plan::has_dev_volume;
 use super::stdio::{chown_terminal, host_uid, open_host_pty, owned_pipe};
@@ -219,6 +220,8 @@ fn try_exec(
         .ok_or_else(|| (ShimErrorKind::Failed, "config.json is missing or malformed".to_owned()))?;
     let mut process = config["process"].clone();
     let uid = host_uid(&process, shim.config.userns_host_id_base);
+    let exec_user = ExecUser::take(&config, &mut process).map_err(to_failure)?;
+    let executor = executor.with_exec_user(exec_user);
     process["args"] = json!(args);
     let uses_host_pty = terminal && has_dev_volume(&config);
     process["terminal"] = json!(terminal && !uses_host_pty);
