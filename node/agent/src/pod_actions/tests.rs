@@ -307,7 +307,8 @@ fn node_with_devices(
         NodeDevices::start(runtime.env(), dir, dir, PluginTimeouts::default()).unwrap();
     let mut deps = test_dependencies(runtime, Arc::new(EmptyApi::default()));
     deps.devices = Some(Arc::new(node_devices));
-    let pod = br#"{"metadata":{"uid":"u"},"spec":{"containers":[{"name":"c","resources":{"limits":{"x.io/gpu":"1"}}}]}}"#;
+    let pod = br#"{"metadata":{"uid":"u"},"spec":{"containers":[
+        {"name":"c","resources":{"limits":{"x.io/gpu":"1"}}}]}}"#;
     (deps, kactor_pod::spec::parse(pod).unwrap())
 }
 
