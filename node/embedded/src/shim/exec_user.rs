@@ -10,6 +10,7 @@ use std::os::fd::AsFd;
 
 use libcontainer::capabilities::drop_privileges;
 use libcontainer::oci_spec::runtime::{Process, User};
+use libcontainer::syscall::SyscallError;
 use libcontainer::syscall::syscall::create_syscall;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
@@ -38,11 +39,12 @@ impl ExecUser {
         let capabilities =
             capabilities.ok_or_else(|| io::Error::other("no capabilities are configured"))?;
         move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::User))?;
+        let to_io_error = |it: SyscallError| io::Error::other(it.to_string());
         let syscall = create_syscall();
         let groups: Vec<_> =
             self.user.additional_gids().iter().flatten().map(|it| (*it).into()).collect();
-        syscall.set_groups(groups.as_slice()).map_err(io::Error::other)?;
-        syscall.set_id(self.user.uid().into(), self.user.gid().into()).map_err(io::Error::other)?;
-        drop_privileges(capabilities, syscall.as_ref()).map_err(io::Error::other)
+        syscall.set_groups(groups.as_slice()).map_err(to_io_error)?;
+        syscall.set_id(self.user.uid().into(), self.user.gid().into()).map_err(to_io_error)?;
+        drop_privileges(capabilities, syscall.as_ref()).map_err(to_io_error)
     }
 }
