@@ -306,8 +306,8 @@ mod tests {
         let response =
             runtime.block_on(async move { send("127.0.0.1", port, &get, "probe").await });
         assert_eq!(
-            response.unwrap(),
-            Ok(ProbeResponse { status: StatusCode::OK, body: "ok".to_owned() })
+            response.unwrap().unwrap(),
+            ProbeResponse { status: StatusCode::OK, body: "ok".to_owned() }
         );
     }
 

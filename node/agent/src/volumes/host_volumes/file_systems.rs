@@ -189,6 +189,7 @@ async fn format_if_empty(
 mod tests {
     use std::sync::Arc;
 
+    use futures::future::{Either, select};
     use kactor_json::json;
     use kactor_runtime::env::{BoxFuture, HostRuntime, ProcessSpec, Processes};
     use kactor_volumes::volume_spec::{Volume, parse};
