@@ -11,8 +11,9 @@
 //! confirmed that one. Otherwise a few restarts would carry a rolled-back disk past the number that its peers know.
 //!
 //! A rollback to a point after the last process start does not affect the counter; the leader detects it, because the
-//! leader tracks which entries this replica acknowledged. A rollback cannot be detected if no responding peer has a
-//! record of this replica, so at startup all other voters are queried briefly, not just a quorum.
+//! leader tracks which entries this replica acknowledged. If this replica is the only voter, a learner that has applied
+//! the lost entries detects it. A rollback cannot be detected if no responding peer has a record of this replica, so at
+//! startup all other voters are queried briefly, not just a quorum.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -147,7 +147,10 @@ impl RpcHandler {
             MessageOrigin::Peer { host, .. } => host.as_str(),
             MessageOrigin::Local(_) => &log.host,
         };
-        let lost_entry = log.acks.lost_entry(id, vote, last);
+        let lost_entry = log
+            .acks
+            .lost_entry(id, vote, last)
+            .or_else(|| self.entry_lost_by_only_voter(header.from, vote, last));
         let members = log.raft.metrics().borrow_watched().membership_config.clone();
         let members = members.nodes().map(|(id, _)| *id).collect();
         let reply =
@@ -156,6 +159,24 @@ impl RpcHandler {
             log.peer_problems.record_rollback(id, host);
         }
         Ok(reply)
+    }
+
+    /// Returns an applied entry that the only voter committed as leader, if its disk lacked that entry when its process
+    /// started. It syncs every entry before committing it, and no other leader exists that could notice the loss.
+    fn entry_lost_by_only_voter(
+        &self,
+        peer: ReplicaId,
+        vote: Option<RaftVote>,
+        last: Option<LogId>,
+    ) -> Option<u64> {
+        let metrics = self.log.raft.metrics();
+        let current = metrics.borrow_watched();
+        let applied = convert::log_id_to_wire(current.last_applied?);
+        let is_only_voter = current.membership_config.voter_ids().eq([peer.0]);
+        // An entry of any other term may have been written after the peer started.
+        let was_leader =
+            vote == Some(RaftVote { term: applied.term, voted_for: peer, committed: true });
+        (is_only_voter && was_leader && last < Some(applied)).then_some(applied.index)
     }
 
     /// Merges a peer's set of rejected entries into ours. These are log entries that an administrator has marked to be
