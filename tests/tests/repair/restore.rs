@@ -82,3 +82,14 @@ fn restore_takes_missing_files_from_their_copies_first() {
     assert!(paths.iter().all(|it| it.exists()));
     host.restart();
 }
+
+#[test]
+fn restore_takes_damaged_files_from_their_copies_first() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    let file = host.dir().join("saved").display().to_string();
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    host.kill();
+    fs::write(host.data_dir().join("hosts.json"), "damaged").unwrap();
+    follow_advice(&mut host, &format!("kactor snapshot restore {file} --force"));
+    host.restart();
+}
