@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use kactor_cluster::host::{HostRecord, HostRole};
 use kactor_cluster::origin::{ClusterOrigin, OriginKind};
+use kactor_cluster::unreadable::UnreadableError;
 use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
@@ -45,8 +46,11 @@ const CLUSTER_DIR_ENTRIES: [&str; 7] =
 pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
     let dir = DataDir::find(args.data_dir.as_deref())?;
     ensure_stopped(&dir)?;
-    HostIdentity::read(&dir)?; // Fail on a file from a newer kactor before anything is moved.
-    SavedSettings::read(&dir)?;
+    // Fail early on a file from a newer kactor. A damaged file may still be restored from its copy.
+    let errors = [HostIdentity::read(&dir).err(), SavedSettings::read(&dir).err()];
+    if let Some(error) = errors.into_iter().flatten().find(|it| it.is::<UnreadableError>()) {
+        return Err(error);
+    }
     let (snapshot, state) = super::source::read(&args.file, &args.source)?;
     check_keys(&snapshot.header.keys)?;
     let existing = existing_entries(&dir);
@@ -116,6 +120,8 @@ async fn restore(
     if let Err(error) = integrity::restore_from_copies(env, dir) {
         eprintln!("kactor: failed to repair this host's files; continuing: {error:#}");
     }
+    HostIdentity::read(dir)?; // Fail on a file that is still damaged before anything is moved.
+    SavedSettings::read(dir)?;
     let staging_dir = dir.restore_staging_dir();
     // The directory stays, because it keeps `up` from starting with what an interrupted restore has left in place.
     let was_interrupted = staging_dir.exists();
