@@ -89,3 +89,20 @@ pub async fn install_placeholder(
     claim(&env.disk, &dir.store(), &identity).await?;
     Ok((identity, backup))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_io_error_of_the_disk_gets_advice() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::find(Some(temp.path())).unwrap();
+        for (code, has_advice) in [(libc::EIO, true), (libc::EACCES, false)] {
+            let source = std::io::Error::from_raw_os_error(code);
+            let error = StateDbError::Io { operation: "reading", path: "versions".into(), source };
+            let message = error_chain(&with_advice(&dir, error.into()));
+            assert_eq!(message.contains("kactor snapshot restore"), has_advice, "{message}");
+        }
+    }
+}
