@@ -41,6 +41,11 @@ pub fn is_corruption(error: &anyhow::Error) -> bool {
         || error.downcast_ref::<DataDirError>().is_some_and(DataDirError::is_corruption)
 }
 
+fn is_disk_error(error: &anyhow::Error) -> bool {
+    let mut io_errors = error.chain().filter_map(|it| it.downcast_ref::<std::io::Error>());
+    io_errors.any(|it| it.raw_os_error() == Some(libc::EIO))
+}
+
 /// Whether the store can be rebuilt: this is a control host that knows other control hosts and the ID of its cluster.
 pub fn is_possible(dir: &DataDir) -> bool {
     let Ok(Some(host_identity)) = HostIdentity::read(dir) else { return false };
@@ -52,10 +57,20 @@ pub fn is_possible(dir: &DataDir) -> bool {
 
 /// Appends recovery instructions to an error that reports a damaged store.
 pub fn with_advice(dir: &DataDir, error: anyhow::Error) -> anyhow::Error {
-    if !is_corruption(&error) {
+    let is_corrupt = is_corruption(&error);
+    if !is_corrupt && !is_disk_error(&error) {
         return error;
     }
     let advice = match is_possible(dir) {
+        // The error may be temporary, so the store is not replaced automatically.
+        true if !is_corrupt => {
+            "Check the disk. If the error persists, run `kactor recover --rebuild-store` to copy the store from the \
+             other control hosts"
+        }
+        false if !is_corrupt => {
+            "Check the disk. If the error persists, restore a snapshot with `kactor snapshot restore FILE --force`, \
+             which keeps volumes, images and pods"
+        }
         true => {
             "`kactor up` rebuilds this store from the other control hosts. If they are gone, restore a snapshot with \
              `kactor snapshot restore FILE --force`"
