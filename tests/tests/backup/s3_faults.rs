@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 
-use kactor_tests::harness::{NodeRuntime, TestCluster, process};
+use kactor_tests::harness::{NodeRuntime, TestCluster, process, wait_until};
 use parking_lot::Mutex;
 
 use super::{stdout_of, wait_status};
@@ -29,6 +29,15 @@ struct Bucket {
     next_faults: Vec<Fault>,
     was_listed: bool,
     n_deleted: usize,
+}
+
+impl Bucket {
+    fn listing(&self) -> String {
+        let details = "<Size>1</Size><LastModified>1970-01-01T00:00:02.000Z</LastModified>";
+        let entry = |name: &String| format!("<Contents><Key>{name}</Key>{details}</Contents>");
+        let entries: Vec<String> = self.objects.keys().map(entry).collect();
+        format!("<ListBucketResult>{}</ListBucketResult>", entries.concat())
+    }
 }
 
 fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
@@ -65,7 +74,7 @@ fn serve(mut stream: TcpStream, bucket: &Mutex<Bucket>) -> io::Result<()> {
                 ("206 Partial Content".to_owned(), data[start..].to_vec())
             }
             (Some(data), _) => ("200 OK".to_owned(), data.clone()),
-            (None, _) => ("200 OK".to_owned(), b"<ListBucketResult/>".to_vec()),
+            (None, _) => ("200 OK".to_owned(), bucket.listing().into_bytes()),
         },
     };
     write!(
@@ -100,7 +109,7 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
     ];
     let mut host = TestCluster::new_stopped(NodeRuntime::None);
     host.set_env("NO_PROXY", "127.0.0.1");
-    host.spawn_with(&[&s3[..], &["--snapshot-schedule=@every 1s"]].concat());
+    host.spawn_with(&[&s3[..], &["--snapshot-schedule=@every 1s", "--s3-retention=1"]].concat());
     host.wait_ready();
 
     let mut n_failures = 0;
@@ -120,13 +129,21 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
         it["wrong"].to_string().contains("uploaded but not verified")
     });
     assert!(!bucket.lock().was_listed, "retention must wait for a verified upload");
+    // Once a second upload has arrived, the first one is no longer being read back.
+    let damaged = wait_until("two uploads are unverified", || {
+        let mut bucket = bucket.lock();
+        let name = bucket.objects.keys().nth_back(1).cloned().ok_or("fewer uploads".to_owned())?;
+        bucket.objects.insert(name.clone(), b"damaged".to_vec());
+        Ok(name)
+    });
     bucket.lock().fault = None;
     wait_status(&host, "a verified backup clears the problem", |it| {
         it["snapshots"]["file"].is_string() && !it["wrong"].to_string().contains("snapshot")
     });
     host.kill();
+    assert!(bucket.lock().objects.contains_key(&damaged), "retention must not count this upload");
 
-    let name = bucket.lock().objects.keys().next().unwrap().clone();
+    let name = bucket.lock().objects.keys().next_back().unwrap().clone();
     for faults in [
         &[Fault::SlowDown, Fault::SlowDown][..],
         &[Fault::BrokenConnection, Fault::BrokenConnection],
