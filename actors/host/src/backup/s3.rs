@@ -165,6 +165,17 @@ impl S3Client {
         }
     }
 
+    /// Whether an object can be read and has this SHA-256.
+    pub async fn has_content(&self, name: &str, sha256: KeyHash) -> bool {
+        let mut hasher = Hasher::default();
+        let read = self.download(name, |chunk| {
+            hasher.update(chunk);
+            Ok(())
+        });
+        let is_read = read.await.is_ok();
+        is_read && hasher.finish() == sha256
+    }
+
     /// The signature covers the file's checksum, so the server rejects a damaged copy. Returns whether the response has
     /// an ETag.
     async fn put(&self, name: &str, path: &Path) -> anyhow::Result<bool> {

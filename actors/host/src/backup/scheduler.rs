@@ -3,6 +3,7 @@
 //! Each control host saves its own snapshots, so that losing a host loses only its copies. Old snapshots are deleted
 //! only after a new one has been read back from the same directory or S3 bucket.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -38,6 +39,8 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+/// How many unverified uploads are remembered. With write-only credentials, no upload is ever verified.
+const UNVERIFIED_UPLOADS_MAX: usize = 32;
 
 /// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
 pub(crate) type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
@@ -55,6 +58,8 @@ pub(crate) struct SnapshotScheduler {
     /// When this host got the cluster's keys. The first snapshot is due at the next scheduled time after that.
     created_at: Timestamp,
     history: Mutex<SnapshotHistory>,
+    /// The names and hashes of the uploads that have not been read back.
+    unverified_uploads: Mutex<BTreeMap<String, KeyHash>>,
 }
 
 #[derive(Clone, Default)]
@@ -105,6 +110,7 @@ impl SnapshotScheduler {
             check_keys,
             created_at,
             history: Mutex::new(SnapshotHistory { last_success, ..Default::default() }),
+            unverified_uploads: Mutex::default(),
         });
         env.spawn(Executor::Blocking, scheduler.clone().run());
         scheduler
@@ -280,12 +286,25 @@ impl SnapshotScheduler {
         sha256: KeyHash,
     ) -> anyhow::Result<Option<String>> {
         let client = S3Client::new(&self.env, config)?;
+        self.record_unverified_upload(name, sha256);
         let unverified = client.upload(name, &self.dir.join(name), sha256).await?;
         if unverified.is_some() {
             return Ok(unverified); // The older objects may be the only intact ones.
         }
+        self.unverified_uploads.lock().remove(name);
         let prune = async {
-            let objects = client.list(self.series.prefix()).await?;
+            let mut objects = client.list(self.series.prefix()).await?;
+            // An upload that was never read back must not displace one that was.
+            let earlier = self.unverified_uploads.lock().clone();
+            for (other, hash) in earlier {
+                let is_listed = objects.iter().any(|it| it.name == other);
+                if is_listed && !client.has_content(&other, hash).await {
+                    tracing::warn!(object = %other, "failed to verify an upload; retention ignores it");
+                    objects.retain(|it| it.name != other);
+                } else {
+                    self.unverified_uploads.lock().remove(&other);
+                }
+            }
             let names = objects.iter().map(|it| it.name.as_str());
             for expired in self.series.expired(names, name, self.config.s3_retention) {
                 client.delete(expired).await?;
@@ -297,6 +316,14 @@ impl SnapshotScheduler {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
         Ok(None)
+    }
+
+    fn record_unverified_upload(&self, name: &str, sha256: KeyHash) {
+        let mut uploads = self.unverified_uploads.lock();
+        uploads.insert(name.to_owned(), sha256);
+        if uploads.len() > UNVERIFIED_UPLOADS_MAX {
+            uploads.pop_first();
+        }
     }
 
     pub fn status(&self) -> SnapshotStatus {
