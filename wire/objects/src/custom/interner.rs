@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(interner.bytes_left, left);
         let error = interner.string(&"x".repeat(1 << 20)).expect_err("over the limit");
         assert!(error.to_string().contains("limit of 1 MiB"), "{error}");
-        assert_eq!(interner.string("widgets"), Ok("widgets"), "interned names remain");
+        assert_eq!(interner.string("widgets").ok(), Some("widgets"), "interned names remain");
     }
 
     #[test]
