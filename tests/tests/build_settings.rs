@@ -22,18 +22,11 @@ fn affected_files(
 }
 
 #[test]
-fn crates_without_debug_assertions_have_nothing_for_them_to_check() {
+fn only_dependencies_are_built_without_debug_assertions() {
     let manifest = read_to_string(tidy::root().join("Cargo.toml")).unwrap();
-    let crates: Vec<&str> = manifest
-        .lines()
-        .filter(|line| line.contains("debug-assertions = false"))
-        .filter_map(|line| line.split(['.', ' ']).next())
-        .collect();
-    let files = affected_files(
-        |member| crates.contains(&member.name.as_str()),
-        |text| text.contains("debug_assert") || text.contains("unsafe {"),
-    );
-    assert!(files.is_empty(), "in Cargo.toml, remove `debug-assertions = false` for {files:?}");
+    let sections = manifest.split("\n[").filter(|it| it.contains("debug-assertions = false"));
+    let names: Vec<_> = sections.filter_map(|it| it.lines().next()).collect();
+    assert_eq!(names, [r#"profile.dev.package."*"]"#]);
 }
 
 fn has_doctest(source: &str) -> bool {
