@@ -228,7 +228,7 @@ mod tests {
             ("^[^]]+$", "abc", "]"),
         ] {
             let compiled = compile(pattern, 1 << 20).expect(pattern);
-            assert_eq!(check_syntax(pattern), Ok(()), "{pattern:?}");
+            assert!(check_syntax(pattern).is_ok(), "{pattern:?}");
             assert!(compiled.is_match(good), "{pattern:?} {good}");
             assert!(!compiled.is_match(bad), "{pattern:?} {bad}");
         }
