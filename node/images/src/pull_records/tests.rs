@@ -144,3 +144,24 @@ fn corrupt_file_is_moved_aside() {
     fs::write(&path, r#"{"version":2}"#).unwrap();
     assert!(PullRecords::open(&path).is_err() && path.exists());
 }
+
+#[test]
+fn missing_file_counts_as_lost_once_it_has_existed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("pulled.json");
+    let open = || PullRecords::open(&path).unwrap();
+    let is_public = || open().access(&image("sha256:1"), "r.io/app:1").is_public;
+    assert!(is_public(), "the node never had records");
+    for is_from_earlier_version in [false, true] {
+        open().allow("sha256:1", "r.io/app:1", Some(&secret_credentials("a/key", "p"))).unwrap();
+        if is_from_earlier_version {
+            fs::remove_file(dir.path().join("pulled.json.expected")).unwrap();
+            open();
+        }
+        fs::remove_file(&path).unwrap();
+        assert!(!is_public());
+        assert!(!is_public(), "after another restart");
+        fs::remove_file(dir.path().join("pulled.json.damaged")).unwrap();
+        assert!(is_public(), "after the remedy");
+    }
+}
