@@ -132,14 +132,15 @@ struct PullRecordsState {
 #[derive(Debug, Default)]
 pub struct PullRecords {
     path: Option<PathBuf>,
-    /// Records were lost with a corrupt file, so a pulled image without a record may be private.
+    /// Records were lost with a corrupt or missing file, so a pulled image without a record may be private.
     has_lost_records: bool,
     state: Mutex<PullRecordsState>,
 }
 
 impl PullRecords {
-    /// Loads the records. Without a file, all present images count as preloaded. A corrupt file is moved aside, and
-    /// while it exists there, an image without a record must be pulled again.
+    /// Loads the records. If there never was a file, all present images count as preloaded. A corrupt file is moved
+    /// aside, and a lost one leaves an empty file in the same place. While that exists, an image without a record must
+    /// be pulled again.
     pub fn open(path: &Path) -> Result<Self, ImageError> {
         let saved = match fs::read(path) {
             Ok(bytes) => parse_file(path, &bytes)?,
@@ -148,6 +149,7 @@ impl PullRecords {
                 return Err(ImageError::io(format!("reading {}", path.display()), error));
             }
         };
+        detect_loss(path).io_context(|| format!("recording the loss of {}", path.display()))?;
         let interrupted = saved.in_progress.clone();
         let state = PullRecordsState { saved, interrupted, ..PullRecordsState::default() };
         let damaged = damaged_path(path);
@@ -246,6 +248,7 @@ impl PullRecords {
             let bytes = manifest::serialize(&next);
             durable::create_dir_all(path.parent().unwrap_or(Path::new(".")))
                 .and_then(|()| durable::replace(path, &bytes, FileAccess::Owner))
+                .and_then(|()| write_marker(path))
                 .io_context(|| format!("writing {}", path.display()))?;
         }
         state.saved = next;
@@ -255,6 +258,31 @@ impl PullRecords {
 
 fn damaged_path(path: &Path) -> PathBuf {
     path.with_extension("json.damaged")
+}
+
+/// An empty file that tells lost records from those of a node that never had any.
+fn marker_path(path: &Path) -> PathBuf {
+    path.with_extension("json.expected")
+}
+
+fn write_marker(path: &Path) -> io::Result<()> {
+    let marker = marker_path(path);
+    if marker.exists() { Ok(()) } else { durable::replace(&marker, b"", FileAccess::Owner) }
+}
+
+/// If the records are gone, turns their marker into the file that stands for lost records.
+fn detect_loss(path: &Path) -> io::Result<()> {
+    let (marker, damaged) = (marker_path(path), damaged_path(path));
+    if path.try_exists()? {
+        // Earlier versions wrote no marker. A full disk must not prevent the start, and the next save tries again.
+        let _ = write_marker(path);
+        return Ok(());
+    }
+    match (marker.try_exists()?, damaged.try_exists()?) {
+        (false, _) => Ok(()),
+        (true, false) => durable::rename_synced(&marker, &damaged),
+        (true, true) => fs::remove_file(&marker),
+    }
 }
 
 fn parse_file(path: &Path, bytes: &[u8]) -> Result<PullRecordsFile, ImageError> {
