@@ -165,3 +165,25 @@ fn missing_file_counts_as_lost_once_it_has_existed() {
         assert!(is_public(), "after the remedy");
     }
 }
+
+#[test]
+fn image_whose_record_was_not_saved_is_private_under_every_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, moved) = (dir.path().join("pulled.json"), dir.path().join("moved"));
+    let records = Arc::new(PullRecords::open(&path).unwrap());
+    let pulled = Image { tags: vec!["r.io/app:1".to_owned()], ..image("sha256:1") };
+    let intent = records.begin_pull("r.io/app:1").unwrap();
+    durable::rename_disposable(&path, &moved).unwrap();
+    fs::create_dir(&path).unwrap();
+    assert!(intent.record_success(&pulled, Some(&secret_credentials("a/key", "p"))).is_err());
+    fs::remove_dir(&path).unwrap();
+    durable::rename_disposable(&moved, &path).unwrap();
+    let reopened = PullRecords::open(&path).unwrap();
+    let by_digest = format!("r.io/app@sha256:{}", "0".repeat(64));
+    for reference in ["r.io/app:1", by_digest.as_str(), "sha256:1"] {
+        assert!(!records.access(&pulled, reference).is_public, "{reference}");
+        assert!(!reopened.access(&pulled, reference).is_public, "{reference}");
+    }
+    assert!(!records.access(&image("sha256:1"), &by_digest).is_public, "the tag has moved");
+    assert!(reopened.access(&image("sha256:2"), "r.io/app:2").is_public, "a preloaded image");
+}
