@@ -176,11 +176,16 @@ impl PullRecords {
         }
         let (full_name, repository) = full_and_repository_names(reference);
         let state = self.lock();
+        // The pod may use another name than the pull that stored the image.
+        let is_in_progress = || {
+            let names = image.tags.iter().chain(&image.digests);
+            let mut names = names.map(|it| full_and_repository_names(it).0);
+            state.saved.in_progress.contains(&full_name)
+                || names.any(|it| state.saved.in_progress.contains(&it))
+        };
         match state.saved.images.get(&image.id) {
             Some(by_name) => by_name.get(&repository).cloned().unwrap_or_default(),
-            None if self.has_lost_records || state.saved.in_progress.contains(&full_name) => {
-                ImageAccess::default()
-            }
+            None if self.has_lost_records || is_in_progress() => ImageAccess::default(),
             None => ImageAccess::PUBLIC,
         }
     }
@@ -346,7 +351,11 @@ impl PullIntent {
         if next.images.contains_key(&image.id) && is_last_pull(&state, &self.full_name) {
             next.in_progress.remove(&self.full_name);
         }
-        records.save(&mut state, next)?;
+        if let Err(error) = records.save(&mut state, next) {
+            // The intent protects the image only until its tag moves, so keep the record for the next save.
+            state.saved = with_access(&state.saved, &image.id, &self.full_name, credentials);
+            return Err(error);
+        }
         state.interrupted.remove(&self.full_name);
         self.finish(&mut state);
         Ok(())

@@ -166,7 +166,7 @@ async fn record_pull_intent(ctx: &ImageContext, image: &str) -> Result<PullInten
     Err(ImagePullError { reason: None, message, is_unreachable: false })
 }
 
-/// Records a successful pull. If recording fails, the registry is contacted again the next time.
+/// Records a successful pull. If recording fails, the registry may be contacted again after a restart.
 async fn record_pull_success(
     ctx: &ImageContext,
     intent: PullIntent,
