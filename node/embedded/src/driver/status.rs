@@ -299,12 +299,22 @@ mod tests {
             }
             let exits = UnsavedExits::default();
             let status = container_status(&id, StoredRecord::Damaged, &layout, false, &exits);
-            let reason = match status.unwrap().state {
+            let reason = match status.unwrap().unwrap().state {
                 ContainerState::Exited { reason, .. } => Some(reason),
                 _ => None,
             };
             assert_eq!(reason, expected, "{state_json:?}");
         }
+    }
+
+    #[test]
+    fn unreadable_state_is_an_error() {
+        let temp = tempfile::tempdir().unwrap();
+        let layout = ContainerLayout::new(temp.path().to_owned());
+        let id = ContainerId { sandbox: SandboxId("u".into()), name: "app".into(), attempt: 1 };
+        fs::create_dir(layout.state_json()).unwrap();
+        let exits = UnsavedExits::default();
+        assert!(container_status(&id, StoredRecord::Damaged, &layout, true, &exits).is_err());
     }
 
     #[test]
