@@ -62,7 +62,7 @@ impl EmbeddedDriverInner {
             let layout = pod.container(&id);
             let stored = records::inspect(&layout.container_json())?;
             is_damaged |= matches!(stored, StoredRecord::Damaged);
-            let status = container_status(&id, stored, &layout, is_alive, &self.unsaved_exits);
+            let status = container_status(&id, stored, &layout, is_alive, &self.unsaved_exits)?;
             containers.extend(status.map(|it| (id, it)));
         }
         let has_pod_network = record.spec.network == NetworkMode::Pod;
@@ -99,7 +99,7 @@ impl EmbeddedDriverInner {
         let pod = self.layout.pod(&id.sandbox);
         let layout = pod.container(id);
         let stored = records::inspect(&layout.container_json())?;
-        Ok(container_status(id, stored, &layout, is_shim_alive(&pod), &self.unsaved_exits))
+        container_status(id, stored, &layout, is_shim_alive(&pod), &self.unsaved_exits)
     }
 
     pub(super) fn stop_signal(&self, id: &ContainerId) -> Result<i32, DriverError> {
@@ -177,14 +177,17 @@ fn container_status(
     layout: &ContainerLayout,
     is_shim_running: bool,
     exits: &UnsavedExits,
-) -> Option<ContainerStatus> {
-    let record = or_placeholder(id, stored)?;
-    // Only a container that was started has a `state.json`, so a damaged one means that its exit is unknown.
-    let is_damaged = || {
-        matches!(records::inspect::<ShimRecord>(&layout.state_json()), Ok(StoredRecord::Damaged))
+) -> Result<Option<ContainerStatus>, DriverError> {
+    let Some(record) = or_placeholder(id, stored) else { return Ok(None) };
+    let shim_record = match exits.read_record(id, layout) {
+        Some(it) => Some(it),
+        // Only a container that was started has a `state.json`, so a damaged one means that its exit is unknown.
+        None => match records::inspect::<ShimRecord>(&layout.state_json())? {
+            StoredRecord::Missing => None,
+            StoredRecord::Damaged => Some(ShimRecord::default()),
+            StoredRecord::Intact(it) => Some(it),
+        },
     };
-    let shim_record =
-        exits.read_record(id, layout).or_else(|| is_damaged().then(ShimRecord::default));
     let mut state = container_state(shim_record.as_ref(), is_shim_running);
     if let ContainerState::Exited { finished, .. } = &mut state
         && *finished == Timestamp::EPOCH
@@ -195,7 +198,7 @@ fn container_status(
     }
     let mut warnings = record.warnings;
     warnings.extend(shim_record.iter().flat_map(|it| it.warnings.clone()));
-    Some(ContainerStatus {
+    Ok(Some(ContainerStatus {
         runtime_id: match &record.reported_container_id {
             Some(it) => format!("{RUNTIME_NAME}://{it}"),
             None => format!("{RUNTIME_NAME}://{}-{}-{}", id.sandbox, id.name, id.attempt),
@@ -209,7 +212,7 @@ fn container_status(
         warnings,
         user: record.user,
         spec: record.spec,
-    })
+    }))
 }
 
 /// Derives a container's state from the shim's record and from whether the shim is still running.
