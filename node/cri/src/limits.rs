@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kactor_drivers::{CgroupLimits, ContainerId, CpuSet, DriverError, SandboxId};
 use kactor_plugins::GrpcCallError;
+use kactor_runtime::env::durable::{self, FileAccess};
 
 use crate::api;
 use crate::config;
@@ -37,7 +38,14 @@ impl CriDriverInner {
         let pod = self.pod(id).await?;
         let result = self.hierarchy.update(&self.pod_cgroup(&pod), limits);
         result.map_err(|it| DriverError::io(format!("changing the limits of pod {id}"), it))?;
-        self.save_limits(&pod.cri_id, &merge_limits(limits, &pod.spec.resources))
+        let saved = self.save_limits(&pod.cri_id, &merge_limits(limits, &pod.spec.resources));
+        // The agent compares the spec with the record, so unrecorded limits would stay in effect unnoticed.
+        if saved.is_err()
+            && let Err(error) = self.hierarchy.update(&self.pod_cgroup(&pod), &pod.spec.resources)
+        {
+            tracing::warn!(pod = %id, %error, "failed to restore the limits of a pod after a failed resize");
+        }
+        saved
     }
 
     pub async fn resize_container(
@@ -49,12 +57,13 @@ impl CriDriverInner {
         let pod = self.pod(&id.sandbox).await?;
         let before = &container.spec.resources;
         let cgroup_features = self.cgroup_features(&self.pod_cgroup(&pod));
-        let request = api::UpdateContainerResourcesRequest {
+        let request = |it: &CgroupLimits| api::UpdateContainerResourcesRequest {
             container_id: container.cri_id.clone(),
-            linux: Some(config::resources(limits, cgroup_features)),
+            linux: Some(config::resources(it, cgroup_features)),
         };
+        let (resize, restore) = (request(limits), request(before));
         let result: Result<(), GrpcCallError> =
-            self.runtime.call("UpdateContainerResources", &request, QUERY_TIMEOUT).await;
+            self.runtime.call("UpdateContainerResources", &resize, QUERY_TIMEOUT).await;
         result
             .map_err(|it| self.runtime.convert_error(format!("changing the limits of {id}"), it))?;
         // Runtimes do not update `pids_max` and `oom_score_adj`.
@@ -63,7 +72,15 @@ impl CriDriverInner {
             oom_score_adj: before.oom_score_adj,
             ..merge_limits(limits, before)
         };
-        self.save_limits(&container.cri_id, &applied)
+        let saved = self.save_limits(&container.cri_id, &applied);
+        if saved.is_err() {
+            let restored: Result<(), GrpcCallError> =
+                self.runtime.call("UpdateContainerResources", &restore, QUERY_TIMEOUT).await;
+            if let Err(error) = restored {
+                tracing::warn!(container = %id, %error, "failed to restore the limits of a container after a failed resize");
+            }
+        }
+        saved
     }
 
     pub async fn set_cpuset(&self, id: &ContainerId, cpus: &CpuSet) -> Result<(), DriverError> {
@@ -85,7 +102,9 @@ impl CriDriverInner {
         let context = || format!("writing {}", file.display());
         let text =
             serde_json::to_vec(limits).map_err(|it| DriverError::io(context(), it.into()))?;
-        std::fs::write(&file, text).map_err(|it| DriverError::io(context(), it))
+        // No sandbox survives a reboot, so the file needs no sync.
+        durable::replace_disposable(&file, &text, FileAccess::Everyone)
+            .map_err(|it| DriverError::io(context(), it))
     }
 
     /// Returns the saved limits of a sandbox or container, or `None` if it was never resized.
