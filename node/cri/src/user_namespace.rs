@@ -107,6 +107,9 @@ mod tests {
         release(dir.path(), &one.id).unwrap();
         assert_eq!(allocate(dir.path(), &three).unwrap(), Some(FIRST_HOST_ID));
         let shared = SandboxSpec::new("u-4", "default", "web");
+        require_known_ranges(dir.path(), [&two, &three, &shared]).unwrap();
+        let error = require_known_ranges(dir.path(), [&two, &one]).unwrap_err().to_string();
+        assert!(error.contains("pod default/web"), "{error}");
         assert_eq!(allocate(dir.path(), &shared).unwrap(), None);
         assert_eq!(first_host_id(dir.path(), &shared).unwrap(), None);
     }
