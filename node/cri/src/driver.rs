@@ -136,6 +136,9 @@ impl CriDriverInner {
         }
         if spec.user_namespace {
             runtime_features::require_user_namespaces(&self.runtime.status().await?.0)?;
+            let pods = self.list_pods(None).await?;
+            let running = pods.iter().filter(|it| it.is_ready).map(|it| &it.spec);
+            user_namespace::require_known_ranges(&self.state_dir, running)?;
         }
         if let Err(error) = self.run_sandbox(spec).await {
             // Report the first error. `list` reports any leftovers as `Lost`.

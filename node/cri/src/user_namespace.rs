@@ -37,6 +37,24 @@ pub fn allocate(state_dir: &Path, pod: &SandboxSpec) -> Result<Option<u32>, Driv
     Err(unsupported("no free user ID range is left"))
 }
 
+/// Fails if one of the running pods has lost its symlink, because its range would be allocated again.
+pub fn require_known_ranges<'a>(
+    state_dir: &Path,
+    running: impl IntoIterator<Item = &'a SandboxSpec>,
+) -> Result<(), DriverError> {
+    let mut running = running.into_iter();
+    match running.find(|it| it.user_namespace && find_allocated(state_dir, &it.id).is_none()) {
+        None => Ok(()),
+        Some(pod) => Err(DriverError::Runtime {
+            operation: "allocating user IDs".to_owned(),
+            reason: format!(
+                "the node has no record of the user IDs of pod {}/{}; delete that pod",
+                pod.namespace, pod.name
+            ),
+        }),
+    }
+}
+
 /// The first host ID of an existing pod.
 pub fn first_host_id(state_dir: &Path, pod: &SandboxSpec) -> Result<Option<u32>, DriverError> {
     if !pod.user_namespace {
