@@ -1,10 +1,11 @@
 //! Cleans up after pods that are no longer on this node.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::future::join;
 use kactor_protocol::ErrorChain;
-use kactor_protocol::node::NodeWatchChange;
+use kactor_protocol::node::{NodeWatchChange, NodeWatchKind};
 use kactor_runtime::prelude::*;
 
 use super::AgentActor;
@@ -14,6 +15,9 @@ use crate::pod_actions::{ActionError, detach_and_remove_sandbox};
 use crate::resources::devices::release_orphaned_devices;
 use crate::volumes::csi_node_info;
 use crate::volumes::setup::unmount_all;
+
+/// Delay before retrying after the container runtime failed to list its sandboxes.
+const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl AgentActor {
     /// Removes sandboxes that have no pod actor: their pods were deleted or terminated while the agent was down.
@@ -33,6 +37,12 @@ impl AgentActor {
                 ctx.notify_deleted(change);
             }
         }
+        self.sweep_orphans(listed, ctx);
+        self.detach_leaked_pods(ctx);
+        self.start_static_pod_sync(ctx);
+    }
+
+    fn sweep_orphans(&mut self, listed: BTreeSet<String>, ctx: &mut Context<Self>) {
         let deps = self.deps.clone();
         let live: BTreeSet<String> =
             self.pods.keys().chain(self.pending_admission.pods.keys()).cloned().collect();
@@ -48,8 +58,13 @@ impl AgentActor {
             let known_pods = live.iter().cloned().chain(listed).collect();
             let (sandboxes, ()) =
                 join(deps.driver.list(), logs.remove_all_except(known_pods)).await;
+            let sandboxes = match sandboxes {
+                Ok(sandboxes) => sandboxes,
+                // Orphans may still be running, so they keep their volumes and devices.
+                Err(error) => return Some(error),
+            };
             // A terminated pod keeps its logs, but its sandbox is removed.
-            for sandbox in sandboxes.unwrap_or_default() {
+            for sandbox in sandboxes {
                 let uid = sandbox.spec.id.0.clone();
                 if !live.contains(&uid)
                     && let Err(error) = remove_orphan(&deps, &uid).await
@@ -63,10 +78,21 @@ impl AgentActor {
             }
             csi_node_info::unmount_orphans(&deps.volume_context(), orphaned_volumes).await;
             release_devices.await;
+            None
         };
-        ctx.spawn(sweep.into_actor(self));
-        self.detach_leaked_pods(ctx);
-        self.start_static_pod_sync(ctx);
+        ctx.spawn(sweep.into_actor(self).map(|list_error, _, ctx| {
+            let Some(error) = list_error else { return };
+            tracing::warn!(error = %ErrorChain(&error), "failed to look for orphaned pods; will retry");
+            ctx.run_later(SWEEP_RETRY_DELAY, |actor, ctx| actor.retry_sweep(ctx));
+        }));
+    }
+
+    /// Sweeps with the pods that the node has now. A relist that is in progress ends with a sweep of its own.
+    fn retry_sweep(&mut self, ctx: &mut Context<Self>) {
+        if self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete()) {
+            let listed = self.pod_objects.keys().cloned().collect();
+            self.sweep_orphans(listed, ctx);
+        }
     }
 }
 
