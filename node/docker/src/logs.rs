@@ -163,19 +163,28 @@ impl LogCopier {
         }
     }
 
-    /// Waits for the container's lock. Returns `None` if the lock file cannot be opened.
-    async fn acquire_lock(&self) -> Option<File> {
+    /// Waits for the container's lock. Returns `None` if the container is removed while the lock file cannot be opened.
+    async fn acquire_lock(&mut self) -> Option<File> {
+        let mut has_warned = false;
         loop {
             let opened = File::options().create(true).append(true).open(&self.lock_path);
             match opened.map(|it| it.try_lock().map(|()| it)) {
                 Ok(Ok(file)) => return Some(file),
                 Ok(Err(_)) => {} // Another kactor process is copying this log. Take over when that process exits.
                 Err(error) => {
-                    tracing::warn!(
-                        "failed to open the log's lock file {}: {error}",
-                        self.lock_path.display()
-                    );
-                    return None;
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(
+                            "failed to open the log's lock file {}; will retry: {error}",
+                            self.lock_path.display()
+                        );
+                    }
+                    // A rotation request is dropped, so that its sender rotates the file itself.
+                    if matches!(
+                        self.rotations.try_recv(),
+                        Err(mpsc::error::TryRecvError::Disconnected)
+                    ) {
+                        return None;
+                    }
                 }
             }
             self.env.sleep(RETRY_DELAY).await;
