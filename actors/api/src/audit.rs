@@ -1,9 +1,9 @@
 //! Audit records: the stages of each request, with as much of its objects as the policy requires.
 //!
-//! The API records the requests that it handles, since only it has the objects. The HTTP layer (kactor-apiserver) records
-//! all other HTTP requests, including those rejected earlier. [`HttpOrigin`] tracks whether the API has recorded a
-//! request. A sink receives borrowed records and evaluates the policy immediately, so a request that matches no rule
-//! costs a few comparisons.
+//! The API records the requests that it handles, since only it has the objects. The HTTP layer (kactor-apiserver)
+//! records all other HTTP requests, including those rejected earlier. [`HttpOrigin`] tracks whether the API has
+//! recorded a request. A sink receives borrowed records and evaluates the policy immediately, so a request that matches
+//! no rule costs a few comparisons.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

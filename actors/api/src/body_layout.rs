@@ -1,7 +1,8 @@
 //! The byte offsets of commonly read fields in a stored object's JSON. They are computed at most once per revision of
 //! the object, and freed with it.
 //!
-//! The layout holds offsets, field names and a Pod's node name, but no other content, so it is safe to keep for Secrets.
+//! The layout holds offsets, field names and a Pod's node name, but no other content, so it is safe to keep for
+//! Secrets.
 
 use std::borrow::Cow;
 use std::ops::Range;

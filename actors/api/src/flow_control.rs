@@ -1,8 +1,8 @@
 //! API Priority and Fairness: classifies requests by the current FlowSchemas and PriorityLevelConfigurations.
 //!
 //! The configuration is cached like the RBAC policy (`authorize.rs`), and a request takes one snapshot. The HTTP layer
-//! (kactor-apiserver) assigns the seats (units of concurrency). The mandatory `exempt` and `catch-all` schemas and levels
-//! always have their upstream definitions, whatever is stored.
+//! (kactor-apiserver) assigns the seats (units of concurrency). The mandatory `exempt` and `catch-all` schemas and
+//! levels always have their upstream definitions, whatever is stored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The interface to cluster membership: join requests, and admin requests about tokens and hosts.
 //!
-//! This crate only transports and limits these requests; `actors/host` implements them with `kactor-cluster`. Joining is
-//! available to clients that have no identity yet, so attempts without a valid token are rate-limited per address.
+//! This crate only transports and limits these requests; `actors/host` implements them with `kactor-cluster`. Joining
+//! is available to clients that have no identity yet, so attempts without a valid token are rate-limited per address.
 //! Requests with a valid token bypass that limit.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,5 @@
-//! Checks a connection from a pod to a Service or a pod: DNS, the port, endpoints and NetworkPolicies. It sends nothing.
+//! Checks a connection from a pod to a Service or a pod: DNS, the port, endpoints and NetworkPolicies. It sends
+//! nothing.
 
 use std::net::IpAddr;
 

@@ -1,7 +1,7 @@
 //! Measures the disk usage of pods when a request needs it, and keeps the results for a while.
 //!
-//! The kubelet measures every pod once a minute. Here a node that nobody scrapes measures nothing. One task measures the
-//! pods in turn and outlives the request, so a request for a slow node gets the results so far.
+//! The kubelet measures every pod once a minute. Here a node that nobody scrapes measures nothing. One task measures
+//! the pods in turn and outlives the request, so a request for a slow node gets the results so far.
 
 use std::collections::BTreeMap;
 use std::pin::pin;

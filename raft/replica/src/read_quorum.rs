@@ -1,5 +1,5 @@
-//! Checks that a quorum has answered requests that the leader sent after a linearizable read arrived (Raft dissertation,
-//! section 6.4).
+//! Checks that a quorum has answered requests that the leader sent after a linearizable read arrived (Raft
+//! dissertation, section 6.4).
 //!
 //! openraft checks this too, but it credits an acknowledgment to every queued append with the same last entry, even to
 //! one that was never sent. With pipelined appends, late acknowledgments would let a deposed leader serve a stale read.

@@ -2,10 +2,10 @@
 //! the value that other replicas have stored.
 //!
 //! A replica that lost its vote may vote twice in one term, and one that lost entries may help elect a leader that
-//! lacks acknowledged writes. So each run of the process, called a boot, has a number on disk, and two replicas exchange
-//! no Raft messages until the peer has confirmed and persisted this boot. This needs no leader. A peer that has stored a
-//! later boot reports the rollback. This replica is then retired: it records that on its disk, stops participating, and
-//! its host rejoins as a new replica (`kactor_cluster::rejoin_actor`).
+//! lacks acknowledged writes. So each run of the process, called a boot, has a number on disk, and two replicas
+//! exchange no Raft messages until the peer has confirmed and persisted this boot. This needs no leader. A peer that
+//! has stored a later boot reports the rollback. This replica is then retired: it records that on its disk, stops
+//! participating, and its host rejoins as a new replica (`kactor_cluster::rejoin_actor`).
 //!
 //! A replica first announces the last boot that it finds on its disk, and takes the next number only once a peer has
 //! confirmed that one. Otherwise a few restarts would carry a rolled-back disk past the number that its peers know.

@@ -1,8 +1,9 @@
 //! The cluster's certificate authority, the certificates that it issues, and the service account signing key.
 //!
 //! Only three things cannot be recreated: the CA certificate, its key and the service account signing key. Serving and
-//! admin certificates are issued at every start (for host certificates see `hosts.rs`), so they have no files that could
-//! expire, leak or disagree with the host's addresses. After a rotation, the CAs of `ca_set.rs` supersede the first one.
+//! admin certificates are issued at every start (for host certificates see `hosts.rs`), so they have no files that
+//! could expire, leak or disagree with the host's addresses. After a rotation, the CAs of `ca_set.rs` supersede the
+//! first one.
 //!
 //! The crate reads no clock and no file. Keys and serial numbers come from the operating system's random source.
 

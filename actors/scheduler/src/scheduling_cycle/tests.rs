@@ -1,7 +1,7 @@
 //! Table tests of node selection and unschedulable messages.
 //!
-//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the pod to schedule. A node class is
-//! a set of equivalent nodes, which the scheduler evaluates once.
+//! Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the pod to schedule. A node class
+//! is a set of equivalent nodes, which the scheduler evaluates once.
 
 use expect_test::{Expect, expect};
 use kactor_cache::ObjectChange;

@@ -1,5 +1,5 @@
-//! Reports the NetworkPolicies that kactor does not enforce on this node, with an Event on each policy and a trace event
-//! for `kactor why`.
+//! Reports the NetworkPolicies that kactor does not enforce on this node, with an Event on each policy and a trace
+//! event for `kactor why`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

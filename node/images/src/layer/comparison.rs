@@ -1,4 +1,5 @@
-//! Compares an unpacked layer with its tar stream, to find what a power cut or an interrupted removal has taken from it.
+//! Compares an unpacked layer with its tar stream, to find what a power cut or an interrupted removal has taken from
+//! it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;

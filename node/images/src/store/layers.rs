@@ -1,9 +1,9 @@
 //! Unpacked layers, and the repair of those that were never synced.
 //!
-//! `layers/<hex of chain ID>` is a layer, and the empty file `<hex>.synced` says that it was durable before it was used.
-//! Earlier versions did not sync layers, so a layer without that file is compared with its blob once. If it differs, it
-//! is replaced, and kept as `<hex>.damaged` for the containers that may still run on it. An earlier version removes
-//! these two entries as garbage, so they never describe a layer that it has unpacked.
+//! `layers/<hex of chain ID>` is a layer, and the empty file `<hex>.synced` says that it was durable before it was
+//! used. Earlier versions did not sync layers, so a layer without that file is compared with its blob once. If it
+//! differs, it is replaced, and kept as `<hex>.damaged` for the containers that may still run on it. An earlier version
+//! removes these two entries as garbage, so they never describe a layer that it has unpacked.
 
 use std::fs::{self, File};
 use std::io;
