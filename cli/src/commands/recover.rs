@@ -151,7 +151,9 @@ async fn recover(
         local_state.voters.len() < 2 && local_state.voters.contains(&local_state.identity.replica);
     if is_only_voter && origin_kind == OriginKind::Recovered {
         bail!(
-            "{} is the only voter of its cluster and needs no recovery; start it with `kactor up`",
+            "{} is the only voter of its cluster and needs no recovery; start it with `kactor up`. If it has \
+             stopped participating after a disk rollback, recover the other control host, or keep this host's data \
+             with `kactor recover --keep-this-cluster`",
             host_identity.node
         );
     }
