@@ -257,6 +257,39 @@ fn only_voter_stops_serving_its_store_once_a_learner_reports_its_rollback() {
 }
 
 #[test]
+fn learner_keeps_its_state_if_the_rolled_back_voter_starts_twice() {
+    run(7, |cluster| async move {
+        cluster.bootstrap(1, BootstrapMode::NewCluster).await;
+        cluster.wait_for_leader(&[1]).await;
+        cluster.bootstrap(2, BootstrapMode::Joining).await;
+        cluster.replica(1).members().add_learner(ReplicaId(2), &host_of(2)).await.unwrap();
+        cluster.write(1, "a", b"1").await.unwrap();
+        cluster.assert_converged(&[1, 2]).await;
+        let copy = cluster.copy_disk(1);
+        for name in ["kept", "b", "c"] {
+            cluster.write(1, name, b"1").await.unwrap();
+        }
+        cluster.assert_converged(&[1, 2]).await;
+        cluster.net.isolate(&host_of(2));
+        cluster.roll_back(1, &copy).await;
+        cluster.restart(1).await;
+        cluster.wait_for_leader(&[1]).await;
+        cluster.write(1, "other", b"1").await.unwrap();
+        cluster.crash(1).await;
+        cluster.restart(1).await;
+        cluster.wait_for_leader(&[1]).await;
+        cluster.net.heal();
+        for id in [1, 2] {
+            let problem = || cluster.store(id).status().problem.unwrap_or_default();
+            cluster
+                .wait_until("the rollback is reported", || problem().contains("rolled back"))
+                .await;
+        }
+        assert!(cluster.body(2, "kept").is_some() && cluster.body(2, "other").is_none());
+    });
+}
+
+#[test]
 fn learner_detects_rollback_of_the_only_voter_within_one_boot() {
     run(7, |cluster| async move {
         cluster.bootstrap(1, BootstrapMode::NewCluster).await;
