@@ -50,10 +50,22 @@ impl PeerProblems {
         }
     }
 
+    /// Records that a replica lacks committed entries, as `message` describes.
+    pub fn record_data_loss(&self, replica: u64, message: String) {
+        if self.lock().data_loss.insert(replica, message.clone()).is_none() {
+            tracing::error!(replica, "{message}");
+        }
+    }
+
     /// Records that a replica is rejecting entries, with the reason that it gave.
     pub fn record_rejection(&self, replica: u64, now: Duration, reason: &RaftRejection) {
         let mut problems = self.lock();
-        problems.rejections.insert(replica, (now, reason.to_string()));
+        let text = match reason {
+            // Also the answer to a message that was decoded but is invalid.
+            RaftRejection::Malformed { reason } => reason.clone(),
+            other => other.to_string(),
+        };
+        problems.rejections.insert(replica, (now, text));
         if matches!(reason, RaftRejection::Full) {
             problems.full_at.insert(replica, now);
         }

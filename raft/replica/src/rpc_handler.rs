@@ -179,6 +179,34 @@ impl RpcHandler {
         (is_only_voter && was_leader && last < Some(applied)).then_some(applied.index)
     }
 
+    /// Rejects an append in which the only voter has another entry where this replica has applied one. That voter has
+    /// lost committed entries, and this replica may have the last copy of them.
+    fn check_keeps_applied(
+        &self,
+        message: &AppendEntries,
+        mut ids: impl Iterator<Item = LogId>,
+    ) -> RpcResult<()> {
+        let metrics = self.log.raft.metrics();
+        let current = metrics.borrow_watched();
+        let Some(applied) = current.last_applied.map(convert::log_id_to_wire) else {
+            return Ok(());
+        };
+        let sender = message.header.from.0;
+        // Terms do not decrease along a log, so no applied entry has a higher term than the last one.
+        if !ids.any(|it| it.index <= applied.index && it.term > applied.term)
+            || !current.membership_config.voter_ids().eq([sender])
+        {
+            return Ok(());
+        }
+        let reason = format!(
+            "the only voter's disk was rolled back: it lacks entries that {0} has applied. To keep the data of {0}, run \
+             `kactor recover --force-new-cluster` there; to keep the voter's, run `kactor recover --rebuild-store` on {0}",
+            self.log.host
+        );
+        self.log.peer_problems.record_data_loss(sender, reason.clone());
+        Err(RaftRejection::Malformed { reason })
+    }
+
     /// Merges a peer's set of rejected entries into ours. These are log entries that an administrator has marked to be
     /// skipped, because applying them panics.
     pub async fn agree_on_rejected(&self, message: AgreeOnRejected) -> RpcResult<RejectedReply> {
@@ -208,6 +236,8 @@ impl RpcHandler {
     pub async fn append(&self, message: AppendEntries) -> RpcResult<AppendReply> {
         self.log.record_leader_contact();
         let request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
+        let ids = request.entries.iter().map(|it| convert::log_id_to_wire(it.log_id));
+        self.check_keeps_applied(&message, message.previous.into_iter().chain(ids))?;
         if !message.entries.is_empty() {
             self.log.check_append_capacity()?;
             self.log.check_append_space(&request)?;
