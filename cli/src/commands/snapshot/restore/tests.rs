@@ -127,6 +127,7 @@ fn failed_restore_blocks_a_start_only_after_an_interrupted_one() {
         let temp = tempfile::tempdir().unwrap();
         let dir = DataDir::find(Some(temp.path())).unwrap();
         if was_interrupted {
+            drop(dir.lock_for_command("snapshot restore").unwrap());
             std::fs::create_dir_all(dir.restore_staging_dir().join("store")).unwrap();
         }
         let restored = restore(runtime.env(), &dir, &snapshot, ClusterState::new());
