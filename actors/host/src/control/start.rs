@@ -101,7 +101,7 @@ impl ControlHost {
             service_range,
             root_ca,
             csr_signer: certificates::csr_signer(env, &pki),
-            streams: services.streams,
+            streams: SessionStreams::clone(&services.streams),
             endpoints: ApiEndpoints {
                 records,
                 connected_hosts: connections.connected_hosts(),
@@ -161,7 +161,8 @@ struct Services {
     api: Api,
     audit: Option<Arc<AuditLog>>,
     egress: EgressClient,
-    streams: SessionStreams,
+    /// The API's metrics source holds only a weak reference to it.
+    streams: Arc<SessionStreams>,
     store_bytes_max: Option<u64>,
     ca_rotation: Arc<CaRotation>,
     key_proof: Arc<KeyProof>,
@@ -231,7 +232,7 @@ impl<'a> OpenHost<'a> {
         let audit = config.access.audit.as_ref().map(|it| AuditLog::start(env, it)).transpose()?;
         let audit = audit.map(Arc::new);
         let egress = EgressClient::new(env);
-        let streams = SessionStreams::new(system.clone());
+        let streams = Arc::new(SessionStreams::new(system.clone()));
         let options = self.api_options(&streams)?;
         let store_bytes_max = options.store_bytes_max;
         let api_config = self.api_config(keys.encryption, audit.as_ref(), &egress);
@@ -279,7 +280,7 @@ impl<'a> OpenHost<'a> {
         })
     }
 
-    fn api_options(&self, streams: &SessionStreams) -> anyhow::Result<ApiOptions> {
+    fn api_options(&self, streams: &Arc<SessionStreams>) -> anyhow::Result<ApiOptions> {
         let (env, config) = (self.env, self.config);
         let Self { pki, local_host, replica, .. } = self;
         let health = component_status::LeaderHealthCheck {
@@ -288,12 +289,11 @@ impl<'a> OpenHost<'a> {
             members: replica.members(),
             connections: Arc::downgrade(&local_host.connections),
         };
-        let node_streams = Arc::new(streams.clone());
         Ok(ApiOptions {
             client_cas: Some(pki.current().client_cas()),
             keyring_key: Some(pki.current().keyring_key()),
             component_health: Some(Arc::new(health)),
-            metrics_source: Some(Arc::new(KubeletScraper::new(&node_streams, env.clone()))),
+            metrics_source: Some(Arc::new(KubeletScraper::new(streams, env.clone()))),
             record_authors: config.history.is_some(),
             ..config.access.api_options()?
         })
@@ -329,7 +329,7 @@ impl<'a> OpenHost<'a> {
         let api_server = ApiServer::new(ApiServerConfig {
             api: services.api.clone(),
             env: env.clone(),
-            node_streams: Arc::new(services.streams.clone()),
+            node_streams: services.streams.clone(),
             admin_backend: Arc::new(self.admin_backend(services)),
             cluster_handler: Arc::new(JoinHandler {
                 api: services.api.clone(),
