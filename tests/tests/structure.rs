@@ -18,7 +18,20 @@ fn import_cycles_are_small_and_within_one_directory() {
 /// Dependencies that no source file in the crate's directory names.
 const INDIRECTLY_USED: &[(&str, &[&str])] = &[
     // Declared only for their features; see cli/Cargo.toml.
-    ("cli", &["either", "hyper-rustls", "jiff", "memchr", "syn", "tokio-util", "tower"]),
+    (
+        "cli",
+        &[
+            "either",
+            "hyper-rustls",
+            "jiff",
+            "memchr",
+            "rustls",
+            "syn",
+            "tokio-rustls",
+            "tokio-util",
+            "tower",
+        ],
+    ),
     // Used by files of other crates that the tests include with `#[path]`.
     ("tests", &["kactor-devices", "kactor-plugins"]),
 ];

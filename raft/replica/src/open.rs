@@ -16,7 +16,6 @@ use kactor_runtime::env::Disk;
 use crate::data_dir::{DataDirError, has_identity_copy, read_identity, was_started};
 use crate::journal::{Journal, JournalError, JournalEvidence, RecoveredLog};
 use crate::record::{LogIdRecord, PayloadRecord};
-use crate::replica::ReplicaConfig;
 use crate::state_db::{CheckpointMeta, LoadedCheckpoint, StateDb, StateDbError};
 use crate::{installed_snapshot, journal_end};
 
@@ -118,7 +117,8 @@ fn has_other_voters(disk: &dyn Disk, dir: &Path, meta: &CheckpointMeta) -> bool 
 /// Rejects a store that was copied from another member's host. Two hosts would act as one replica, and if that is the
 /// only voter, both would accept writes. A host that is no member under its name may just have been renamed.
 pub(crate) fn check_owner(
-    config: &ReplicaConfig,
+    dir: &Path,
+    (replica, host): (u64, &str),
     checkpoint: Option<&LoadedCheckpoint>,
     recovered: &RecoveredLog,
 ) -> Result<(), DataDirError> {
@@ -130,11 +130,11 @@ pub(crate) fn check_owner(
         return Ok(());
     };
     let hosts = &membership.addresses;
-    let is_member = !config.host.is_empty() && hosts.values().any(|it| *it == config.host);
-    match hosts.get(&config.identity.replica) {
-        Some(owner) if is_member && !owner.is_empty() && *owner != config.host => {
+    let is_member = !host.is_empty() && hosts.values().any(|it| it == host);
+    match hosts.get(&replica) {
+        Some(owner) if is_member && !owner.is_empty() && owner != host => {
             let reason = format!("it is a copy of the store of host {owner}");
-            Err(DataDirError::Corrupt { path: config.dir.clone(), reason })
+            Err(DataDirError::Corrupt { path: dir.to_owned(), reason })
         }
         _ => Ok(()),
     }

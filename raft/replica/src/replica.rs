@@ -172,7 +172,12 @@ impl Replica {
         let OpenedStorage { checkpoint, journal, recovered, data_loss } =
             open::open::<ReplicaStartError>(&env.disk, dir, segment_bytes, state_db.as_mut())
                 .await?;
-        open::check_owner(&config, checkpoint.as_ref(), &recovered)?;
+        open::check_owner(
+            &config.dir,
+            (config.identity.replica, &config.host),
+            checkpoint.as_ref(),
+            &recovered,
+        )?;
         let state_level = checkpoint.as_ref().map_or(0, |it| it.state.feature_level());
         check_feature_level(
             state_level.max(journal_feature_level(&recovered)),
