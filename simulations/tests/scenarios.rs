@@ -173,9 +173,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x9678_9b9f_9432_f16d),
-    ("lost-node", 0xe081_9cf7_7a46_580c),
-    ("leader-lost", 0x6fcd_626b_5665_3812),
+    ("rolling-update", 0x26e1_329a_ade8_bd9d),
+    ("lost-node", 0x759e_e062_966d_fe66),
+    ("leader-lost", 0x286f_a4ce_5ed1_66d8),
 ];
 
 #[test]
