@@ -111,7 +111,7 @@ fn recovers_from_one_host_after_losing_two() {
     wait_until("host-c has the last write", || block_on(read(&c, "kept-19")));
     assert_fails(&c.kactor(&RECOVER), &["stop it first", "kactor down"]);
     c.kill();
-    assert_fails(&c.kactor(&RECOVER), &["still responding", "kactor up"]);
+    assert_fails(&c.kactor(&RECOVER), &["still responding", "rolled back", "kactor up"]);
     a.kill();
     b.kill();
     assert_fails(&c.kactor(&RECOVER[..2]), &["not a terminal", "--yes"]);
