@@ -199,8 +199,9 @@ impl RpcHandler {
             return Ok(());
         }
         let reason = format!(
-            "the only voter's disk was rolled back: it lacks entries that {0} has applied. To keep the data of {0}, run \
-             `kactor recover --force-new-cluster` there; to keep the voter's, run `kactor recover --rebuild-store` on {0}",
+            "the only voter's disk was rolled back: it lacks entries that {0} has applied. Do not restart {0} before \
+             you have decided. To keep its data, run `kactor down && kactor recover --keep-this-cluster` there; to keep \
+             the voter's, use `--rebuild-store` instead",
             self.log.host
         );
         self.log.peer_problems.record_data_loss(sender, reason.clone());

@@ -26,8 +26,9 @@ pub enum AdmitError {
     #[error("this host is starting or stopping")]
     NotRunning,
     #[error(
-        "host {host} is not a member of the cluster: it left, or it joined after the snapshot that the cluster was \
-         restored from; run `kactor down --purge` on it, then join with a token"
+        "host {host} is not a member of the cluster: it left, or it joined after the state that the cluster was \
+         restored or rolled back to; if its data is needed, first run `kactor snapshot save` on it. Run `kactor down \
+         --purge` on it, then join with a token"
     )]
     NotAMember { host: HostId },
     #[error("the name {host} is bound to another host's key")]
