@@ -89,5 +89,3 @@ pub use storage_drivers::{CsiNode, StorageCapacity, StorageDriver, VolumeAttachm
 pub use table::{Projected, Table};
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};
-
-
