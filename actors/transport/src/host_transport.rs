@@ -192,6 +192,14 @@ impl HostTransport {
         self.connections.status().into_iter().filter(|it| hosts.contains_key(&it.host)).collect()
     }
 
+    /// Returns the hosts that have a valid certificate and keep connecting, but are not in the directory.
+    pub fn unknown_hosts(&self) -> Vec<HostId> {
+        let mut rejected = self.connections.rejected_hosts();
+        let hosts = self.dispatcher.directory.hosts();
+        rejected.retain(|it| !hosts.contains_key(it));
+        rejected
+    }
+
     /// Subscribes to the set of connected hosts.
     pub fn connected_hosts(&self) -> watch::Receiver<Arc<BTreeSet<HostId>>> {
         self.dispatcher.connected_hosts.subscribe()

@@ -53,6 +53,21 @@ fn wait_healthy(hosts: &[&TestCluster], n_voters: usize) {
     assert!(clusters.iter().all(|it| *it == clusters[0]), "{clusters:?}");
 }
 
+#[test]
+fn restored_host_reports_a_host_that_is_newer_than_the_snapshot() {
+    let mut first = TestCluster::start(NodeRuntime::None);
+    let file = save(&first);
+    let mut later = join("host-b", &create_join_args(&first, &[]));
+    later.wait_ready();
+    first.kill();
+    restore(&first, &file);
+    first.spawn();
+    wait_until("the restored host names the later one", || {
+        let problem = status(&first)?["wrong"].to_string();
+        if problem.contains("host host-b keeps connecting") { Ok(()) } else { Err(problem) }
+    });
+}
+
 /// The other two hosts form a quorum when they start, but they still rejoin the restored host's cluster.
 #[test]
 fn restore_on_one_host_makes_the_others_rejoin() {

@@ -247,6 +247,11 @@ impl ConnectionManager {
         }
     }
 
+    /// Returns the hosts that keep connecting although they are rejected.
+    pub fn rejected_hosts(&self) -> Vec<HostId> {
+        self.0.rejections.persistent(self.0.runtime.now())
+    }
+
     fn live_channels(&self) -> Vec<Arc<SendChannel>> {
         let peers = self.peers();
         let states = peers.values().flat_map(|it| &it.connections);

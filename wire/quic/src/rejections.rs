@@ -51,6 +51,15 @@ impl RejectionTracker {
         now.saturating_duration_since(times.first) >= GRACE_PERIOD
     }
 
+    /// Returns the hosts that have been rejected for longer than the grace period and are still trying.
+    pub fn persistent(&self, now: Instant) -> Vec<HostId> {
+        let is_persistent = |it: &RejectionTimes| {
+            it.last.saturating_duration_since(it.first) >= GRACE_PERIOD
+                && now.saturating_duration_since(it.last) < ENTRY_TTL
+        };
+        self.0.lock().iter().filter(|it| is_persistent(it.1)).map(|it| it.0.clone()).collect()
+    }
+
     /// Removes a host that was admitted.
     pub fn remove(&self, host: &HostId) {
         self.0.lock().remove(host);
@@ -71,6 +80,8 @@ mod tests {
             [reject_at(0), reject_at(9), reject_at(10), reject_at(40)],
             [false, false, true, true]
         );
+        let n_persistent = |seconds| tracker.persistent(start + Duration::from_secs(seconds)).len();
+        assert_eq!([n_persistent(40), n_persistent(100)], [1, 0]);
         tracker.remove(&host);
         assert_eq!([reject_at(41), reject_at(50), reject_at(51)], [false, false, true]);
         assert!(!reject_at(120), "old rejections expire");
