@@ -22,6 +22,7 @@ use crate::controller_revisions::ControllerRevision;
 use crate::cron_jobs::CronJob;
 use crate::daemon_sets::DaemonSet;
 use crate::definitions::{self, Definition};
+use crate::device_taint_rules::DeviceTaintRule;
 use crate::devices::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 use crate::flow_schemas::FlowSchema;
 use crate::jobs::Job;
@@ -150,6 +151,7 @@ projections! {
     resource_claim_templates: ResourceClaimTemplate = "resource.k8s.io" / "resourceclaimtemplates",
     device_classes: DeviceClass = "resource.k8s.io" / "deviceclasses",
     resource_slices: ResourceSlice = "resource.k8s.io" / "resourceslices",
+    device_taint_rules: DeviceTaintRule = "resource.k8s.io" / "devicetaintrules",
     flow_schemas: FlowSchema = "flowcontrol.apiserver.k8s.io" / "flowschemas",
     service_cidrs: ServiceCidr = "networking.k8s.io" / "servicecidrs",
 }

@@ -11,6 +11,8 @@ use crate::table::Projected;
 
 /// Annotation on a ResourceClaim generated from a template: the name of its entry in the pod's `spec.resourceClaims`.
 pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+/// Annotation on the ResourceClaim that the scheduler creates for a pod's extended resources.
+pub const EXTENDED_RESOURCE_CLAIM: &str = "resource.kubernetes.io/extended-resource-claim";
 /// Finalizer on an allocated ResourceClaim.
 pub const CLAIM_FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 
@@ -20,6 +22,17 @@ pub struct DeviceId {
     pub driver: String,
     pub pool: String,
     pub name: String,
+}
+
+impl DeviceId {
+    /// The device of an allocation result, or of an entry of a claim's `status.devices`.
+    pub fn of_result(result: &Value) -> Self {
+        Self {
+            driver: json::text(result, "/driver").to_owned(),
+            pool: json::text(result, "/pool").to_owned(),
+            name: json::text(result, "/device").to_owned(),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +46,7 @@ pub struct ResourceClaim {
     pub reserved: Vec<Value>,
     /// The allocation's node selector terms; empty means all nodes.
     node_terms: Vec<NodeTerm>,
+    device_statuses: Vec<Value>,
 }
 
 impl ResourceClaim {
@@ -44,6 +58,7 @@ impl ResourceClaim {
             allocation: field("/status/allocation"),
             reserved: json::list(body, "/status/reservedFor").to_vec(),
             node_terms: parse_node_terms(body, "/status/allocation/nodeSelector"),
+            device_statuses: json::list(body, "/status/devices").to_vec(),
         }
     }
 
@@ -60,14 +75,25 @@ impl ResourceClaim {
         self.node_terms.is_empty() || self.node_terms.iter().any(|it| it.matches(node, labels))
     }
 
-    /// The exclusively allocated devices, that is, all except those with admin access.
+    /// `status.allocation.devices.results`: the allocated devices, each with its request's tolerations.
+    pub fn allocation_results(&self) -> &[Value] {
+        json::list(&self.allocation, "/devices/results")
+    }
+
+    /// `status.devices`: what the drivers report about the allocated devices.
+    pub fn device_statuses(&self) -> &[Value] {
+        &self.device_statuses
+    }
+
+    /// Whether the scheduler created this claim for a pod's extended resources.
+    pub fn is_for_extended_resources(&self) -> bool {
+        self.meta.annotation(EXTENDED_RESOURCE_CLAIM) == Some("true")
+    }
+
+    /// The devices that are allocated in whole or in part, that is, all except those with admin access.
     pub fn devices(&self) -> impl Iterator<Item = DeviceId> {
-        let results = json::list(&self.allocation, "/devices/results").iter();
-        results.filter(|it| !json::is_true(it, "/adminAccess")).map(|it| DeviceId {
-            driver: json::text(it, "/driver").to_owned(),
-            pool: json::text(it, "/pool").to_owned(),
-            name: json::text(it, "/device").to_owned(),
-        })
+        let results = self.allocation_results().iter();
+        results.filter(|it| !json::is_true(it, "/adminAccess")).map(DeviceId::of_result)
     }
 
     /// `spec.devices`: the device requests and constraints.
@@ -149,6 +175,8 @@ pub struct ResourceSlice {
     pub selector: Value,
     /// Each device, with the nodes on which it is available.
     pub devices: Vec<(DeviceAvailability, Value)>,
+    /// `spec.sharedCounters`: the counter sets that the pool's devices consume from.
+    pub shared_counters: Vec<Value>,
 }
 
 impl ResourceSlice {
@@ -172,6 +200,7 @@ impl ResourceSlice {
             n_slices: json::int(spec, "/pool/resourceSliceCount").unwrap_or(1),
             selector: spec.get("nodeSelector").cloned().unwrap_or_default(),
             devices: json::list(spec, "/devices").iter().map(device).collect(),
+            shared_counters: json::list(spec, "/sharedCounters").to_vec(),
         }
     }
 }

@@ -113,6 +113,7 @@ pub const KINDS: &[KindMapping] = &[
     mapping("node.k8s.io", "RuntimeClass", "runtimeclasses", false),
     mapping("discovery.k8s.io", "EndpointSlice", "endpointslices", true),
     mapping("resource.k8s.io", "DeviceClass", "deviceclasses", false),
+    mapping("resource.k8s.io", "DeviceTaintRule", "devicetaintrules", false),
     mapping("resource.k8s.io", "ResourceClaim", "resourceclaims", true),
     mapping("resource.k8s.io", "ResourceClaimTemplate", "resourceclaimtemplates", true),
     mapping("resource.k8s.io", "ResourceSlice", "resourceslices", false),

@@ -42,6 +42,7 @@ pub const CSI_STORAGE_CAPACITIES: WatchedResource = ("storage.k8s.io", "csistora
 pub const DAEMON_SETS: WatchedResource = ("apps", "daemonsets");
 pub const DEPLOYMENTS: WatchedResource = ("apps", "deployments");
 pub const DEVICE_CLASSES: WatchedResource = ("resource.k8s.io", "deviceclasses");
+pub const DEVICE_TAINT_RULES: WatchedResource = ("resource.k8s.io", "devicetaintrules");
 pub const ENDPOINTS: WatchedResource = ("", "endpoints");
 pub const ENDPOINT_SLICES: WatchedResource = ("discovery.k8s.io", "endpointslices");
 pub const FLOW_SCHEMAS: WatchedResource = ("flowcontrol.apiserver.k8s.io", "flowschemas");
