@@ -65,7 +65,7 @@ impl KindRules {
             }
             ("", "persistentvolumeclaims" | "persistentvolumes")
             | ("", "pods" | "podtemplates" | "resourcequotas" | "serviceaccounts" | "services")
-            | ("resource.k8s.io", "deviceclasses" | "resourceslices")
+            | ("resource.k8s.io", "deviceclasses" | "devicetaintrules" | "resourceslices")
             | ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates")
             | ("storage.k8s.io", "csidrivers" | "csinodes" | "storageclasses")
             | ("storage.k8s.io", "volumeattachments" | "volumeattributesclasses") => {

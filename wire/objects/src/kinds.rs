@@ -21,6 +21,7 @@ pub mod csi_storage_capacity;
 pub mod daemon_set;
 pub mod deployment;
 pub mod device_class;
+pub mod device_taint_rule;
 pub mod dra;
 pub mod endpoint_slice;
 pub mod endpoints;

@@ -24,6 +24,7 @@ static BUILT_IN_KINDS: &[&[Kind]] = &[
     kinds::daemon_set::KINDS,
     kinds::deployment::KINDS,
     kinds::device_class::KINDS,
+    kinds::device_taint_rule::KINDS,
     kinds::pod_disruption_budget::KINDS,
     kinds::endpoint_slice::KINDS,
     kinds::endpoints::KINDS,

@@ -1,5 +1,5 @@
-//! Defaulting and validation shared by the DRA kinds (DeviceClass, ResourceClaim, ResourceSlice): selectors,
-//! configuration, requests and constraints.
+//! Defaulting and validation shared by the DRA kinds (DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice):
+//! selectors, configuration, requests, constraints and taints.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const BINDING_CONDITIONS_MAX: usize = 4;
 const JSON_BYTES_MAX: usize = 10 * 1024;
 const POOL_NAME_BYTES_MAX: usize = 253;
 const IDENTIFIER_BYTES_MAX: usize = 32;
-pub(super) const TAINT_EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
+const TAINT_EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 
 /// Applies defaults to the requests. `devices` is a ResourceClaim's `spec.devices`.
 pub(super) fn default_requests(devices: &mut Value) {
@@ -320,6 +320,18 @@ fn validate_device_request(request: &Value, path: &FieldPath) -> Vec<FieldError>
         path,
         validate_toleration,
     ));
+    errors
+}
+
+/// Validates the taint of a device or of a DeviceTaintRule.
+pub(super) fn validate_taint(taint: &Value, path: &FieldPath) -> Vec<FieldError> {
+    let mut errors =
+        FieldError::check(&path.child("key"), json::text(taint, "key"), names::qualified_name);
+    errors.extend(FieldError::check_optional(taint, "value", path, names::label_value));
+    match json::text(taint, "effect") {
+        "" => errors.push(FieldError::required(path.child("effect"), "")),
+        _ => errors.extend(FieldError::check_enum(taint, "effect", path, TAINT_EFFECTS)),
+    }
     errors
 }
 

@@ -51,6 +51,11 @@ const STRATEGY: Strategy = Strategy {
         let results = "status.allocation.devices.results";
         json::each_mut(claim, results).for_each(dra::default_tolerations);
     },
+    disabled_fields: &[
+        "spec.devices.requests.*.exactly.derivedAttributes",
+        "spec.devices.requests.*.firstAvailable.*.derivedAttributes",
+        "status.allocation.devices.results.*.skipNodeOperations",
+    ],
     prepare_create: preparation::reset_status,
     prepare_update: |new, old| json::copy(new, old, "status"),
     // The spec is immutable, so it is validated only on create.
@@ -70,6 +75,10 @@ const TEMPLATE_STRATEGY: Strategy = Strategy {
             dra::default_requests(devices);
         }
     },
+    disabled_fields: &[
+        "spec.spec.devices.requests.*.exactly.derivedAttributes",
+        "spec.spec.devices.requests.*.firstAvailable.*.derivedAttributes",
+    ],
     validate_create: |template| {
         let devices = json::get(template, "spec.spec.devices");
         let mut errors = meta::validate::validate_template_metadata(

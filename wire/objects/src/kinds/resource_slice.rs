@@ -55,7 +55,10 @@ const STRATEGY: Strategy = Strategy {
         "spec.devices.*.attributes.*.ints",
         "spec.devices.*.attributes.*.strings",
         "spec.devices.*.attributes.*.versions",
-        "spec.devices.*.nodeAllocatableResourceMappings",
+        "spec.devices.*.consumesCounters.*.compatibilityGroups",
+        "spec.devices.*.nodeAllocatableResources",
+        "spec.partitionTypeAttribute",
+        "spec.skipNodeOperations",
     ],
     prepare_update: |new, old| {
         preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));

@@ -135,6 +135,8 @@ fn registry_matches_discovery() {
         node.k8s.io/v1 runtimeclasses RuntimeClass Cluster [] [] [create,delete,deletecollection,get,list,patch,update,watch]
         discovery.k8s.io/v1 endpointslices EndpointSlice Namespaced [] [] [create,delete,deletecollection,get,list,patch,update,watch]
         resource.k8s.io/v1 deviceclasses DeviceClass Cluster [] [] [create,delete,deletecollection,get,list,patch,update,watch]
+        resource.k8s.io/v1 devicetaintrules DeviceTaintRule Cluster [] [] [create,delete,deletecollection,get,list,patch,update,watch]
+            status resource.k8s.io/v1 DeviceTaintRule [get,patch,update]
         resource.k8s.io/v1 resourceclaims ResourceClaim Namespaced [] [] [create,delete,deletecollection,get,list,patch,update,watch]
             status resource.k8s.io/v1 ResourceClaim [get,patch,update]
         resource.k8s.io/v1 resourceclaimtemplates ResourceClaimTemplate Namespaced [] [] [create,delete,deletecollection,get,list,patch,update,watch]

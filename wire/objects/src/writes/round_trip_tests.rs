@@ -231,6 +231,11 @@ fn manifests() -> Vec<(&'static Kind, Value)> {
             "deviceclasses",
             json!({"spec": {"selectors": [{"cel": {"expression": "true"}}]}}),
         ),
+        (
+            "resource.k8s.io",
+            "devicetaintrules",
+            json!({"spec": {"taint": {"key": "k", "effect": "NoSchedule"}}}),
+        ),
         ("resource.k8s.io", "resourceclaims", json!({"spec": devices})),
         ("resource.k8s.io", "resourceclaimtemplates", json!({"spec": {"spec": devices}})),
         (

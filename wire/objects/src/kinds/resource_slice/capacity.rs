@@ -68,7 +68,7 @@ fn validate_values(
             let detail = format!("option is larger than capacity value: {total}");
             errors.push(FieldError::invalid(path.clone(), printed.as_str(), detail));
         }
-        if !seen.insert(value.value()) {
+        if !seen.insert(*value) {
             errors.push(FieldError::duplicate(path, printed));
         }
     }
@@ -105,18 +105,34 @@ fn validate_range(
         reject_if(max > total, "max", max, format!("max is larger than capacity value: {total}"));
         reject_if(default > max, "max", default, format!("default is more than max: {max}"));
     }
-    if let Some(step) = amount(range, "step") {
-        let next = min.plus(step);
-        reject_if(
-            next > total,
-            "step",
-            step,
-            format!("one step {next} is larger than capacity value: {total}"),
-        );
-        for value in max.into_iter().chain([default]) {
-            let remainder = value.value().saturating_sub(min.value()).checked_rem(step.value());
-            let detail = format!("value is not a multiple of a given step ({step}) from ({min})");
-            reject_if(remainder != Some(0), "step", value, detail);
+    let step = amount(range, "step");
+    let bounds = [("default", Some(default)), ("min", Some(min)), ("max", max), ("step", step)];
+    // A range with a fraction is computed in thousandths.
+    let is_fractional = bounds.iter().any(|it| it.1.is_some_and(|it| !it.is_integer()));
+    let scaled = |it: Quantity| if is_fractional { it.milli_value() } else { it.value() };
+    let mut is_exact = true;
+    for (field, bound) in bounds.into_iter().filter(|_| is_fractional) {
+        let Some(bound) = bound else { continue };
+        let is_rounded = Quantity::from_millis(bound.milli_value(), bound.format()) != bound;
+        let detail = "value cannot be represented as a milli value";
+        reject_if(is_rounded, field, bound, detail.to_owned());
+        is_exact &= !is_rounded;
+    }
+    match step.filter(|_| is_exact) {
+        None => {}
+        Some(step) if step <= Quantity::ZERO => {
+            reject_if(true, "step", step, "must be greater than zero".to_owned());
+        }
+        Some(step) => {
+            let next = min.plus(step);
+            let detail = format!("one step {next} is larger than capacity value: {total}");
+            reject_if(next > total, "step", step, detail);
+            for value in max.into_iter().chain([default]) {
+                let remainder = scaled(value).saturating_sub(scaled(min)).checked_rem(scaled(step));
+                let detail =
+                    format!("value is not a multiple of a given step ({step}) from ({min})");
+                reject_if(remainder != Some(0), "step", value, detail);
+            }
         }
     }
     errors

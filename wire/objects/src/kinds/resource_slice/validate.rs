@@ -160,7 +160,7 @@ fn validate_device(device: &Value, spec: &Value, path: &FieldPath) -> Vec<FieldE
             });
         }
     }
-    errors.extend(validate_list(device, "taints", TAINTS_MAX, path, validate_taint));
+    errors.extend(validate_list(device, "taints", TAINTS_MAX, path, dra::validate_taint));
     errors.extend(validate_unique_list(
         device,
         ("consumesCounters", &["counterSet"]),
@@ -198,17 +198,6 @@ fn validate_attribute(attribute: &Value, path: &FieldPath) -> Vec<FieldError> {
             attribute.clone(),
             "exactly one value must be specified",
         ));
-    }
-    errors
-}
-
-fn validate_taint(taint: &Value, path: &FieldPath) -> Vec<FieldError> {
-    let mut errors =
-        FieldError::check(&path.child("key"), json::text(taint, "key"), names::qualified_name);
-    errors.extend(FieldError::check_optional(taint, "value", path, names::label_value));
-    match json::text(taint, "effect") {
-        "" => errors.push(FieldError::required(path.child("effect"), "")),
-        _ => errors.extend(FieldError::check_enum(taint, "effect", path, dra::TAINT_EFFECTS)),
     }
     errors
 }

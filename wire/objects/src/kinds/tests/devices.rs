@@ -1,8 +1,10 @@
-//! Tests for the DRA kinds: DeviceClass, ResourceSlice and ResourceClaim.
+//! Tests for the DRA kinds: DeviceClass, DeviceTaintRule, ResourceSlice and ResourceClaim.
 
 use kactor_json::json;
+use kactor_protocol::Timestamp;
 
 use super::{cells, create_errors, kind, update_errors, write_status};
+use crate::writes;
 
 #[test]
 fn validates_device_classes_and_resource_slices() {
@@ -124,5 +126,72 @@ fn claim_allows_at_most_100_regexes() {
         let request = |name| json!({"name": name, "exactly": {"deviceClassName": "c", "selectors": selectors}});
         let claim = json!({"spec": {"devices": {"requests": (["a", "b", "c", "d"].map(request))}}});
         assert_eq!(create_errors("resourceclaims", claim), expected);
+    }
+}
+
+#[test]
+fn validates_device_taint_rules() {
+    let taint = json!({"key": "k", "effect": "NoExecute"});
+    for (spec, expected) in [
+        (json!({"taint": taint}), ""),
+        (
+            json!({"taint": taint, "deviceSelector": {"driver": "x.y", "pool": "a/b", "device": "d"}}),
+            "",
+        ),
+        (json!({"taint": {"key": "k"}}), "spec.taint.effect"),
+        (json!({"taint": {"key": "k", "effect": "PreferNoSchedule"}}), "spec.taint.effect"),
+        (json!({"taint": {"key": "k", "value": "a b", "effect": "None"}}), "spec.taint.value"),
+        (
+            json!({"taint": taint, "deviceSelector": {"driver": "a b"}}),
+            "spec.deviceSelector.driver",
+        ),
+        (json!({"taint": taint, "deviceSelector": {"pool": "A"}}), "spec.deviceSelector.pool"),
+        (
+            json!({"taint": taint, "deviceSelector": {"device": "a.b"}}),
+            "spec.deviceSelector.device",
+        ),
+    ] {
+        let errors = create_errors("devicetaintrules", json!({"spec": spec}));
+        assert_eq!(errors.split(':').next(), Some(expected), "{errors}");
+    }
+}
+
+#[test]
+fn new_effect_restarts_the_time_of_a_taint_rule() {
+    let (added, chosen, now) =
+        ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z", "2026-03-01T00:00:00Z");
+    let rule = |effect: &str, time: &str| {
+        json!({"metadata": {"name": "a", "uid": "u", "generation": 1},
+            "spec": {"taint": {"key": "k", "effect": effect, "timeAdded": time}}})
+    };
+    let (kind, old) = (kind("devicetaintrules"), rule("None", added));
+    for (mut new, time, generation) in [
+        (rule("None", added), added, 1),
+        (rule("NoExecute", added), now, 2),
+        (rule("NoExecute", chosen), chosen, 2),
+    ] {
+        (kind.strategy.prepare_update)(&mut new, &old);
+        writes::set_timestamps(kind, &mut new, &old, now.parse::<Timestamp>().unwrap());
+        assert_eq!(new["spec"]["taint"]["timeAdded"], time);
+        assert_eq!(new["metadata"]["generation"], json!(generation));
+    }
+}
+
+#[test]
+fn capacity_policies_may_have_fractions() {
+    let range = |default: &str, step: &str| json!({"default": default, "validRange": {"min": "100m", "step": step}});
+    for (policy, expected) in [
+        (range("300m", "100m"), ""),
+        (range("250m", "100m"), "value is not a multiple of a given step (100m) from (100m)"),
+        (range("100m", "100u"), "value cannot be represented as a milli value"),
+        (range("100m", "0"), "must be greater than zero"),
+        (json!({"default": "250m", "validValues": ["250m", "500m"]}), ""),
+    ] {
+        let device = json!({"name": "a", "allowMultipleAllocations": true,
+            "capacity": {"cores": {"value": "1", "requestPolicy": policy}}});
+        let slice = json!({"spec": {"driver": "d", "nodeName": "n",
+            "pool": {"name": "p", "resourceSliceCount": 1}, "devices": [device]}});
+        let errors = create_errors("resourceslices", slice);
+        assert_eq!(errors.trim_end().rsplit(": ").next(), Some(expected), "{errors}");
     }
 }
