@@ -11,7 +11,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("wire/quantity", &["wire/json"]),
     ("wire/cel", &["wire/json", "wire/quantity"]),
     ("wire/model", &["wire/json", "wire/protocol", "wire/quantity", "wire/schema"]), // Only tests use the schema.
-    ("wire/objects", &["wire/json", "wire/protocol", "wire/schema", "wire/model", "wire/cel"]),
+    (
+        "wire/objects",
+        &["wire/json", "wire/protocol", "wire/schema", "wire/model", "wire/cel", "wire/pki"],
+    ),
     ("wire/pki", &["wire/model", "wire/protocol"]),
     ("wire/protobuf", &["wire/json"]),
     ("wire/metrics", &["wire/protocol"]),

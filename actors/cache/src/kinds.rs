@@ -55,6 +55,8 @@ pub const KINDS: &[KindMapping] = &[
         "certificatesigningrequests",
         false,
     ),
+    mapping("certificates.k8s.io", "ClusterTrustBundle", "clustertrustbundles", false),
+    mapping("certificates.k8s.io", "PodCertificateRequest", "podcertificaterequests", true),
     mapping("networking.k8s.io", "IngressClass", "ingressclasses", false),
     mapping("networking.k8s.io", "Ingress", "ingresses", true),
     mapping("networking.k8s.io", "IPAddress", "ipaddresses", false),

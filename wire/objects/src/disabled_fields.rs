@@ -12,8 +12,8 @@ use crate::json;
 /// The disabled fields of a pod spec. `lifecycle.stopSignal` is not listed, because kactor has shipped support for it.
 const POD_SPEC_FIELDS: &[&str] = &[
     "schedulingGroup",
-    "volumes.*.projected.sources.*.clusterTrustBundle",
-    "volumes.*.projected.sources.*.podCertificate",
+    "volumes.*.projected.sources.*.clusterTrustBundle.user",
+    "volumes.*.projected.sources.*.podCertificate.user",
 ];
 
 /// Drops the disabled fields of the object and of its pod spec. `old` is null for a create.

@@ -24,6 +24,9 @@ mod csr;
 mod derived;
 mod front_proxy;
 mod hosts;
+pub mod pem_certificates;
+pub mod pod_key;
+pub mod stub_request;
 
 use ca_set::RotatedCas;
 pub use ca_set::{CaPhase, CaSet, HOST_SERVER_NAME};

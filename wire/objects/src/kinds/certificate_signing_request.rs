@@ -162,16 +162,20 @@ fn validate(request: &Value) -> Vec<FieldError> {
     errors
 }
 
-/// Validates a signer name such as `example.com/signer`.
 fn validate_signer(signer: &str, path: &FieldPath) -> Vec<FieldError> {
+    if signer == "kubernetes.io/legacy-unknown" {
+        let detail = "the legacy signerName is not allowed via this API version";
+        return vec![FieldError::invalid(path.clone(), signer, detail)];
+    }
+    validate_signer_format(signer, path)
+}
+
+/// Validates a signer name such as `example.com/signer`.
+pub(super) fn validate_signer_format(signer: &str, path: &FieldPath) -> Vec<FieldError> {
     if signer.is_empty() {
         return vec![FieldError::required(path.clone(), "")];
     }
     let invalid = |value: &str, detail: String| FieldError::invalid(path.clone(), value, detail);
-    if signer == "kubernetes.io/legacy-unknown" {
-        let detail = "the legacy signerName is not allowed via this API version";
-        return vec![invalid(signer, detail.to_owned())];
-    }
     let parts: Vec<&str> = signer.split('/').collect();
     let [domain, rest] = parts.as_slice() else {
         let detail =

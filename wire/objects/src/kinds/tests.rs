@@ -12,6 +12,7 @@ mod defaulting;
 mod devices;
 mod limits;
 mod network;
+mod pod_certificates;
 mod pods;
 mod policies;
 mod rejections;

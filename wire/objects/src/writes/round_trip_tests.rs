@@ -7,6 +7,16 @@ use super::*;
 use crate::registry::registry;
 
 const NOW: Timestamp = Timestamp::from_seconds(1_800_000_000);
+const CA: &str = "\
+-----BEGIN CERTIFICATE-----
+MIHlMIGYoAMCAQICAQEwBQYDK2VwMBIxEDAOBgNVBAMMB3Rlc3QtY2EwHhcNMjYx
+MjMwMDUyMDQ1WhcNMzYxMjI3MDUyMDQ1WjASMRAwDgYDVQQDDAd0ZXN0LWNhMCow
+BQYDK2VwAyEAEBDOPaK9ZIFaUxekrHRXv8vjOXkdJPNqnEBn+4a6OXyjEzARMA8G
+A1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EAGRVJfWh0ZZ1hjspGBC38fhThO4kRppvt
+b2XwWBR4LoE45v12lOFiWgJIbLs14uEgdkZ0pJA+WnjIVNzkS5yGCA==
+-----END CERTIFICATE-----
+";
+const STUB_REQUEST: &str = "MH8wMwIBADAAMCowBQYDK2VwAyEA22d6TeTdpIzMp4B9Oo4Lgaj/kfWmSKwUHjyHN4Pa0oqgADAFBgMrZXADQQBpOe1JMVJZPYN2jVtlOX05e02sEdgne52A/sVW/8J8kORYsdYvorXKrUusag3kpYuwJ7EH+csaCbbvyqpF1ZwP";
 
 /// How a client serializes unset fields.
 #[derive(Debug, Clone, Copy)]
@@ -215,6 +225,15 @@ fn manifests() -> Vec<(&'static Kind, Value)> {
             "certificates.k8s.io",
             "certificatesigningrequests",
             json!({"spec": {"request": PEM, "signerName": "example.com/a", "usages": ["client auth"]}}),
+        ),
+        ("certificates.k8s.io", "clustertrustbundles", json!({"spec": {"trustBundle": CA}})),
+        (
+            "certificates.k8s.io",
+            "podcertificaterequests",
+            json!({"spec": {
+                "signerName": "example.com/a", "podName": "p", "podUID": "1", "nodeName": "n", "nodeUID": "2",
+                "serviceAccountName": "s", "serviceAccountUID": "3", "stubPKCS10Request": STUB_REQUEST,
+            }}),
         ),
         (
             "flowcontrol.apiserver.k8s.io",

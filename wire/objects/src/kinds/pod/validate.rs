@@ -13,6 +13,7 @@ use crate::names;
 
 mod affinity;
 pub(crate) mod annotations;
+mod certificates;
 mod claims;
 pub(super) mod containers;
 mod dns;

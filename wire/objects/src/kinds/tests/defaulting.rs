@@ -87,7 +87,7 @@ fn drops_feature_gated_fields_unless_kactor_supports_them() {
             "/spec/template/spec/schedulingGroup",
             false,
         ),
-        ("pods", bundle, "/spec/volumes/0/projected/sources/0/clusterTrustBundle", false),
+        ("pods", bundle, "/spec/volumes/0/projected/sources/0/clusterTrustBundle", true),
         ("persistentvolumeclaims", cross_namespace_source, "/spec/dataSourceRef", false),
         (
             "leases",

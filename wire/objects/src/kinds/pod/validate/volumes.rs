@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use kactor_json::Value;
 
+use super::certificates;
 use super::containers::VolumesByName;
 use super::field_refs;
 use super::spec_owner::SpecOwner;
@@ -249,6 +250,12 @@ fn validate_projected(source: &Value, path: &FieldPath) -> Vec<FieldError> {
                 errors.extend(validate_items(projection, &path.child(source_type)));
             }
         }
+        errors.extend(certificates::validate(it, &path));
+        for field in certificates::FILE_FIELDS {
+            if let Some(file) = json::opt_text(it, field) {
+                errors.extend(validate_file_path(file, path.child(field)));
+            }
+        }
         let downward = json::get(it, "downwardAPI");
         errors.extend(validate_downward_api_items(downward, &path.child("downwardAPI")));
         if !token.is_null() {
@@ -263,6 +270,11 @@ fn validate_projected(source: &Value, path: &FieldPath) -> Vec<FieldError> {
 fn validate_unique_paths(projected: &Value, path: &FieldPath) -> Vec<FieldError> {
     let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
     for source in json::list(projected, "sources") {
+        for file in certificates::FILE_FIELDS.iter().filter_map(|it| json::opt_text(source, it)) {
+            if !seen.insert(file) {
+                errors.push(FieldError::invalid(path.clone(), file, "conflicting duplicate paths"));
+            }
+        }
         for projection in ["secret", "configMap", "downwardAPI"].map(|it| json::get(source, it)) {
             for file in json::list(projection, "items").iter().map(|it| json::text(it, "path")) {
                 if !file.is_empty() && !seen.insert(file) {
@@ -362,7 +374,10 @@ fn validate_downward_api_items(source: &Value, path: &FieldPath) -> Vec<FieldErr
 
 /// The path of a file in a volume must be relative and must not escape the volume.
 fn validate_item_path(item: &Value, path: &FieldPath) -> Vec<FieldError> {
-    let (value, path) = (json::text(item, "path"), path.child("path"));
+    validate_file_path(json::text(item, "path"), path.child("path"))
+}
+
+fn validate_file_path(value: &str, path: FieldPath) -> Vec<FieldError> {
     if value.is_empty() {
         return vec![FieldError::required(path, "")];
     }

@@ -95,6 +95,18 @@ fn projected_files(source: &Value) -> Vec<VolumeFile> {
     }
     let token = json::text(source, "serviceAccountToken.path");
     result.extend((!token.is_empty()).then(|| volume_file(token, "ServiceAccountToken")));
+    let bundle = json::get(source, "clusterTrustBundle");
+    if let Some(path) = json::opt_text(bundle, "path") {
+        let name = json::opt_text(bundle, "name").unwrap_or(json::text(bundle, "signerName"));
+        result.push(volume_file(path, &format!("ClusterTrustBundle {}", quote(name))));
+    }
+    for (field, label) in [
+        ("podCertificate.certificateChainPath", "PodCertificate chain"),
+        ("podCertificate.keyPath", "PodCertificate key"),
+        ("podCertificate.credentialBundlePath", "PodCertificate credential bundle"),
+    ] {
+        result.extend(json::opt_text(source, field).map(|it| volume_file(it, label)));
+    }
     result
 }
 
