@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::env::{Env, Executor};
 use parking_lot::Mutex;
 
@@ -15,8 +16,6 @@ use crate::format::error_chain;
 
 /// A check reads about twenty small files, usually from the page cache.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a repair is reported. The file is intact again, but whatever damaged it needs attention.
-const REPORT_DURATION: Duration = Duration::from_secs(3600);
 
 /// Clones share one state.
 #[derive(Clone)]
@@ -59,7 +58,7 @@ impl FileMonitor {
         findings.problems = report.problems;
         let now = self.env.monotonic();
         findings.restored_at.extend(report.restored.into_iter().map(|it| (it, now)));
-        findings.restored_at.retain(|_, at| now.saturating_sub(*at) < REPORT_DURATION);
+        findings.restored_at.retain(|_, at| now.saturating_sub(*at) < REPAIR_REPORT_DURATION);
     }
 
     pub fn problems(&self) -> Vec<String> {

@@ -5,6 +5,7 @@
 
 mod actor_ref;
 mod cell;
+pub mod damage;
 mod disk;
 pub mod env;
 pub mod http;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Env;
 use kactor_runtime::env::durable::{self, FileAccess};
 use parking_lot::{Mutex, MutexGuard};
@@ -12,9 +13,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::versioned;
-
-/// The errno of a failed disk, for which `io::ErrorKind` has no variant.
-const EIO: i32 = 5;
 
 /// In-memory state and the file that persists it.
 pub struct Checkpoint<L> {
@@ -83,8 +81,7 @@ pub fn read<L: Default + DeserializeOwned>(file: &Path) -> io::Result<L> {
 
 /// Adds the path. A file that the disk cannot read counts as damaged.
 fn read_error(file: &Path, error: &io::Error) -> io::Error {
-    let kind =
-        if error.raw_os_error() == Some(EIO) { io::ErrorKind::InvalidData } else { error.kind() };
+    let kind = if is_disk_damage(error) { io::ErrorKind::InvalidData } else { error.kind() };
     add_remedy(io::Error::new(kind, format!("{}: {error}", file.display())))
 }
 
@@ -129,8 +126,8 @@ mod tests {
 
     #[test]
     fn read_error_names_the_file_and_for_lost_contents_the_remedy() {
-        const EMFILE: i32 = 24;
-        for (code, is_damaged) in [(EIO, true), (EMFILE, false)] {
+        let (eio, emfile) = (5, 24);
+        for (code, is_damaged) in [(eio, true), (emfile, false)] {
             let error = read_error(Path::new("/d/state.json"), &io::Error::from_raw_os_error(code))
                 .to_string();
             assert!(error.starts_with("/d/state.json: "), "{error}");

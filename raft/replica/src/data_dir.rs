@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kactor_protocol::codec;
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::{Disk, OpenMode, durable};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -156,9 +157,9 @@ pub(crate) fn read_record<T: DeserializeOwned>(
     let file = disk.open(path, OpenMode::Read).map_err(io_error("opening", path))?;
     let mut bytes = vec![0; RECORD_BYTES_MAX];
     let corrupt = |reason: &str| DataDirError::Corrupt { path: path.into(), reason: reason.into() };
-    let n_read = file.read_at(0, &mut bytes).map_err(|error| match error.raw_os_error() {
-        Some(libc::EIO) => corrupt("the disk cannot read it"),
-        _ => io_error("reading", path)(error),
+    let n_read = file.read_at(0, &mut bytes).map_err(|error| match is_disk_damage(&error) {
+        true => corrupt("the disk cannot read it"),
+        false => io_error("reading", path)(error),
     })?;
     let bytes = &bytes[..n_read];
     if bytes.len() < HEADER_BYTES + 4 || &bytes[..8] != magic {

@@ -81,7 +81,6 @@ mod tests {
     #[test]
     fn message_includes_cause_and_remedy() {
         const ENOSPC: i32 = 28;
-        const EIO: i32 = 5;
         assert_eq!(
             failure_message(io::Error::from_raw_os_error(ENOSPC)),
             "writing /data/journal/1.journal failed: No space left on device (os error 28). All \
@@ -89,7 +88,7 @@ mod tests {
                  kactor"
         );
         assert_eq!(
-            failure_message(io::Error::from_raw_os_error(EIO)),
+            failure_message(io::Error::from_raw_os_error(libc::EIO)),
             "writing /data/journal/1.journal failed: Input/output error (os error 5). All acknowledged \
                  writes are on disk; check the data directory's disk for errors (`dmesg`), then restart kactor"
         );

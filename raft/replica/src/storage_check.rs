@@ -4,6 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_runtime::damage::REPAIR_REPORT_DURATION;
+
 use crate::data_dir::{ReplicaIdentity, repair_identity};
 use crate::journal::SegmentExtent;
 use crate::page_cache;
@@ -21,7 +23,6 @@ const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_secs(120);
 /// How often a damaged database is checked for whether it can be repaired.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(60);
-const REPAIRED_REPORT_DURATION: Duration = Duration::from_secs(3600);
 
 impl Replica {
     /// Verifies the stored data again and again, and repairs the database. Runs until it is dropped.
@@ -48,7 +49,7 @@ impl Replica {
                 } else {
                     Duration::ZERO
                 };
-                if reported_for >= REPAIRED_REPORT_DURATION {
+                if reported_for >= REPAIR_REPORT_DURATION {
                     damage.forget_repaired();
                 }
             }

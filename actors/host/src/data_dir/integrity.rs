@@ -11,6 +11,7 @@ use anyhow::{Context, bail};
 use kactor_cluster::host::HostRole;
 use kactor_pki::{is_signed_by, key_hash, private_key_hash};
 use kactor_replica::data_dir::read_identity;
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Env;
 
 use super::ca_file::CaFile;
@@ -399,7 +400,7 @@ fn read_file(dir: &DataDir, file: ProtectedFile) -> anyhow::Result<Option<Vec<u8
     match std::fs::read(&path) {
         Ok(content) => Ok(Some(content)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) if error.raw_os_error() == Some(libc::EIO) => Ok(Some(Vec::new())),
+        Err(error) if is_disk_damage(&error) => Ok(Some(Vec::new())),
         Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
     }
 }

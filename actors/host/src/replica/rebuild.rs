@@ -14,6 +14,7 @@ use kactor_replica::ReplicaStartError;
 use kactor_replica::data_dir::{DataDirError, ReplicaIdentity, claim, read_identity};
 use kactor_replica::recovery::RecoveryError;
 use kactor_replica::state_db::StateDbError;
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Env;
 
 use crate::data_dir::DataDir;
@@ -43,7 +44,7 @@ pub fn is_corruption(error: &anyhow::Error) -> bool {
 
 fn is_disk_error(error: &anyhow::Error) -> bool {
     let mut io_errors = error.chain().filter_map(|it| it.downcast_ref::<std::io::Error>());
-    io_errors.any(|it| it.raw_os_error() == Some(libc::EIO))
+    io_errors.any(is_disk_damage)
 }
 
 /// Whether the store can be rebuilt: this is a control host that knows other control hosts and the ID of its cluster.

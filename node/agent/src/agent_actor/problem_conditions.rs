@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use kactor_runtime::damage::REPAIR_REPORT_DURATION;
 use kactor_runtime::prelude::*;
 
 use super::AgentActor;
 
 /// The network retries rules that the kernel rejected, so a gap is reported only once it has lasted this long.
 const PROTECTION_GAP_DELAY: Duration = Duration::from_secs(5);
-/// How long damage in the image store is reported. It may be repaired, but whatever caused it needs attention.
-const DAMAGE_REPORT_DURATION: Duration = Duration::from_secs(3600);
 
 impl AgentActor {
     pub(super) fn check_problems(&mut self, ctx: &mut Context<Self>) {
@@ -17,7 +16,7 @@ impl AgentActor {
         problems.retain_pods(|uid| self.pods.contains_key(uid));
         let damage = &mut self.housekeeping.image_damage;
         let new_damage = self.deps.driver.take_image_damage().map(|it| (it, now));
-        *damage = new_damage.or(damage.take()).filter(|it| now < it.1 + DAMAGE_REPORT_DURATION);
+        *damage = new_damage.or(damage.take()).filter(|it| now < it.1 + REPAIR_REPORT_DURATION);
         let damage = damage.as_ref().map(|it| format!("{}; check the disk", it.0));
         let pod_failures = problems
             .lasting_failures()

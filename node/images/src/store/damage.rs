@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering;
 
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::tree;
 
 use super::{ImageStore, ResolvedImage};
@@ -24,10 +25,7 @@ pub(super) fn is_lost_blob(error: &ImageError) -> bool {
 
 /// Whether the file itself is at fault, and not a lack of memory, file descriptors or permissions.
 pub(super) fn is_unreadable(error: &io::Error) -> bool {
-    matches!(
-        error.raw_os_error(),
-        Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::EISDIR | libc::ELOOP)
-    )
+    is_disk_damage(error) || matches!(error.raw_os_error(), Some(libc::EISDIR | libc::ELOOP))
 }
 
 impl ImageStore {

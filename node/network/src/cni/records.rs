@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use kactor_json::{Map, Value};
 use kactor_plugins::versioned;
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::Disk;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +40,7 @@ pub struct CniAttachment {
 /// Whether an error from reading a record means that its contents are lost. A newer version does not, and neither does
 /// a lack of memory or file descriptors.
 pub(super) fn is_damage(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::InvalidData || error.raw_os_error() == Some(libc::EIO)
+    error.kind() == io::ErrorKind::InvalidData || is_disk_damage(error)
 }
 
 /// A directory with one attachment file per pod, named after its UID.

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kactor_runtime::damage::is_disk_damage;
 use kactor_runtime::env::durable::{self, FileAccess};
 
 use super::{StateDbError, io_error};
@@ -39,7 +40,7 @@ pub(super) fn read_current(dir: &Path) -> Result<Option<u64>, StateDbError> {
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         // A bad sector is damage like any other.
-        Err(error) if error.raw_os_error() == Some(libc::EIO) => {
+        Err(error) if is_disk_damage(&error) => {
             Err(io_error("reading", &path)(io::Error::new(io::ErrorKind::InvalidData, error)))
         }
         Err(error) => Err(io_error("reading", &path)(error)),
