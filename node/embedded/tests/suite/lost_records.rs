@@ -3,6 +3,7 @@
 use std::fs;
 
 use kactor_drivers::{Driver, SandboxSpec, SandboxState};
+use kactor_embedded::protocol::ShimConfig;
 
 use crate::node::with_node;
 
@@ -14,6 +15,22 @@ fn pod_is_lost_without_the_record_of_its_user_ids() {
         assert_eq!(node.driver.create_sandbox(&spec).await.unwrap().state, SandboxState::Ready);
         fs::write(node.dir.join("state/pods/ids/shim.json"), "").unwrap();
         assert_eq!(node.driver.sandbox(&spec.id).await.unwrap().state, SandboxState::Lost);
+    });
+}
+
+#[test]
+fn user_ids_of_a_pod_with_a_damaged_record_are_not_given_to_another() {
+    with_node("kept-ids", async |node| {
+        let mut records = Vec::new();
+        for name in ["first", "second"] {
+            let mut spec = SandboxSpec::new(name, "d", name);
+            spec.user_namespace = true;
+            node.driver.create_sandbox(&spec).await.unwrap();
+            let path = node.dir.join("state/pods").join(name).join("shim.json");
+            records.push(serde_json::from_slice::<ShimConfig>(&fs::read(&path).unwrap()).unwrap());
+            fs::write(path, "").unwrap();
+        }
+        assert_ne!(records[0].userns_host_id_base, records[1].userns_host_id_base);
     });
 }
 
