@@ -50,7 +50,7 @@ impl EmbeddedDriverInner {
             StoredRecord::Intact(record) => (record, false),
         };
         let is_alive = is_shim_alive(&pod);
-        // Only `shim.json` has the pod's user IDs. Without it, no container starts, and another pod gets the same IDs.
+        // Containers get the pod's user IDs from `shim.json`, so none starts without it.
         is_damaged |= record.spec.user_namespace
             && matches!(
                 records::inspect::<ShimConfig>(&pod.shim_json()),

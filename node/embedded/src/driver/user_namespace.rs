@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use kactor_drivers::{
@@ -35,9 +36,23 @@ impl EmbeddedDriverInner {
         let mut used_ranges = BTreeSet::new();
         for entry in fs::read_dir(&pods).map_err(io_error)? {
             let name = entry.map_err(io_error)?.file_name().to_string_lossy().into_owned();
-            let shim_config: Option<ShimConfig> =
-                read_json(&self.layout.pod(&SandboxId(name)).shim_json());
+            let pod = self.layout.pod(&SandboxId(name));
+            let shim_config: Option<ShimConfig> = read_json(&pod.shim_json());
             used_ranges.extend(shim_config.and_then(|it| it.userns_host_id_base));
+            // The record may be damaged. The group of the run directory is the first ID too (`run_dir.rs`), and that
+            // directory outlives the pod's processes.
+            match fs::metadata(&pod.run_dir) {
+                Ok(metadata) => {
+                    used_ranges.insert(metadata.gid());
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    return Err(DriverError::io(
+                        format!("reading {}", pod.run_dir.display()),
+                        error,
+                    ));
+                }
+            }
         }
         let mut ranges = (FIRST_HOST_ID..u32::MAX - IDS_PER_POD).step_by(IDS_PER_POD as usize);
         ranges
