@@ -32,6 +32,7 @@ mod log_store;
 mod membership;
 mod message_transport;
 mod network;
+mod only_voter;
 mod open;
 mod page_cache;
 mod peer_problems;

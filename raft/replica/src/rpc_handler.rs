@@ -19,6 +19,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::RaftError;
 
 use crate::convert::{self, ConvertError};
+use crate::only_voter::CommittedLog;
 use crate::raft_log::RaftLog;
 use crate::raft_types::{TypeConfig, Vote};
 use crate::record::LogIdRecord;
@@ -150,7 +151,7 @@ impl RpcHandler {
         let lost_entry = log
             .acks
             .lost_entry(id, vote, last)
-            .or_else(|| self.entry_lost_by_only_voter(header.from, vote, last));
+            .or_else(|| self.committed_log()?.entry_lost_by_only_voter(header.from, vote, last));
         let members = log.raft.metrics().borrow_watched().membership_config.clone();
         let members = members.nodes().map(|(id, _)| *id).collect();
         let reply =
@@ -161,22 +162,13 @@ impl RpcHandler {
         Ok(reply)
     }
 
-    /// Returns an applied entry that the only voter committed as leader, if its disk lacked that entry when its process
-    /// started. It syncs every entry before committing it, and no other leader exists that could notice the loss.
-    fn entry_lost_by_only_voter(
-        &self,
-        peer: ReplicaId,
-        vote: Option<RaftVote>,
-        last: Option<LogId>,
-    ) -> Option<u64> {
+    fn committed_log(&self) -> Option<CommittedLog> {
         let metrics = self.log.raft.metrics();
         let current = metrics.borrow_watched();
-        let applied = convert::log_id_to_wire(current.last_applied?);
-        let is_only_voter = current.membership_config.voter_ids().eq([peer.0]);
-        // An entry of any other term may have been written after the peer started.
-        let was_leader =
-            vote == Some(RaftVote { term: applied.term, voted_for: peer, committed: true });
-        (is_only_voter && was_leader && last < Some(applied)).then_some(applied.index)
+        let applied = current.last_applied.map(convert::log_id_to_wire)?;
+        let mut voters = current.membership_config.voter_ids();
+        let only_voter = voters.next().filter(|_| voters.next().is_none()).map(ReplicaId);
+        Some(CommittedLog { only_voter, applied })
     }
 
     /// Rejects an append in which the only voter has another entry where this replica has applied one. That voter has
@@ -184,18 +176,10 @@ impl RpcHandler {
     fn check_keeps_applied(
         &self,
         message: &AppendEntries,
-        mut ids: impl Iterator<Item = LogId>,
+        ids: impl Iterator<Item = LogId>,
     ) -> RpcResult<()> {
-        let metrics = self.log.raft.metrics();
-        let current = metrics.borrow_watched();
-        let Some(applied) = current.last_applied.map(convert::log_id_to_wire) else {
-            return Ok(());
-        };
-        let sender = message.header.from.0;
-        // Terms do not decrease along a log, so no applied entry has a higher term than the last one.
-        if !ids.any(|it| it.index <= applied.index && it.term > applied.term)
-            || !current.membership_config.voter_ids().eq([sender])
-        {
+        let sender = message.header.from;
+        if self.committed_log().is_none_or(|it| it.keeps_applied(sender, ids)) {
             return Ok(());
         }
         let reason = format!(
@@ -204,7 +188,7 @@ impl RpcHandler {
              the voter's, use `--rebuild-store` instead",
             self.log.host
         );
-        self.log.peer_problems.record_data_loss(sender, reason.clone());
+        self.log.peer_problems.record_data_loss(sender.0, reason.clone());
         Err(RaftRejection::Malformed { reason })
     }
 
