@@ -286,6 +286,16 @@ fn learner_keeps_its_state_if_the_rolled_back_voter_starts_twice() {
                 .await;
         }
         assert!(cluster.body(2, "kept").is_some() && cluster.body(2, "other").is_none());
+
+        // A restarted learner has applied only its last checkpoint, which does not show the conflict.
+        cluster.crash(2).await;
+        cluster.crash(1).await;
+        cluster.restart(2).await;
+        let problem = |id| cluster.store(id).status().problem.unwrap_or_default();
+        cluster.wait_until("the learner remembers", || problem(2).contains("rolled back")).await;
+        cluster.restart(1).await;
+        cluster.wait_until("the voter is told", || problem(1).contains("rolled back")).await;
+        assert!(cluster.body(2, "other").is_none());
     });
 }
 
