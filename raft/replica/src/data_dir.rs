@@ -1,7 +1,8 @@
 //! The data directory: its identity, its format version, and the lock that restricts it to one process.
 //!
 //! Nothing is written until all three are checked. Layout: `identity`, `identity-copy`, `boots` (counts process
-//! starts), `lock`, `journal/` (the WAL), `journal-end`, `applied/` (the state machine database).
+//! starts), `lock`, `journal/` (the WAL), `journal-end`, `applied/` (the state machine database), and after a
+//! rollback of the only voter, `voter-rollback`.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -62,6 +62,7 @@ mod storage_damage;
 pub mod store_actor;
 mod transfers;
 mod transport;
+mod voter_rollback;
 
 pub use boots::BootsRecord;
 pub use consistency_check::{CompareError, ConsistencyReport};
@@ -75,6 +76,7 @@ pub use report::{
 };
 pub use state_machine::{CHECKPOINT_BYTES, SnapshotBody, SnapshotMeta};
 pub use transport::{BootInfo, NoPeers, RaftPeer, RaftTransport, SnapshotChunks};
+pub use voter_rollback::VoterRollbackRecord;
 
 /// The default log filter: warnings from everything except openraft, which warns about normal conditions. openraft's
 /// `Raft` handle even logs an error when requests are in flight at shutdown, so that module is silenced. If the Raft

@@ -56,6 +56,7 @@ use crate::state_db::{StateDb, StateDbError};
 use crate::state_machine::{StateMachine, StateMachineStorage};
 use crate::transfers::TransferTracker;
 use crate::transport::RaftTransport;
+use crate::voter_rollback::VoterRollbackRecord;
 
 /// How long to wait for a checkpoint before requesting it again.
 const CHECKPOINT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -185,6 +186,7 @@ impl Replica {
         )?;
         let last_log_id =
             recovered.last_id().max(checkpoint.as_ref().and_then(|it| it.meta.last_applied));
+        let voter_rollback = VoterRollbackRecord::read(env.disk.as_ref(), &config.dir)?;
         let failure = DiskFailure::default();
         let on_disk = (recovered.vote, last_log_id);
         let replica_dir = (config.dir.as_path(), config.identity.replica);
@@ -262,7 +264,7 @@ impl Replica {
             transfers,
         });
         let snapshots = SnapshotReceiver::new(&env, log.transfers.dir().to_owned());
-        let rpc_handler = Arc::new(RpcHandler::new(log.clone(), snapshots));
+        let rpc_handler = Arc::new(RpcHandler::new(log.clone(), snapshots, voter_rollback));
         let store = Store::new(env.clone(), shared_state, log.clone());
         let tasks = vec![
             env.spawn(Executor::Raft, forward_batches(log.clone(), forward_queue)),

@@ -29,6 +29,7 @@ use crate::snapshot_receiver::{
 };
 use crate::state_machine::{Snapshot, SnapshotBody, install_bytes};
 use crate::transport::RaftPeer;
+use crate::voter_rollback::{VoterRollbackRecord, describe_rollback};
 
 /// A heartbeat that takes longer than this is assumed to be waiting for an earlier sync.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(20);
@@ -40,6 +41,10 @@ pub(crate) struct RpcHandler {
     pub snapshots: SnapshotReceiver,
     /// The highest term of any request for a vote or to append that was passed to openraft.
     highest_term: AtomicU64,
+    /// The last entry that an earlier run had applied when it found the only voter's rollback.
+    applied_before_start: Option<LogId>,
+    /// The content of the file `voter-rollback`. Locked while it is written.
+    saved_rollback: tokio::sync::Mutex<Option<VoterRollbackRecord>>,
 }
 
 type RpcResult<T> = Result<T, RaftRejection>;
@@ -68,8 +73,21 @@ fn complete_or_response(
 }
 
 impl RpcHandler {
-    pub fn new(log: Arc<RaftLog>, snapshots: SnapshotReceiver) -> Self {
-        Self { log, snapshots, highest_term: AtomicU64::new(0) }
+    pub fn new(
+        log: Arc<RaftLog>,
+        snapshots: SnapshotReceiver,
+        rollback: Option<VoterRollbackRecord>,
+    ) -> Self {
+        if let Some(rollback) = rollback {
+            log.peer_problems.record_data_loss(rollback.voter, describe_rollback(&log.host));
+        }
+        Self {
+            log,
+            snapshots,
+            highest_term: AtomicU64::new(0),
+            applied_before_start: rollback.map(VoterRollbackRecord::applied_id),
+            saved_rollback: tokio::sync::Mutex::new(rollback),
+        }
     }
 
     /// Checks that the message is addressed to this replica and that the sending host matches the replica ID in the
@@ -165,31 +183,25 @@ impl RpcHandler {
     fn committed_log(&self) -> Option<CommittedLog> {
         let metrics = self.log.raft.metrics();
         let current = metrics.borrow_watched();
-        let applied = current.last_applied.map(convert::log_id_to_wire)?;
+        let applied =
+            current.last_applied.map(convert::log_id_to_wire).max(self.applied_before_start)?;
         let mut voters = current.membership_config.voter_ids();
         let only_voter = voters.next().filter(|_| voters.next().is_none()).map(ReplicaId);
         Some(CommittedLog { only_voter, applied })
     }
 
-    /// Rejects an append in which the only voter has another entry where this replica has applied one. That voter has
-    /// lost committed entries, and this replica may have the last copy of them.
-    fn check_keeps_applied(
-        &self,
-        message: &AppendEntries,
-        ids: impl Iterator<Item = LogId>,
-    ) -> RpcResult<()> {
-        let sender = message.header.from;
-        if self.committed_log().is_none_or(|it| it.keeps_applied(sender, ids)) {
-            return Ok(());
+    /// Records that the only voter has another entry where this replica has applied one. That voter has lost committed
+    /// entries, and this replica may have the last copy of them.
+    async fn reject_rolled_back_voter(&self, voter: ReplicaId, applied: LogId) -> RaftRejection {
+        let applied = LogIdRecord { term: applied.term, index: applied.index };
+        let record = VoterRollbackRecord { voter: voter.0, applied };
+        let mut saved = self.saved_rollback.lock().await;
+        if *saved != Some(record) && record.write(&self.log.env, &self.log.disk_space.dir).await {
+            *saved = Some(record);
         }
-        let reason = format!(
-            "the only voter's disk was rolled back: it lacks entries that {0} has applied. Do not restart {0} before \
-             you have decided. To keep its data, run `kactor down && kactor recover --keep-this-cluster` there; to keep \
-             the voter's, use `--rebuild-store` instead",
-            self.log.host
-        );
-        self.log.peer_problems.record_data_loss(sender.0, reason.clone());
-        Err(RaftRejection::Malformed { reason })
+        let reason = describe_rollback(&self.log.host);
+        self.log.peer_problems.record_data_loss(voter.0, reason.clone());
+        RaftRejection::Malformed { reason }
     }
 
     /// Merges a peer's set of rejected entries into ours. These are log entries that an administrator has marked to be
@@ -222,7 +234,11 @@ impl RpcHandler {
         self.log.record_leader_contact();
         let request = convert::append_from_wire(&message).map_err(malformed_rejection)?;
         let ids = request.entries.iter().map(|it| convert::log_id_to_wire(it.log_id));
-        self.check_keeps_applied(&message, message.previous.into_iter().chain(ids))?;
+        let (sender, ids) = (message.header.from, message.previous.into_iter().chain(ids));
+        let contradicted = self.committed_log().filter(|it| !it.keeps_applied(sender, ids));
+        if let Some(committed) = contradicted {
+            return Err(self.reject_rolled_back_voter(sender, committed.applied).await);
+        }
         if !message.entries.is_empty() {
             self.log.check_append_capacity()?;
             self.log.check_append_space(&request)?;

@@ -20,7 +20,7 @@ use kactor_replica::record::{
 use kactor_replica::rejected_entries::RejectedRecord;
 use kactor_replica::snapshot_file::{KeyFile, SnapshotFileHeader};
 use kactor_replica::state_db::{CheckpointMeta, CheckpointRecord};
-use kactor_replica::{BootsRecord, InstalledSnapshotRecord};
+use kactor_replica::{BootsRecord, InstalledSnapshotRecord, VoterRollbackRecord};
 use kactor_state::{Command, MetaRecord};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -92,6 +92,7 @@ fn metadata_record_encoding_is_stable() {
     );
     check("rejected.bin", &RejectedRecord { entries: [ID].into() });
     check("installed.bin", &InstalledSnapshotRecord { last: ID });
+    check("voter-rollback.bin", &VoterRollbackRecord { voter: 1, applied: ID });
     check("journal-end.bin", &JournalPosition { segment: 300, offset: 70_000 });
     check("identity.bin", &ReplicaIdentity { cluster: "c1".into(), replica: 7 });
 }

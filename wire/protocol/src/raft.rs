@@ -47,6 +47,8 @@ pub enum RaftRejection {
     /// The receiver's disk is almost full: it accepts no entries but still votes.
     #[error("the receiver's disk is almost full")]
     Full,
+    /// Also the answer to a message that is invalid for another reason, such as entries of a rolled-back voter. A new
+    /// variant would need a feature level, because earlier releases could not decode it; they show this reason.
     #[error("failed to decode the message: {reason}")]
     Malformed { reason: String },
     #[error("the receiver stopped")]
