@@ -15,6 +15,7 @@ mod everyday;
 mod lifecycle;
 mod objects;
 mod reading;
+mod static_admission;
 mod webhooks;
 mod workload_controllers;
 mod workloads;

@@ -34,7 +34,7 @@ use crate::service_range::ServiceRange;
 use crate::shared_events::SharedEvents;
 use crate::store_reader::StoreReader;
 use crate::token::{TokenError, TokenKeys};
-use crate::webhooks::AdmissionConfigCache;
+use crate::webhooks::{AdmissionConfigCache, StaticManifests};
 
 /// The required configuration. The API reads nothing from files or the environment.
 #[derive(Clone)]
@@ -199,7 +199,8 @@ impl Api {
             None => RequestAuthorizer::new(reader.clone(), client.clone(), options.authorization),
         });
         let admission_config = AdmissionConfigCache::new(reader.clone());
-        if original.is_some() {
+        if let Some(original) = original {
+            admission_config.copy_static_manifests(original.admission_config());
             admission_config.freeze_webhooks();
         }
         let admission_deps = AdmissionDeps {
@@ -261,6 +262,11 @@ impl Api {
     /// Returns the current keys for service account tokens.
     pub fn tokens(&self) -> Result<Arc<TokenKeys>, TokenError> {
         self.inner.tokens.keys()
+    }
+
+    /// Replaces one admission plugin's webhooks or policies from files. They apply to the next request.
+    pub fn set_static_manifests(&self, manifests: StaticManifests) {
+        self.admission_config().set_static_manifests(manifests);
     }
 
     /// Restricts the use of the configured keys, which are trusted at first.

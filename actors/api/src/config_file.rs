@@ -11,6 +11,12 @@ use crate::yaml;
 #[error("{0}")]
 pub struct ConfigError(String);
 
+impl ConfigError {
+    pub(crate) fn new(message: String) -> Self {
+        Self(message)
+    }
+}
+
 /// The errors collected while parsing a file.
 #[derive(Debug, Default)]
 pub(crate) struct ConfigErrors(Vec<FieldError>);
@@ -41,6 +47,12 @@ pub fn parse(text: &str, api_version: &str, kind: &str) -> Result<Value, ConfigE
         )));
     }
     Ok(document)
+}
+
+/// Fails if a map has a key twice, because parsing keeps only one of the values.
+pub(crate) fn reject_duplicate_keys(text: &str) -> Result<(), ConfigError> {
+    yaml::first_duplicate_key(text)
+        .map_or(Ok(()), |key| Err(ConfigError(format!("duplicate key {key:?}"))))
 }
 
 /// Parses a file with exactly one YAML document. `description` describes the document in the error message.

@@ -122,6 +122,9 @@ pub use watch::{EventType, ObjectWatch, WatchEvent};
 pub use watch_event::WatcherCount;
 pub use webhook_client::WebhookEndpoint;
 pub use webhook_client::reviewer::ReviewVersion;
+pub use webhooks::{
+    AdmissionControlConfig, ManifestPlugin, StaticManifests, StaticManifestsBuilder,
+};
 
 #[cfg(test)]
 #[path = "../../../wire/json/src/arbitrary.rs"]

@@ -28,6 +28,7 @@ mod sandbox;
 mod service_accounts;
 mod service_cidrs;
 mod services;
+mod static_manifests;
 mod storage;
 mod store_limit;
 mod stored_text;

@@ -4,6 +4,9 @@
 //! webhook, `policies.rs` evaluates policies, and `chain.rs` runs them all in Kubernetes' order. The configurations are
 //! cached like CRDs in `kinds.rs`, so a committed change applies to the next request. A write that matches no webhook
 //! never waits here.
+//!
+//! Static webhooks and policies come from files (`static_config.rs`, `static_manifests.rs`). They run before the stored
+//! ones of their plugin, and also apply to the objects that configure admission.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +24,14 @@ mod policies;
 mod reinvocation;
 mod retry_state;
 mod review;
+mod static_config;
+mod static_manifests;
 mod webhook;
 
 pub(crate) use call::{AdmissionAttributes, AdmissionOperation};
 pub(crate) use retry_state::RetryState;
+pub use static_config::{AdmissionControlConfig, ManifestPlugin};
+pub use static_manifests::{StaticManifests, StaticManifestsBuilder};
 
 use policies::BoundPolicies;
 use webhook::{AdmissionPhase, AdmissionWebhook};
@@ -33,7 +40,9 @@ use webhook::{AdmissionPhase, AdmissionWebhook};
 const MUTATING_CONFIGURATIONS: &str = "mutatingwebhookconfigurations";
 const VALIDATING_CONFIGURATIONS: &str = "validatingwebhookconfigurations";
 
-/// A snapshot of all webhooks and policies, ordered by the names of their configurations.
+type ManifestsByPlugin = BTreeMap<ManifestPlugin, Arc<StaticManifests>>;
+
+/// A snapshot of all webhooks and policies: the static ones and then the stored ones, each ordered by name.
 #[derive(Default)]
 pub(crate) struct AdmissionConfig {
     mutating: Vec<Arc<AdmissionWebhook>>,
@@ -52,6 +61,7 @@ struct AdmissionCacheState {
     configurations: BTreeMap<Key, Vec<Arc<AdmissionWebhook>>>,
     are_webhooks_frozen: bool,
     policies: policies::AdmissionPolicyCache,
+    manifests: ManifestsByPlugin,
     /// `None` after a change, until the snapshot is rebuilt.
     snapshot: Option<Arc<AdmissionConfig>>,
 }
@@ -66,9 +76,25 @@ impl AdmissionConfigCache {
             configurations,
             are_webhooks_frozen: false,
             policies,
+            manifests: BTreeMap::new(),
             snapshot: None,
         };
         Self { store, inner: Mutex::new(state) }
+    }
+
+    /// Replaces the static webhooks or policies of one plugin.
+    pub fn set_static_manifests(&self, manifests: StaticManifests) {
+        let mut state = self.inner.lock();
+        state.manifests.insert(manifests.plugin, Arc::new(manifests));
+        state.snapshot = None;
+    }
+
+    /// Adopts the current static webhooks and policies of another cache.
+    pub fn copy_static_manifests(&self, original: &Self) {
+        let manifests = original.inner.lock().manifests.clone();
+        let mut state = self.inner.lock();
+        state.manifests = manifests;
+        state.snapshot = None;
     }
 
     /// Ignores all later changes to webhook configurations. This is for what-if queries (`Api::sandbox`), which write
@@ -82,8 +108,14 @@ impl AdmissionConfigCache {
     /// Returns the current webhooks and policies.
     pub fn current(&self) -> Arc<AdmissionConfig> {
         let mut guard = self.inner.lock();
-        let AdmissionCacheState { mirror, configurations, are_webhooks_frozen, policies, snapshot } =
-            &mut *guard;
+        let AdmissionCacheState {
+            mirror,
+            configurations,
+            are_webhooks_frozen,
+            policies,
+            manifests,
+            snapshot,
+        } = &mut *guard;
         let mut ignored = BTreeMap::new();
         let updated = if *are_webhooks_frozen { &mut ignored } else { &mut *configurations };
         self.store.drain(mirror, |event| {
@@ -107,7 +139,9 @@ impl AdmissionConfigCache {
             }
         });
         snapshot
-            .get_or_insert_with(|| Arc::new(AdmissionConfig::new(configurations, policies)))
+            .get_or_insert_with(|| {
+                Arc::new(AdmissionConfig::new(configurations, policies, manifests))
+            })
             .clone()
     }
 }
@@ -120,10 +154,16 @@ impl AdmissionConfig {
     fn new(
         configurations: &BTreeMap<Key, Vec<Arc<AdmissionWebhook>>>,
         policies: &policies::AdmissionPolicyCache,
+        manifests: &ManifestsByPlugin,
     ) -> Self {
-        let webhooks = configurations.values().flatten().cloned();
+        let static_webhooks = manifests.values().flat_map(|it| &it.webhooks);
+        let webhooks = static_webhooks.chain(configurations.values().flatten()).cloned();
         let (mutating, validating) = webhooks.partition(|it| it.phase == AdmissionPhase::Mutating);
-        Self { mutating, validating, policies: policies.bound() }
+        let mut policies = policies.bound();
+        for it in manifests.values() {
+            policies.prepend_static(&it.policies);
+        }
+        Self { mutating, validating, policies }
     }
 }
 

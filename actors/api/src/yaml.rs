@@ -33,6 +33,25 @@ pub fn parse_documents(text: &str) -> Result<Vec<Value>, YamlError> {
     Ok(nodes.into_iter().map(Value::from).collect())
 }
 
+/// Returns a key that occurs twice in one map of any document. Invalid YAML has none.
+pub(crate) fn first_duplicate_key(text: &str) -> Option<String> {
+    let nodes: Vec<YamlNode> = serde_saphyr::from_multiple_with_options(text, options()).ok()?;
+    nodes.iter().find_map(duplicate_key_in).map(str::to_owned)
+}
+
+fn duplicate_key_in(node: &YamlNode) -> Option<&str> {
+    match node {
+        YamlNode::Scalar(_) => None,
+        YamlNode::List(items) => items.iter().find_map(duplicate_key_in),
+        YamlNode::Map(fields) => {
+            let mut seen = std::collections::BTreeSet::new();
+            fields.iter().find_map(|(key, value)| {
+                if seen.insert(key) { duplicate_key_in(value) } else { Some(key.as_str()) }
+            })
+        }
+    }
+}
+
 /// Converts the first document to JSON, keeping duplicate keys so that the JSON parser can report them. Like
 /// kube-apiserver, it ignores further documents.
 pub(crate) fn to_json(text: &str) -> Result<Vec<u8>, YamlError> {

@@ -1,10 +1,11 @@
-//! API access control and auditing: authentication, authorization, audit and the store size limit.
+//! API access control and auditing: authentication, authorization, admission files, audit and the store size limit.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kactor_api::{ApiOptions, ReviewVersion, TokenWebhook};
 
+pub(crate) mod admission_files;
 pub mod audit_log;
 pub mod authentication;
 pub mod store_limit;
@@ -17,6 +18,8 @@ pub struct AccessConfig {
     pub token_webhook: Option<TokenWebhookConfig>,
     /// An AuthorizationConfiguration file.
     pub authorization_config: Option<PathBuf>,
+    /// An AdmissionConfiguration file.
+    pub admission_config: Option<PathBuf>,
     pub audit: Option<audit_log::AuditConfig>,
     /// In bytes. By default it is derived from this host's memory.
     pub store_size_limit: Option<u64>,
@@ -44,7 +47,7 @@ impl AccessConfig {
             .as_deref()
             .map(authentication::read_authorization_config)
             .transpose()?;
-        Ok(())
+        self.admission_config.as_deref().map_or(Ok(()), admission_files::validate)
     }
 
     /// Returns the API's store size limit, authenticators and authorizers.

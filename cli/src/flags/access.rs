@@ -1,4 +1,4 @@
-//! The authentication, authorization and audit flags of `kactor up`. They are named as in kube-apiserver.
+//! The authentication, authorization, admission and audit flags of `kactor up`. They are named as in kube-apiserver.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,6 +29,9 @@ pub struct AccessFlags {
     /// Ordered list of authorizers: an AuthorizationConfiguration (apiserver.config.k8s.io/v1). Default: Node, RBAC.
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
+    /// Admission webhooks and policies from files: an AdmissionConfiguration (apiserver.config.k8s.io/v1).
+    #[arg(long, value_name = "FILE")]
+    admission_control_config_file: Option<PathBuf>,
     /// Which requests are audited, and at which level: a Policy (audit.k8s.io/v1).
     #[arg(long, alias = "audit-policy-file", value_name = "FILE", requires = "audit_to")]
     audit_policy: Option<PathBuf>,
@@ -75,6 +78,7 @@ impl AccessFlags {
             authentication_config: self.authentication_config.clone(),
             token_webhook: self.authentication_token_webhook_config_file.clone().map(token_webhook),
             authorization_config: self.authorization_config.clone(),
+            admission_config: self.admission_control_config_file.clone(),
             audit: self.audit(),
             store_size_limit: self.store_size_limit,
         }
@@ -101,6 +105,7 @@ impl AccessFlags {
             ("--authentication-config", &self.authentication_config),
             (TOKEN_WEBHOOK_FLAG, &self.authentication_token_webhook_config_file),
             ("--authorization-config", &self.authorization_config),
+            ("--admission-control-config-file", &self.admission_control_config_file),
         ];
         let file = files.into_iter().find(|it| it.1.is_some()).map(|it| it.0);
         file.or(self.store_size_limit.map(|_| "--store-size-limit"))

@@ -243,7 +243,8 @@ impl<'a> AdmissionAttributes<'a> {
     }
 
     async fn call_cached(&self, webhook: &AdmissionWebhook, encoded: &[u8]) -> Arc<CallResult> {
-        let id = format!("{:?}/{}/{}/", webhook.phase, webhook.configuration, webhook.name);
+        let AdmissionWebhook { phase, is_static, configuration, name, .. } = webhook;
+        let id = format!("{phase:?}/{is_static}/{configuration}/{name}/");
         let key = RetryState::key(&id, encoded);
         if let Some(outcome) = self.state.find(&key) {
             return outcome;

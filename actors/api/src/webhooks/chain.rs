@@ -161,15 +161,18 @@ impl AdmissionAttributes<'_> {
         Ok(output)
     }
 
-    /// Returns the webhooks whose rules match. Webhook configurations are exempt, since a webhook that denies
-    /// everything could otherwise never be removed.
+    /// Returns the webhooks whose rules match. Webhook configurations and policies are exempt from stored webhooks,
+    /// since one that denies everything could otherwise never be removed.
     fn match_webhooks(&self, webhooks: &[Arc<AdmissionWebhook>]) -> Vec<MatchedWebhook> {
-        if webhooks.is_empty() || self.kind.group == GROUP {
+        if webhooks.is_empty() {
             return Vec::new();
         }
         let other_versions = self.other_versions();
         let mut matched = Vec::new();
         for (index, webhook) in webhooks.iter().enumerate() {
+            if self.kind.group == GROUP && !webhook.is_static {
+                continue;
+            }
             let covers = |kind: &Kind| {
                 let input = self.rule_input(kind);
                 webhook.rules.iter().any(|it| it.matches(input))

@@ -51,6 +51,8 @@ pub(super) struct BoundPolicies {
 struct BoundPolicy<P> {
     policy: Arc<AdmissionPolicy<P>>,
     bindings: Vec<Arc<PolicyBinding>>,
+    /// Whether the policy comes from a file.
+    is_static: bool,
 }
 
 struct AdmissionPolicy<P> {
@@ -76,16 +78,20 @@ struct PolicyBinding {
 
 impl AdmissionPolicyCache {
     pub fn put(&mut self, key: &Key, body: &[u8]) {
-        let object = kactor_json::parse(body).unwrap_or_default();
-        match key.resource() {
+        self.put_object(key.resource(), key.name(), &kactor_json::parse(body).unwrap_or_default());
+    }
+
+    /// Ignores resources other than policies and bindings.
+    pub fn put_object(&mut self, resource: &str, name: &str, object: &Value) {
+        match resource {
             "validatingadmissionpolicies" => {
-                self.validating.put(key.name(), &object, CompiledValidatingPolicy::parse);
+                self.validating.put(name, object, CompiledValidatingPolicy::parse);
             }
             "mutatingadmissionpolicies" => {
-                self.mutating.put(key.name(), &object, CompiledMutatingPolicy::parse);
+                self.mutating.put(name, object, CompiledMutatingPolicy::parse);
             }
-            "validatingadmissionpolicybindings" => self.validating.put_binding(key.name(), &object),
-            "mutatingadmissionpolicybindings" => self.mutating.put_binding(key.name(), &object),
+            "validatingadmissionpolicybindings" => self.validating.put_binding(name, object),
+            "mutatingadmissionpolicybindings" => self.mutating.put_binding(name, object),
             _ => {}
         }
     }
@@ -131,7 +137,11 @@ impl<P> PolicySet<P> {
     fn bound(&self) -> Vec<BoundPolicy<P>> {
         let bound = self.policies.iter().map(|(name, policy)| {
             let bindings = self.bindings.values().filter(|it| it.policy == *name);
-            BoundPolicy { policy: policy.clone(), bindings: bindings.cloned().collect() }
+            BoundPolicy {
+                policy: policy.clone(),
+                bindings: bindings.cloned().collect(),
+                is_static: false,
+            }
         });
         bound.filter(|it| !it.bindings.is_empty()).collect()
     }
@@ -199,13 +209,25 @@ impl BoundPolicies {
 
     /// Whether a mutating policy may apply. Deletions are never mutated.
     pub fn may_mutate(&self, attributes: &AdmissionAttributes<'_>) -> bool {
-        !self.mutating.is_empty()
-            && attributes.operation != AdmissionOperation::Delete
-            && !is_exempt(attributes.kind)
+        attributes.operation != AdmissionOperation::Delete
+            && self.mutating.iter().any(|it| it.applies_to(attributes.kind))
+    }
+
+    /// Inserts policies from files before the others.
+    pub fn prepend_static(&mut self, from_files: &Self) {
+        self.validating.splice(..0, from_files.validating.iter().map(BoundPolicy::to_static));
+        self.mutating.splice(..0, from_files.mutating.iter().map(BoundPolicy::to_static));
     }
 }
 
-/// Policies and bindings are exempt, since a policy that denies everything could otherwise never be removed.
-fn is_exempt(kind: &Kind) -> bool {
-    kind.group == GROUP && kind.resource.contains("admissionpolic")
+impl<P> BoundPolicy<P> {
+    /// Policies and bindings are exempt from stored policies, since one that denies everything could otherwise never be
+    /// removed.
+    fn applies_to(&self, kind: &Kind) -> bool {
+        self.is_static || kind.group != GROUP || !kind.resource.contains("admissionpolic")
+    }
+
+    fn to_static(&self) -> Self {
+        Self { policy: self.policy.clone(), bindings: self.bindings.clone(), is_static: true }
+    }
 }

@@ -54,6 +54,8 @@ pub(super) struct AdmissionWebhook {
     /// The first supported entry of `admissionReviewVersions`.
     pub review_version: Option<&'static str>,
     pub target: Option<EgressTarget>,
+    /// Whether the webhook comes from a file.
+    pub is_static: bool,
 }
 
 impl AdmissionWebhook {
@@ -95,6 +97,7 @@ impl AdmissionWebhook {
             supports_dry_run: matches!(text("sideEffects"), "None" | "NoneOnDryRun"),
             review_version: supported.next(),
             target: EgressTarget::parse(json::get(webhook, "clientConfig")),
+            is_static: false,
         }
     }
 

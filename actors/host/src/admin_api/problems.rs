@@ -38,6 +38,8 @@ pub enum ProblemKind {
     Settings,
     /// A file of `--manifests` cannot be applied, or an object cannot be pruned.
     Manifests,
+    /// The admission webhooks or policies from files could not be reloaded.
+    Admission,
     Starting,
     NodeUnreachable,
     NodeCondition,

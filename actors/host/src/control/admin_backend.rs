@@ -29,6 +29,7 @@ use super::key_proof::KeyProof;
 use super::manifest_sync::ManifestProblems;
 use super::quorum::QuorumProbe;
 use super::serving::store_unready_reason;
+use crate::access::admission_files::AdmissionFiles;
 use crate::admin_api::images::run_image_command;
 use crate::admin_api::problems::ProblemKind;
 use crate::admin_api::status::{ControlStatus, HostStatus, HostSummary, RoleStatus};
@@ -58,6 +59,7 @@ pub(super) struct ControlAdminBackend {
     pub snapshots: Option<Arc<SnapshotScheduler>>,
     pub config: HostSummary,
     pub manifest_problems: ManifestProblems,
+    pub admission_files: AdmissionFiles,
     pub pki: SharedPki,
     pub ready: Arc<AtomicBool>,
     /// The container runtime, if this host has a node.

@@ -63,6 +63,7 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::Hosts, self.describe_unknown_host());
         problems.push(ProblemKind::Settings, shared_settings::problems(&self.records));
         problems.push(ProblemKind::Manifests, self.manifest_problems.get());
+        problems.push(ProblemKind::Admission, self.admission_files.problems());
         if !is_bootstrapped {
             let disconnected = describe_disconnected(&self.connections);
             let message = format!("the default objects are still being written{disconnected}");

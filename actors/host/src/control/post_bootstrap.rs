@@ -23,6 +23,7 @@ use kactor_store::MembershipControl;
 use super::certificates::host_membership;
 use super::manifest_sync::{ManifestProblems, ManifestSync};
 use super::{ingress_polls, role_label, scheduler_config, shared_settings};
+use crate::access::admission_files::AdmissionFiles;
 use crate::config::HostConfig;
 use crate::dataplane::{self, Dataplane};
 use crate::host_facts::advertised_address;
@@ -36,6 +37,7 @@ pub(super) struct PostBootstrap {
     pub api: Api,
     pub config: HostConfig,
     pub manifest_problems: ManifestProblems,
+    pub admission_files: AdmissionFiles,
     pub addresses: Vec<IpAddr>,
     pub pod_cidr: CidrRange,
     pub pod_cidr6: Option<CidrRange>,
@@ -106,10 +108,16 @@ impl PostBootstrap {
         if self.node.is_some() {
             env.spawn(Executor::Control, role_label::keep_labeled(api.clone(), host.to_string()));
         }
-        let settings = config.settings.clone();
+        let (settings, admission) = (config.settings.clone(), self.admission_files.clone());
         env.spawn(
             Executor::Control,
-            shared_settings::publish(api.clone(), records.clone(), host.clone(), settings),
+            shared_settings::publish(
+                api.clone(),
+                records.clone(),
+                host.clone(),
+                settings,
+                admission,
+            ),
         );
         if let Some(dir) = config.manifests_dir.clone() {
             let sync = ManifestSync::new(api.clone(), records.clone(), host.to_string(), dir);

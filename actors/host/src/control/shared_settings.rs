@@ -15,10 +15,13 @@ use kactor_protocol::store::Key;
 use serde::{Deserialize, Serialize};
 
 use super::internal_client::InternalClient;
+use crate::access::admission_files::AdmissionFiles;
 use crate::admin_api::settings::{Setting, SettingSource};
 
 /// The annotation's key is this prefix followed by the host's name.
 const ANNOTATION_PREFIX: &str = "settings.kactor.dev/";
+/// The fingerprint of the static admission manifests is published like a setting with this name.
+const ADMISSION_MANIFESTS: &str = "admission-manifests";
 const FORMAT: u32 = 1;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -61,6 +64,7 @@ pub(super) async fn publish(
     records: ClusterRecords,
     host: HostId,
     settings: Vec<Setting>,
+    admission_files: AdmissionFiles,
 ) {
     let client = InternalClient { api, name: "kactor-up" };
     let is_customized =
@@ -75,7 +79,9 @@ pub(super) async fn publish(
             continue;
         };
         let published = read_published(&records);
-        let own = PublishedSettings { format: FORMAT, started_at, values: values.clone() };
+        let mut own = PublishedSettings { format: FORMAT, started_at, values: values.clone() };
+        own.values
+            .extend(admission_files.fingerprint().map(|it| (ADMISSION_MANIFESTS.to_owned(), it)));
         if published.get(host.as_str()) == Some(&own) || (published.is_empty() && !is_customized) {
             continue;
         }
@@ -109,12 +115,16 @@ fn describe_differences(published: &SettingsByHost, hosts: &BTreeMap<String, u64
         }
         let groups =
             hosts_by_value.iter().map(|(value, hosts)| format!("{}: {value}", hosts.join(", ")));
-        (hosts_by_value.len() > 1).then(|| {
-            format!(
-                "the control hosts have different values for --{name} ({}); \
-                 set the same value on each and restart it",
-                groups.collect::<Vec<_>>().join("; ")
-            )
+        let groups = groups.collect::<Vec<_>>().join("; ");
+        (hosts_by_value.len() > 1).then(|| match name.as_str() {
+            ADMISSION_MANIFESTS => format!(
+                "the control hosts enforce different static admission manifests ({groups}); \
+                 copy the same files to each"
+            ),
+            _ => format!(
+                "the control hosts have different values for --{name} ({groups}); \
+                 set the same value on each and restart it"
+            ),
         })
     };
     names.into_iter().filter_map(describe).collect()
@@ -147,5 +157,16 @@ mod tests {
             assert_eq!(messages.len(), expected.iter().count(), "{other}: {messages:?}");
             assert!(expected.is_none_or(|it| messages[0].contains(it)), "{messages:?}");
         }
+    }
+
+    #[test]
+    fn reports_different_admission_manifests() {
+        let hosts = BTreeMap::from([("a".to_owned(), 1000), ("b".to_owned(), 1000)]);
+        let publish = |host: &String| {
+            let values = BTreeMap::from([(ADMISSION_MANIFESTS.to_owned(), format!("hash-{host}"))]);
+            (host.clone(), PublishedSettings { format: FORMAT, started_at: 1000, values })
+        };
+        let messages = describe_differences(&hosts.keys().map(publish).collect(), &hosts);
+        assert!(messages[0].contains("admission manifests (a: hash-a; b: hash-b)"), "{messages:?}");
     }
 }

@@ -34,6 +34,7 @@ use super::post_bootstrap::PostBootstrap;
 use super::quorum::QuorumProbe;
 use super::serving::{AdminKubeconfigIssuer, listen, load_encryption_key, readiness_checks};
 use super::{ControlHost, activity_sink, api_address, certificates, component_status};
+use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
 use crate::access::authentication::SERVICE_ACCOUNT_ISSUER;
 use crate::backup::scheduler::SnapshotScheduler;
@@ -95,6 +96,7 @@ impl ControlHost {
             api: api.clone(),
             config: config.clone(),
             manifest_problems: services.manifest_problems,
+            admission_files: services.admission_files,
             addresses,
             pod_cidr,
             pod_cidr6,
@@ -170,6 +172,7 @@ struct Services {
     dataplane: Dataplane,
     node: Option<NodeBackends>,
     manifest_problems: ManifestProblems,
+    admission_files: AdmissionFiles,
     ready: Arc<AtomicBool>,
     observer: ControlPlaneObserver,
 }
@@ -238,6 +241,9 @@ impl<'a> OpenHost<'a> {
         let api_config = self.api_config(keys.encryption, audit.as_ref(), &egress);
         let api = Api::with_options(replica.store().clone(), env.clone(), api_config, options)
             .context("failed to set up the API")?;
+        // Before anything else has the API, so that no request escapes these rules.
+        let admission_files =
+            AdmissionFiles::start(&api, config.access.admission_config.as_deref())?;
         let local_cas = Box::new(ControlCas { pki: pki.clone(), dir: config.dir.clone() });
         let ca_rotation = Arc::new(CaRotation {
             system: system.clone(),
@@ -275,6 +281,7 @@ impl<'a> OpenHost<'a> {
             dataplane,
             node,
             manifest_problems: ManifestProblems::default(),
+            admission_files,
             ready: Arc::new(AtomicBool::new(false)),
             observer: ControlPlaneObserver::default(),
         })
@@ -372,6 +379,7 @@ impl<'a> OpenHost<'a> {
             snapshots,
             config: config_summary(config),
             manifest_problems: services.manifest_problems.clone(),
+            admission_files: services.admission_files.clone(),
             pki: pki.clone(),
             ready: services.ready.clone(),
             container_runtime: services.container_runtime(),

@@ -5,7 +5,7 @@
 
 use kactor_json::{Value, json};
 
-use super::webhook_configuration::{GROUP, reserved_name_warnings};
+use super::webhook_configuration::{GROUP, reserved_name_errors, reserved_name_warnings};
 use crate::descriptor::{
     Kind, Registry, Scope, Storage, Strategy, Subresource, UnconditionalUpdate,
 };
@@ -141,6 +141,7 @@ const BASE_KIND: Kind =
 const BASE_STRATEGY: Strategy = Strategy {
     prepare_create: |object| meta::set_generation(object, 1),
     prepare_update,
+    validate_create: reserved_name_errors,
     warnings: reserved_name_warnings,
     unconditional_update: UnconditionalUpdate::Reject,
     ..Strategy::DEFAULT

@@ -7,6 +7,7 @@ use kactor_json::{Value, json};
 
 use super::client_config::DEFAULT_SERVICE_PORT;
 use crate::descriptor::{Kind, Scope, Storage, Strategy, UnconditionalUpdate};
+use crate::field_error::{FieldError, FieldPath};
 use crate::json;
 use crate::meta;
 use crate::preparation;
@@ -75,21 +76,33 @@ const BASE_STRATEGY: Strategy = Strategy {
         let changed = json::get(new, "webhooks") != json::get(old, "webhooks");
         preparation::bump_generation(new, old, changed);
     },
+    validate_create: reserved_name_errors,
     warnings: reserved_name_warnings,
     unconditional_update: UnconditionalUpdate::Reject,
     ..Strategy::DEFAULT
 };
 
-/// Warns about names that Kubernetes reserves for configurations that its API server loads from files. Applies to all
-/// kinds in this group.
-pub(super) fn reserved_name_warnings(object: &Value, _: Option<&Value>) -> Vec<String> {
-    const SUFFIX: &str = ".static.k8s.io";
-    if !meta::name(object).ends_with(SUFFIX) {
-        return Vec::new();
-    }
+/// The names of webhook configurations, policies and bindings from files end with this, and no others may.
+pub const STATIC_NAME_SUFFIX: &str = ".static.k8s.io";
+
+fn reserved_name_problem(object: &Value) -> Option<String> {
     let detail =
         "are reserved for static manifest-based configurations and cannot be managed via the API";
-    vec![format!("metadata.name: names ending with {SUFFIX:?} {detail}")]
+    let is_reserved = meta::name(object).ends_with(STATIC_NAME_SUFFIX);
+    is_reserved.then(|| format!("names ending with {STATIC_NAME_SUFFIX:?} {detail}"))
+}
+
+/// Rejects a new object with a reserved name. Applies to all kinds in this group.
+pub fn reserved_name_errors(object: &Value) -> Vec<FieldError> {
+    let invalid = |detail: String| {
+        FieldError::invalid(FieldPath::new("metadata").child("name"), meta::name(object), detail)
+    };
+    reserved_name_problem(object).map(invalid).into_iter().collect()
+}
+
+/// An object that was created before its name was reserved can still be updated.
+pub(super) fn reserved_name_warnings(object: &Value, _: Option<&Value>) -> Vec<String> {
+    reserved_name_problem(object).map(|it| format!("metadata.name: {it}")).into_iter().collect()
 }
 
 const PRINTER: Printer = Printer {

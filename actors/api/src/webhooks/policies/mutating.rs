@@ -130,7 +130,7 @@ fn matching_invocations<'p>(
     denials: &mut PolicyDenials,
 ) -> Vec<PolicyInvocation<'p>> {
     let mut invocations = Vec::new();
-    for bound in &policies.mutating {
+    for bound in policies.mutating.iter().filter(|it| it.applies_to(request.attributes.kind)) {
         let policy = &*bound.policy;
         let Some(version) = policy.match_constraints.matched_version(request) else { continue };
         let param_kind = match policy.resolve_param_kind(request.attributes.deps) {

@@ -13,7 +13,7 @@ use super::super::webhook::FailurePolicy;
 use super::matches::MatchedVersion;
 use super::params::ParamError;
 use super::request::{PolicyRequest, PolicyVariables};
-use super::{AdmissionPolicy, BoundPolicies, BoundPolicy, PolicyBinding, is_exempt};
+use super::{AdmissionPolicy, BoundPolicies, BoundPolicy, PolicyBinding};
 use crate::admission_output::AdmissionOutput;
 
 const FAILURES_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
@@ -107,12 +107,12 @@ impl AdmissionAttributes<'_> {
         old: Option<&Value>,
         output: &mut AdmissionOutput,
     ) -> Result<(), Status> {
-        if policies.validating.is_empty() || is_exempt(self.kind) {
+        if policies.validating.is_empty() {
             return Ok(());
         }
         let request = PolicyRequest::new(self, object, old);
         let (mut outcome, mut requested_variables) = (ValidationOutcome::default(), None);
-        for bound in &policies.validating {
+        for bound in policies.validating.iter().filter(|it| it.applies_to(self.kind)) {
             let Some(version) = bound.policy.match_constraints.matched_version(&request) else {
                 continue;
             };
