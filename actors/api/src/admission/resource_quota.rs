@@ -5,6 +5,8 @@
 //! that affects such a limit bumps the quota's revision instead, which restarts any recount in progress (`count.rs`). A
 //! namespace without quotas costs one prefix scan. Reference: Kubernetes pkg/admission/plugin/resourcequota.
 
+use std::collections::BTreeSet;
+
 use kactor_json::Value;
 use kactor_objects::quantity::Quantity;
 use kactor_objects::status::Status;
@@ -12,12 +14,14 @@ use kactor_objects::{json, meta};
 use kactor_protocol::store::{Key, Precondition, StoreValue, Write};
 use kactor_store::StoredObject;
 
+use self::extended_resources::ClaimCounter;
 use super::plugin::{AdmissionContext, AdmissionPlugin};
 use super::resource_list::{self, ResourceList};
 use crate::quota_locks::QUOTAS_PREFIX;
 use crate::representation::to_json_bytes;
 
 mod count;
+mod extended_resources;
 mod scopes;
 mod usage;
 
@@ -99,7 +103,7 @@ fn charge(
         let Some(sum) = used.get(name).map(|it| it.plus(delta)) else {
             continue;
         };
-        if is_enforced && !delta.is_negative() && sum > *limit {
+        if is_enforced && delta > Quantity::ZERO && sum > *limit {
             exceeded.push(name.as_str());
         }
         is_changed = true;
@@ -137,6 +141,9 @@ fn charge(
 struct UsageChange {
     before: ResourceList,
     after: ResourceList,
+    /// Names whose usage depends on both a pod and its claims. A write to either must update the quota even if the sum
+    /// stays the same, so that it conflicts with a concurrent write to the other.
+    shared_names: BTreeSet<String>,
 }
 
 impl UsageChange {
@@ -149,7 +156,13 @@ impl UsageChange {
                 .map(|it| usage::object_usage((group, resource), it, overdue_cutoff))
                 .unwrap_or_default()
         };
-        Self { before: used_by(admission.old), after: used_by(new) }
+        let (mut before, mut after) = (used_by(admission.old), used_by(new));
+        let claims = ClaimCounter::for_quota(&admission.deps.store, quota, overdue_cutoff)
+            .map(|it| it.change((group, resource), admission.old, new))
+            .unwrap_or_default();
+        resource_list::add(&mut before, &claims.before);
+        resource_list::add(&mut after, &claims.after);
+        Self { before, after, shared_names: claims.names }
     }
 
     /// Returns the increase in usage.
@@ -158,7 +171,7 @@ impl UsageChange {
     }
 
     fn affects(&self, name: &str) -> bool {
-        !self.delta(name).is_zero()
+        !self.delta(name).is_zero() || self.shared_names.contains(name)
     }
 }
 

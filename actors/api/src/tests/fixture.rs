@@ -229,6 +229,8 @@ fn resource(name: &str) -> Resource {
         "flowschemas" | "prioritylevelconfigurations" => {
             ("flowcontrol.apiserver.k8s.io", name, false)
         }
+        "deviceclasses" => ("resource.k8s.io", name, false),
+        "resourceclaims" => ("resource.k8s.io", name, true),
         "priorityclasses" => ("scheduling.k8s.io", name, false),
         "runtimeclasses" => ("node.k8s.io", name, false),
         "storageclasses" | "volumeattributesclasses" => ("storage.k8s.io", name, false),

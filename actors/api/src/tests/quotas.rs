@@ -235,3 +235,50 @@ async fn pvc_status_is_charged_to_its_volume_attributes_class() {
     set_class("a", "silver").await.unwrap();
     assert_eq!(quota_used(&fixture).await, json!({"persistentvolumeclaims": "0"}));
 }
+
+#[tokio::test]
+async fn claims_and_pods_share_the_quota_of_an_extended_resource() {
+    const EXPLICIT: &str = "requests.example.com/gpu";
+    const IMPLICIT: &str = "requests.deviceclass.resource.kubernetes.io/gpu";
+    async fn assert_used(fixture: &ApiFixture, explicit: &str, implicit: &str) {
+        let expected = json!({EXPLICIT: explicit, IMPLICIT: implicit});
+        assert_eq!(quota_used(fixture).await, expected);
+        assert_eq!(recount(fixture).await["status"]["used"], expected);
+    }
+    let fixture = ApiFixture::new().await;
+    let class =
+        json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
+    fixture.create("deviceclasses", class).await.unwrap();
+    create_quota(&fixture, json!({EXPLICIT: "3", IMPLICIT: "9"})).await;
+    let mut gpu_pod = pod("p");
+    gpu_pod["spec"]["containers"][0]["resources"] = json!({"limits": {"example.com/gpu": "2"}});
+    let gpu_pod = fixture.create("pods", gpu_pod).await.unwrap();
+    assert_used(&fixture, "2", "0").await;
+
+    let claim = |name: &str, count: i64| {
+        let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu", "count": count}});
+        json!({"metadata": {"name": name}, "spec": {"devices": {"requests": [request]}}})
+    };
+    let pod_claim = |name: &str| {
+        let mut it = claim(name, 2);
+        it["metadata"]["annotations"] =
+            json!({"resource.kubernetes.io/extended-resource-claim": "true"});
+        it["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p",
+            "uid": gpu_pod["metadata"]["uid"], "controller": true}]);
+        it
+    };
+    fixture.create("resourceclaims", pod_claim("first")).await.unwrap();
+    assert_used(&fixture, "2", "2").await;
+    let exceeded = format!(
+        "exceeded quota: q, requested: {EXPLICIT}=2, used: {EXPLICIT}=2, limited: {EXPLICIT}=3"
+    );
+    assert_forbidden(fixture.create("resourceclaims", pod_claim("second")).await, &exceeded);
+    fixture.create("resourceclaims", claim("plain", 1)).await.unwrap();
+    assert_used(&fixture, "3", "3").await;
+
+    // The devices stay charged until both the pod and its claim are gone.
+    fixture.delete("pods/p", json!({})).await.unwrap();
+    assert_used(&fixture, "3", "3").await;
+    fixture.delete("resourceclaims/first", json!({})).await.unwrap();
+    assert_used(&fixture, "1", "1").await;
+}

@@ -11,6 +11,7 @@ use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 use kactor_protocol::time::Timestamp;
 
+use super::extended_resources::ClaimCounter;
 use super::{scopes, usage};
 use crate::admission::deps::AdmissionDeps;
 use crate::admission::resource_list::{self, ResourceList};
@@ -89,6 +90,9 @@ fn count_usage(
             has_excluded_pods |= is_pod && usage::is_overdue(&object, now);
             resource_list::add(&mut sum, &usage::object_usage(key, &object, Some(now)));
         }
+    }
+    if let Some(counter) = ClaimCounter::for_quota(&deps.store, quota, Some(now)) {
+        resource_list::add(&mut sum, &counter.total());
     }
     (sum, has_excluded_pods)
 }

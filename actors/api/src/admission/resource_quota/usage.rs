@@ -23,7 +23,9 @@ const COUNTED_BY_NAME: [&str; 4] =
 const PVCS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
 const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
-const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
+/// Followed by the name of a DeviceClass, this is an extended resource that the class provides.
+pub(super) const DEVICE_CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
+pub(super) const DEVICE_CLASS_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
 /// The maximum number of devices that a request with `allocationMode: All` can get.
 const DEVICES_MAX: i64 = 32;
 
@@ -120,7 +122,8 @@ fn by_quota_name(requests: &ResourceList, limits: &ResourceList) -> ResourceList
     let is_standard = |name: &str| matches!(name, "cpu" | "memory" | "ephemeral-storage");
     let mut by_quota_name = ResourceList::new();
     for (name, amount) in requests {
-        let is_extended_resource = name.contains('/') && !name.contains("kubernetes.io/");
+        let is_extended_resource = name.starts_with(DEVICE_CLASS_PREFIX)
+            || (name.contains('/') && !name.contains("kubernetes.io/"));
         let counts_with_and_without_prefix = is_standard(name) || name.starts_with("hugepages-");
         if counts_with_and_without_prefix {
             by_quota_name.insert(name.clone(), *amount);
