@@ -1,13 +1,8 @@
 //! `/version`: the Kubernetes version that clients see, and the kactor version.
 
 use kactor_json::{Value, json};
-
-/// The Kubernetes version whose API is served. Clients compare it with their own and warn about too much skew.
-pub const KUBERNETES_MAJOR: &str = "1";
-pub const KUBERNETES_MINOR: &str = "36";
-
-/// The Kubernetes version, with the kactor version as build metadata.
-pub const GIT_VERSION: &str = concat!("v1.36.0+kactor-", env!("CARGO_PKG_VERSION"));
+pub use kactor_model::version::GIT_VERSION;
+use kactor_model::version::{MAJOR, MINOR};
 
 pub fn version_info() -> Value {
     let arch = match std::env::consts::ARCH {
@@ -16,12 +11,12 @@ pub fn version_info() -> Value {
         other => other,
     };
     json!({
-        "major": KUBERNETES_MAJOR,
-        "minor": KUBERNETES_MINOR,
-        "emulationMajor": KUBERNETES_MAJOR,
-        "emulationMinor": KUBERNETES_MINOR,
-        "minCompatibilityMajor": KUBERNETES_MAJOR,
-        "minCompatibilityMinor": KUBERNETES_MINOR,
+        "major": MAJOR,
+        "minor": MINOR,
+        "emulationMajor": MAJOR,
+        "emulationMinor": MINOR,
+        "minCompatibilityMajor": MAJOR,
+        "minCompatibilityMinor": MINOR,
         "gitVersion": GIT_VERSION,
         "gitCommit": "",
         "gitTreeState": "clean",

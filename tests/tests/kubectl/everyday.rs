@@ -56,7 +56,7 @@ fn every_kind_can_be_explained_listed_and_described() {
         for chunk in names.chunks(8) {
             kubectl.ok(&["describe", &chunk.join(","), "-A"]);
         }
-        // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes 1.36 does not serve either.
+        // The oldest kubectl requests an alpha version of IPAddresses that Kubernetes does not serve either.
         let described = kubectl.run(&["describe", "ipaddresses.networking.k8s.io", "-A"]);
         let is_alpha = described.stderr.contains("could not find the requested resource");
         assert!(described.is_ok() || is_alpha, "{described:?}");
@@ -242,7 +242,7 @@ fn taint_blocks_scheduling_until_removed() {
     });
 }
 
-/// Returns the output of `auth whoami`. The oldest kubectl requests beta APIs that Kubernetes 1.36 does not serve
+/// Returns the output of `auth whoami`. The oldest kubectl requests beta APIs that Kubernetes does not serve
 /// either, so for it this returns the raw SelfSubjectReview.
 fn who_am_i(kubectl: &Kubectl) -> String {
     let result = kubectl.run(&["auth", "whoami"]);
@@ -287,7 +287,11 @@ fn whoami_can_i_and_cluster_info_commands_work() {
             "{too_short_error}"
         );
         let version = kubectl.ok(&["version"]);
-        assert!(version.contains("Server Version:") && version.contains("v1.36"), "{version}");
+        assert!(
+            version.contains("Server Version:")
+                && version.contains(kactor_model::version::GIT_VERSION),
+            "{version}"
+        );
         assert!(kubectl.ok(&["cluster-info"]).contains("control plane"));
         let versions = kubectl.ok(&["api-versions"]);
         assert!(

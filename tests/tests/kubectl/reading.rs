@@ -109,7 +109,10 @@ fn raw_paths_serve_health_version_metrics_and_openapi() {
         let verbose = raw("/readyz?verbose");
         assert!(verbose.contains("[+]") && verbose.contains("readyz check passed"), "{verbose}");
         let version: Value = serde_json::from_str(&raw("/version")).unwrap();
-        assert_eq!((&version["major"], &version["minor"]), (&"1".into(), &"36".into()));
+        assert_eq!(
+            (&version["major"], &version["minor"]),
+            (&"1".into(), &kactor_model::version::MINOR.into())
+        );
         assert!(raw("/metrics").contains("apiserver_request_total"));
         let index: Value = serde_json::from_str(&raw("/openapi/v3")).unwrap();
         let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().unwrap();

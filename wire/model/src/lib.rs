@@ -1,8 +1,8 @@
 //! The Kubernetes rules that the API server, the controllers, the scheduler and the node must agree on.
 //!
 //! Each rule exists once, as a pure function. The crate contains neither the registry of kinds nor their validation
-//! strategies, so the node can use it without depending on `kactor-objects`. Behavior and messages follow Kubernetes
-//! 1.36.
+//! strategies, so the node can use it without depending on `kactor-objects`. Behavior and messages follow the
+//! Kubernetes release in [`version`].
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +21,7 @@ pub mod resource_list;
 pub mod resource_names;
 pub mod resources;
 pub mod taints;
+pub mod version;
 pub mod well_known;
 
 pub use kactor_quantity::{self as quantity, Quantity};

@@ -226,7 +226,7 @@ fn invalid_credential_is_401_and_missing_one_is_anonymous() {
 
         let client = TestClient::connect(fixture, None).await;
         assert_eq!(client.get("/readyz").await.code, 200);
-        assert_eq!(client.get("/version").await.json()["minor"], "36");
+        assert_eq!(client.get("/version").await.json()["minor"], kactor_model::version::MINOR);
         let (code, reason, message) = client.get("/api/v1/nodes").await.error_status();
         assert_eq!((code, reason.as_str()), (403, "Forbidden"));
         assert_eq!(

@@ -287,7 +287,7 @@ fn discovery_explain_and_version_work() {
         let explained = kubectl.ok(&["explain", "pod.spec.containers.image"]);
         assert!(explained.contains("FIELD: image"), "{explained}");
         let version: Value = serde_json::from_str(&kubectl.ok(&["version", "-o", "json"])).unwrap();
-        assert_eq!(version["serverVersion"]["minor"], "36");
+        assert_eq!(version["serverVersion"]["minor"], kactor_model::version::MINOR);
         assert_eq!(kubectl.ok(&["get", "--raw", "/readyz"]), "ok");
         assert!(
             kubectl

@@ -56,7 +56,7 @@ pub(super) async fn check(
         .uri(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .header("user-agent", "kube-probe/1.36")
+        .header("user-agent", format!("kube-probe/{}", kactor_model::version::MAJOR_MINOR))
         .body(Full::new(encode_request(service)));
     let request = request.map_err(|it| GrpcProbeError::Call(it.into()))?;
     let result = async {

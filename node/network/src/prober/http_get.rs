@@ -117,7 +117,7 @@ fn headers(get: &HttpGetAction, purpose: &str) -> Result<HeaderMap, HttpGetError
         headers.append(name, value);
     }
     if !headers.contains_key(header::USER_AGENT) {
-        let agent = format!("kube-{purpose}/1.36");
+        let agent = format!("kube-{purpose}/{}", kactor_model::version::MAJOR_MINOR);
         headers.insert(header::USER_AGENT, agent.parse().expect("valid header value"));
     }
     match headers.get(header::ACCEPT) {
