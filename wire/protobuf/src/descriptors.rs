@@ -1,7 +1,7 @@
 //! Descriptors of Kubernetes' protobuf types: each field's number, JSON name and wire representation.
 //!
-//! They come from data/protobuf.json.deflate (tools/protobuf_facts.py, tools/protobuf_tags.py). Types refer to each
-//! other by index, so walking an object needs no name lookups.
+//! They come from data/protobuf.json.deflate (wire/schema/tools/protobuf.py). Types refer to each other
+//! by index, so walking an object needs no name lookups.
 
 use std::collections::BTreeMap;
 use std::io::Read;

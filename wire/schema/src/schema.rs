@@ -39,7 +39,7 @@ fn sort_key<'a>(group: &'a str, version: &'a str, kind: &'a str) -> SortKey<'a> 
 }
 
 impl Schema {
-    /// Returns the schema of a Kubernetes 1.36 kind. The core group is `""`. Lists (`PodList`) are kinds too.
+    /// Returns the schema of a built-in kind. The core group is `""`. Lists (`PodList`) are kinds too.
     pub fn of(group: &str, version: &str, kind: &str) -> Option<&'static Schema> {
         let key = sort_key(group, version, kind);
         let index = KINDS.binary_search_by(|schema| schema.sort_key().cmp(&key));

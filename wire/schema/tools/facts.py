@@ -1,17 +1,7 @@
-#!/usr/bin/env python3
-"""Write data/facts.json.deflate: the types of the Kubernetes API, without descriptions.
+"""Derives the types of the Kubernetes API from the OpenAPI document and the Go declarations.
 
-Run it manually when the Kubernetes version changes; it is not part of the build:
-    tools/facts.py PATH/TO/swagger.json PATH/TO/CHECKOUTS [VERSION]
-The directory has a checkout of each of `go_types.REPOSITORIES` at the same version.
-They are needed because the OpenAPI document does not show which fields are pointers.
-The output format is described in README.md and parsed by src/schema/built_in.rs.
+The format is described in ../README.md and parsed by src/schema/built_in.rs.
 """
-import json
-import pathlib
-import sys
-import zlib
-
 import go_types
 
 SCALARS = {
@@ -94,17 +84,5 @@ def definition(name, schema, types):
     return row
 
 
-def main():
-    document = json.loads(pathlib.Path(sys.argv[1]).read_text())
-    types = go_types.Types(sys.argv[2])
-    rows = [definition(n, s, types) for n, s in sorted(document["definitions"].items())]
-    version = sys.argv[3] if len(sys.argv) > 3 else "v1.36.0"
-    text = json.dumps({"version": version, "definitions": rows}, separators=(",", ":"))
-    target = pathlib.Path(__file__).parent.parent / "data" / "facts.json.deflate"
-    compressor = zlib.compressobj(9, zlib.DEFLATED, -15)
-    target.write_bytes(compressor.compress(text.encode()) + compressor.flush())
-    print(f"{len(rows)} definitions, {len(text)} bytes of JSON, {target.stat().st_size} compressed")
-
-
-if __name__ == "__main__":
-    main()
+def derive(definitions, types):
+    return [definition(name, schema, types) for name, schema in sorted(definitions.items())]

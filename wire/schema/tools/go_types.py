@@ -1,13 +1,16 @@
-"""Determines from the Go declarations how each field of a Kubernetes type is serialized when it is unset.
+"""Reads from the Go declarations what the OpenAPI document and the .proto files do not show.
 
-`Types(DIRECTORY)` takes a directory with checkouts (or exports) of the `REPOSITORIES` of github.com/kubernetes.
-Only field names, tags and the shape of types are used.
+`Types(DIRECTORY)` takes staging/src/k8s.io. Only names, tags, marker comments, string constants and the shape of types
+are used.
 """
+import collections
 import pathlib
 import re
 
 TYPE = re.compile(r"^(?:type )?\s*(\w+)\s+(?:=\s*)?([^=\s].*)$")
 FIELD = re.compile(r"^\s*(?:(\w+)\s+)?(\S.*?)\s+`([^`]*)`")
+MARKER = re.compile(r"^\s*//\s*\+(\S.*?)\s*$")
+CONSTANT = re.compile(r'^(?:const |\t)(\w+)(?: +([\w.]+))? += (?:([\w.]+)\()?("[^"]*"|[\w.]+)\)?\s*(?://.*)?$')
 IMPORT = re.compile(r'^\s*(?:import )?(?:([\w.]+)\s+)?"(k8s\.io/[^"]+)"')
 SCALARS = {"string", "bool", "byte", "rune"} | {f"{s}int{n}" for s in ("", "u") for n in ("", 8, 16, 32, 64)}
 SCALARS |= {"float32", "float64"}
@@ -23,10 +26,25 @@ KEPT, OMITTED, WRITTEN = ".", "o", "w"
 ABSENT, ZERO, NULL, NULL_IF_EMPTY = ".", "z", "n", "e"
 
 
+# `target` is the type behind a named type, and None for a struct.
+Declaration = collections.namedtuple("Declaration", "target members imports markers")
+# `name` is None for an embedded member.
+Member = collections.namedtuple("Member", "package imports name go_type tags markers")
+
+
+def json_tag(member):
+    """Returns the member's JSON name and options. The name is empty if the member is inlined, and None without tag."""
+    tag = re.search(r'json:"([^"]*)"', member.tags)
+    name, *options = tag[1].split(",") if tag else [None]
+    return ("" if "inline" in options else name), options
+
+
 class Types:
     def __init__(self, directory):
         self.roots = {f"k8s.io/{name}": pathlib.Path(directory, name) for name in REPOSITORIES}
         self.packages = {}
+        # package -> name -> (type, a quoted string or the name of another constant, imports)
+        self.constants = collections.defaultdict(dict)
 
     def zero_letters(self, definition, fields):
         """One letter per field: `.` a zero value is kept, `o` it is omitted, `w` it is always written."""
@@ -39,47 +57,50 @@ class Types:
         return self.letters(definition, fields, self.unset_letter)
 
     def letters(self, definition, fields, letter):
+        known = self.fields_of(definition)
+        if missing := sorted(set(fields) - set(known)):
+            raise ValueError(f"the Go type of {definition} lacks {missing}; are the sources of one version?")
+        return "".join(letter(known[field]) for field in fields)
+
+    def fields_of(self, definition):
+        """Returns the members of an OpenAPI definition by JSON name."""
         package, name = self.package_of(definition)
-        struct = self.types(package).get(name) if package else None
-        if not struct or struct[0] != "struct":
-            return None
-        known = self.fields(package, name)
-        return "".join(letter(*known[field]) if field in known else "." for field in fields)
-
-    def package_of(self, definition):
-        for prefix, root in ((f"io.k8s.{name}.", f"k8s.io/{name}") for name in REPOSITORIES):
-            if definition.startswith(prefix):
-                *directories, name = definition.removeprefix(prefix).split(".")
-                return "/".join([root, *directories]), name
-        return None, None
-
-    def types(self, package):
-        """name -> ("struct", lines, imports) or ("alias", type, imports) of one package."""
-        if package in self.packages:
-            return self.packages[package]
-        found = self.packages[package] = {}
-        root = next((r for r in self.roots if package.startswith(r + "/")), None)
-        directory = self.roots[root] / package.removeprefix(root + "/") if root else None
-        if not directory or not directory.is_dir():
-            return found
-        for path in sorted(directory.glob("*.go")):
-            if path.name.endswith("_test.go") or path.name.startswith(("zz_", "generated")):
-                continue
-            self.read(path.read_text(), found)
-        return found
+        if name not in self.types(package):
+            raise ValueError(f"{definition} has no Go type; are the sources of one version?")
+        return self.fields(package, name)
 
     @staticmethod
-    def read(text, found):
-        imports, struct, grouped = {}, None, False
+    def package_of(definition):
+        *directories, name = definition.removeprefix("io.k8s.").split(".")
+        return "/".join(["k8s.io", *directories]), name
+
+    def directory(self, package):
+        root = "/".join(package.split("/")[:2])
+        return self.roots[root] / package.removeprefix(root + "/")
+
+    def types(self, package):
+        """Returns the declarations of one package by name."""
+        if package not in self.packages:
+            self.packages[package] = {}
+            for path in sorted(self.directory(package).glob("*.go")):
+                if not path.name.endswith("_test.go") and not path.name.startswith(("zz_", "generated")):
+                    self.read(path.read_text(encoding="utf-8"), package)
+        return self.packages[package]
+
+    def read(self, text, package):
+        imports, struct, grouped, pending = {}, None, False, []
         for line in text.splitlines():
+            if line.lstrip().startswith("//") or not line.strip():
+                pending += MARKER.findall(line)
+                continue
+            markers, pending = pending, []
             code = line.split("//")[0].rstrip() if "`" not in line else line
             if struct is not None:
-                if code == struct[0] + "}":
+                if code == ("\t}" if grouped else "}"):
                     struct = None
-                elif "`" in code and not code.lstrip().startswith("//"):
-                    struct[1].append(code)
-                continue
-            if imported := IMPORT.match(code):
+                elif member := FIELD.match(code):
+                    struct.append(Member(package, imports, *member.groups(), markers))
+            elif imported := IMPORT.match(code):
                 alias, path = imported.groups()
                 imports[alias or path.rsplit("/", 1)[-1]] = path
             elif code == "type (":
@@ -89,42 +110,46 @@ class Types:
             elif (code.startswith("type ") or grouped) and (declared := TYPE.match(code)):
                 name, kind = declared.groups()
                 if kind.startswith("struct"):
-                    opened = ("\t" if grouped else "", [])
-                    struct = None if kind.endswith("}") else opened
-                    found[name] = ("struct", opened[1], imports)
+                    self.packages[package][name] = Declaration(None, members := [], imports, markers)
+                    struct = None if kind.endswith("}") else members
                 elif not kind.startswith(("interface", "func")):
-                    found[name] = ("alias", kind, imports)
+                    self.packages[package][name] = Declaration(kind.strip(), [], imports, markers)
+            elif constant := CONSTANT.match(line):
+                name, go_type, cast, value = constant.groups()
+                self.constants[package][name] = (go_type or cast, value, imports)
+
+    def constant(self, package, name):
+        """Returns the value of a string constant."""
+        self.types(package)
+        _, value, imports = self.constants[package][name]
+        return value[1:-1] if value.startswith('"') else self.constant(*self.resolve(package, imports, value))
 
     def fields(self, package, name):
-        _, lines, imports = self.types(package)[name]
+        declared = self.types(package)[name]
+        if declared.target:
+            return self.fields(*self.resolve(package, declared.imports, declared.target))
         known = {}
-        for line in lines:
-            if not (match := FIELD.match(line)):
-                continue
-            go_type, tag = match.group(2), re.search(r'json:"([^"]*)"', match.group(3))
-            if not tag:
-                continue
-            json_name, *options = tag.group(1).split(",")
-            if "inline" in options or (not match.group(1) and not json_name):
-                inner = self.resolve(package, imports, go_type.lstrip("*"))
-                known |= self.fields(*inner) if inner[1] in self.types(inner[0]) else {}
-            elif json_name != "-":
-                known[json_name] = (package, imports, go_type, options)
+        for member in declared.members:
+            json_name, _ = json_tag(member)
+            if json_name == "":
+                known |= self.fields(*self.resolve(package, member.imports, member.go_type.lstrip("*")))
+            elif json_name not in (None, "-"):
+                known[json_name] = member
         return known
 
-    def unset_letter(self, package, imports, go_type, options):
-        kind = self.kind(package, imports, go_type)
-        is_pointer = go_type.startswith(("*", "interface"))
+    def unset_letter(self, member):
+        kind, options = self.kind(member.package, member.imports, member.go_type), json_tag(member)[1]
+        is_pointer = member.go_type.startswith(("*", "interface"))
         # `omitempty` never omits a struct, and the types with custom serialization are structs.
         is_struct = kind in ("struct", "kept") and not is_pointer
         if "omitzero" in options or ("omitempty" in options and not is_struct):
             return ABSENT
         if kind == "many":
-            return NULL if package.startswith(KEEP_EMPTY_LISTS) else NULL_IF_EMPTY
+            return NULL if member.package.startswith(KEEP_EMPTY_LISTS) else NULL_IF_EMPTY
         return NULL if is_pointer else ZERO
 
-    def zero_letter(self, package, imports, go_type, options):
-        kind = self.kind(package, imports, go_type)
+    def zero_letter(self, member):
+        kind, options = self.kind(member.package, member.imports, member.go_type), json_tag(member)[1]
         if kind == "kept":
             return KEPT
         if kind == "struct":
@@ -146,9 +171,9 @@ class Types:
         declared = self.types(package).get(name)
         if not declared:
             raise ValueError(f"{package}.{name} is not declared")
-        if declared[0] == "struct":
+        if not declared.target:
             return "struct"
-        return self.kind(package, declared[2], declared[1].strip())
+        return self.kind(package, declared.imports, declared.target)
 
     @staticmethod
     def resolve(package, imports, go_type):

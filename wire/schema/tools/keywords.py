@@ -1,69 +1,65 @@
-#!/usr/bin/env python3
-"""Write data/keywords.json.deflate: enumerations, defaults, unions and explicit list types of the Kubernetes API.
+"""Derives the OpenAPI keywords that only the served documents need: enumerations, defaults, unions and list types.
 
-Run it manually when the Kubernetes version changes; it is not part of the build:
-    tools/keywords.py PATH/TO/kubernetes
-The published documents are generated without enumerations, so those come from the generated Go definitions.
+The published OpenAPI v2 document has no enumerations or defaults, so those come from the markers of the Go types.
 """
 import json
-import pathlib
 import re
-import sys
-import zlib
 
-KEYWORDS = ("default", "x-kubernetes-unions", "x-kubernetes-list-type")
-GENERATED = (
-    "pkg/generated/openapi/zz_generated.openapi.go",
-    "staging/src/k8s.io/apiextensions-apiserver/pkg/generated/openapi/zz_generated.openapi.go",
-    "staging/src/k8s.io/kube-aggregator/pkg/generated/openapi/zz_generated.openapi.go",
-)
+import go_types
+
+ZERO_VALUES = {"string": "", "bool": False}
 
 
-def keywords(schema):
-    """Returns the schema with only the keywords in KEYWORDS."""
-    kept = {word: schema[word] for word in KEYWORDS if word in schema}
-    below = {word: keywords(schema[word]) for word in ("items", "additionalProperties") if word in schema}
-    properties = {name: keywords(it) for name, it in schema.get("properties", {}).items()}
-    below["properties"] = {name: it for name, it in properties.items() if it}
-    return kept | {word: it for word, it in below.items() if it}
-
-
-def enumerations(source):
-    """Yields (definition, field, the keyword below the field or None, values)."""
-    imports = dict(re.findall(r'^\t(\w+) "(k8s\.io/[^"]+)"$', source, re.M))
-    functions = {}
-    for alias, name, function in re.findall(r"^\t\t(\w+)\.(\w+)\{\}\.OpenAPIModelName\(\): +(\w+)\(ref\)", source, re.M):
-        if alias in imports:
-            functions[function] = ".".join(["io.k8s", *imports[alias].split("/")[1:], name])
-    definition = field = below = None
-    for line in source.splitlines():
-        if match := re.match(r"func (\w+)\(", line):
-            definition = functions.get(match[1])
-        elif match := re.match(r'\t{5}"([^"]+)": \{$', line):
-            field, below = match[1], None
-        elif match := re.match(r"\t{7}(Items|AdditionalProperties):", line):
-            below = match[1][0].lower() + match[1][1:]
-        elif match := re.match(r"(\t+)Enum: +\[\]interface\{\}\{(.*)\},$", line):
-            yield definition, field, below if len(match[1]) > 7 else None, json.loads(f"[{match[2]}]")
-
-
-def main():
-    root = pathlib.Path(sys.argv[1])
+def derive(definitions, types):
     found = {}
-    for path in sorted(root.glob("api/openapi-spec/v3/*.json")):
-        for name, schema in json.loads(path.read_text()).get("components", {}).get("schemas", {}).items():
-            found[name] = keywords(schema)
-    for path in GENERATED:
-        for definition, field, below, values in enumerations((root / path).read_text()):
-            if definition in found:
-                schema = found[definition].setdefault("properties", {}).setdefault(field, {})
-                (schema.setdefault(below, {}) if below else schema)["enum"] = values
-    text = json.dumps({name: it for name, it in found.items() if it}, separators=(",", ":"), sort_keys=True)
-    target = pathlib.Path(__file__).parent.parent / "data" / "keywords.json.deflate"
-    compressor = zlib.compressobj(9, zlib.DEFLATED, -15)
-    target.write_bytes(compressor.compress(text.encode()) + compressor.flush())
-    print(f"{len(found)} definitions, {text.count('enum')} enumerations, {target.stat().st_size} bytes compressed")
+    for name, schema in definitions.items():
+        properties = schema.get("properties", {})
+        members = types.fields_of(name) if properties else {}
+        below = {field: of_field(it, members[field], types) for field, it in properties.items()}
+        found[name] = without_empty({
+            "properties": without_empty(below),
+            "x-kubernetes-unions": schema.get("x-kubernetes-unions"),
+        })
+    return without_empty(found)
 
 
-if __name__ == "__main__":
-    main()
+def without_empty(keywords):
+    return {word: it for word, it in keywords.items() if it}
+
+
+def of_field(schema, member, types):
+    omit_empty = "omitempty" in go_types.json_tag(member)[1]
+    keywords = of_type(member.package, member.imports, member.go_type, omit_empty, types)
+    keywords |= without_empty({"x-kubernetes-list-type": schema.get("x-kubernetes-list-type")})
+    for text in (it.removeprefix("default=") for it in member.markers if it.startswith("default=")):
+        constant = re.fullmatch(r"ref\((?:(.*)\.)?(\w+)\)", text)
+        keywords["default"] = types.constant(constant[1] or member.package, constant[2]) if constant else json.loads(text)
+    return keywords
+
+
+def of_type(package, imports, go_type, omit_empty, types):
+    """As in Kubernetes, the default of a value that Go always serializes is its zero value."""
+    if go_type.startswith("*"):
+        return without_default(package, imports, go_type[1:], types)
+    if go_type == "[]byte":
+        return {}
+    if container := re.fullmatch(r"(\[\]|map\[[\w.]+\])(.*)", go_type):
+        word = "items" if container[1] == "[]" else "additionalProperties"
+        return without_empty({word: without_default(package, imports, container[2], types)})
+    if go_type in go_types.SCALARS:
+        return {} if omit_empty else {"default": ZERO_VALUES.get(go_type, 0)}
+    package, name = types.resolve(package, imports, go_type)
+    if name in go_types.CUSTOM_SERIALIZED or re.fullmatch(r"JSON|JSONSchemaPropsOr\w+", name):
+        return {}
+    declared = types.types(package)[name]
+    if not declared.target:
+        return {"default": {}}
+    keywords = of_type(package, declared.imports, declared.target, omit_empty, types)
+    if {"enum", "k8s:enum"} & set(declared.markers):
+        constants = [it for it, (its_type, *_) in types.constants[package].items() if its_type == name]
+        keywords |= without_empty({"enum": sorted({types.constant(package, it) for it in constants})})
+    return keywords
+
+
+def without_default(package, imports, go_type, types):
+    return {word: it for word, it in of_type(package, imports, go_type, True, types).items() if word != "default"}
