@@ -2,6 +2,7 @@
 
 pub(crate) mod cpu_manager;
 pub mod cpu_policy;
+pub(crate) mod device_health;
 pub(crate) mod devices;
 pub mod qos_cgroups;
 pub(crate) mod resize;

@@ -22,6 +22,7 @@ use prost::Message;
 use crate::PluginTimeouts;
 use crate::device_pool::{DeviceCandidates, DeviceCounts, DevicePool};
 use crate::error::DevicePluginError;
+use crate::health::{DeviceHealth, HealthByDevice};
 use crate::messages::{
     AllocateRequest, AllocateResponse, ContainerPreferredAllocationRequest, DeviceIds,
     DevicePluginOptions, Empty, ListAndWatchResponse, PreferredAllocationRequest,
@@ -64,6 +65,7 @@ pub struct DevicePluginManager {
     checkpoint: Checkpoint<DeviceState>,
     inner: Mutex<DevicePluginManagerState>,
     counts: watch::Sender<DeviceCounts>,
+    health_changes: watch::Sender<()>,
 }
 
 impl DevicePluginManager {
@@ -82,6 +84,7 @@ impl DevicePluginManager {
             checkpoint,
             inner: Mutex::default(),
             counts: watch::Sender::new(DeviceCounts::new()),
+            health_changes: watch::Sender::new(()),
         });
         manager.publish_counts();
         env.spawn(Executor::Node, manager.clone().serve_registrations());
@@ -91,6 +94,24 @@ impl DevicePluginManager {
     /// Subscribes to the node's device counts. A resource whose plugin is gone stays listed with a count of zero.
     pub fn subscribe(&self) -> watch::Receiver<DeviceCounts> {
         self.counts.subscribe()
+    }
+
+    /// Subscribes to changes in the health of any plugin's devices.
+    pub fn subscribe_health(&self) -> watch::Receiver<()> {
+        self.health_changes.subscribe()
+    }
+
+    /// Returns the health of a container's devices, by resource name.
+    pub fn device_health(&self, pod: &str, container: &str) -> BTreeMap<String, HealthByDevice> {
+        let devices = self.container_devices(pod, container);
+        let inner = self.inner();
+        let mut health: BTreeMap<String, HealthByDevice> = BTreeMap::new();
+        for (resource, id) in devices {
+            let status = inner.pools.get(&resource).map(|it| it.health(&id)).unwrap_or_default();
+            let device = DeviceHealth { status, message: String::new() };
+            health.entry(resource).or_default().insert(id, device);
+        }
+        health
     }
 
     /// Returns the UIDs of the pods that have devices.
@@ -233,6 +254,7 @@ impl DevicePluginManager {
         );
         let now = self.env.monotonic();
         self.inner().pools.entry(resource).or_default().mark_disconnected(now);
+        self.health_changes.send_replace(());
         self.publish_counts();
         self.env.sleep(self.timeouts.stop_grace_period).await;
         self.publish_counts();
@@ -243,7 +265,10 @@ impl DevicePluginManager {
             return;
         }
         let devices = list.devices.into_iter().map(|it| (it.id, it.health == "Healthy"));
-        self.inner().pools.entry(resource.to_owned()).or_default().set_devices(devices.collect());
+        let mut pool = DevicePool::default();
+        pool.set_devices(devices.collect());
+        let previous = self.inner().pools.insert(resource.to_owned(), pool.clone());
+        self.health_changes.send_if_modified(|_| previous != Some(pool));
         self.publish_counts();
     }
 

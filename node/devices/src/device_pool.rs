@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::error::DeviceShortageError;
+use crate::health::HealthStatus;
 
 /// The capacity of one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -46,6 +47,15 @@ impl DevicePool {
         DeviceCount {
             capacity: count(self.devices.len()),
             allocatable: count(self.healthy().count()),
+        }
+    }
+
+    /// A device's health is unknown while its plugin is disconnected or does not list it.
+    pub fn health(&self, id: &str) -> HealthStatus {
+        match self.devices.get(id).filter(|_| self.disconnected_at.is_none()) {
+            Some(true) => HealthStatus::Healthy,
+            Some(false) => HealthStatus::Unhealthy,
+            None => HealthStatus::Unknown,
         }
     }
 

@@ -8,18 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use kactor_plugins::checkpoint::Checkpoint;
 use kactor_plugins::registry::{NodePluginRegistry, PluginHandler, PluginInfo, SCAN_INTERVAL};
 use kactor_plugins::{KeyedMutex, PluginClient};
 use kactor_runtime::env::{Env, Executor};
+use kactor_runtime::watch;
 use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::PluginTimeouts;
 use crate::error::DraError;
+use crate::health::HealthByDevice;
+use crate::health_monitor::{DriverEndpoint, HealthMonitor};
 use crate::messages::{
     CdiDevice, ClaimsRequest, DraClaim, NodePrepareResourcesResponse,
     NodeUnprepareResourcesResponse,
@@ -65,6 +69,17 @@ struct DraDevice {
     /// Empty means all requests of the claim.
     requests: Vec<String>,
     cdi_devices: Vec<String>,
+    share_id: Option<String>,
+}
+
+impl DraDevice {
+    /// The device's ID in a pod's status.
+    fn status_id(&self) -> String {
+        match self.cdi_devices.first() {
+            Some(id) => id.clone(),
+            None => format!("{}/{}/{}", self.driver, self.pool, self.device),
+        }
+    }
 }
 
 impl ClaimInfoCache {
@@ -90,11 +105,14 @@ struct UnsupportedDriverError {
 }
 
 /// Registers DRA drivers.
-struct DraPluginHandler;
+#[derive(Default)]
+struct DraPluginHandler {
+    next_generation: AtomicU64,
+}
 
 #[async_trait]
 impl PluginHandler for DraPluginHandler {
-    type Registered = (String, PluginClient);
+    type Registered = (String, DriverEndpoint);
     type Error = UnsupportedDriverError;
     const KIND: &'static str = "DRAPlugin";
 
@@ -102,9 +120,12 @@ impl PluginHandler for DraPluginHandler {
         &self,
         plugin: PluginClient,
         info: &PluginInfo,
-    ) -> Result<(String, PluginClient), UnsupportedDriverError> {
+    ) -> Result<(String, DriverEndpoint), UnsupportedDriverError> {
         match info.supported_versions.iter().any(|it| it == SERVICE) {
-            true => Ok((info.name.clone(), plugin)),
+            true => {
+                let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
+                Ok((info.name.clone(), DriverEndpoint { plugin, generation }))
+            }
             false => Err(UnsupportedDriverError { versions: info.supported_versions.clone() }),
         }
     }
@@ -114,7 +135,8 @@ pub struct DraManager {
     env: Env,
     timeouts: PluginTimeouts,
     checkpoint: Checkpoint<ClaimInfoCache>,
-    drivers: Mutex<BTreeMap<String, PluginClient>>,
+    drivers: Mutex<BTreeMap<String, DriverEndpoint>>,
+    health: Arc<HealthMonitor>,
     locks: KeyedMutex,
 }
 
@@ -130,9 +152,11 @@ impl DraManager {
             timeouts,
             checkpoint: Checkpoint::open(env.clone(), checkpoint_path.to_owned())?,
             drivers: Mutex::default(),
+            health: HealthMonitor::new(env.clone()),
             locks: KeyedMutex::default(),
         });
-        let registry = NodePluginRegistry::new(env.clone(), registry.to_owned(), DraPluginHandler);
+        let registry =
+            NodePluginRegistry::new(env.clone(), registry.to_owned(), DraPluginHandler::default());
         env.spawn(Executor::Node, manager.clone().watch_drivers(registry));
         Ok(manager)
     }
@@ -140,7 +164,9 @@ impl DraManager {
     async fn watch_drivers(self: Arc<Self>, mut registry: NodePluginRegistry<DraPluginHandler>) {
         loop {
             registry.scan().await;
-            let drivers = registry.registered().into_iter().cloned().collect();
+            let drivers: BTreeMap<String, DriverEndpoint> =
+                registry.registered().into_iter().cloned().collect();
+            self.health.sync(&drivers);
             *self.drivers.lock() = drivers;
             self.env.sleep(SCAN_INTERVAL).await;
         }
@@ -187,6 +213,7 @@ impl DraManager {
                 device: it.device_name,
                 requests: it.request_names,
                 cdi_devices: it.cdi_device_ids,
+                share_id: it.share_id,
             }));
         }
         self.checkpoint.update_in_memory(|it| {
@@ -202,6 +229,29 @@ impl DraManager {
         pod_claim_name: &str,
         request: &str,
     ) -> Result<Vec<String>, DraError> {
+        let devices = self.prepared_devices(pod, pod_claim_name, request)?;
+        Ok(devices.into_iter().flat_map(|it| it.cdi_devices).collect())
+    }
+
+    /// Returns the health of the devices that `cdi_devices` selects. It is empty unless the claim is prepared.
+    pub fn device_health(&self, pod: &str, pod_claim_name: &str, request: &str) -> HealthByDevice {
+        let devices = self.prepared_devices(pod, pod_claim_name, request).unwrap_or_default();
+        let health =
+            |it: &DraDevice| (it.status_id(), self.health.get(&it.driver, &it.pool, &it.device));
+        devices.iter().map(health).collect()
+    }
+
+    /// Subscribes to changes in the health of any driver's devices.
+    pub fn subscribe_health(&self) -> watch::Receiver<()> {
+        self.health.subscribe()
+    }
+
+    fn prepared_devices(
+        &self,
+        pod: &str,
+        pod_claim_name: &str,
+        request: &str,
+    ) -> Result<Vec<DraDevice>, DraError> {
         self.checkpoint.inspect(|it| {
             let mut claims = it.0.values();
             let claim =
@@ -214,11 +264,7 @@ impl DraManager {
                     || it.requests.is_empty()
                     || it.requests.iter().any(|it| it == request)
             };
-            let ids = devices
-                .iter()
-                .filter(matches_request)
-                .flat_map(|it| it.cdi_devices.iter().cloned());
-            Ok(ids.collect())
+            Ok(devices.iter().filter(matches_request).cloned().collect())
         })
     }
 
@@ -233,6 +279,7 @@ impl DraManager {
             driver_name: it.driver.clone(),
             pool_name: it.pool.clone(),
             device_name: it.device.clone(),
+            share_id: it.share_id.clone(),
         };
         let is_named =
             |it: &&ClaimInfo| it.pods.get(pod).is_some_and(|it| !it.is_disjoint(pod_claim_names));
@@ -289,7 +336,10 @@ impl DraManager {
 
     fn driver(&self, name: &str) -> Result<PluginClient, DraError> {
         let drivers = self.drivers.lock();
-        drivers.get(name).cloned().ok_or_else(|| DraError::NotRegistered(name.to_owned()))
+        drivers
+            .get(name)
+            .map(|it| it.plugin.clone())
+            .ok_or_else(|| DraError::NotRegistered(name.to_owned()))
     }
 
     async fn call<A: Message + Default>(

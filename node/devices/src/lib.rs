@@ -4,7 +4,8 @@
 //! `device_manager` watches device plugins and allocates their devices to containers. `dra_manager` calls DRA drivers
 //! to prepare the claims that the scheduler allocated. Both checkpoint which devices each pod has, so that the
 //! allocations survive a restart (`state`). The agent handles the API objects and applies a container's
-//! `ContainerRunOptions`. `pod_resources` serves the PodResources API.
+//! `ContainerRunOptions`. `pod_resources` serves the PodResources API. `health_monitor` streams device health from
+//! DRA drivers.
 
 #![forbid(unsafe_code)]
 
@@ -12,6 +13,8 @@ mod device_manager;
 mod device_pool;
 mod dra_manager;
 mod error;
+mod health;
+mod health_monitor;
 pub mod messages;
 pub mod pod_resources;
 mod run_options;
@@ -28,6 +31,7 @@ pub use device_manager::DevicePluginManager;
 pub use device_pool::{DeviceCount, DeviceCounts};
 pub use dra_manager::{AllocatedClaim, DraManager};
 pub use error::{DevicePluginError, DeviceShortageError, DraError};
+pub use health::{DeviceHealth, HealthByDevice, HealthStatus};
 pub use run_options::ContainerRunOptions;
 pub use state::ContainerDeviceRequest;
 

@@ -1,4 +1,4 @@
-//! Messages of the device plugin API (v1beta1) and the DRA API (v1), with upstream's field numbers.
+//! Messages of the device plugin API (v1beta1), the DRA API and its health service (v1), with upstream's field numbers.
 
 use std::collections::BTreeMap;
 
@@ -170,6 +170,9 @@ pub struct PreparedDevice {
     pub device_name: String,
     #[prost(string, repeated, tag = "4")]
     pub cdi_device_ids: Vec<String>,
+    /// Tells apart the allocations of a device that several claims share.
+    #[prost(string, optional, tag = "5")]
+    pub share_id: Option<String>,
 }
 
 /// Keyed by claim UID.
@@ -183,4 +186,38 @@ pub struct NodeUnprepareResourcesResponse {
 pub struct NodeUnprepareResourceResponse {
     #[prost(string, tag = "1")]
     pub error: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeWatchResourcesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub devices: Vec<ReportedDeviceHealth>,
+}
+
+/// `v1.DeviceHealth`, without `last_updated_time`: as in the kubelet, a report's age counts from its arrival.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReportedDeviceHealth {
+    #[prost(message, optional, tag = "1")]
+    pub device: Option<DeviceIdentifier>,
+    /// `HEALTHY` or `UNHEALTHY`. Any other value means unknown.
+    #[prost(int32, tag = "2")]
+    pub health: i32,
+    /// How long the report is valid. Zero or less selects the default.
+    #[prost(int64, tag = "4")]
+    pub health_check_timeout_seconds: i64,
+    #[prost(string, tag = "5")]
+    pub message: String,
+}
+
+impl ReportedDeviceHealth {
+    pub const HEALTHY: i32 = 1;
+    pub const UNHEALTHY: i32 = 2;
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct DeviceIdentifier {
+    #[prost(string, tag = "1")]
+    pub pool_name: String,
+    #[prost(string, tag = "2")]
+    pub device_name: String,
 }

@@ -18,7 +18,7 @@ mod tolerations;
 mod volume_device;
 mod volume_list;
 
-pub use self::claims::{ContainerResourceClaim, PodResourceClaim};
+pub use self::claims::{ContainerResourceClaim, ExtendedResourceClaim, PodResourceClaim};
 pub use self::restart_rules::{ExitCodeOperator, ExitCodes, RestartAction, RestartRule};
 pub use self::volume_device::VolumeDevice;
 pub use self::volume_list::VolumeList;
@@ -31,6 +31,8 @@ pub struct Pod {
     /// Set by the agent while a resize is pending; `spec` then has the allocated resources, not the requested ones.
     #[serde(skip)]
     pub pending_resize: Option<PendingResize>,
+    #[serde(default, rename = "status", deserialize_with = "claims::from_status")]
+    pub extended_resource_claim: Option<Box<ExtendedResourceClaim>>,
 }
 
 /// The `metadata` fields that a node reads. Others are ignored.

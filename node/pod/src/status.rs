@@ -192,7 +192,7 @@ pub fn phase(pod: &Pod, observed: &ObservedPod, previous_phase: &str) -> &'stati
 fn has_prepared_claims(pod: &Pod, observed: &ObservedPod) -> bool {
     let is_unmounted = observed.volumes == SetupState::Absent
         && !observed.actions_in_flight.contains(&ActionTarget::Volumes);
-    !pod.spec.resource_claims.is_empty() && !is_unmounted
+    pod.has_resource_claims() && !is_unmounted
 }
 
 /// Whether a terminating pod has no sandbox, and none is being created.

@@ -71,7 +71,12 @@ impl AgentActor {
             |it: &&PodEntry| it.spec_json == spec_json && it.pod.pending_resize.is_none();
         let pod = match self.pods.get(&metadata.uid).filter(has_same_spec) {
             Some(it) if it.pod.metadata == metadata => it.pod.clone(),
-            Some(it) => Arc::new(Pod { metadata, spec: it.pod.spec.clone(), pending_resize: None }),
+            Some(it) => Arc::new(Pod {
+                metadata,
+                spec: it.pod.spec.clone(),
+                pending_resize: None,
+                extended_resource_claim: it.pod.extended_resource_claim.clone(),
+            }),
             None => Arc::new(spec::parse(json)?),
         };
         Ok(PodVersion { pod, spec_json, status: StatusJson::from_json(slice(status)) })

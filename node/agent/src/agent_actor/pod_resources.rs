@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kactor_devices::pod_resources::{ActiveContainer, ActivePod, ActivePodsError, PodsProvider};
 use kactor_drivers::CpuSet;
-use kactor_pod::spec::Pod;
+use kactor_pod::spec::{Container, Pod};
 use kactor_protocol::node::NodeWatchKind;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
@@ -14,6 +14,7 @@ use kactor_runtime::prelude::*;
 use super::AgentActor;
 use crate::dependencies::AgentDependencies;
 use crate::resources::cpu_policy::ExclusiveCpus;
+use crate::resources::devices::EXTENDED_CLAIM_NAME;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,6 +73,12 @@ impl Handler<Ask<ListActivePods>> for AgentActor {
     }
 }
 
+fn claim_names<'a>(pod: &Pod, container: &'a Container) -> impl Iterator<Item = String> + use<'a> {
+    let uses_extended_claim = !pod.extended_resource_requests(&container.name).is_empty();
+    let names = container.resources.claims.iter().map(|it| it.name.clone());
+    names.chain(uses_extended_claim.then(|| EXTENDED_CLAIM_NAME.to_owned()))
+}
+
 fn pod_info(pod: &Pod, exclusive_cpus: Option<&ExclusiveCpus>) -> ActivePod {
     let sidecars = pod.spec.init_containers.iter().filter(|it| it.is_sidecar());
     let containers = sidecars.chain(&pod.spec.containers).map(|it| ActiveContainer {
@@ -80,7 +87,7 @@ fn pod_info(pod: &Pod, exclusive_cpus: Option<&ExclusiveCpus>) -> ActivePod {
             .and_then(|exclusive_cpus| exclusive_cpus.get(&it.name))
             .cloned()
             .unwrap_or_default(),
-        claims: it.resources.claims.iter().map(|it| it.name.clone()).collect(),
+        claims: claim_names(pod, it).collect(),
     });
     let meta = &pod.metadata;
     ActivePod {

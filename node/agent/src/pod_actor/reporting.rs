@@ -18,6 +18,7 @@ use kactor_runtime::prelude::*;
 use serde::Deserialize;
 
 use super::{PodActor, SyncState};
+use crate::resources::device_health;
 use crate::status_json::StatusJson;
 
 /// Delay before a failed status update is retried.
@@ -110,8 +111,11 @@ impl PodActor {
             runtime_name: self.deps.driver.name().to_owned(),
         };
         let published = self.published_status.to_value();
-        let status =
+        let mut status =
             generate_pod_status(&pod, &self.observed, &published, &host_info, self.deps.env.wall());
+        if let Some(devices) = &self.deps.devices {
+            device_health::add_to_status(devices, &pod, &mut status, &published);
+        }
         if status == published {
             return;
         }
@@ -123,7 +127,9 @@ impl PodActor {
         let mut patch = status_patch(&published, &status);
         let status = StatusJson::new(&status);
         if let Some(fields) = patch.as_object_mut() {
-            fields.remove("resourceClaimStatuses"); // The control plane owns this field and may have a newer value.
+            // The control plane owns these fields and may have newer values.
+            fields.remove("resourceClaimStatuses");
+            fields.remove("extendedResourceClaimStatus");
         }
         let mut body = json!({ "metadata": { "uid": pod.metadata.uid } });
         body["status"] = patch;

@@ -25,6 +25,9 @@ use crate::api::{ApiCallError, get_namespaced, get_object};
 
 /// Delay before retrying to release the devices of deleted pods.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// Stands for the extended resource claim, which has no name in the pod's spec. It is not a DNS label, so no other
+/// claim has it. It is stored in `claims.json`.
+pub(crate) const EXTENDED_CLAIM_NAME: &str = "<extended-resources>";
 
 /// Why a pod's devices could not be prepared or released.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +103,11 @@ pub(crate) async fn allocate(ctx: &DeviceContext, pod: &Pod) -> Result<(), Actio
 
 fn device_requests(pod: &Pod) -> Vec<ContainerDeviceRequest> {
     let device_request = |container: &Container, is_reusable: bool| {
-        let limits = container.resources.limits.iter().filter(|it| it.0.contains('/'));
+        // A device plugin that once registered the same resource must not also be asked for it.
+        let from_claim = pod.extended_resource_requests(&container.name);
+        let is_from_claim = |name: &str| from_claim.iter().any(|it| it.resource_name == name);
+        let limits = container.resources.limits.iter();
+        let limits = limits.filter(|it| it.0.contains('/') && !is_from_claim(it.0));
         let device_counts = limits.filter_map(|(name, amount)| {
             let amount = quantity::from_json(amount).ok()?.value();
             Some((name.to_string(), usize::try_from(amount).ok()?))
@@ -119,7 +126,7 @@ fn device_requests(pod: &Pod) -> Vec<ContainerDeviceRequest> {
 /// Prepares the pod's ResourceClaims, which must be allocated and reserved for it.
 pub(crate) async fn prepare(ctx: &DeviceContext, pod: &Pod) -> Result<(), PodDeviceError> {
     let Some(devices) = &ctx.devices else { return Ok(()) };
-    if pod.spec.resource_claims.is_empty() {
+    if !pod.has_resource_claims() {
         return Ok(());
     }
     let prepared = match resource_claims(ctx, pod).await {
@@ -143,10 +150,23 @@ async fn resource_claims(
             .unwrap_or_default(),
         false => Value::Null,
     };
-    let mut claims = Vec::new();
+    let mut named_claims = Vec::new();
     for it in resource_claims {
         let name = claim_name(it, &pod_object)
             .ok_or_else(|| PodDeviceError::ClaimNotCreated { pod_claim: it.name.clone() })?;
+        named_claims.push((it.clone(), name));
+    }
+    if let Some(it) = &pod.extended_resource_claim {
+        // Like a claim from a template, it must be owned by the pod.
+        let pod_claim = PodResourceClaim {
+            name: EXTENDED_CLAIM_NAME.to_owned(),
+            resource_claim_name: None,
+            resource_claim_template_name: None,
+        };
+        named_claims.push((pod_claim, it.resource_claim_name.clone()));
+    }
+    let mut claims = Vec::new();
+    for (pod_claim, name) in named_claims {
         let target = ApiTarget {
             group: "resource.k8s.io".to_owned(),
             version: "v1".to_owned(),
@@ -159,7 +179,7 @@ async fn resource_claims(
         let claim =
             claim.map_err(|source| PodDeviceError::FetchClaim { name: name.clone(), source })?;
         let claim = claim.ok_or(PodDeviceError::ClaimNotFound { name })?;
-        claims.push(check_claim(pod, it, &claim)?);
+        claims.push(check_claim(pod, &pod_claim, &claim)?);
     }
     Ok(claims)
 }
@@ -219,6 +239,10 @@ pub(crate) async fn add_container_devices(
     let mut options = devices.device_plugins.run_options(uid, &container.name).await?;
     for it in &container.resources.claims {
         let cdi_devices = devices.claims.cdi_devices(uid, &it.name, &it.request)?;
+        options.merge(ContainerRunOptions { cdi_devices, ..ContainerRunOptions::default() });
+    }
+    for it in pod.extended_resource_requests(&container.name) {
+        let cdi_devices = devices.claims.cdi_devices(uid, EXTENDED_CLAIM_NAME, &it.request_name)?;
         options.merge(ContainerRunOptions { cdi_devices, ..ContainerRunOptions::default() });
     }
     merge_run_options(spec, options);
@@ -323,6 +347,21 @@ mod tests {
             requests.iter().map(|it| (it.container.as_str(), it.is_reusable)).collect();
         assert_eq!(order, [("i", true), ("s", false), ("a", false)]);
         assert_eq!(requests[0].resources, [("x.y/gpu".to_owned(), 2)].into());
+    }
+
+    #[test]
+    fn device_plugin_is_not_asked_for_a_resource_from_a_claim() {
+        let container =
+            |name: &str| json!({"name": name, "resources": {"limits": {"x.y/gpu": "1"}}});
+        let mapping = json!({"containerName": "a", "resourceName": "x.y/gpu", "requestName": "r"});
+        let pod = json!({"metadata": {}, "spec": {"containers": [container("a"), container("b")]},
+            "status": {"phase": "Pending", "extendedResourceClaimStatus":
+                {"resourceClaimName": "c", "requestMappings": [mapping]}}});
+        let pod = kactor_pod::spec::parse(pod.to_string().as_bytes()).unwrap();
+        assert!(pod.has_resource_claims());
+        let counts: Vec<usize> =
+            device_requests(&pod).iter().map(|it| it.resources.len()).collect();
+        assert_eq!(counts, [0, 1]);
     }
 
     #[test]

@@ -8,8 +8,9 @@ mod pod_resources;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kactor_devices::messages::ReportedDeviceHealth;
 use kactor_devices::{
-    AllocatedClaim, ContainerDeviceRequest, DeviceCount, NodeDevices, PluginTimeouts,
+    AllocatedClaim, ContainerDeviceRequest, DeviceCount, HealthStatus, NodeDevices, PluginTimeouts,
 };
 use kactor_runtime::env::{Env, HostRuntime};
 use plugin::{DRIVER, GPU, GpuPlugin, start_driver};
@@ -216,5 +217,59 @@ fn remedy_for_a_damaged_file_covers_pods_that_start_before_their_plugin() {
         std::fs::write(state_dir.join("devices.json"), "").unwrap();
         let error = NodeDevices::start(&env, &root, &state_dir, TIMEOUTS).err().unwrap();
         assert!(error.to_string().contains("delete the pods that use"), "{error}");
+    });
+}
+
+#[test]
+fn reports_health_of_allocated_plugin_devices() {
+    run(|env, root| async move {
+        let devices = start(&env, &root, TIMEOUTS);
+        let plugin = GpuPlugin::start(&env, &root, "a").await;
+        wait_for_counts(&devices, 1, 1).await;
+        let manager = &devices.device_plugins;
+        manager.allocate("p", &requests(1)).await.unwrap();
+        let health = || manager.device_health("p", "main")[GPU]["a"].status;
+        assert_eq!(health(), HealthStatus::Healthy);
+        let mut changes = manager.subscribe_health();
+        plugin.mark_unhealthy("a");
+        changes.changed().await.unwrap();
+        assert_eq!(health(), HealthStatus::Unhealthy);
+        plugin.crash();
+        while health() != HealthStatus::Unknown {
+            changes.changed().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn driver_health_is_unknown_after_its_timeout_or_a_disconnect() {
+    run(|env, root| async move {
+        let claims = [AllocatedClaim {
+            pod_claim_name: "gpu".to_owned(),
+            uid: "u".to_owned(),
+            drivers: [DRIVER.to_owned()].into(),
+            ..AllocatedClaim::default()
+        }];
+        let manager = start(&env, &root, TIMEOUTS).claims;
+        let driver = start_driver(&env, &root).await;
+        while manager.prepare("p", &claims).await.is_err() {
+            env.sleep(Duration::from_millis(50)).await;
+        }
+        let id = format!("{DRIVER}/pool/one");
+        let wait_for = async |expected: HealthStatus| {
+            let mut changes = manager.subscribe_health();
+            while manager.device_health("p", "gpu", "one")[&id].status != expected {
+                changes.changed().await.unwrap();
+            }
+        };
+        driver.lock().report_health(ReportedDeviceHealth::UNHEALTHY, "hot", 600);
+        wait_for(HealthStatus::Unhealthy).await;
+        assert_eq!(manager.device_health("p", "gpu", "")[&id].message, "hot");
+        driver.lock().report_health(ReportedDeviceHealth::UNHEALTHY, "hot", 1);
+        wait_for(HealthStatus::Unknown).await;
+        driver.lock().report_health(ReportedDeviceHealth::HEALTHY, "", 600);
+        wait_for(HealthStatus::Healthy).await;
+        driver.lock().health_watchers.clear();
+        wait_for(HealthStatus::Unknown).await;
     });
 }

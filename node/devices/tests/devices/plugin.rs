@@ -9,10 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kactor_devices::messages::{
     AllocateRequest, AllocateResponse, CdiDevice, ClaimsRequest, ContainerAllocateResponse,
-    DeviceIds, DevicePluginOptions, DeviceSpec, Empty, ListAndWatchResponse,
+    DeviceIdentifier, DeviceIds, DevicePluginOptions, DeviceSpec, Empty, ListAndWatchResponse,
     NodePrepareResourceResponse, NodePrepareResourcesResponse, NodeUnprepareResourceResponse,
-    NodeUnprepareResourcesResponse, PluginDevice, PluginInfo, PreferredAllocationRequest,
-    PreferredAllocationResponse, PreparedDevice, RegisterRequest, RegistrationStatus,
+    NodeUnprepareResourcesResponse, NodeWatchResourcesResponse, PluginDevice, PluginInfo,
+    PreferredAllocationRequest, PreferredAllocationResponse, PreparedDevice, RegisterRequest,
+    RegistrationStatus, ReportedDeviceHealth,
 };
 use kactor_plugins::{GrpcCode, GrpcResponse, GrpcStreamSender, PluginClient, serve};
 use kactor_runtime::env::{Env, Executor};
@@ -183,9 +184,26 @@ pub struct DraState {
     pub call_count: usize,
     pub fails: bool,
     pub has_cdi: bool,
+    /// Whether the devices are for all requests of a claim, instead of the request with their name.
+    pub serves_all_requests: bool,
+    /// The open health streams.
+    pub health_watchers: Vec<GrpcStreamSender>,
+    health: NodeWatchResourcesResponse,
 }
 
 impl DraState {
+    /// Reports the health of device `one`, now and on later streams.
+    pub fn report_health(&mut self, health: i32, message: &str, timeout_seconds: i64) {
+        let id = DeviceIdentifier { pool_name: "pool".to_owned(), device_name: "one".to_owned() };
+        self.health.devices = vec![ReportedDeviceHealth {
+            device: Some(id),
+            health,
+            health_check_timeout_seconds: timeout_seconds,
+            message: message.to_owned(),
+        }];
+        self.health_watchers.retain(|it| it.send(&self.health));
+    }
+
     fn handle(&mut self, method: &str, request: Bytes) -> GrpcResponse {
         let error = if self.fails { "injected failure" } else { "" }.to_owned();
         match method {
@@ -205,20 +223,28 @@ impl DraState {
                     Ok(Empty {})
                 })
             }
+            // Only the older version, so the node has to fall back to it.
+            "/v1alpha1.DRAResourceHealth/NodeWatchResources" => {
+                let (sender, response) = GrpcResponse::streaming();
+                assert!(sender.send(&self.health));
+                self.health_watchers.push(sender);
+                response
+            }
             "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodePrepareResources" => {
                 GrpcResponse::unary(request, |it: ClaimsRequest| {
                     let uid = it.claims[0].uid.clone();
                     self.call_count += 1;
                     self.prepared.push(uid.clone());
-                    let has_cdi = self.has_cdi;
+                    let (has_cdi, serves_all) = (self.has_cdi, self.serves_all_requests);
                     let device = |request: &str| PreparedDevice {
-                        request_names: vec![request.to_owned()],
+                        request_names: Vec::from_iter((!serves_all).then(|| request.to_owned())),
                         cdi_device_ids: match has_cdi {
                             true => vec![format!("{DRIVER}/x={uid}-{request}")],
                             false => Vec::new(),
                         },
                         pool_name: "pool".to_owned(),
                         device_name: request.to_owned(),
+                        share_id: Some(format!("share-{request}")),
                     };
                     let devices = vec![device("one"), device("two")];
                     let response = NodePrepareResourceResponse { devices, error };

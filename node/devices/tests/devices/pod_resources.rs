@@ -93,6 +93,7 @@ fn lists_devices_cpus_and_claims_of_each_container() {
             [&second.driver_name, &second.pool_name, &second.device_name],
             [DRIVER, "pool", "two"]
         );
+        assert_eq!(second.share_id.as_deref(), Some("share-two"));
         assert_eq!(second.cdi_devices[0].name, format!("{DRIVER}/x=u-two"));
 
         let get = async |namespace: &str| {
