@@ -1,50 +1,72 @@
 //! Device taint eviction controller: evicts pods whose DRA devices have NoExecute taints that their ResourceClaims do
 //! not tolerate, or tolerate only for a time.
 //!
-//! Follows Kubernetes' pkg/controller/devicetainteviction, for taints that drivers publish in ResourceSlices. The work
-//! queue's keys are pods. Toleration time counts from the taint's `timeAdded` or, if that is unset, from when the
-//! controller first saw the taint.
-
-use std::time::Duration;
+//! Follows Kubernetes' pkg/controller/devicetainteviction. Taints come from ResourceSlices and from DeviceTaintRules.
+//! The work queue's keys are pods, and rules for their status. Toleration time counts from the taint's `timeAdded` or,
+//! if that is unset, from when the controller first saw the taint.
 
 use kactor_cache::watches::{self, Watches};
-use kactor_cache::{
-    ClusterCache, Object, ObjectChange, Pod, ResourceClaim, ResourceSlice, devices, json,
-};
+use kactor_cache::{ClusterCache, Object, ObjectChange, Pod, ResourceClaim, ResourceSlice, json};
+use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
-use kactor_protocol::{Timestamp, Uid};
-use serde_json::Value;
 
+use self::rule_status::EvictionProgress;
 use crate::controller::{Controller, ReconcileContext};
 use crate::plan::{EventSeverity, ObjectEvent, Plan};
+use crate::resource_claim::has_claims;
 use crate::taint_eviction::evict;
+
+mod rule_status;
+mod taints;
 
 const EVENT_REASON: &str = "DeviceTaintManagerEviction";
 
 pub struct DeviceTaintEviction;
 
+#[derive(Debug, Default)]
+pub struct DeviceTaintState {
+    /// For a pod: when the controller first saw a taint that will evict it.
+    taint_seen_at: Option<Timestamp>,
+    /// For a rule.
+    progress: EvictionProgress,
+}
+
 impl Controller for DeviceTaintEviction {
     const NAME: &'static str = "device-taint-eviction-controller";
-    const WATCHES: Watches =
-        Watches::Only(&[watches::PODS, watches::RESOURCE_CLAIMS, watches::RESOURCE_SLICES]);
-    /// When the controller first saw a taint that will evict the pod.
-    type KeyState = Option<Timestamp>;
+    const WATCHES: Watches = Watches::Only(&[
+        watches::DEVICE_TAINT_RULES,
+        watches::PODS,
+        watches::RESOURCE_CLAIMS,
+        watches::RESOURCE_SLICES,
+    ]);
+    type KeyState = DeviceTaintState;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
-        let mut keys = Vec::new();
+        let (claims, mut keys) = (cache.resource_claims(), Vec::new());
         for state in change.states() {
             match state {
-                Object::Pod(pod) if !pod.spec.device_claims.is_empty() => {
-                    keys.push(pod.meta.key.clone())
+                Object::Pod(pod) if has_claims(pod) => {
+                    keys.push(pod.meta.key.clone());
+                    for claim in claims.referring_to(pod.meta.namespace(), pod.meta.uid.as_str()) {
+                        keys.extend(evicting_rule_keys(claim, cache));
+                    }
                 }
-                Object::ResourceClaim(claim) => keys.extend(reserving_pods(claim, cache)),
-                Object::ResourceSlice(slice)
-                    if slice.devices.iter().any(|it| no_execute_taints(&it.1).next().is_some()) =>
-                {
-                    let claims = cache.resource_claims().iter();
-                    let in_pool = claims
-                        .filter(|it| allocation_results(it).iter().any(|it| is_in_pool(it, slice)));
-                    keys.extend(in_pool.flat_map(|it| reserving_pods(it, cache)));
+                Object::ResourceClaim(claim) => {
+                    keys.extend(pod_keys(claim, cache));
+                    keys.extend(evicting_rule_keys(claim, cache));
+                }
+                Object::ResourceSlice(slice) if has_no_execute_taint(slice) => {
+                    let in_pool = claims.iter().filter(|it| {
+                        it.allocation_results().iter().any(|it| taints::is_in_pool(it, slice))
+                    });
+                    keys.extend(in_pool.flat_map(|it| pod_keys(it, cache)));
+                }
+                Object::DeviceTaintRule(rule) => {
+                    keys.push(rule.meta.key.clone());
+                    if taints::is_no_execute(&rule.taint) {
+                        let selected = claims.iter().filter(|it| taints::selects_claim(rule, it));
+                        keys.extend(selected.flat_map(|it| pod_keys(it, cache)));
+                    }
                 }
                 _ => {}
             }
@@ -54,94 +76,60 @@ impl Controller for DeviceTaintEviction {
         keys
     }
 
-    fn reconcile(&self, ctx: &ReconcileContext<'_>, taint_seen_at: &mut Option<Timestamp>) -> Plan {
-        let mut plan = Plan::new();
-        let pod = ctx.cache.pods().get(ctx.key).filter(|it| it.is_active() && it.node.is_some());
-        let Some(pod) = pod else { return plan };
-        let first_seen = taint_seen_at.unwrap_or(ctx.now);
-        let due = evict_at(pod, ctx.cache, first_seen);
-        match due {
-            None if taint_seen_at.is_some() => plan.record_event(
-                ctx.key,
-                EventSeverity::Normal,
-                EVENT_REASON,
-                "Cancelling deletion",
-            ),
-            None => {}
-            Some(evict_time) if evict_time > ctx.now => plan.requeue_at(evict_time),
-            Some(_) => {
-                let message = "Device Taint manager: deleting due to NoExecute taint";
-                evict(&mut plan, pod, ("DeletionByDeviceTaintManager", message), ctx.now)
-                    .on_success(ObjectEvent::new(
-                        ctx.key,
-                        EventSeverity::Normal,
-                        EVENT_REASON,
-                        "Marking for deletion",
-                    ));
-            }
+    fn reconcile(&self, ctx: &ReconcileContext<'_>, state: &mut DeviceTaintState) -> Plan {
+        if let Some(rule) = ctx.cache.device_taint_rules().get(ctx.key) {
+            return rule_status::reconcile(ctx, rule, &mut state.progress);
         }
-        *taint_seen_at = due.map(|_| first_seen);
-        plan
+        match ctx.cache.pods().get(ctx.key).filter(|it| taints::is_evictable(it)) {
+            Some(pod) => reconcile_pod(ctx, pod, &mut state.taint_seen_at),
+            None => Plan::new(),
+        }
     }
 }
 
-fn reserving_pods<'a>(
-    claim: &'a ResourceClaim,
-    cache: &'a ClusterCache,
-) -> impl Iterator<Item = Key> {
-    let pods =
-        claim.reserved.iter().filter_map(|it| cache.by_uid(&Uid::from(json::text(it, "/uid"))));
-    pods.map(|it| it.key.clone())
+fn reconcile_pod(
+    ctx: &ReconcileContext<'_>,
+    pod: &Pod,
+    taint_seen_at: &mut Option<Timestamp>,
+) -> Plan {
+    let mut plan = Plan::new();
+    let first_seen = taint_seen_at.unwrap_or(ctx.now);
+    let due = taints::evict_at(pod, ctx.cache, first_seen);
+    match due {
+        None if taint_seen_at.is_some() => {
+            plan.record_event(ctx.key, EventSeverity::Normal, EVENT_REASON, "Cancelling deletion")
+        }
+        None => {}
+        Some(evict_time) if evict_time > ctx.now => plan.requeue_at(evict_time),
+        Some(_) => {
+            let message = "Device Taint manager: deleting due to NoExecute taint";
+            let event = ObjectEvent::new(
+                ctx.key,
+                EventSeverity::Normal,
+                EVENT_REASON,
+                "Marking for deletion",
+            );
+            evict(&mut plan, pod, (taints::DISRUPTION_REASON, message), ctx.now).on_success(event);
+        }
+    }
+    *taint_seen_at = due.map(|_| first_seen);
+    plan
 }
 
-/// The claim's allocated devices, each with its request's tolerations.
-fn allocation_results(claim: &ResourceClaim) -> &[Value] {
-    json::list(&claim.allocation, "/devices/results")
+fn has_no_execute_taint(slice: &ResourceSlice) -> bool {
+    slice.devices.iter().flat_map(|it| json::list(&it.1, "/taints")).any(taints::is_no_execute)
 }
 
-fn is_in_pool(result: &Value, slice: &ResourceSlice) -> bool {
-    json::text(result, "/driver") == slice.driver && json::text(result, "/pool") == slice.pool
+fn pod_keys(claim: &ResourceClaim, cache: &ClusterCache) -> Vec<Key> {
+    taints::reserving_pods(claim, cache).map(|it| it.meta.key.clone()).collect()
 }
 
-fn no_execute_taints(device: &Value) -> impl Iterator<Item = &Value> {
-    json::list(device, "/taints").iter().filter(|it| json::text(it, "/effect") == "NoExecute")
-}
-
-/// Looks up an allocated device in the latest generation of its pool.
-fn device_of<'a>(result: &Value, cache: &'a ClusterCache) -> Option<&'a Value> {
-    let pool = cache.resource_slices().referring_to("", json::text(result, "/pool"));
-    let pool: Vec<&ResourceSlice> =
-        pool.map(|it| &**it).filter(|it| is_in_pool(result, it)).collect();
-    let latest_generation = pool.iter().map(|it| it.generation).max()?;
-    let devices =
-        pool.into_iter().filter(|it| it.generation == latest_generation).flat_map(|it| &it.devices);
-    devices.map(|it| &it.1).find(|it| it["name"] == result["device"])
-}
-
-/// When the first toleration of the pod's claims expires; `None` if the pod may stay.
-fn evict_at(pod: &Pod, cache: &ClusterCache, first_seen: Timestamp) -> Option<Timestamp> {
-    let claims = cache.resource_claims().referring_to(pod.meta.namespace(), pod.meta.uid.as_str());
-    let deadlines = claims.flat_map(|it| allocation_results(it)).flat_map(|result| {
-        let taints = device_of(result, cache).into_iter().flat_map(no_execute_taints);
-        taints.filter_map(move |it| {
-            tolerated_until(it, json::list(result, "/tolerations"), first_seen)
-        })
-    });
-    deadlines.min()
-}
-
-/// The shortest matching toleration applies, unless a matching toleration has no time limit.
-fn tolerated_until(
-    taint: &Value,
-    tolerations: &[Value],
-    first_seen: Timestamp,
-) -> Option<Timestamp> {
-    let matching = tolerations.iter().filter(|it| devices::tolerates(it, taint));
-    let seconds: Option<Vec<i64>> =
-        matching.map(|it| json::int(it, "/tolerationSeconds")).collect();
-    let seconds = seconds?.into_iter().min().and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
-    let added = json::time(taint, "/timeAdded").unwrap_or(first_seen);
-    Some(added.plus(Duration::from_secs(seconds)))
+/// The `NoExecute` rules that select a device of the claim.
+fn evicting_rule_keys(claim: &ResourceClaim, cache: &ClusterCache) -> Vec<Key> {
+    let rules = cache.device_taint_rules().iter();
+    let evicting =
+        rules.filter(|it| taints::is_no_execute(&it.taint) && taints::selects_claim(it, claim));
+    evicting.map(|it| it.meta.key.clone()).collect()
 }
 
 // Test clusters use the text format of `kactor_cache::fixture`; `<- subject` marks the object to reconcile.
@@ -215,7 +203,7 @@ pod/p node=n .spec.resourceClaims=[{{"name":"g","resourceClaimName":"c"}}] <- su
     #[test]
     fn taint_changes_requeue_pod_and_cancel_eviction() {
         let mut fixture = fixture::parse(&cluster("", &toleration_for(60)));
-        let mut taint_seen_at = None;
+        let mut state = DeviceTaintState::default();
         for (effect, expected) in
             [("NoExecute", "requeue at 160s"), ("None", "Cancelling deletion")]
         {
@@ -231,8 +219,66 @@ pod/p node=n .spec.resourceClaims=[{{"name":"g","resourceClaimName":"c"}}] <- su
                 observations: &observations,
                 now,
             };
-            let plan = DeviceTaintEviction.reconcile(&ctx, &mut taint_seen_at).to_string();
+            let plan = DeviceTaintEviction.reconcile(&ctx, &mut state).to_string();
             assert!(plan.contains(expected), "{plan}");
+        }
+    }
+
+    fn rule(device: &str, effect: &str) -> String {
+        let taint =
+            format!(r#"{{"key":"hot","effect":"{effect}","timeAdded":"1970-01-01T00:01:40Z"}}"#);
+        format!(r#"taintrule/r .spec={{"deviceSelector":{{"device":"{device}"}},"taint":{taint}}}"#)
+    }
+
+    #[test]
+    fn rule_evicts_even_if_the_device_is_not_published() {
+        for (rule, tolerations, expected) in [
+            (rule("1", "NoExecute"), String::new(), "delete pod/p"),
+            (rule("1", "NoExecute"), toleration_for(60), "requeue at 160s"),
+            (rule("2", "NoExecute"), String::new(), ""),
+            (rule("1", "NoSchedule"), String::new(), ""),
+            (rule("1", "None"), String::new(), ""),
+        ] {
+            let plan =
+                testing::plan(&DeviceTaintEviction, &cluster(&rule, &tolerations), 110).to_string();
+            assert_eq!(plan.lines().last().unwrap_or_default(), expected, "{rule}");
+        }
+    }
+
+    #[test]
+    fn rule_status_explains_its_effect() {
+        let dry_run = "1 published device selected. 1 allocated device selected. 1 pod would be evicted in 1 namespace if";
+        for (device, effect, expected) in [
+            ("1", "NoExecute", "1 pod needs to be evicted in 1 namespace."),
+            ("2", "NoExecute", "NotStarted"),
+            ("1", "NoSchedule", "OtherEffect"),
+            ("1", "None", dry_run),
+        ] {
+            let others = cluster(&slice("s", 1, "1", "None"), "").replace(" <- subject", "");
+            let cluster = format!("{others}\n{} <- subject", rule(device, effect));
+            let plan = testing::plan(&DeviceTaintEviction, &cluster, 110).to_string();
+            assert!(plan.contains(expected), "{plan}");
+        }
+    }
+
+    #[test]
+    fn rule_status_counts_evicted_pods_at_most_every_ten_seconds() {
+        let mut fake = testing::FakeCluster::new(&cluster(&rule("1", "NoExecute"), ""));
+        let (key, observations) = (key_of("taintrule/r"), Observations::default());
+        let mut state = DeviceTaintState::default();
+        for (seconds, expected) in [
+            (110, "PodsPendingEviction"),
+            (111, "requeue at 120s"),
+            (120, "1 pod evicted since starting the controller."),
+        ] {
+            if seconds == 111 {
+                fake.fixture.delete(&key_of("pod/p"));
+            }
+            let (cache, now) = (fake.fixture.cache(), Timestamp::from_seconds(seconds));
+            let ctx = ReconcileContext { cache, key: &key, observations: &observations, now };
+            let plan = DeviceTaintEviction.reconcile(&ctx, &mut state);
+            assert!(plan.to_string().contains(expected), "{plan}");
+            fake.apply(&plan);
         }
     }
 }

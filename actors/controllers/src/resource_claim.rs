@@ -33,7 +33,7 @@ impl Controller for ResourceClaimController {
         let mut keys = Vec::new();
         for state in change.states() {
             match state {
-                Object::Pod(pod) if !pod.spec.device_claims.is_empty() => {
+                Object::Pod(pod) if has_claims(pod) => {
                     keys.push(pod.meta.key.clone());
                     // The pod may no longer need its claims.
                     let (claims, uid) = (cache.resource_claims(), &pod.meta.uid);
@@ -73,6 +73,11 @@ impl Controller for ResourceClaimController {
         }
         plan
     }
+}
+
+/// Whether the pod uses claims, including the one that the scheduler creates for extended resources.
+pub(crate) fn has_claims(pod: &Pod) -> bool {
+    !pod.spec.device_claims.is_empty() || pod.extended_resource_claim_status.is_some()
 }
 
 /// Whether the pod is not running and never will.
@@ -222,6 +227,17 @@ mod tests {
         fake.set_field(&key_of("pod/p"), "/status/phase", "Succeeded".into());
         fake.settle(&ResourceClaimController);
         assert!(fake.field(CLAIMS, "/spec").is_empty());
+    }
+
+    #[test]
+    fn finished_pod_requeues_its_extended_resource_claim() {
+        let mut fake = FakeCluster::new(RESERVED_CLAIM);
+        let change = fake.fixture.apply_line(
+            r#"pod/p node=n .status={"phase":"Succeeded","extendedResourceClaimStatus":{"resourceClaimName":"c"}}"#,
+        );
+        let keys =
+            crate::testing::affected_keys(&ResourceClaimController, &change, fake.fixture.cache());
+        assert!(keys.contains(&key_of("claim/c")), "{keys:?}");
     }
 
     #[test]

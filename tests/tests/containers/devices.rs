@@ -1,5 +1,6 @@
 //! Pods with devices, from a device plugin and from ResourceClaims that a DRA driver prepares.
 
+use kactor_devices::messages::ReportedDeviceHealth;
 use kactor_runtime::env::HostRuntime;
 use kactor_tests::harness::kubectl::newest_kubectl;
 
@@ -9,6 +10,8 @@ use super::{container_cluster, pod_manifest, wait_pod_field, wait_pod_ready};
 #[allow(dead_code, reason = "only the tests of the devices crate use all of this module")]
 mod plugin;
 
+/// The health of the first device of a pod.
+const HEALTH: &str = ".status.containerStatuses[0].allocatedResourcesStatus[0].resources[0].health";
 const ONE_GPU: &str = "resources: {limits: {example.com/gpu: 1}}";
 
 #[test]
@@ -18,7 +21,7 @@ fn pod_holds_plugin_device_until_deleted() {
     let runtime = HostRuntime::start();
     let kubelet_dir = cluster.dir().join("drivers");
     let started = runtime.block_on(plugin::GpuPlugin::start(runtime.env(), &kubelet_dir, "gpu0"));
-    let _plugin = started.unwrap();
+    let plugin = started.unwrap();
     let allocatable = r"jsonpath={.status.allocatable.example\.com/gpu}";
     kubectl.wait_for(&["get", "node", cluster.node(), "-o", allocatable], |it| it == "1");
 
@@ -36,13 +39,18 @@ fn pod_holds_plugin_device_until_deleted() {
     });
     kubectl.ok(&["delete", "pod", "first"]);
     wait_pod_ready(&kubectl, "third");
+    wait_pod_field(&kubectl, "third", HEALTH, |it| it == "Healthy");
+    plugin.mark_unhealthy("gpu0");
+    wait_pod_field(&kubectl, "third", HEALTH, |it| it == "Unhealthy");
 }
 
 const DRA_OBJECTS: &str = r#"
 apiVersion: resource.k8s.io/v1
 kind: DeviceClass
 metadata: {name: dra.example.com}
-spec: {selectors: [{cel: {expression: "device.driver == 'dra.example.com'"}}]}
+spec:
+  extendedResourceName: example.com/fpga
+  selectors: [{cel: {expression: "device.driver == 'dra.example.com'"}}]
 ---
 apiVersion: resource.k8s.io/v1
 kind: ResourceSlice
@@ -81,4 +89,39 @@ fn resource_claim_is_created_allocated_prepared_and_released() {
         "a pod is only removed after its claims are unprepared"
     );
     kubectl.wait_for(&claims, str::is_empty);
+}
+
+const TAINT_RULE: &str = "
+apiVersion: resource.k8s.io/v1
+kind: DeviceTaintRule
+metadata: {name: repair}
+spec: {deviceSelector: {device: d0}, taint: {key: example.com/repair, effect: None}}
+";
+
+#[test]
+fn extended_resource_from_a_driver_reports_health_and_is_evicted_by_a_rule() {
+    let Some(cluster) = container_cluster() else { return };
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+    let runtime = HostRuntime::start();
+    let kubelet_dir = cluster.dir().join("drivers");
+    let driver = runtime.block_on(plugin::start_driver(runtime.env(), &kubelet_dir)).unwrap();
+    driver.lock().serves_all_requests = true;
+    kubectl.set_up(&DRA_OBJECTS.replace("NODE", cluster.node()));
+    let resources = "resources: {limits: {example.com/fpga: 1}}";
+    kubectl.set_up(&pod_manifest("fpga", "exec sleep 100000", resources, ""));
+    wait_pod_ready(&kubectl, "fpga");
+    assert_eq!(driver.lock().prepared.len(), 1);
+
+    wait_pod_field(&kubectl, "fpga", HEALTH, |it| it == "Unknown");
+    driver.lock().report_health(ReportedDeviceHealth::UNHEALTHY, "too hot", 600);
+    wait_pod_field(&kubectl, "fpga", &HEALTH.replace("health", "message"), |it| it == "too hot");
+
+    kubectl.set_up(TAINT_RULE);
+    let message =
+        ["get", "devicetaintrule/repair", "-o", "jsonpath={.status.conditions[*].message}"];
+    kubectl.wait_for(&message, |it| it.contains("1 pod would be evicted in 1 namespace"));
+    kubectl.apply(&TAINT_RULE.replace("None", "NoExecute"));
+    kubectl.wait_for_failure(&["get", "pod", "fpga"], "not found");
+    assert!(driver.lock().prepared.is_empty());
+    kubectl.wait_for(&["get", "resourceclaims", "--no-headers"], str::is_empty);
 }
