@@ -109,7 +109,8 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
     ];
     let mut host = TestCluster::new_stopped(NodeRuntime::None);
     host.set_env("NO_PROXY", "127.0.0.1");
-    host.spawn_with(&[&s3[..], &["--snapshot-schedule=@every 1s", "--s3-retention=1"]].concat());
+    let flags = [&s3[..], &["--snapshot-schedule=@every 1s", "--s3-retention=1"]].concat();
+    host.spawn_with(&flags);
     host.wait_ready();
 
     let mut n_failures = 0;
@@ -136,7 +137,10 @@ fn upload_counts_once_it_is_read_back_and_downloads_survive_temporary_errors() {
         bucket.objects.insert(name.clone(), b"damaged".to_vec());
         Ok(name)
     });
+    host.kill();
     bucket.lock().fault = None;
+    host.spawn_with(&flags);
+    host.wait_ready();
     wait_status(&host, "a verified backup clears the problem", |it| {
         it["snapshots"]["file"].is_string() && !it["wrong"].to_string().contains("snapshot")
     });
