@@ -2,7 +2,8 @@
 //!
 //! When a snapshot is due (`schedule.rs`), `scheduler.rs` writes it to a local directory (`writer.rs`), optionally
 //! encrypted in the `age` file format (`age.rs`), and uploads it to S3 if configured (`s3.rs`). It also deletes old
-//! snapshots, which it selects by file name (`names.rs`), and records the successful run (`last_success.rs`).
+//! snapshots, which it selects by file name (`names.rs`) and by whether they were read back
+//! (`uploads.rs`), and records the successful run (`last_success.rs`).
 
 pub mod age;
 pub mod config;
@@ -13,4 +14,5 @@ mod names;
 pub mod s3;
 pub mod schedule;
 pub mod scheduler;
+mod uploads;
 pub mod writer;

@@ -186,6 +186,11 @@ impl DataDir {
         self.root.join("last-snapshot.json")
     }
 
+    /// The file that records which uploads of scheduled snapshots were read back.
+    pub fn uploads_file(&self) -> PathBuf {
+        self.root.join("s3-uploads.json")
+    }
+
     /// The history of objects, on a control host.
     pub fn history(&self) -> PathBuf {
         self.root.join("history")

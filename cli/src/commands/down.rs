@@ -99,6 +99,7 @@ const OWNED_FILES: &[&str] = &[
     "scratch",
     "scheduled-snapshots",
     "last-snapshot.json",
+    "s3-uploads.json",
     dataplane::DIR_NAME,
     DIR_NAME, // The records of objects that crashed kactor.
     "kubeconfigs.json",

@@ -3,7 +3,7 @@
 //! Each control host saves its own snapshots, so that losing a host loses only its copies. Old snapshots are deleted
 //! only after a new one has been read back from the same directory or S3 bucket.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -23,6 +23,7 @@ use super::last_success::LastSnapshot;
 use super::listing::{FileEntry, list_dir};
 use super::names::SnapshotSeries;
 use super::s3::{S3Client, S3Config};
+use super::uploads::UploadRecord;
 use super::writer::{SnapshotFileWriter, TEMP_SUFFIX};
 use crate::admin_api::status::{HostSummary, SnapshotStatus};
 use crate::data_dir::copies::remove_durably;
@@ -39,8 +40,6 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The store rejects writes when less than 128 MiB is free. A snapshot must not cause that.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// How many unverified uploads are remembered. With write-only credentials, no upload is ever verified.
-const UNVERIFIED_UPLOADS_MAX: usize = 32;
 
 /// Fails if this host's keys are unfit for a snapshot. Such snapshots would displace those that can be restored.
 pub(crate) type KeyCheck = Box<dyn Fn() -> anyhow::Result<()> + Send + Sync>;
@@ -58,8 +57,7 @@ pub(crate) struct SnapshotScheduler {
     /// When this host got the cluster's keys. The first snapshot is due at the next scheduled time after that.
     created_at: Timestamp,
     history: Mutex<SnapshotHistory>,
-    /// The names and hashes of the uploads that have not been read back.
-    unverified_uploads: Mutex<BTreeMap<String, KeyHash>>,
+    uploads: Mutex<UploadRecord>,
 }
 
 #[derive(Clone, Default)]
@@ -98,19 +96,27 @@ impl SnapshotScheduler {
         // An earlier version's snapshot was not read back, so a new one is due.
         let last_success = last_success.filter(|it| it.cluster == cluster && it.sha256.is_some());
         let created_at = modified_at(&data_dir.cluster_name_file()).unwrap_or(env.wall());
+        let series = SnapshotSeries::new(&host.node, cluster);
+        let uploads = UploadRecord::read(data_dir, &series).unwrap_or_else(|error| {
+            tracing::warn!(
+                error = %error_chain(&error),
+                "failed to read the record of uploads; earlier uploads do not count toward retention"
+            );
+            UploadRecord::default()
+        });
         let scheduler = Arc::new(Self {
             env: env.clone(),
             store: store.clone(),
             data_dir: data_dir.clone(),
             cluster: cluster.to_owned(),
-            series: SnapshotSeries::new(&host.node, cluster),
+            series,
             host,
             config: config.clone(),
             dir: config.dir.clone().unwrap_or_else(|| data_dir.scheduled_snapshots()),
             check_keys,
             created_at,
             history: Mutex::new(SnapshotHistory { last_success, ..Default::default() }),
-            unverified_uploads: Mutex::default(),
+            uploads: Mutex::new(uploads),
         });
         env.spawn(Executor::Blocking, scheduler.clone().run());
         scheduler
@@ -286,43 +292,47 @@ impl SnapshotScheduler {
         sha256: KeyHash,
     ) -> anyhow::Result<Option<String>> {
         let client = S3Client::new(&self.env, config)?;
-        self.record_unverified_upload(name, sha256);
+        self.update_uploads(|it| it.record_unverified(name, sha256));
         let unverified = client.upload(name, &self.dir.join(name), sha256).await?;
         if unverified.is_some() {
             return Ok(unverified); // The older objects may be the only intact ones.
         }
-        self.unverified_uploads.lock().remove(name);
-        let prune = async {
-            let mut objects = client.list(self.series.prefix()).await?;
-            // An upload that was never read back must not displace one that was.
-            let earlier = self.unverified_uploads.lock().clone();
-            for (other, hash) in earlier {
-                let is_listed = objects.iter().any(|it| it.name == other);
-                if is_listed && !client.has_content(&other, hash).await {
-                    tracing::warn!(object = %other, "failed to verify an upload; retention ignores it");
-                    objects.retain(|it| it.name != other);
-                } else {
-                    self.unverified_uploads.lock().remove(&other);
-                }
-            }
-            let names = objects.iter().map(|it| it.name.as_str());
-            for expired in self.series.expired(names, name, self.config.s3_retention) {
-                client.delete(expired).await?;
-            }
-            anyhow::Ok(())
-        };
+        self.update_uploads(|it| it.record_verified(name, self.config.s3_retention));
         // Write-only credentials are a sensible protection for backups, so this is not a failure.
-        if let Err(error) = prune.await {
+        if let Err(error) = self.prune_bucket(&client, name).await {
             tracing::warn!(error = %error_chain(&error), "failed to delete old snapshots from S3");
         }
         Ok(None)
     }
 
-    fn record_unverified_upload(&self, name: &str, sha256: KeyHash) {
-        let mut uploads = self.unverified_uploads.lock();
-        uploads.insert(name.to_owned(), sha256);
-        if uploads.len() > UNVERIFIED_UPLOADS_MAX {
-            uploads.pop_first();
+    /// Reads the unverified uploads again, and deletes those that retention no longer keeps.
+    async fn prune_bucket(&self, client: &S3Client, latest: &str) -> anyhow::Result<()> {
+        let retention = self.config.s3_retention;
+        let objects = client.list(self.series.prefix()).await?;
+        let listed: Vec<&str> = objects.iter().map(|it| it.name.as_str()).collect();
+        let existing: BTreeSet<&str> = listed.iter().copied().chain([latest]).collect();
+        self.update_uploads(|record| record.retain(|it| existing.contains(it)));
+        let unverified = self.uploads.lock().unverified();
+        for (name, sha256) in unverified {
+            if client.has_content(&name, sha256).await {
+                self.update_uploads(|it| it.record_verified(&name, retention));
+            } else {
+                tracing::warn!(object = %name, "failed to verify an upload; retention ignores it");
+            }
+        }
+        let expired = self.uploads.lock().expired(&self.series, &listed, (latest, retention));
+        for name in expired {
+            client.delete(name).await?;
+        }
+        Ok(())
+    }
+
+    /// A full data directory must not stop the uploads, and an outdated file only delays deletions.
+    fn update_uploads(&self, change: impl FnOnce(&mut UploadRecord)) {
+        let mut uploads = self.uploads.lock();
+        change(&mut uploads);
+        if let Err(error) = uploads.write(&self.data_dir) {
+            tracing::warn!(error = %error_chain(&error), "failed to save the record of uploads");
         }
     }
 
