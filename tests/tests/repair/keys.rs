@@ -118,3 +118,29 @@ fn keys_from_a_snapshot_do_not_replace_the_copy_of_newer_cas() {
     host.restart();
     assert!(fs::read(&path).unwrap() == newer);
 }
+
+#[test]
+fn snapshot_from_before_a_ca_rotation_is_refused_with_advice_that_works() {
+    let mut host = TestCluster::start(NodeRuntime::None);
+    write(&host, "kept");
+    let file = host.dir().join("saved").display().to_string();
+    follow_advice(&mut host, &format!("kactor snapshot save {file}"));
+    let hosts_file = host.data_dir().join("hosts.json");
+    let saved_ca =
+        || serde_json::from_slice::<Value>(&fs::read(&hosts_file).unwrap()).unwrap()["ca"].clone();
+    let first_ca = saved_ca();
+    run_cluster_command(&host, &["rotate", "ca"]);
+    wait_until("the host has saved the new CA", || {
+        if saved_ca() == first_ca { Err(first_ca.to_string()) } else { Ok(()) }
+    });
+    follow_advice(&mut host, "kactor down");
+    remove_copies(&host);
+    fs::remove_dir_all(host.data_dir().join("pki")).unwrap();
+    let refused = host.kactor(&["recover", "--keys-from", &file, "--yes"]);
+    assert!(refused.stderr.contains("before the last CA rotation"), "{}", refused.combined());
+    assert!(!refused.is_ok() && !host.data_dir().join("pki").exists());
+    let restore = suggested_command(&refused.stderr, "kactor snapshot restore");
+    follow_advice(&mut host, &restore.replace("FILE", &file));
+    host.restart();
+    assert!(is_stored(&host, "kept"));
+}
