@@ -37,6 +37,11 @@ impl CaFile {
         stored_file::read(path, advice)
     }
 
+    /// Parses the file's content; `None` if it is damaged.
+    pub fn decode(content: &[u8]) -> Option<Self> {
+        stored_file::decode(content)
+    }
+
     /// Returns the intact copy of a control host's file, if it belongs to `cluster`.
     pub fn read_copy(dir: &DataDir, cluster: &str) -> Option<Self> {
         let content = Copies::lock(dir).read(ProtectedFile::RotatedCas, Some(cluster))?;

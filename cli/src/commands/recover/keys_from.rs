@@ -5,14 +5,15 @@ use std::process::ExitCode;
 
 use anyhow::ensure;
 use kactor_host::data_dir::DataDir;
-use kactor_host::data_dir::ca_file::CaFile;
+use kactor_host::data_dir::ca_file::{CA_FILE, CaFile};
 use kactor_host::data_dir::copies::ProtectedFile;
 use kactor_host::data_dir::host_identity::HostIdentity;
 use kactor_host::data_dir::store_swap::{create_private_dir, unused_backup_dir};
 use kactor_host::data_dir::stored_file::write_private;
 use kactor_host::replica::snapshot::check_keys;
-use kactor_pki::private_key_hash;
+use kactor_pki::{is_signed_by, key_hash, private_key_hash};
 use kactor_replica::data_dir::read_identity;
+use kactor_replica::snapshot_file::KeyFile;
 use kactor_runtime::env::Env;
 
 use crate::commands::snapshot::source::read_local;
@@ -36,15 +37,22 @@ pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result
     let registered_key = identity.as_ref().and_then(HostIdentity::registered_key);
     let first_key = header.keys.iter().find(|it| it.name == "ca.key");
     let first_key = first_key.map(|it| it.content.clone()).unwrap_or_default();
+    let own = CaFile::read(&CaFile::control_path(dir)).ok().flatten();
+    let copy = CaFile::read_copy(dir, &header.cluster);
+    let has_rotated_cas = own.iter().chain(&copy).any(|it| !it.is_foreign_to(&first_key));
+    // `hosts.json` starts with the current CA, unless it is damaged.
+    let current_ca = identity.as_ref().map(|it| it.ca.as_str()).filter(|it| is_signed_by(it, it));
+    ensure!(
+        has_rotated_cas || current_ca.is_none_or(|it| has_ca_key(&header.keys, it)),
+        "the snapshot was saved before the last CA rotation, so it lacks the key of the current CA; nothing was \
+         changed. Use a later snapshot, or copy the files in `pki` from another control host. If you have neither, \
+         run `kactor snapshot restore FILE --force`, which loses the later writes"
+    );
     let is_wanted = |file: ProtectedFile, content: &[u8]| match file {
         ProtectedFile::HostKey => private_key_hash(&String::from_utf8_lossy(content))
             .is_some_and(|it| registered_key == Some(it)),
         // An intact file or copy may have newer CAs than the snapshot.
-        ProtectedFile::RotatedCas => {
-            let own = CaFile::read(&file.path(dir)).ok().flatten();
-            let copy = CaFile::read_copy(dir, &header.cluster);
-            own.iter().chain(&copy).all(|it| it.is_foreign_to(&first_key))
-        }
+        ProtectedFile::RotatedCas => !has_rotated_cas,
         _ => true,
     };
     let files = ProtectedFile::CLUSTER_KEYS
@@ -85,4 +93,12 @@ pub fn run(dir: &DataDir, snapshot: &Path, args: &RecoverArgs) -> anyhow::Result
     println!("the replaced files were saved in {}", backup.display());
     println!("start it with: kactor up --data-dir {}", dir.root().display());
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether a snapshot's key files include the private key of the first certificate in `ca`.
+fn has_ca_key(files: &[KeyFile], ca: &str) -> bool {
+    let content = |name: &str| files.iter().find(|it| it.name == name).map(|it| &it.content[..]);
+    let mut keys = content(CA_FILE).and_then(CaFile::decode).unwrap_or_default().keys;
+    keys.extend(content("ca.key").map(|it| String::from_utf8_lossy(it).into_owned()));
+    keys.iter().any(|it| private_key_hash(it) == key_hash(ca))
 }
