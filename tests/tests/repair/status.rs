@@ -3,6 +3,25 @@
 use super::*;
 
 #[test]
+fn wait_returns_only_once_the_node_has_started() {
+    for _ in 0..3 {
+        let mut host = TestCluster::new_stopped(NodeRuntime::Hollow);
+        host.spawn();
+        let waited = host.kactor(&["status", "--wait", "--timeout", "60"]);
+        assert!(waited.is_ok() && !waited.stdout.contains("NotReady"), "{}", waited.combined());
+        // The kubeconfig is written independently, so it may not exist yet.
+        host.wait_ready();
+        let node =
+            send(&host, &RestRequest::get(&format!("/api/v1/nodes/{}", host.node()))).unwrap();
+        let conditions = node["status"]["conditions"].as_array().unwrap();
+        assert!(
+            conditions.iter().any(|it| it["type"] == "Ready" && it["status"] == "True"),
+            "{node}"
+        );
+    }
+}
+
+#[test]
 fn reports_unreachable_worker_with_its_pods_and_removes_it() {
     // The control host needs its own node, because no pod is evicted while all nodes are unreachable.
     let mut a = TestCluster::start(NodeRuntime::Hollow);
