@@ -30,19 +30,10 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let report = block_on(async {
-        if args.wait {
-            wait_until_ready(&args.connect, args.timeout).await?;
+        match args.wait {
+            true => wait_until_ready(&args.connect, args.timeout).await,
+            false => fetch_report(&args.connect).await,
         }
-        let client = args.connect.client()?;
-        let mut report = StatusReport::new(client.get(STATUS_PATH).await?.json()?, client.pid)?;
-        if let Some((leader, address)) = remote_leader(&report.status) {
-            let client = client.with_address(address).with_timeout(LEADER_TIMEOUT);
-            // If the leader is unreachable, show only this host's own status.
-            if let Ok(leader_status) = client.status().await {
-                report.merge_leader_status(&leader, &leader_status);
-            }
-        }
-        Ok(report)
     })?;
     match args.connect.output {
         OutputFormat::Json => print::json(&report.to_json()),
@@ -50,6 +41,19 @@ pub fn run(args: &StatusArgs) -> anyhow::Result<ExitCode> {
     }
     let is_healthy = report.status.is_serving && (!args.strict || report.status.summary.is_none());
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+async fn fetch_report(connect: &ConnectArgs) -> anyhow::Result<StatusReport> {
+    let client = connect.client()?;
+    let mut report = StatusReport::new(client.get(STATUS_PATH).await?.json()?, client.pid)?;
+    if let Some((leader, address)) = remote_leader(&report.status) {
+        let client = client.with_address(address).with_timeout(LEADER_TIMEOUT);
+        // If the leader is unreachable, show only this host's own status.
+        if let Ok(leader_status) = client.status().await {
+            report.merge_leader_status(&leader, &leader_status);
+        }
+    }
+    Ok(report)
 }
 
 /// This host's status, with the values that the command adds to it.
@@ -127,8 +131,8 @@ fn remote_leader(status: &HostStatus) -> Option<(String, SocketAddr)> {
     Some((leader.name.clone(), leader.address.parse().ok()?))
 }
 
-/// Waits until `/readyz` returns 200.
-async fn wait_until_ready(connect: &ConnectArgs, seconds: u64) -> anyhow::Result<()> {
+/// Waits until `/readyz` returns 200 and the node has started, and returns the report that showed this.
+async fn wait_until_ready(connect: &ConnectArgs, seconds: u64) -> anyhow::Result<StatusReport> {
     let target = match connect.remote.is_remote() {
         true => "the cluster".to_owned(),
         false => {
@@ -140,7 +144,13 @@ async fn wait_until_ready(connect: &ConnectArgs, seconds: u64) -> anyhow::Result
     let mut progress = Progress::new(&env);
     loop {
         let last_error = match is_ready(connect).await {
-            Ok(true) => return Ok(()),
+            Ok(true) => {
+                let report = fetch_report(connect).await?;
+                if !report.status.expects_node_start() {
+                    return Ok(report);
+                }
+                "the node is starting".to_owned()
+            }
             Ok(false) => "it is not ready yet".to_owned(),
             Err(error) => error_chain(&error),
         };

@@ -140,7 +140,7 @@ impl AgentActor {
             network,
             machine_info,
             node_state: NodeState {
-                not_ready_reason: Some("the pod network is not set up yet".to_owned()),
+                not_ready_reason: Some(crate::node::node_object::STARTING_MESSAGE.to_owned()),
                 n_reserved_cpus,
                 options,
                 ..NodeState::default()

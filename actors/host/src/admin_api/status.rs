@@ -5,12 +5,16 @@
 
 use std::fmt;
 
+use kactor_agent::node_object::STARTING_MESSAGE;
 use kactor_replica::StoreReport;
 use kactor_transport::ConnectionsReport;
 use serde::{Deserialize, Serialize};
 
 use super::problems::{Problem, ProblemKind};
 use super::settings::Setting;
+
+/// A node that has not started this long after its host is stuck, for example because no pod CIDR is left.
+const NODE_START_SECONDS_MAX: u64 = 15;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,6 +23,9 @@ pub struct HostStatus {
     /// Whether the host is ready.
     #[serde(rename = "serves")]
     pub is_serving: bool,
+    /// Whether this host has a node that has not finished starting.
+    #[serde(rename = "node_starting", skip_serializing_if = "std::ops::Not::not")]
+    pub is_node_starting: bool,
     /// All problems on one line.
     #[serde(rename = "wrong")]
     pub summary: Option<String>,
@@ -39,6 +46,14 @@ impl HostStatus {
     pub fn listed_problems(&self) -> Vec<Problem> {
         let from_summary = |it: &String| Problem { kind: ProblemKind::Hosts, message: it.clone() };
         self.problems.clone().unwrap_or_else(|| self.summary.iter().map(from_summary).collect())
+    }
+
+    /// Whether a node is expected to become Ready in a moment. The problems come from a cache or from the leader, so
+    /// they may still name a node that has started.
+    pub fn expects_node_start(&self) -> bool {
+        let is_listed =
+            self.problems.iter().flatten().any(|it| it.message.ends_with(STARTING_MESSAGE));
+        self.uptime_seconds < NODE_START_SECONDS_MAX && (self.is_node_starting || is_listed)
     }
 
     /// Returns `None` for a worker.
@@ -259,5 +274,24 @@ mod tests {
         let newer: HostStatus = parse(&newer).unwrap();
         assert_eq!(newer.hosts()[0].role.to_string(), "witness");
         assert_eq!(json!(newer.listed_problems()), problems);
+    }
+
+    #[test]
+    fn node_start_is_expected_only_shortly_after_the_hosts() {
+        for (uptime_seconds, is_node_starting, reason, expected) in [
+            (0, true, None, true),
+            (0, false, Some(STARTING_MESSAGE), true),
+            (0, false, Some("no CNI configuration"), false),
+            (0, false, None, false),
+            (NODE_START_SECONDS_MAX, true, Some(STARTING_MESSAGE), false),
+        ] {
+            let problems = reason.map(|it| {
+                let message = format!("node n1 is NotReady: {it}");
+                vec![Problem { kind: ProblemKind::NodeCondition, message }]
+            });
+            let status =
+                HostStatus { uptime_seconds, is_node_starting, problems, ..Default::default() };
+            assert_eq!(status.expects_node_start(), expected, "{status:?}");
+        }
     }
 }

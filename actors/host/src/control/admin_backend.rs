@@ -14,6 +14,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::HostId;
 use kactor_protocol::ids::ReplicaId;
 use kactor_protocol::inspection::{InspectionQuery, InspectionReply};
+use kactor_protocol::store::Key;
 use kactor_protocol::time::Deadline;
 use kactor_protocol::upgrade::UpgradeRequest;
 use kactor_runtime::ActorSystem;
@@ -79,6 +80,16 @@ pub(super) struct ControlAdminBackend {
     pub files: FileMonitor,
     pub key_proof: Arc<KeyProof>,
     pub undecryptable: Mutex<UndecryptableSecrets>,
+}
+
+impl ControlAdminBackend {
+    fn is_node_starting(&self) -> bool {
+        let key = Key::new("", "nodes", "", &self.config.node).ok();
+        let stored = key.and_then(|it| self.store.get(&it));
+        let node = stored.and_then(|it| serde_json::from_slice::<Value>(&it.value.body).ok());
+        self.container_runtime.is_some()
+            && node.as_ref().is_none_or(crate::node::startup::is_node_starting)
+    }
 }
 
 impl AdminBackend for ControlAdminBackend {
@@ -235,6 +246,7 @@ impl AdminBackend for ControlAdminBackend {
             json!(HostStatus {
                 host: self.config.clone(),
                 is_serving,
+                is_node_starting: self.is_node_starting(),
                 summary: problems.summary(),
                 problems: Some(problems.into_vec()),
                 links: self.connections.report(),

@@ -285,6 +285,15 @@ pub fn is_node_ready(node: &[u8]) -> bool {
     conditions.into_iter().any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
+/// Whether the Node of a running host has no result of its start yet: it is missing, has not reported since it was
+/// unreachable, or waits for its pod CIDR. Any other reason to be NotReady needs an administrator.
+pub(crate) fn is_node_starting(node: &Value) -> bool {
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|it| it["type"] == "Ready").is_none_or(|it| {
+        it["status"] == "Unknown" || it["message"] == kactor_agent::node_object::STARTING_MESSAGE
+    })
+}
+
 fn node_config(context: &NodeStartContext<'_>, machine_info: &MachineInfo) -> NodeConfig {
     let config = context.config;
     let pod_logs = match context.kind {

@@ -167,6 +167,7 @@ impl WorkerAdminHandler {
         HostStatus {
             host: self.config.clone(),
             is_serving: node.is_ok(),
+            is_node_starting: node.as_ref().is_ok_and(startup::is_node_starting),
             summary: problems.summary(),
             problems: Some(problems.into_vec()),
             links: self.connections.report(),

@@ -21,6 +21,9 @@ use kactor_protocol::time::Timestamp;
 
 use super::node_options::{NodeOptions, NodeTaint};
 
+/// The message of the condition `Ready` until the node has its pod CIDR.
+pub const STARTING_MESSAGE: &str = "the pod network is not set up yet";
+
 /// Host information read at startup. Only the addresses can change at run time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MachineInfo {
