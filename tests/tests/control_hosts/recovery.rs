@@ -53,19 +53,69 @@ fn wait_healthy(hosts: &[&TestCluster], n_voters: usize) {
     assert!(clusters.iter().all(|it| *it == clusters[0]), "{clusters:?}");
 }
 
+#[track_caller]
+fn wait_reported(host: &TestCluster, texts: &[&str]) -> String {
+    wait_until("the restored host reports the others", || {
+        let problem = status(host)?["wrong"].to_string();
+        if texts.iter().all(|it| problem.contains(it)) { Ok(problem) } else { Err(problem) }
+    })
+}
+
+/// A report takes ten seconds, so all cases share one wait.
 #[test]
-fn restored_host_reports_a_host_that_is_newer_than_the_snapshot() {
+fn restored_host_reports_the_hosts_of_the_old_cluster() {
+    let join_ready = |control: &TestCluster, name: &str, role: &str| {
+        let mut host = join(name, &create_join_args(control, &["--role", role]));
+        host.wait_ready();
+        host
+    };
     let mut first = TestCluster::start(NodeRuntime::None);
+    let [mut same_key, mut new_key] = ["same-key", "new-key"].map(|name| {
+        let mut host = TestCluster::new_stopped(NodeRuntime::Hollow).with_node_name(name);
+        let join_args = create_join_args(&first, &["--role", "worker"]);
+        host.spawn_with(&join_args.iter().map(String::as_str).collect::<Vec<_>>());
+        host.wait_ready();
+        host
+    });
     let file = save(&first);
-    let mut later = join("host-b", &create_join_args(&first, &[]));
-    later.wait_ready();
+    for host in [&mut same_key, &mut new_key] {
+        host.kill();
+        run_cluster_command(&first, &["leave", "--host", host.node(), "--yes"]);
+    }
+    drop(new_key);
+    assert!(same_key.kactor(&["recover", "--join-again", "--yes"]).is_ok());
+    let join_args = create_join_args(&first, &["--role", "control"]);
+    same_key.spawn_with(&join_args.iter().map(String::as_str).collect::<Vec<_>>());
+    same_key.wait_ready();
+    let _new_key = join_ready(&first, "new-key", "control");
+    wait_for_voters(&first, 3);
+    let _later = join_ready(&first, "later", "control");
     first.kill();
     restore(&first, &file);
-    first.spawn();
-    wait_until("the restored host names the later one", || {
-        let problem = status(&first)?["wrong"].to_string();
-        if problem.contains("host host-b keeps connecting") { Ok(()) } else { Err(problem) }
-    });
+
+    // Unlike the hosts above, this one is removed on purpose. It never learns of that and keeps connecting.
+    first.restart();
+    let mut removed = join_ready(&first, "removed", "control");
+    removed.kill();
+    run_cluster_command(&first, &["leave", "--host", "removed", "--yes"]);
+    removed.spawn();
+
+    // A host of another cluster, as one with a rotated CA is, cannot complete a handshake.
+    let mut stranger = TestCluster::start(NodeRuntime::None);
+    let mut untrusted = join_ready(&stranger, "untrusted", "control");
+    untrusted.kill();
+    stranger.kill();
+    untrusted.spawn_with(&["--peer", &format!("127.0.0.1:{}", first.port())]);
+
+    let untrusted_address = format!(":{} keep failing", untrusted.port());
+    let expected = [
+        "host later keeps connecting but is not a member",
+        "host new-key keeps connecting with another key",
+        "host same-key is a worker in this cluster",
+        untrusted_address.as_str(),
+    ];
+    let problem = wait_reported(&first, &expected);
+    assert!(!problem.contains("host removed"), "{problem}");
 }
 
 /// The other two hosts form a quorum when they start, but they still rejoin the restored host's cluster.
