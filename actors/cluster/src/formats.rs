@@ -17,6 +17,7 @@ use crate::join::{
     ControlCredentials, FORMAT_MAX, JoinPreview, JoinReply, JoinRequest, KubeletCredentials,
     UNPARSABLE_REQUEST_PREFIX,
 };
+use crate::old_cluster::RemovedHosts;
 use crate::origin::{ClusterOrigin, OriginKind};
 use crate::records::{MinHostLevel, NextReplica};
 use crate::token::{TokenRecord, TokenRole};
@@ -56,6 +57,8 @@ fn records_match_golden_files() {
         is_pending: false,
     };
     check(include_str!("formats/host.1.json"), &record);
+    let removed = RemovedHosts { cluster: CLUSTER.to_owned(), keys: vec![record.key_hash] };
+    check(include_str!("formats/removed-hosts.1.json"), &removed);
     let token = TokenRecord {
         secret_hash: hash("5c84010376c7deadf66cb7db8fda890449f5306c554efd4cce35ca6ba8711347"),
         role: TokenRole::Control,

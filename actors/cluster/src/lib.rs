@@ -12,6 +12,7 @@ pub mod join;
 pub mod join_policy;
 pub mod membership_actor;
 pub mod membership_policy;
+pub mod old_cluster;
 pub mod origin;
 pub mod records;
 pub mod rejoin;

@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::host::{FIRST_REPLICA, GROUP, HostRecord, HostRole, Hosts, KeyHash};
 use crate::hosts_actor::HostInfo;
 use crate::join_policy::{JoinGrant, JoinRejection, JoinState, JoiningHost, decide_join};
+use crate::old_cluster::{PromotedWorkers, RemovedHosts};
 use crate::origin::ClusterOrigin;
 use crate::split_brain::SplitBrain;
 use crate::token::{TTL_MAX, Token, TokenRecord, TokenRole, USES_MAX};
@@ -97,6 +98,7 @@ pub struct ClusterRecords {
     /// Updated incrementally, because it has many readers and there may be thousands of hosts.
     cache: Arc<Mutex<HostCache>>,
     split_brain: SplitBrain,
+    promoted_workers: PromotedWorkers,
 }
 
 /// Cached host records.
@@ -111,7 +113,13 @@ impl ClusterRecords {
         let mirror = MirrorWatch::new(&HostRecord::prefix());
         let cache = HostCache { mirror, hosts: Arc::default(), unreadable: Arc::default() };
         let cache = Arc::new(Mutex::new(cache));
-        Self { store, cluster, cache, split_brain: SplitBrain::default() }
+        Self {
+            store,
+            cluster,
+            cache,
+            split_brain: SplitBrain::default(),
+            promoted_workers: PromotedWorkers::default(),
+        }
     }
 
     /// Connects the flag that makes the store reject writes during a split brain.
@@ -122,6 +130,10 @@ impl ClusterRecords {
     /// Whether another cluster has the same keys and claims the same hosts.
     pub fn split_brain(&self) -> &SplitBrain {
         &self.split_brain
+    }
+
+    pub fn promoted_workers(&self) -> &PromotedWorkers {
+        &self.promoted_workers
     }
 
     pub fn cluster(&self) -> &str {
@@ -455,7 +467,39 @@ impl ClusterRecords {
             );
             return Err(RecordError::Invalid { message });
         }
+        // This only keeps `kactor status` from reporting the host, so it must not prevent the removal.
+        if let Err(error) = self.record_removal(host, deadline).await {
+            tracing::warn!(%host, %error, "failed to record the removal of a host");
+        }
         self.update_host(host, |it| it.leaving = true, None, deadline).await.map(drop)
+    }
+
+    /// Remembers a member of a restored or recovered cluster, unless it may still run the cluster from before.
+    async fn record_removal(&self, host: &HostId, deadline: Deadline) -> Result<(), RecordError> {
+        let Some(record) = self.find_host(host)? else { return Ok(()) };
+        let is_promoted = self.promoted_workers.list(self.store.env().monotonic()).contains(host);
+        if self.origin()?.is_none() || record.is_former(&self.cluster) || is_promoted {
+            return Ok(());
+        }
+        let key = RemovedHosts::key()?;
+        for _ in 0..ATTEMPTS_MAX {
+            let existing = self.find::<RemovedHosts>(&key)?;
+            let stored = existing.as_ref().map(|it| it.record.clone());
+            let mut removed = RemovedHosts::of_cluster(stored, &self.cluster);
+            removed.add(record.key_hash);
+            let write = self.put(key.clone(), existing.as_ref(), &removed);
+            if self.try_commit(Vec::new(), vec![write], deadline).await?.is_some() {
+                return Ok(());
+            }
+            self.store.read_index(deadline).await?;
+        }
+        Err(RecordError::Contended)
+    }
+
+    /// Returns the keys of the last members that were removed since the cluster was restored or recovered.
+    pub fn removed_keys(&self) -> Result<Vec<KeyHash>, RecordError> {
+        let stored = self.find::<RemovedHosts>(&RemovedHosts::key()?)?.map(|it| it.record);
+        Ok(RemovedHosts::of_cluster(stored, &self.cluster).keys)
     }
 
     /// Deletes the record of a host that left. `epoch` is the leader's fencing token.

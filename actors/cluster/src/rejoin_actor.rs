@@ -305,6 +305,9 @@ async fn handle_rejoin(
     // A host without a quorum must not admit others into its cluster.
     records.store().read_index(deadline).await.map_err(unavailable)?;
     let record = records.find_host(&from).map_err(unavailable)?;
+    if record.as_ref().is_some_and(|it| !it.is_control()) {
+        records.promoted_workers().record_request(&from, records.store().env().monotonic());
+    }
     check_rejoin(&request, &from, responder_state(records, record.as_ref())?)?;
     let info = (request.address, request.version, request.feature_level, request.started_at);
     assign_replica(records, hooks, (&from, info), deadline).await.map(RejoinReply::Join)

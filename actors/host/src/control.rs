@@ -45,6 +45,7 @@ mod key_proof;
 mod key_rotation;
 mod manifest_sync;
 mod membership;
+mod old_cluster;
 mod post_bootstrap;
 mod quorum;
 mod role_label;

@@ -80,6 +80,15 @@ pub enum TransportStartError {
     Stopped,
 }
 
+/// A host that has a valid certificate but may not connect.
+#[derive(Debug, Clone)]
+pub struct RejectedHost {
+    pub host: HostId,
+    pub key_hash: [u8; 32],
+    /// Whether the directory has this name with another key. Otherwise it lacks the name.
+    pub is_name_taken: bool,
+}
+
 /// This host's peer connections, which implement its actor system's transport.
 pub struct HostTransport {
     host: HostId,
@@ -192,12 +201,23 @@ impl HostTransport {
         self.connections.status().into_iter().filter(|it| hosts.contains_key(&it.host)).collect()
     }
 
-    /// Returns the hosts that have a valid certificate and keep connecting, but are not in the directory.
-    pub fn unknown_hosts(&self) -> Vec<HostId> {
-        let mut rejected = self.connections.rejected_hosts();
+    /// Returns the hosts that have a valid certificate and keep connecting, but that the directory does not admit.
+    pub fn rejected_hosts(&self) -> Vec<RejectedHost> {
         let hosts = self.dispatcher.directory.hosts();
-        rejected.retain(|it| !hosts.contains_key(it));
-        rejected
+        let still_rejected = |(host, key_hash): (HostId, [u8; 32])| {
+            let is_name_taken = match hosts.get(&host) {
+                None => false,
+                Some(it) if it.entry.key_hash.is_some_and(|bound| bound != key_hash) => true,
+                Some(_) => return None,
+            };
+            Some(RejectedHost { host, key_hash, is_name_taken })
+        };
+        self.connections.rejected_hosts().into_iter().filter_map(still_rejected).collect()
+    }
+
+    /// Returns the addresses whose handshakes keep failing because of a certificate. Anybody can cause that.
+    pub fn untrusted_addresses(&self) -> Vec<SocketAddr> {
+        self.connections.untrusted_addresses()
     }
 
     /// Subscribes to the set of connected hosts.

@@ -22,7 +22,9 @@ pub use certificates_actor::{
 };
 pub use connections_actor::{CONNECTIONS, ConnectionsActor};
 pub use directory::{HostDirectory, HostEntry};
-pub use host_transport::{HostTransport, HostTransportConfig, PemCredentials, TransportStartError};
+pub use host_transport::{
+    HostTransport, HostTransportConfig, PemCredentials, RejectedHost, TransportStartError,
+};
 pub use kactor_protocol::message::Priority;
 pub use kactor_quic::PeerConnectionStatus;
 pub use peer_discovery_actor::{PEER_DISCOVERY, PeerDiscoveryActor};

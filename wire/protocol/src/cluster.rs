@@ -111,7 +111,7 @@ pub struct RejoinAssignment {
 pub enum RejoinError {
     #[error(
         "the remote cluster was restored or recovered and does not know this host; run `kactor down \
-             --purge` here, then join with a token"
+             && kactor recover --join-again` here, then join with a token"
     )]
     Unknown,
     #[error(

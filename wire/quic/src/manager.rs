@@ -92,7 +92,9 @@ struct Inner {
     runtime: Arc<dyn Runtime>,
     client_configs: Mutex<[quinn::ClientConfig; 2]>,
     peers: Mutex<BTreeMap<HostId, PeerState>>,
-    rejections: RejectionTracker,
+    /// With the hash of the key that each host presented.
+    rejections: RejectionTracker<HostId, [u8; 32]>,
+    failed_handshakes: RejectionTracker<SocketAddr, ()>,
     host_processes: HostNameOwners,
 }
 
@@ -120,7 +122,8 @@ impl ConnectionManager {
             runtime,
             client_configs: Mutex::new(clients),
             peers: Mutex::default(),
-            rejections: RejectionTracker::default(),
+            rejections: RejectionTracker::new(),
+            failed_handshakes: RejectionTracker::new(),
             host_processes: HostNameOwners::default(),
         };
         let manager = Self(Arc::new(inner));
@@ -245,11 +248,6 @@ impl ConnectionManager {
                 channel.connection.close(CLOSE_REJECTED, reason.to_string().as_bytes());
             }
         }
-    }
-
-    /// Returns the hosts that keep connecting although they are rejected.
-    pub fn rejected_hosts(&self) -> Vec<HostId> {
-        self.0.rejections.persistent(self.0.runtime.now())
     }
 
     fn live_channels(&self) -> Vec<Arc<SendChannel>> {

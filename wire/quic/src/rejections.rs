@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use kactor_protocol::HostId;
 use parking_lot::Mutex;
+use quinn::{ConnectionError, TransportErrorCode};
+use rustls::AlertDescription as Alert;
 
 /// Rejections that last this long cannot be due to a host that is still joining.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -15,9 +17,11 @@ const ENTRY_TTL: Duration = Duration::from_secs(60);
 const HOSTS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy)]
-struct RejectionTimes {
+struct Rejections<V> {
     first: Instant,
     last: Instant,
+    /// What is known about the peer from its last attempt.
+    detail: V,
 }
 
 /// The reason why a peer may not connect. The message is sent to the peer.
@@ -28,42 +32,65 @@ pub enum AdmitError {
     #[error(
         "host {host} is not a member of the cluster: it left, or it joined after the state that the cluster was \
          restored or rolled back to; if its data is needed, first run `kactor snapshot save` on it. Run `kactor down \
-         --purge` on it, then join with a token"
+         && kactor recover --join-again` on it and join with a token, or delete its data with `kactor down --purge`"
     )]
     NotAMember { host: HostId },
     #[error("the name {host} is bound to another host's key")]
     WrongKey { host: HostId },
 }
 
-#[derive(Default)]
-pub(crate) struct RejectionTracker(Mutex<BTreeMap<HostId, RejectionTimes>>);
+/// Peers are identified by their name or, if their handshake failed, by their address.
+pub(crate) struct RejectionTracker<K, V>(Mutex<BTreeMap<K, Rejections<V>>>);
 
-impl RejectionTracker {
-    /// Records a rejection and returns whether this host has been rejected for longer than the grace period.
-    pub fn record(&self, host: &HostId, now: Instant) -> bool {
-        let mut hosts = self.0.lock();
-        hosts.retain(|_, it| now.saturating_duration_since(it.last) < ENTRY_TTL);
-        if hosts.len() >= HOSTS_MAX && !hosts.contains_key(host) {
-            return true; // Too many hosts for all of them to be joining.
-        }
-        let times = hosts.entry(host.clone()).or_insert(RejectionTimes { first: now, last: now });
-        times.last = now;
-        now.saturating_duration_since(times.first) >= GRACE_PERIOD
+impl<K: Ord + Clone, V: Copy> RejectionTracker<K, V> {
+    pub fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Returns the hosts that have been rejected for longer than the grace period and are still trying.
-    pub fn persistent(&self, now: Instant) -> Vec<HostId> {
-        let is_persistent = |it: &RejectionTimes| {
+    /// Records a rejection and returns whether this peer has been rejected for longer than the grace period.
+    pub fn record(&self, peer: &K, detail: V, now: Instant) -> bool {
+        let mut peers = self.0.lock();
+        peers.retain(|_, it| now.saturating_duration_since(it.last) < ENTRY_TTL);
+        if peers.len() >= HOSTS_MAX && !peers.contains_key(peer) {
+            return true; // Too many hosts for all of them to be joining.
+        }
+        let entry =
+            peers.entry(peer.clone()).or_insert(Rejections { first: now, last: now, detail });
+        (entry.last, entry.detail) = (now, detail);
+        now.saturating_duration_since(entry.first) >= GRACE_PERIOD
+    }
+
+    /// Returns the peers that have been rejected for longer than the grace period and are still trying.
+    pub fn persistent(&self, now: Instant) -> Vec<(K, V)> {
+        let is_persistent = |it: &Rejections<V>| {
             it.last.saturating_duration_since(it.first) >= GRACE_PERIOD
                 && now.saturating_duration_since(it.last) < ENTRY_TTL
         };
-        self.0.lock().iter().filter(|it| is_persistent(it.1)).map(|it| it.0.clone()).collect()
+        let peers = self.0.lock();
+        peers
+            .iter()
+            .filter(|it| is_persistent(it.1))
+            .map(|it| (it.0.clone(), it.1.detail))
+            .collect()
     }
 
-    /// Removes a host that was admitted.
-    pub fn remove(&self, host: &HostId) {
-        self.0.lock().remove(host);
+    /// Removes a peer that was admitted.
+    pub fn remove(&self, peer: &K) {
+        self.0.lock().remove(peer);
     }
+}
+
+/// Whether a handshake failed because one side does not accept the other's certificate.
+pub(crate) fn is_certificate_error(error: &ConnectionError) -> bool {
+    let code = match error {
+        ConnectionError::TransportError(local) => local.code,
+        ConnectionError::ConnectionClosed(remote) => remote.error_code,
+        _ => return false,
+    };
+    // An unknown CA with the subject of a trusted one shows as a bad signature (`DecryptError`).
+    [Alert::UnknownCA, Alert::BadCertificate, Alert::DecryptError, Alert::CertificateUnknown]
+        .into_iter()
+        .any(|it| code == TransportErrorCode::crypto(u8::from(it)))
 }
 
 #[cfg(test)]
@@ -73,9 +100,10 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "the test needs a base instant")]
     fn reports_persistent_rejections_and_resets_on_admission() {
-        let (tracker, start) = (RejectionTracker::default(), Instant::now());
+        let (tracker, start) = (RejectionTracker::new(), Instant::now());
         let host = HostId::new("a").unwrap();
-        let reject_at = |seconds: u64| tracker.record(&host, start + Duration::from_secs(seconds));
+        let reject_at =
+            |seconds: u64| tracker.record(&host, (), start + Duration::from_secs(seconds));
         assert_eq!(
             [reject_at(0), reject_at(9), reject_at(10), reject_at(40)],
             [false, false, true, true]
@@ -87,9 +115,19 @@ mod tests {
         assert!(!reject_at(120), "old rejections expire");
         for nth in 0..HOSTS_MAX {
             let host = HostId::new(format!("h{nth}")).unwrap();
-            tracker.record(&host, start + Duration::from_secs(121));
+            tracker.record(&host, (), start + Duration::from_secs(121));
         }
         let one_more = HostId::new("b").unwrap();
-        assert!(tracker.record(&one_more, start + Duration::from_secs(121)));
+        assert!(tracker.record(&one_more, (), start + Duration::from_secs(121)));
+        assert_eq!(tracker.0.lock().len(), HOSTS_MAX);
+    }
+
+    #[test]
+    fn only_certificate_alerts_are_certificate_errors() {
+        let alert = |code| ConnectionError::TransportError(TransportErrorCode::crypto(code).into());
+        let (unknown_ca, no_application_protocol) = (48, 120);
+        assert!(is_certificate_error(&alert(unknown_ca)));
+        assert!(!is_certificate_error(&alert(no_application_protocol)));
+        assert!(!is_certificate_error(&ConnectionError::TimedOut));
     }
 }

@@ -12,7 +12,7 @@ use kactor_transport::HostTransport;
 
 use super::admin_backend::ControlAdminBackend;
 use super::hosts_status::HostsSnapshot;
-use super::shared_settings;
+use super::{old_cluster, shared_settings};
 use crate::admin_api::problems::{NodeCondition, ProblemKind, Problems};
 use crate::data_dir::quarantine;
 use crate::peers::describe_disconnected;
@@ -60,7 +60,8 @@ impl ControlAdminBackend {
         }
         problems.push(ProblemKind::Store, store_status.problem);
         problems.push(ProblemKind::Hosts, cluster.problem());
-        problems.push(ProblemKind::Hosts, self.describe_unknown_host());
+        problems
+            .push(ProblemKind::Hosts, old_cluster::problems(&self.records, &self.connections, now));
         problems.push(ProblemKind::Settings, shared_settings::problems(&self.records));
         problems.push(ProblemKind::Manifests, self.manifest_problems.get());
         problems.push(ProblemKind::Admission, self.admission_files.problems());
@@ -82,18 +83,6 @@ impl ControlAdminBackend {
         problems.push(ProblemKind::DamagedFile, self.history.as_ref().and_then(|it| it.problem()));
         problems.push(ProblemKind::Snapshot, self.snapshots.as_ref().and_then(|it| it.problem()));
         problems
-    }
-
-    /// A host that joined after the restored snapshot was saved cannot learn of the restore, because it is not admitted.
-    fn describe_unknown_host(&self) -> Option<String> {
-        let host = self.connections.unknown_hosts().into_iter().next()?;
-        self.records.origin().is_ok_and(|it| it.is_some()).then(|| {
-            format!(
-                "host {host} keeps connecting but is not a member of this restored cluster; if it joined after the \
-                 snapshot was saved, it may still accept writes for the old cluster. Run `kactor down && kactor \
-                 recover --join-again` there, then join with a token"
-            )
-        })
     }
 
     /// The file is written again as soon as the store names the hosts. A new cluster's first host has none yet.

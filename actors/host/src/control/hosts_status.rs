@@ -164,8 +164,9 @@ impl HostsSnapshot<'_> {
         let names: Vec<&str> = former_hosts.map(|(host, _)| host.as_str()).collect();
         (!names.is_empty()).then(|| {
             format!(
-                "{} did not rejoin after this cluster was restored or recovered; start kactor there or, \
-                     if a host is permanently gone, remove it with `kactor leave --host NAME`",
+                "{} did not rejoin after this cluster was restored or recovered; a host that runs but cannot \
+                 connect may still accept writes for the old cluster. Start kactor there or, \
+                 if a host is permanently gone, remove it with `kactor leave --host NAME`",
                 names.join(", ")
             )
         })

@@ -70,9 +70,14 @@ pub fn run(args: &SnapshotRestoreArgs) -> anyhow::Result<ExitCode> {
     println!("  - revisions jump ahead, which forces every client to relist");
     println!("  - writes made after the snapshot was saved are lost");
     println!(
-        "  - this host becomes the first control host; the other control hosts move their stores aside \
-             and rejoin automatically"
+        "  - this host becomes the first control host; the snapshot's other control hosts move their \
+         stores aside and rejoin automatically"
     );
+    println!(
+        "  - hosts that joined or changed their role after the snapshot do not, and may keep the old cluster \
+         running: stop them first, and run `kactor recover --join-again` on each"
+    );
+    println!("  - no host rejoins while this one lacks a CA that was rotated after the snapshot");
     if !args.yes && !confirm("a restore")? {
         println!("nothing was changed");
         return Ok(ExitCode::FAILURE);

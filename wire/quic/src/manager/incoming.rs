@@ -1,8 +1,10 @@
 //! Accepts incoming connections: limits concurrent handshakes, then authenticates and admits the peer.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kactor_protocol::HostId;
 use kactor_protocol::message::Priority;
 use quinn::Connection;
 use quinn::crypto::rustls::HandshakeData;
@@ -14,6 +16,7 @@ use crate::dial;
 use crate::hello::Hello;
 use crate::identity::CertifiedIdentity;
 use crate::priority::from_alpn_protocol;
+use crate::rejections::is_certificate_error;
 
 /// Limits on concurrent handshakes. Above the first limit, a client must validate its address (QUIC Retry); above the
 /// second, it is ignored.
@@ -22,6 +25,17 @@ const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ConnectionManager {
+    /// Returns the hosts that keep connecting although they are rejected, each with the hash of its key.
+    pub fn rejected_hosts(&self) -> Vec<(HostId, [u8; 32])> {
+        self.0.rejections.persistent(self.0.runtime.now())
+    }
+
+    /// Returns the addresses whose handshakes keep failing because of a certificate. Nothing authenticates them.
+    pub fn untrusted_addresses(&self) -> Vec<SocketAddr> {
+        let failed = self.0.failed_handshakes.persistent(self.0.runtime.now());
+        failed.into_iter().map(|it| it.0).collect()
+    }
+
     pub(super) async fn accept(self) {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         while let Some(incoming) = self.0.endpoint.accept().await {
@@ -37,12 +51,18 @@ impl ConnectionManager {
             let manager = self.clone();
             self.spawn(async move {
                 let _permit = permit;
+                let address = incoming.remote_address();
                 let Ok(connecting) = incoming.accept() else { return };
                 tokio::select! {
                     biased;
                     connected = connecting => match connected {
                         Ok(connection) => manager.admit_incoming(&connection),
-                        Err(error) => tracing::debug!(%error, "QUIC handshake failed"),
+                        Err(error) => {
+                            tracing::debug!(%error, %address, "QUIC handshake failed");
+                            if is_certificate_error(&error) {
+                                manager.0.failed_handshakes.record(&address, (), manager.0.runtime.now());
+                            }
+                        }
                     },
                     () = dial::sleep(&manager.0.runtime, HANDSHAKE_TIMEOUT) => {}
                 }
@@ -52,6 +72,7 @@ impl ConnectionManager {
 
     /// Authenticates and admits an incoming connection.
     fn admit_incoming(&self, connection: &Connection) {
+        self.0.failed_handshakes.remove(&connection.remote_address());
         let reject = |reason: &str| {
             tracing::warn!(address = %connection.remote_address(), reason, "rejected incoming peer connection");
             connection.close(CLOSE_REJECTED, reason.as_bytes());
@@ -74,7 +95,13 @@ impl ConnectionManager {
                     async move { manager.adopt_incoming(connection, identity, priority).await },
                 );
             }
-            Err(reason) if self.0.rejections.record(&identity.host, self.0.runtime.now()) => {
+            Err(reason)
+                if self.0.rejections.record(
+                    &identity.host,
+                    identity.key_hash,
+                    self.0.runtime.now(),
+                ) =>
+            {
                 reject(&reason);
             }
             Err(reason) => {
