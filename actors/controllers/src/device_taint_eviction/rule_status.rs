@@ -101,7 +101,12 @@ pub(super) fn reconcile(
         it.last_transition = Some(ctx.now.whole_seconds());
         it.observed_generation = Some(rule.meta.generation);
     }
-    plan.patch_status_if_unchanged(&rule.meta, json!({"conditions": conditions::values(&updated)}));
+    let mut values = conditions::values(&updated);
+    // Generated clients reject a condition that has no `message`, even an empty one.
+    for it in values.as_array_mut().into_iter().flatten().filter(|it| it["message"].is_null()) {
+        it["message"] = "".into();
+    }
+    plan.patch_status_if_unchanged(&rule.meta, json!({"conditions": values}));
     plan
 }
 

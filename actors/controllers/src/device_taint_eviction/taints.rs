@@ -27,7 +27,10 @@ pub(super) fn reserving_pods<'a>(
     claim: &'a ResourceClaim,
     cache: &'a ClusterCache,
 ) -> impl Iterator<Item = &'a Pod> {
-    claim.reserved.iter().filter_map(|it| pod_by_uid(&Uid::from(json::text(it, "/uid")), cache))
+    claim
+        .reserved
+        .iter()
+        .filter_map(move |it| pod_by_uid(&Uid::from(json::text(it, "/uid")), cache))
 }
 
 /// Whether the rule selects the device of an allocation result.
