@@ -5,7 +5,7 @@
 // A macro, because `concat!` accepts no constants.
 macro_rules! minor {
     () => {
-        "36"
+        "37"
     };
 }
 

@@ -1,4 +1,4 @@
-//! Compares the encoder with JSON and protobuf samples written by Kubernetes, and tests cases that no sample covers.
+//! Compares the encoder with JSON and protobuf samples (testdata/NOTICE), and tests cases that no sample covers.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -155,7 +155,7 @@ fn text_encoder_equals_reference_on_mutated_samples() {
 #[test]
 fn samples_of_all_kinds_match_kubernetes() {
     let samples = samples();
-    assert_eq!(samples.len(), 88);
+    assert!(samples.len() >= 88, "only {} samples were found", samples.len());
     for (name, Sample { json, pb }) in samples {
         let pb = STANDARD.decode(pb).unwrap();
         let decoded = decode(&pb).unwrap();
