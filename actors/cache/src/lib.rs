@@ -21,6 +21,7 @@ pub mod device_taint_rules;
 pub mod devices;
 pub mod disks;
 pub mod events;
+pub mod extended_requests;
 pub mod fixture;
 pub mod flow_schemas;
 #[cfg(feature = "reflector")]

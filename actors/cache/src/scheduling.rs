@@ -7,6 +7,7 @@ use sha2::{Digest, Sha256};
 
 use crate::devices::{self, DeviceClaim};
 use crate::disks::{self, InlineDisk};
+use crate::extended_requests::{self, ExtendedRequest};
 use crate::json;
 use crate::meta::Labels;
 use crate::nodes::{Taint, image_fingerprint};
@@ -124,6 +125,7 @@ pub struct PodSpec {
     /// The pod's PVCs. They can differ between pods with the same `fingerprint`.
     pub claims: Vec<PodClaim>,
     pub device_claims: Vec<DeviceClaim>,
+    pub extended_requests: Vec<ExtendedRequest>,
     pub disks: Vec<InlineDisk>,
     /// Features that the node must list in `status.declaredFeatures`.
     pub features: Vec<&'static str>,
@@ -151,6 +153,7 @@ impl PodSpec {
             false => Vec::new(),
         };
         let is_host_network = json::is_true(body, "/spec/hostNetwork");
+        let requests: Resources = pod_resources::pod_requests(pod, ResourceSource::SpecAndStatus);
         Self {
             scheduler_name: json::opt_text(body, "/spec/schedulerName")
                 .unwrap_or("default-scheduler")
@@ -174,7 +177,8 @@ impl PodSpec {
                 .map(Toleration::parse)
                 .collect(),
             spread: spread_constraints(labels, body),
-            requests: pod_resources::pod_requests(pod, ResourceSource::SpecAndStatus),
+            extended_requests: extended_requests::parse(body, &requests),
+            requests,
             scored: pod_resources::pod_requests_with_defaults(
                 pod,
                 ResourceSource::SpecAndStatus,

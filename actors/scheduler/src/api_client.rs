@@ -103,27 +103,38 @@ impl SchedulerClient {
                 resource = resource.in_namespace(it.key.namespace());
             }
             let mut resource = resource.named(it.key.name());
-            resource.subresource = it.subresource.map(str::to_owned);
+            resource.subresource = it.subresource.filter(|_| !it.is_create()).map(str::to_owned);
             let mut patch = it.patch.clone();
             if previous_key.replace(&it.key) == Some(&it.key) {
                 // The patch's `resourceVersion` is stale, because the previous patch changed the same object.
                 patch["metadata"]["resourceVersion"] = last_revision.to_string().into();
             }
-            let revision =
-                self.apply_patch(&resource, &patch).await.map_err(|status| (n_applied, status))?;
+            let revision = self
+                .apply_patch(&resource, &patch, it.is_create())
+                .await
+                .map_err(|status| (n_applied, status))?;
             last_revision = last_revision.max(revision);
         }
         Ok(last_revision)
     }
 
     /// Applies one patch, and returns only once its result is known; otherwise a volume or device could be assigned
-    /// twice. The patch has a `resourceVersion` precondition, so retries apply it at most once.
-    async fn apply_patch(&self, resource: &Resource, patch: &Value) -> Result<Revision, Status> {
+    /// twice. The patch has a `resourceVersion` precondition, so retries apply it at most once. With `is_create`, it
+    /// is a whole object, and a repeated create conflicts in the same way.
+    async fn apply_patch(
+        &self,
+        resource: &Resource,
+        patch: &Value,
+        is_create: bool,
+    ) -> Result<Revision, Status> {
         let mut may_be_applied = false;
         loop {
-            let merge = Operation::Patch(PatchType::Merge);
+            let (target, operation) = match is_create {
+                true => (Resource { name: None, ..resource.clone() }, Operation::Create),
+                false => (resource.clone(), Operation::Patch(PatchType::Merge)),
+            };
             let api_request =
-                self.build_request(resource.clone(), merge, Options::default(), patch.clone());
+                self.build_request(target, operation, Options::default(), patch.clone());
             let status = match self.api.handle(api_request).await {
                 Ok(response) => return Ok(response.revision.unwrap_or_default()),
                 Err(status) => status,

@@ -309,7 +309,26 @@ pub struct PreBindPatch {
     pub takes: Vec<DeviceId>,
 }
 
+/// Marks a `PreBindPatch` that creates its object. No subresource can have this name, and the struct cannot gain a field
+/// because plugins build it.
+const CREATE: &str = "/create";
+
 impl PreBindPatch {
+    /// A patch without preconditions.
+    pub(crate) fn unconditional(key: Key, subresource: &'static str, patch: Value) -> Self {
+        Self { key, patch, subresource: Some(subresource), promises: None, takes: Vec::new() }
+    }
+
+    /// Creates the object instead of patching it.
+    pub(crate) fn create(key: Key, object: Value) -> Self {
+        Self::unconditional(key, CREATE, object)
+    }
+
+    /// Whether `patch` is a whole object to create. Only the DynamicResources plugin creates objects.
+    pub fn is_create(&self) -> bool {
+        self.subresource == Some(CREATE)
+    }
+
     pub fn new(object: &Meta, mut patch: Value) -> Self {
         patch["metadata"]["uid"] = object.uid.as_str().into();
         patch["metadata"]["resourceVersion"] = object.revision.to_string().into();

@@ -107,6 +107,8 @@ pub struct SchedulerStep {
     pub binds: Vec<BindRequest>,
     /// PreBind patches, which precede their pods' bindings.
     pub pre_binds: Vec<PreBindRequest>,
+    /// The pods that began to wait for the binding conditions of their devices, and their nodes.
+    pub binding_waits: Vec<(Key, Arc<str>)>,
     pub preemptions: Vec<PreemptRequest>,
     /// The filter and prioritize calls to send to extenders.
     pub extender_queries: Vec<ExtenderQuery>,
@@ -213,6 +215,9 @@ impl Scheduler {
             }
             if let Some(hint) = hint {
                 self.requeue_for(hint);
+            }
+            if matches!(change.object(), Some(Object::DeviceClass(_))) {
+                self.requeue_for(QueueingHint::NodeChanged); // nodes may now provide an extended resource
             }
             if has_reduced_requests(change) {
                 self.requeue_for(QueueingHint::PodLeft);

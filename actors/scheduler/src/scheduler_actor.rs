@@ -56,6 +56,7 @@ const WATCHES: Watches = Watches::Only(&[
     watches::RESOURCE_CLAIMS,
     watches::RESOURCE_SLICES,
     watches::DEVICE_CLASSES,
+    watches::DEVICE_TAINT_RULES,
 ]);
 
 /// Limits on requests in flight. They allow enough concurrent bindings to share an fsync, and keep the other requests
@@ -142,6 +143,8 @@ struct SchedulerActor {
     scheduler: Scheduler,
     reporter: Arc<str>,
     leader_epoch: Option<LeaderEpoch>,
+    /// The last epoch in which this host led. A leader that loses its lease can regain it in the same epoch.
+    last_epoch: Option<LeaderEpoch>,
     /// Incremented at each resync, so that the results of earlier requests are ignored.
     generation: u64,
     timer: Option<SpawnHandle>,
@@ -167,6 +170,7 @@ impl SchedulerActor {
             scheduler,
             reporter: DEFAULT_SCHEDULER.into(),
             leader_epoch: None,
+            last_epoch: None,
             generation: 0,
             timer: None,
             paused_until: Duration::ZERO,
@@ -188,7 +192,8 @@ impl SchedulerActor {
         self.status_updates.clear();
         self.traces.clear();
         let seed = self.context.system.env().random_u64();
-        let scheduler = Scheduler::configured(self.configuration.clone(), seed);
+        let mut scheduler = Scheduler::configured(self.configuration.clone(), seed);
+        scheduler.inherit_allocations(&mut self.scheduler);
         std::mem::replace(&mut self.scheduler, scheduler).shut_down();
     }
 
@@ -216,6 +221,7 @@ impl SchedulerActor {
         // Pods whose processing has crashed this process before are quarantined: they are skipped and get an Event.
         let quarantine = self.context.system.env().quarantine.clone();
         let skipped = RefCell::new(Vec::new());
+        self.scheduler.set_wall_time(self.context.system.env().wall());
         let step = self.scheduler.step_with_wrapper(&cache, now, &|pod, attempt| {
             let object = ObjectId {
                 key: pod.meta.key.as_str(),
@@ -234,6 +240,15 @@ impl SchedulerActor {
                 EventSeverity::Warning,
                 EVENT_REASON,
                 quarantine.explanation(),
+            ));
+        }
+        for (pod, node) in &step.binding_waits {
+            let message = format!("waiting for binding conditions for device on node {node}");
+            self.record_event(&ObjectEvent::new(
+                pod,
+                EventSeverity::Normal,
+                "BindingConditionsPending",
+                message,
             ));
         }
         self.context.metrics.set_pending_pods(self.scheduler.queue_counts());
@@ -360,6 +375,9 @@ impl SchedulerActor {
                 }
                 // Record the Event last, so that anyone who sees it also finds the condition.
                 self.context.events.record(&self.reporter_of(&event.object), &event);
+            }
+            PodOutcome::PreBind { request, result } if !is_current => {
+                self.scheduler.finish_allocations(&request, result.ok());
             }
             _ if !is_current => {}
             PodOutcome::PreBind { request, result } => {
@@ -528,6 +546,10 @@ impl Handler<Tell<LeadershipChanged>> for SchedulerActor {
 
     fn handle(&mut self, tell: Tell<LeadershipChanged>, _: &mut Context<Self>) {
         self.leader_epoch = tell.body.into_epoch();
+        if self.leader_epoch.is_some() && self.leader_epoch != self.last_epoch {
+            self.last_epoch = self.leader_epoch;
+            self.scheduler.forget_allocations();
+        }
         self.reset();
     }
 }

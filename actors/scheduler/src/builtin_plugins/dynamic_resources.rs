@@ -3,12 +3,22 @@
 //!
 //! Follows Kubernetes' framework/plugins/dynamicresources, including its messages.
 
+mod binding_conditions;
+mod extended_resources;
+
+use std::sync::Arc;
+use std::time::Duration;
+
 use kactor_cache::devices::{CLAIM_FINALIZER, DeviceClaim};
 use kactor_cache::{Meta, ResourceClaim};
 use kactor_protocol::Uid;
 use kactor_protocol::store::Key;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
+use self::binding_conditions::BindingState;
+use self::extended_resources::ExtendedClaim;
+use crate::plugin::arguments::{self, ConfigFieldError};
 use crate::plugin::fit_error::{FitError, NodeRejection};
 use crate::plugin::{
     Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindFailed, PreBindPatch,
@@ -17,16 +27,86 @@ use crate::plugin::{
 use crate::state::devices::allocator::{ClaimAllocation, DeviceAllocator};
 use crate::state::node_cache::NodeInfoCache;
 
+pub(crate) const NAME: &str = "DynamicResources";
 const NOT_AVAILABLE_ON_NODE: &str = "resourceclaim not available on the node";
 const CANNOT_ALLOCATE: &str = "cannot allocate all claims";
 /// Maximum number of pods that can share a claim (ResourceClaimReservedForMaxSize in resource/v1).
 const RESERVED_MAX: usize = 256;
+const DEFAULTS: ConfiguredPlugin = ConfiguredPlugin { binding_timeout: Duration::from_secs(600) };
 
+/// The plugin with its default arguments. Released plugins name it as a unit struct, so it cannot hold any.
 pub struct DynamicResources;
+
+struct ConfiguredPlugin {
+    /// How long after an allocation its binding conditions must be true.
+    binding_timeout: Duration,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct DynamicResourcesArgs {
+    filter_timeout: Option<String>,
+    binding_timeout: Option<String>,
+}
 
 impl Plugin for DynamicResources {
     fn name(&self) -> &'static str {
-        "DynamicResources"
+        NAME
+    }
+
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
+        let args: DynamicResourcesArgs = arguments::read(args)?;
+        // The search is limited in steps instead of time, so `filterTimeout` is only validated.
+        if args.filter_timeout.is_some_and(|it| kactor_quantity::duration::parse(&it).is_none()) {
+            return Err(ConfigFieldError::new("filterTimeout", "must be zero or positive"));
+        }
+        let binding_timeout = match args.binding_timeout {
+            None => DEFAULTS.binding_timeout,
+            Some(text) => kactor_quantity::duration::parse(&text)
+                .filter(|it| *it >= Duration::from_secs(1))
+                .ok_or_else(|| {
+                    ConfigFieldError::new("bindingTimeout", "must be at least 1 second")
+                })?,
+        };
+        Ok(Arc::new(ConfiguredPlugin { binding_timeout }))
+    }
+
+    fn filter(&self) -> Option<&dyn Filter> {
+        Some(self)
+    }
+
+    fn pre_bind(&self) -> Option<&dyn PreBind> {
+        Some(self)
+    }
+}
+
+impl Filter for DynamicResources {
+    fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
+        DEFAULTS.prepare(pod, nodes)
+    }
+
+    fn hints(&self) -> &'static [QueueingHint] {
+        DEFAULTS.hints()
+    }
+}
+
+impl PreBind for DynamicResources {
+    fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
+        DEFAULTS.before(pod, nodes, node)
+    }
+
+    fn wait_max(&self) -> Duration {
+        DEFAULTS.binding_timeout
+    }
+}
+
+impl Plugin for ConfiguredPlugin {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
+        DynamicResources.configured(args)
     }
 
     fn filter(&self) -> Option<&dyn Filter> {
@@ -91,29 +171,157 @@ fn collect_claims<'a>(
     Ok(claims)
 }
 
-/// Returns the allocations for the unallocated claims on the node, or why the pod cannot run there.
-fn allocate_on_node(
-    claims: &PodResourceClaims<'_>,
-    allocator: &DeviceAllocator<'_>,
-    nodes: &NodeInfoCache,
-    node: usize,
-) -> Result<Vec<ClaimAllocation>, String> {
-    let (name, labels) = (&**nodes.name(node), &nodes.labels[node]);
-    if !claims.allocated.iter().all(|it| it.is_available_on(name, labels)) {
-        return Err(NOT_AVAILABLE_ON_NODE.to_owned());
-    }
-    if claims.unallocated.is_empty() {
-        return Ok(Vec::new());
-    }
-    allocator.allocate(name, labels)?.ok_or_else(|| CANNOT_ALLOCATE.to_owned())
+/// Whether a DeviceClass provides one of the pod's extended resources on some nodes.
+pub(crate) fn has_class_resources(pod: &PendingPod, nodes: &NodeInfoCache) -> bool {
+    let mut requests = pod.spec.extended_requests.iter();
+    requests.any(|it| nodes.storage.devices.class_for_resource(&it.resource).is_some())
 }
 
-/// Deallocates a claim that keeps the pod off a node and that no other pod uses, so that it can be allocated elsewhere.
+/// Decides how a pod's claims can be satisfied on each node.
+struct ClaimPlanner<'a> {
+    pod: &'a PendingPod,
+    nodes: &'a NodeInfoCache,
+    claims: PodResourceClaims<'a>,
+    binding_timeout: Duration,
+}
+
+impl<'a> ClaimPlanner<'a> {
+    /// Reading all devices is costly, so it is skipped if nothing can need an allocation.
+    fn allocator(&self, may_allocate_extended: bool) -> Result<DeviceAllocator<'a>, String> {
+        let (claims, devices) = (self.claims.unallocated.clone(), &self.nodes.storage.devices);
+        match may_allocate_extended {
+            true => DeviceAllocator::new(claims, devices),
+            false => DeviceAllocator::for_claims(claims, devices),
+        }
+    }
+
+    fn binding_state(&self, claim: &ResourceClaim) -> BindingState {
+        BindingState::of(claim, self.binding_timeout, self.nodes.storage.devices.now)
+    }
+
+    /// Returns the allocations for the unallocated claims, with `extended` last, or why the pod cannot run on the node.
+    fn allocate(
+        &self,
+        allocator: &DeviceAllocator<'_>,
+        extended: Option<&ResourceClaim>,
+        node: usize,
+    ) -> Result<Vec<ClaimAllocation>, String> {
+        let (name, labels) = (&**self.nodes.name(node), &self.nodes.labels[node]);
+        let is_usable = |it: &ResourceClaim| {
+            it.is_available_on(name, labels) && self.binding_state(it) != BindingState::Failed
+        };
+        if !(self.claims.allocated.iter().copied().all(is_usable) && extended.is_none_or(is_usable))
+        {
+            return Err(NOT_AVAILABLE_ON_NODE.to_owned());
+        }
+        let allocations = match extended.filter(|it| !it.is_allocated()) {
+            Some(claim) => {
+                allocator.allocate_with(claim, &self.nodes.storage.devices, name, labels)?
+            }
+            None if self.claims.unallocated.is_empty() => return Ok(Vec::new()),
+            None => allocator.allocate(name, labels)?,
+        };
+        allocations.ok_or_else(|| CANNOT_ALLOCATE.to_owned())
+    }
+
+    fn filter(&self, allocator: &DeviceAllocator<'_>, node: usize) -> Result<(), String> {
+        let extended = ExtendedClaim::on_node(self.pod, self.nodes, node)?;
+        self.allocate(allocator, extended.as_ref().map(|it| &*it.claim), node).map(|_| ())
+    }
+
+    fn pre_bind(&self, node: usize) -> Result<PreBindStatus, String> {
+        let (pod, devices) = (self.pod, &self.nodes.storage.devices);
+        let extended = ExtendedClaim::on_node(pod, self.nodes, node)?;
+        let extended_claim = extended.as_ref().map(|it| &*it.claim);
+        let allocator = self.allocator(extended_claim.is_some_and(|it| !it.is_allocated()))?;
+        let mut allocations = self.allocate(&allocator, extended_claim, node)?;
+        if let Some(now) = devices.now {
+            for it in &mut allocations {
+                it.allocation["allocationTimestamp"] = now.to_string().into();
+            }
+        }
+        let mut patches = Vec::new();
+        let mut allocations = allocations.into_iter();
+        for claim in &self.claims.unallocated {
+            patches.extend(reserve_patches(claim, pod, allocations.next()));
+        }
+        for claim in &self.claims.allocated {
+            patches.extend(reserve_patches(claim, pod, None));
+        }
+        if let Some(ExtendedClaim { claim, to_create, .. }) = &extended {
+            let mut reserve = reserve_patches(claim, pod, allocations.next());
+            if let Some(body) = to_create {
+                patches.push(PreBindPatch::create(claim.meta.key.clone(), body.clone()));
+                // The UID is not known yet. The client adds the created claim's `resourceVersion` as the precondition.
+                reserve.iter_mut().for_each(|it| it.patch["metadata"] = json!({}));
+            }
+            patches.extend(reserve);
+        }
+        patches.extend(self.extended_status_patches(extended.as_ref()));
+        let is_ready = |it: &ResourceClaim| self.binding_state(it) == BindingState::Ready;
+        let is_done = patches.is_empty()
+            && self.claims.allocated.iter().copied().all(is_ready)
+            && extended_claim.is_none_or(is_ready);
+        Ok(if is_done { PreBindStatus::Ready } else { PreBindPending(patches) })
+    }
+
+    /// Records the claim for extended resources in the pod's status, and releases those of attempts on other nodes.
+    fn extended_status_patches(&self, extended: Option<&ExtendedClaim>) -> Vec<PreBindPatch> {
+        let name = extended.map(|it| it.claim.meta.name());
+        let reserved = reserved_extended_claims(self.pod, self.nodes).into_iter();
+        let stale = reserved.filter(|it| Some(it.meta.name()) != name);
+        let mut patches: Vec<PreBindPatch> = stale.map(|it| deallocate_patch(&it.meta)).collect();
+        if self.nodes.storage.devices.recorded_claim(&self.pod.key) != name {
+            let status = extended.map(|it| &it.pod_status);
+            let patch = json!({
+                "metadata": {"uid": self.pod.uid},
+                "status": {"extendedResourceClaimStatus": status},
+            });
+            patches.push(PreBindPatch::unconditional(self.pod.key.clone(), "status", patch));
+        }
+        patches
+    }
+}
+
+/// The claims that were allocated for the pod's extended resources, and that no other pod uses.
+fn reserved_extended_claims<'a>(
+    pod: &PendingPod,
+    nodes: &'a NodeInfoCache,
+) -> Vec<&'a ResourceClaim> {
+    let mut claims = nodes.storage.devices.claims_reserved_for(pod.key.namespace(), &pod.uid);
+    claims.retain(|it| {
+        it.is_for_extended_resources()
+            && it.reserved.len() == 1
+            && it.meta.is_controlled_by(&Uid::from(pod.uid.as_str()))
+    });
+    claims
+}
+
+/// Whether the pod waits for binding conditions and, if so, how long until the first of them times out.
+pub(crate) fn pending_binding_conditions(
+    pod: &PendingPod,
+    nodes: &NodeInfoCache,
+    timeout: Duration,
+) -> Option<Duration> {
+    let devices = &nodes.storage.devices;
+    let claims = devices.claims_reserved_for(pod.key.namespace(), &pod.uid).into_iter();
+    let times_left = claims.filter_map(|it| match BindingState::of(it, timeout, devices.now) {
+        BindingState::Pending { time_left } => Some(time_left.unwrap_or(timeout)),
+        BindingState::Ready | BindingState::Failed => None,
+    });
+    times_left.min()
+}
+
+/// Releases a claim that keeps an unschedulable pod off a node, so that it can be allocated anew.
 pub(crate) fn deallocate_blocking_claim(
     pod: &PendingPod,
     nodes: &NodeInfoCache,
     fit_error: &FitError,
+    binding_timeout: Duration,
 ) -> Option<PreBindPatch> {
+    if let Some(claim) = reserved_extended_claims(pod, nodes).first() {
+        return Some(deallocate_patch(&claim.meta));
+    }
     if pod.spec.device_claims.is_empty() {
         return None;
     }
@@ -121,36 +329,41 @@ pub(crate) fn deallocate_blocking_claim(
         |it: &NodeRejection| it.reasons.iter().any(|reason| reason == NOT_AVAILABLE_ON_NODE);
     let rejected = fit_error.by_node.iter().filter(|it| is_caused_by_claim(it));
     let rejected: Vec<usize> = rejected.filter_map(|it| nodes.index_of(&it.node)).collect();
-    let claims = collect_claims(pod, nodes).ok()?;
-    let claim = claims.allocated.iter().find(|claim| {
-        let is_unshared = claim.reserved.is_empty()
-            || (claim.reserved.len() == 1 && claim.is_reserved_for(&pod.uid));
+    for claim in collect_claims(pod, nodes).ok()?.allocated {
+        let has_failed = BindingState::of(claim, binding_timeout, nodes.storage.devices.now)
+            == BindingState::Failed;
         let is_available = |it: &usize| claim.is_available_on(nodes.name(*it), &nodes.labels[*it]);
-        is_unshared && !rejected.iter().all(is_available)
-    })?;
-    let status = json!({"allocation": null, "reservedFor": null, "devices": null});
-    Some(status_patch(&claim.meta, &status))
+        let others: Vec<&Value> = claim.reserved.iter().filter(|it| it["uid"] != pod.uid).collect();
+        if others.is_empty() && (has_failed || !rejected.iter().all(is_available)) {
+            return Some(deallocate_patch(&claim.meta));
+        }
+        // Each waiting pod leaves a failed claim, and the last one deallocates it.
+        if has_failed && others.len() < claim.reserved.len() {
+            return Some(status_patch(&claim.meta, &json!({ "reservedFor": others })));
+        }
+    }
+    None
 }
 
-impl Filter for DynamicResources {
+impl Filter for ConfiguredPlugin {
     fn prepare<'a>(&self, pod: &'a PendingPod, nodes: &'a NodeInfoCache) -> PreFilterResult<'a> {
-        if pod.spec.device_claims.is_empty() {
+        let has_class_resources = has_class_resources(pod, nodes);
+        if pod.spec.device_claims.is_empty() && !has_class_resources {
             return PreFilterResult::Skip;
         }
-        let claims = match collect_claims(pod, nodes) {
-            Ok(claims) => claims,
+        let planner = match collect_claims(pod, nodes) {
+            Ok(claims) => {
+                ClaimPlanner { pod, nodes, claims, binding_timeout: self.binding_timeout }
+            }
             Err(reason) => return RejectAllNodes(reason),
         };
-        let allocator =
-            match DeviceAllocator::for_claims(claims.unallocated.clone(), &nodes.storage.devices) {
-                Ok(allocator) => allocator,
-                Err(reason) => return RejectAllNodes(reason),
-            };
-        PerNodeFilter(Box::new(move |node| {
-            match allocate_on_node(&claims, &allocator, nodes, node) {
-                Ok(_) => Verdict::Fits,
-                Err(reason) => Verdict::rejected(reason),
-            }
+        let allocator = match planner.allocator(has_class_resources) {
+            Ok(allocator) => allocator,
+            Err(reason) => return RejectAllNodes(reason),
+        };
+        PerNodeFilter(Box::new(move |node| match planner.filter(&allocator, node) {
+            Ok(()) => Verdict::Fits,
+            Err(reason) => Verdict::rejected(reason),
         }))
     }
 
@@ -159,36 +372,45 @@ impl Filter for DynamicResources {
     }
 }
 
-impl PreBind for DynamicResources {
-    /// Runs PreBind: allocates the pod's ResourceClaims and reserves them for it.
+impl PreBind for ConfiguredPlugin {
+    /// Runs PreBind: allocates the pod's ResourceClaims, reserves them for it, and waits for their binding conditions.
     fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
-        if pod.spec.device_claims.is_empty() {
+        if pod.spec.device_claims.is_empty() && pod.spec.extended_requests.is_empty() {
             return PreBindStatus::Ready;
         }
         let Ok(claims) = collect_claims(pod, nodes) else { return PreBindFailed };
-        let allocator =
-            DeviceAllocator::for_claims(claims.unallocated.clone(), &nodes.storage.devices);
-        let allocations =
-            allocator.and_then(|allocator| allocate_on_node(&claims, &allocator, nodes, node));
-        let Ok(allocations) = allocations else { return PreBindFailed };
-        let mut patches = Vec::new();
-        for (claim, allocation) in claims.unallocated.iter().zip(allocations) {
-            if !claim.meta.has_finalizer(CLAIM_FINALIZER) {
-                patches.push(add_finalizer_patch(&claim.meta));
-            }
-            let status = json!({"allocation": allocation.allocation, "reservedFor": reserved_for_with(claim, pod)});
-            patches.push(
-                status_patch(&claim.meta, &status).with_allocated_devices(allocation.devices),
-            );
-        }
-        for claim in claims.allocated.iter().filter(|it| !it.is_reserved_for(&pod.uid)) {
-            patches.push(status_patch(
-                &claim.meta,
-                &json!({"reservedFor": reserved_for_with(claim, pod)}),
-            ));
-        }
-        if patches.is_empty() { PreBindStatus::Ready } else { PreBindPending(patches) }
+        let planner = ClaimPlanner { pod, nodes, claims, binding_timeout: self.binding_timeout };
+        planner.pre_bind(node).unwrap_or(PreBindFailed)
     }
+
+    fn wait_max(&self) -> Duration {
+        self.binding_timeout
+    }
+}
+
+/// The patches that reserve the claim for the pod, together with its new allocation if it has one.
+fn reserve_patches(
+    claim: &ResourceClaim,
+    pod: &PendingPod,
+    allocation: Option<ClaimAllocation>,
+) -> Vec<PreBindPatch> {
+    let mut patches = Vec::new();
+    if let Some(ClaimAllocation { allocation, devices }) = allocation {
+        if !claim.meta.has_finalizer(CLAIM_FINALIZER) {
+            patches.push(add_finalizer_patch(&claim.meta));
+        }
+        let status =
+            json!({"allocation": allocation, "reservedFor": reserved_for_with(claim, pod)});
+        patches.push(status_patch(&claim.meta, &status).with_allocated_devices(devices));
+    } else if !claim.is_reserved_for(&pod.uid) {
+        let status = json!({"reservedFor": reserved_for_with(claim, pod)});
+        patches.push(status_patch(&claim.meta, &status));
+    }
+    patches
+}
+
+fn deallocate_patch(claim: &Meta) -> PreBindPatch {
+    status_patch(claim, &json!({"allocation": null, "reservedFor": null, "devices": null}))
 }
 
 /// Adds the finalizer that keeps an allocated claim until it is deallocated.
@@ -212,201 +434,4 @@ fn reserved_for_with(claim: &ResourceClaim, pod: &PendingPod) -> Vec<Value> {
 }
 
 #[cfg(test)]
-mod tests {
-    use kactor_cache::ObjectChange;
-    use kactor_cache::devices::POD_CLAIM_NAME;
-    use kactor_cache::fixture::{self, ClusterFixture};
-
-    use super::*;
-
-    /// Two devices on `a`, one on `b`, and one that is available on all nodes.
-    const DEVICES: &str = r#"
-node/a
-node/b
-deviceclass/gpu .spec={"selectors":[{"cel":{"expression":"device.driver == 'x.y'"}}],"config":[{"opaque":{"driver":"x.y","parameters":{}}}]}
-deviceclass/net .spec={"selectors":[{"cel":{"expression":"device.driver == 'net.y'"}}]}
-devices/a .spec={"driver":"x.y","nodeName":"a","pool":{"name":"a","generation":2,"resourceSliceCount":1},"devices":[{"name":"small","attributes":{"rack":{"int":1},"version":{"version":"1.2.0"}},"capacity":{"memory":{"value":"10Gi"}}},{"name":"big","attributes":{"rack":{"int":2},"version":{"version":"2.0.0"}},"capacity":{"memory":{"value":"40Gi"}}}]}
-devices/old .spec={"driver":"x.y","nodeName":"b","pool":{"name":"a","generation":1,"resourceSliceCount":1},"devices":[{"name":"stale"},{"name":"stale2"}]}
-devices/b .spec={"driver":"x.y","nodeName":"b","pool":{"name":"b","generation":1,"resourceSliceCount":1},"devices":[{"name":"only","attributes":{"rack":{"int":1}},"taints":[{"key":"hot","effect":"NoSchedule"}]}]}
-devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generation":1,"resourceSliceCount":1},"devices":[{"name":"port"}]}
-"#;
-
-    fn build_node_cache(fixture: &ClusterFixture) -> NodeInfoCache {
-        let mut nodes = NodeInfoCache::default();
-        for object in fixture.cache().objects() {
-            nodes.apply(&ObjectChange::added(object.clone()));
-        }
-        nodes
-    }
-
-    fn pending_pod(fixture: &ClusterFixture) -> PendingPod {
-        let pod = fixture.cache().pods().get(fixture.subject()).unwrap();
-        PendingPod::new(pod, Vec::new())
-    }
-
-    /// `requests` is JSON; `extra_lines` are additional fixture lines.
-    fn cluster_with_claim(requests: &str, extra_lines: &str) -> ClusterFixture {
-        fixture::parse(&format!(
-            "{DEVICES}{extra_lines}\nclaim/c .spec={{\"devices\":{{\"requests\":{requests}}}}}\n\
-             pod/p .spec.resourceClaims=[{{\"name\":\"g\",\"resourceClaimName\":\"c\"}}] <- subject"
-        ))
-    }
-
-    fn gpu_request(extra_fields: &str) -> String {
-        format!(r#"[{{"name":"g","exactly":{{"deviceClassName":"gpu"{extra_fields}}}}}]"#)
-    }
-
-    /// Returns the devices allocated on `a` and `b`, or the reason why the pod is unschedulable.
-    fn allocated_devices(fixture: &ClusterFixture) -> String {
-        let (nodes, pod) = (build_node_cache(fixture), pending_pod(fixture));
-        let allocated_on =
-            |node: &str| match DynamicResources.before(&pod, &nodes, nodes.index_of(node).unwrap())
-            {
-                PreBindPending(changes) => {
-                    let names = changes
-                        .iter()
-                        .flat_map(|it| it.allocated_devices())
-                        .map(|it| it.name.as_str());
-                    names.collect::<Vec<_>>().join("+")
-                }
-                _ => "-".to_owned(),
-            };
-        match Filter::prepare(&DynamicResources, &pod, &nodes) {
-            RejectAllNodes(reason) => reason,
-            PerNodeFilter(filter) => {
-                for node in ["a", "b"] {
-                    let fits = filter(nodes.index_of(node).unwrap()) == Verdict::Fits;
-                    assert_eq!(
-                        fits,
-                        allocated_on(node) != "-",
-                        "Filter and PreBind must agree on {node}"
-                    );
-                }
-                format!("{} {}", allocated_on("a"), allocated_on("b"))
-            }
-            _ => "skipped".to_owned(),
-        }
-    }
-
-    #[test]
-    fn allocates_matching_devices() {
-        let cel = |text: &str| {
-            gpu_request(&format!(r#","selectors":[{{"cel":{{"expression":"{text}"}}}}]"#))
-        };
-        // The fixture format needs a single line.
-        let alternatives = r#"[{"name":"g","firstAvailable":[{"name":"many","deviceClassName":"gpu","count":5},
-            {"name":"one","deviceClassName":"gpu"}]},{"name":"n","exactly":{"deviceClassName":"net"}}]"#
-            .replace('\n', "");
-        let tolerates_hot = r#","tolerations":[{"key":"hot","operator":"Exists"}]"#;
-        for (requests, expected) in [
-            (gpu_request(""), "small -"),
-            (gpu_request(tolerates_hot), "small only"),
-            (gpu_request(r#","count":2"#), "small+big -"),
-            (gpu_request(r#","count":3"#), "- -"),
-            (gpu_request(r#","allocationMode":"All""#), "small+big -"),
-            (cel("device.attributes['x.y'].rack == 2"), "big -"),
-            (cel("device.capacity['x.y'].memory.compareTo(quantity('20Gi')) > 0"), "big -"),
-            (cel("device.attributes['x.y'].version.isGreaterThan(semver('1.9.9'))"), "big -"),
-            (cel("'z' in device.attributes['net.y']"), "- -"),
-            (alternatives, "small+port -"),
-        ] {
-            assert_eq!(
-                allocated_devices(&cluster_with_claim(&requests, "")),
-                expected,
-                "{requests}"
-            );
-        }
-        let no_class = gpu_request("").replace("\"gpu\"", "\"none\"");
-        assert_eq!(
-            allocated_devices(&cluster_with_claim(&no_class, "")),
-            "request g: device class none does not exist"
-        );
-        assert!(
-            allocated_devices(&cluster_with_claim(&cel("device.foo("), ""))
-                .contains("CEL compile error")
-        );
-    }
-
-    #[test]
-    fn search_is_bounded() {
-        const N_REQUESTS: usize = 20;
-        let alternative = |rack: usize| {
-            json!({"name": "w", "deviceClassName": "gpu", "allocationMode": "All",
-                "selectors": [{"cel": {"expression": format!("device.attributes['x.y'].rack == {rack}")}}]})
-        };
-        let racks = 10..10 + N_REQUESTS;
-        let device = |rack: usize| json!({"name": format!("d{rack}"), "attributes": {"rack": {"int": rack}}});
-        let devices: Vec<Value> = racks.clone().map(device).collect();
-        let slice_spec = json!({"driver": "x.y", "nodeName": "a", "devices": devices,
-            "pool": {"name": "more", "generation": 1, "resourceSliceCount": 1}});
-        // Each request has eight satisfiable alternatives, except the last, which has none.
-        let request = |rack: usize| json!({"name": format!("r{rack}"), "firstAvailable": vec![alternative(rack); 8]});
-        let requests: Vec<Value> = racks.chain([99]).map(request).collect();
-        let fixture = cluster_with_claim(
-            &json!(requests).to_string(),
-            &format!("devices/more .spec={slice_spec}"),
-        );
-        assert_eq!(allocated_devices(&fixture), "- -");
-    }
-
-    #[test]
-    fn skips_allocated_devices_and_honors_constraints() {
-        let other = r#"claim/d .status={"allocation":{"devices":{"results":[{"request":"g","driver":"x.y","pool":"a","device":"small"}]}}}"#;
-        assert_eq!(allocated_devices(&cluster_with_claim(&gpu_request(""), other)), "big -");
-        let two_gpus = gpu_request(r#","count":2"#);
-        for (constraint, expected) in
-            [("matchAttribute", "- -"), ("distinctAttribute", "small+big -")]
-        {
-            let requests = format!(r#"{two_gpus},"constraints":[{{"{constraint}":"x.y/rack"}}]"#);
-            assert_eq!(
-                allocated_devices(&cluster_with_claim(&requests, "")),
-                expected,
-                "{constraint}"
-            );
-        }
-    }
-
-    #[test]
-    fn adds_finalizer_then_allocates_and_reserves() {
-        let mut fixture = cluster_with_claim(&gpu_request(""), "");
-        let (nodes, pod) = (build_node_cache(&fixture), pending_pod(&fixture));
-        let a = nodes.index_of("a").unwrap();
-        let PreBindPending(changes) = DynamicResources.before(&pod, &nodes, a) else {
-            panic!("expected patches that allocate the devices")
-        };
-        let [finalizer_patch, allocation_patch] = &changes[..] else { panic!("{changes:?}") };
-        assert_eq!(finalizer_patch.patch["metadata"]["finalizers"], json!([CLAIM_FINALIZER]));
-        assert_eq!(allocation_patch.subresource, Some("status"));
-        let status = &allocation_patch.patch["status"];
-        assert_eq!(status["reservedFor"][0]["uid"], "uid-pod-p");
-        let devices = &status["allocation"]["devices"];
-        let result = json!({"request": "g", "driver": "x.y", "pool": "a", "device": "small"});
-        assert_eq!(devices["results"], json!([result]));
-        assert_eq!(devices["config"][0]["source"], "FromClass");
-        let term = &status["allocation"]["nodeSelector"]["nodeSelectorTerms"][0];
-        assert_eq!(term["matchFields"][0]["values"], json!(["a"]));
-
-        let mut claim = fixture.body(&fixture::key_of("claim/c")).unwrap().clone();
-        claim["status"] = status.clone();
-        fixture.put(&fixture::key_of("claim/c"), claim);
-        let nodes = build_node_cache(&fixture);
-        assert_eq!(DynamicResources.before(&pod, &nodes, a), PreBindStatus::Ready);
-        let b = nodes.index_of("b").unwrap();
-        assert_eq!(DynamicResources.before(&pod, &nodes, b), PreBindFailed);
-    }
-
-    #[test]
-    fn waits_for_claim_generated_from_template() {
-        let fixture_text = format!(
-            r#"{DEVICES}
-pod/p .spec.resourceClaims=[{{"name":"g","resourceClaimTemplateName":"t"}}] <- subject"#
-        );
-        let mut fixture = fixture::parse(&fixture_text);
-        assert_eq!(allocated_devices(&fixture), "pod \"default/p\": ResourceClaim not created yet");
-        let requests = gpu_request("");
-        fixture.apply_line(&format!(
-            r#"claim/p-g-x owner=pod/p .metadata.annotations={{"{POD_CLAIM_NAME}":"g"}} .spec={{"devices":{{"requests":{requests}}}}}"#
-        ));
-        assert_eq!(allocated_devices(&fixture), "small -");
-    }
-}
+mod tests;

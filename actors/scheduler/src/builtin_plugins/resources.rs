@@ -90,7 +90,10 @@ impl Filter for NodeResourcesFit {
             }
             for (name, amount) in pod.spec.requests.iter().filter(|it| it.1 > 0) {
                 let available = allocatable.get(name).saturating_sub(requested.get(name));
-                if amount > available && !ignored.contains(name) {
+                if amount > available
+                    && !ignored.contains(name)
+                    && nodes.device_class_providing(name, node).is_none()
+                {
                     reasons.push(format!("Insufficient {name}"));
                 }
             }

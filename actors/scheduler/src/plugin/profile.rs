@@ -268,6 +268,11 @@ impl Profile {
         self.plugins_at(ExtensionPoint::PreBind).filter_map(Plugin::pre_bind)
     }
 
+    /// The PreBind extension point of the named plugin, if the profile enables it.
+    pub(crate) fn pre_bind_of(&self, name: &str) -> Option<&dyn PreBind> {
+        self.plugins_at(ExtensionPoint::PreBind).find(|it| it.name() == name)?.pre_bind()
+    }
+
     pub fn binders(&self) -> impl Iterator<Item = &dyn Bind> {
         self.plugins_at(ExtensionPoint::Bind).filter_map(Plugin::bind)
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use kactor_protocol::Uid;
 
 use super::{Scheduler, SchedulerStep, SchedulingOutcome};
+use crate::builtin_plugins::dynamic_resources::has_class_resources;
 use crate::plugin::PendingPod;
 use crate::plugin::profile::Profile;
 use crate::scheduling_cycle::FEASIBLE_NODES_MIN;
@@ -37,6 +38,7 @@ impl Scheduler {
             && self.extender_calls.node_extenders(pending_pod).is_empty()
             && pending_pod.spec.claims.is_empty()
             && pending_pod.spec.device_claims.is_empty()
+            && !has_class_resources(pending_pod, &self.nodes)
             && self.nodes.nominated.node_of(&pending_pod.key).is_none()
     }
 

@@ -8,14 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_protocol::store::Key;
-use kactor_protocol::{Revision, Uid};
+use kactor_protocol::{Revision, Timestamp, Uid};
 
 use super::{Scheduler, SchedulerStep};
-use crate::builtin_plugins::dynamic_resources::deallocate_blocking_claim;
+use crate::builtin_plugins::dynamic_resources::{
+    self, deallocate_blocking_claim, pending_binding_conditions,
+};
 use crate::plugin::fit_error::FitError;
 use crate::plugin::{
     PendingPod, PreBind, PreBindFailed, PreBindPatch, PreBindPending, PreBindStatus, QueueingHint,
 };
+use crate::state::devices::assumed::AssumedAllocations;
 
 /// The patches to apply before a pod is bound.
 #[derive(Debug, Clone, PartialEq)]
@@ -35,6 +38,8 @@ pub(super) struct PreBindEntry {
     deadline: Duration,
     /// The revision of the last patch; `None` while the request is in flight.
     applied_at: Option<Revision>,
+    /// When the binding conditions of the pod's devices time out, if it waits for any.
+    conditions_deadline: Option<Duration>,
 }
 
 impl Scheduler {
@@ -58,22 +63,73 @@ impl Scheduler {
             node: node.clone(),
             deadline: now + timeout.unwrap_or_default(),
             applied_at: patches.is_empty().then(Revision::default),
+            conditions_deadline: None,
         };
         self.pre_binding.insert(pending_pod.key.clone(), entry);
         if patches.is_empty() {
-            return;
+            return self.track_binding_conditions(pending_pod, now, step);
         }
         for patch in &patches {
             if let Some(claim) = patch.bound_claim() {
                 self.nodes.storage.assume(patch.key.name(), claim.clone());
             }
             if !patch.allocated_devices().is_empty() {
-                let devices = &mut self.nodes.storage.devices;
-                devices.assume(patch.key.clone(), patch.allocated_devices().to_vec());
+                let assumed = &mut self.nodes.storage.devices.assumed;
+                assumed.insert(patch.key.clone(), &patch.patch, patch.allocated_devices());
             }
         }
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
         step.pre_binds.push(PreBindRequest { pod, uid, node: node.clone(), patches });
+    }
+
+    /// The `bindingTimeout` of the pod's profile; `None` if the profile does not allocate devices.
+    fn binding_timeout(&self, pending_pod: &PendingPod) -> Option<Duration> {
+        let profile = self.profile_of(&pending_pod.spec.scheduler_name)?;
+        profile.pre_bind_of(dynamic_resources::NAME).map(PreBind::wait_max)
+    }
+
+    /// Notes when the binding conditions of a waiting pod time out, and reports the start of the wait.
+    fn track_binding_conditions(
+        &mut self,
+        pending_pod: &PendingPod,
+        now: Duration,
+        step: &mut SchedulerStep,
+    ) {
+        let timeout = self.binding_timeout(pending_pod);
+        let time_left =
+            timeout.and_then(|it| pending_binding_conditions(pending_pod, &self.nodes, it));
+        let Some(entry) = self.pre_binding.get_mut(&pending_pod.key) else { return };
+        if time_left.is_some() && entry.conditions_deadline.is_none() {
+            step.binding_waits.push((pending_pod.key.clone(), entry.node.clone()));
+        }
+        entry.conditions_deadline = time_left.map(|it| now + it);
+    }
+
+    /// Sets the wall time for the next steps, which stamps allocations and times out their binding conditions.
+    pub fn set_wall_time(&mut self, now: Timestamp) {
+        self.nodes.storage.devices.now = Some(now);
+    }
+
+    /// Takes over the allocations that the previous scheduler has in flight. Within one leader epoch nothing fences
+    /// their writes, so their devices are not free.
+    pub fn inherit_allocations(&mut self, previous: &mut Self) {
+        self.nodes.storage.devices.assumed =
+            std::mem::take(&mut previous.nodes.storage.devices.assumed);
+    }
+
+    /// Forgets the allocations in flight, because a new leader epoch has fenced their writes.
+    pub fn forget_allocations(&mut self) {
+        self.nodes.storage.devices.assumed = AssumedAllocations::default();
+    }
+
+    /// Records the result of a request's allocations. The request may be one of a previous scheduler.
+    pub fn finish_allocations(&mut self, request: &PreBindRequest, applied_at: Option<Revision>) {
+        for it in request.patches.iter().filter(|it| !it.allocated_devices().is_empty()) {
+            self.nodes.storage.devices.assumed.finish(&it.key, &it.patch, applied_at);
+            if applied_at.is_none() {
+                self.requeue_for(QueueingHint::StorageChanged);
+            }
+        }
     }
 
     fn run_pre_bind(&self, pending_pod: &PendingPod, node: &str) -> PreBindStatus {
@@ -95,21 +151,28 @@ impl Scheduler {
 
     /// Polls the pods that wait for PreBind.
     pub(super) fn poll_pre_bind(&mut self, now: Duration, step: &mut SchedulerStep) {
+        let revision = self.nodes.storage.revision();
+        if self.nodes.storage.devices.assumed.expire(revision) {
+            self.requeue_for(QueueingHint::StorageChanged);
+        }
         let pods: Vec<Key> = self.pre_binding.keys().cloned().collect();
         for pod in pods {
-            let PreBindEntry { uid, node, deadline, applied_at } = &self.pre_binding[&pod];
+            let PreBindEntry { uid, node, deadline, applied_at, .. } = &self.pre_binding[&pod];
             let (node, applied_at, is_timed_out) = (node.clone(), *applied_at, now >= *deadline);
             let pending_pod = self.queue.get(&pod).filter(|it| it.uid == *uid).cloned();
             let Some(pending_pod) = pending_pod else {
                 self.pre_binding.remove(&pod); // The pod was deleted, which already released its resources.
                 continue;
             };
-            let is_cached = applied_at.is_some_and(|it| it <= self.nodes.storage.revision());
+            let is_cached = applied_at.is_some_and(|it| it <= revision);
             if !is_cached && !is_timed_out {
                 continue;
             }
             match self.run_pre_bind(&pending_pod, &node) {
-                PreBindPending(patches) if patches.is_empty() && !is_timed_out => continue,
+                PreBindPending(patches) if patches.is_empty() && !is_timed_out => {
+                    self.track_binding_conditions(&pending_pod, now, step);
+                    continue;
+                }
                 PreBindStatus::Ready => self.enqueue_binding(&pending_pod, &node, step),
                 PreBindPending(_) | PreBindFailed => self.forget_and_requeue(&pod),
             }
@@ -123,28 +186,26 @@ impl Scheduler {
         pending_pod: &PendingPod,
         fit_error: &FitError,
     ) -> Option<PreBindRequest> {
-        let patches = vec![deallocate_blocking_claim(pending_pod, &self.nodes, fit_error)?];
+        let timeout = self.binding_timeout(pending_pod)?;
+        let patches =
+            vec![deallocate_blocking_claim(pending_pod, &self.nodes, fit_error, timeout)?];
         let (pod, uid) = (pending_pod.key.clone(), Uid::from(pending_pod.uid.as_str()));
         Some(PreBindRequest { pod, uid, node: Arc::from(""), patches }) // The pod is not assumed on any node.
     }
 
     /// The earliest PreBind timeout.
     pub(super) fn pre_bind_deadline(&self) -> Option<Duration> {
-        self.pre_binding.values().map(|it| it.deadline).min()
+        let entries = self.pre_binding.values();
+        entries.flat_map(|it| [Some(it.deadline), it.conditions_deadline]).flatten().min()
     }
 
     /// Handles the result of a request: the revision of its last patch, or `None` if it failed. Patches that succeeded
     /// before the failure have been removed from the request, so they stay assumed until the cache shows them.
     pub fn finish_pre_bind(&mut self, request: &PreBindRequest, applied_at: Option<Revision>) {
+        self.finish_allocations(request, applied_at);
         if applied_at.is_none() {
-            let assumed = request.patches.iter().filter(|it| it.bound_claim().is_some());
-            assumed.for_each(|it| self.nodes.storage.forget(it.key.name()));
-            let devices = &mut self.nodes.storage.devices;
-            request.patches.iter().for_each(|it| devices.forget(&it.key));
-            let has_assumption = |it: &PreBindPatch| {
-                it.bound_claim().is_some() || !it.allocated_devices().is_empty()
-            };
-            if request.patches.iter().any(has_assumption) {
+            for it in request.patches.iter().filter(|it| it.bound_claim().is_some()) {
+                self.nodes.storage.forget(it.key.name());
                 self.requeue_for(QueueingHint::StorageChanged);
             }
         }
@@ -336,6 +397,48 @@ pod/s .spec.resourceClaims=[{"name":"g","resourceClaimName":"y"}]"#;
         request.patches = applied_patches;
         harness.scheduler.finish_pre_bind(&request, None);
         assert_eq!(n_allocated(&harness), 1);
+    }
+
+    #[test]
+    fn shares_in_flight_count_and_survive_a_resync() {
+        let mut lines = r#"deviceclass/gpu .spec={}
+devices/d .spec={"driver":"x.y","allNodes":true,"pool":{"name":"n"},"devices":[{"name":"1","allowMultipleAllocations":true,"capacity":{"memory":{"value":"10"}}}]}"#.to_owned();
+        for name in ["q", "r", "s"] {
+            lines += &format!(
+                r#"
+claim/{name} .spec={{"devices":{{"requests":[{{"name":"g","exactly":{{"deviceClassName":"gpu","capacity":{{"requests":{{"memory":"4"}}}}}}}}]}}}}
+pod/{name} .spec.resourceClaims=[{{"name":"g","resourceClaimName":"{name}"}}]"#
+            );
+        }
+        let mut previous = Harness::new(&lines);
+        let requests = previous.step().pre_binds;
+        assert_eq!(requests.len(), 2, "the device has room for two shares");
+        let mut harness = Harness::new(&lines);
+        harness.scheduler.inherit_allocations(&mut previous.scheduler);
+        assert!(harness.step().pre_binds.is_empty(), "both shares are still in flight");
+        harness.scheduler.finish_allocations(&requests[0], None);
+        harness.next_request();
+    }
+
+    #[test]
+    fn wakes_up_and_deallocates_when_binding_conditions_time_out() {
+        let mut harness = Harness::new(
+            r#"claim/x .status={"allocation":{"allocationTimestamp":"1970-01-01T00:00:00Z","devices":{"results":[{"device":"1","bindingConditions":["Attached"]}]}},"reservedFor":[{"uid":"uid-pod-q"}]}
+pod/q .spec.resourceClaims=[{"name":"g","resourceClaimName":"x"}]"#,
+        );
+        harness.scheduler.set_wall_time(Timestamp::from_seconds(590));
+        let step = harness.step();
+        assert_eq!((step.binds.len(), step.binding_waits.len()), (0, 1));
+        assert_eq!(
+            harness.scheduler.pre_bind_deadline(),
+            Some(harness.now + Duration::from_secs(10))
+        );
+        harness.scheduler.set_wall_time(Timestamp::from_seconds(600));
+        let requests = [harness.step().pre_binds, harness.step().pre_binds].concat();
+        assert_eq!(
+            requests[0].patches[0].patch["status"].get("allocation"),
+            Some(&serde_json::Value::Null)
+        );
     }
 
     #[test]

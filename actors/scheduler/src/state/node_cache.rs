@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kactor_cache::{Labels, Node, Object, ObjectChange, Pod, PodSpec, Resources, Taint};
+use kactor_cache::{
+    DeviceClass, Labels, Node, Object, ObjectChange, Pod, PodSpec, Resources, Taint,
+};
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
 
@@ -145,6 +147,18 @@ impl NodeInfoCache {
     /// The node that the pod is bound to or assumed on.
     pub fn node_of(&self, pod: &Key) -> Option<&Arc<str>> {
         self.placed.get(pod)
+    }
+
+    /// The DeviceClass that provides an extended resource on the node. A device plugin on the node takes precedence.
+    pub(crate) fn device_class_providing(
+        &self,
+        resource: &str,
+        node: usize,
+    ) -> Option<&DeviceClass> {
+        if self.allocatable[node].get(resource) > 0 {
+            return None;
+        }
+        self.storage.devices.class_for_resource(resource)
     }
 
     /// Applies one change from the cluster cache.

@@ -69,10 +69,11 @@ impl StorageCache {
 
     /// Applies a change from the cache if it is relevant.
     pub fn apply(&mut self, change: &ObjectChange) {
-        if !Self::is_relevant(change) {
-            return;
-        }
+        // PreBind also patches pods, and waits until this revision includes its patches.
         self.revision = self.revision.max(change.revision);
+        if !Self::is_relevant(change) {
+            return self.devices.apply_pod_change(change);
+        }
         self.devices.apply(change);
         self.capacities.apply(change);
         if let Some(Object::VolumeAttachment(it)) = &change.before

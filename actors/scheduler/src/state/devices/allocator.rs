@@ -1,20 +1,27 @@
-//! Allocates devices on one node for all of a pod's claims at once, subject to the claims' constraints.
+//! Allocates devices on one node for all of a pod's claims at once.
 //!
-//! Follows Kubernetes' dynamic-resource-allocation/structured. It is a backtracking search with a bounded number of
-//! steps.
+//! Follows Kubernetes' dynamic-resource-allocation/structured. This file finds the devices that match each request, and
+//! `search.rs` chooses among them in a bounded number of steps.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use kactor_cache::devices::{DeviceAvailability, DeviceId};
-use kactor_cache::{Labels, ResourceClaim, json};
-use serde_json::{Value, json};
+use kactor_cache::devices::DeviceId;
+use kactor_cache::{DeviceTaintRule, Labels, ResourceClaim, json};
+use kactor_cel::Value as Cel;
+use serde_json::Value;
 
+use super::capacity::{self, DeviceUsage};
 use super::matching::{self, DeviceSelectors};
-use super::{DeviceCache, DeviceInventory, SliceDevice};
+use super::pools::{self, Counters, PoolProblem};
+use super::search::{AllocationSearch, Candidate, Choice, DEVICES_PER_CLAIM_MAX};
+use super::{DeviceCache, DeviceInventory, SliceDevice, allocation_result};
 
 /// Maximum number of search steps for one pod on one node.
-const STEPS_MAX: u32 = 20_000;
+const NODE_STEPS_MAX: u32 = 20_000;
+/// Once a pod has used `POD_STEPS_MAX` steps, each further node gets only `NODE_STEPS_MIN`.
+const POD_STEPS_MAX: u32 = 2_000_000;
+const NODE_STEPS_MIN: u32 = 500;
 /// Total CEL cost limit for one pod across all nodes, because evaluation blocks the scheduler.
 const CEL_COST_MAX: u64 = 100_000_000;
 
@@ -24,8 +31,10 @@ struct RequestAlternative<'a> {
     /// `gpu`, or `gpu/large` for a `firstAvailable` subrequest.
     name: String,
     class: &'a Value,
-    spec: &'a Value,
+    request: &'a Value,
     selectors: DeviceSelectors,
+    /// `None` asks for all matching devices.
+    count: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -35,24 +44,27 @@ struct DeviceRequest<'a> {
     alternatives: Vec<RequestAlternative<'a>>,
 }
 
+/// A device on the node, with what all requests need to know about it.
+struct NodeDevice<'a> {
+    device: SliceDevice<'a>,
+    cel: Cel<'static>,
+    /// The taints that DeviceTaintRules add.
+    rule_taints: Vec<&'a Value>,
+}
+
 /// Allocates devices for a pod's unallocated claims.
 #[derive(Debug, Default)]
 pub struct DeviceAllocator<'a> {
     claims: Vec<&'a ResourceClaim>,
     requests: Vec<DeviceRequest<'a>>,
     inventory: DeviceInventory<'a>,
-    allocated: BTreeSet<DeviceId>,
+    usage: DeviceUsage,
+    free_counters: Counters<'a>,
+    taint_rules: Vec<&'a DeviceTaintRule>,
     /// The domain prefixes of all device attribute and capacity names.
     domains: BTreeSet<&'a str>,
     cost_left: Cell<u64>,
-}
-
-/// A device assigned to a request.
-#[derive(Debug, Clone, Copy)]
-struct DeviceAssignment<'s> {
-    request: &'s DeviceRequest<'s>,
-    alternative: &'s RequestAlternative<'s>,
-    device: &'s SliceDevice<'s>,
+    steps_left: Cell<u32>,
 }
 
 /// The allocation for one claim.
@@ -60,7 +72,7 @@ struct DeviceAssignment<'s> {
 pub struct ClaimAllocation {
     /// `status.allocation`
     pub allocation: Value,
-    /// The exclusively allocated devices.
+    /// The devices that are allocated in whole or in part, that is, without admin access.
     pub devices: Vec<DeviceId>,
 }
 
@@ -70,35 +82,30 @@ impl<'a> DeviceAllocator<'a> {
         claims: Vec<&'a ResourceClaim>,
         devices: &'a DeviceCache,
     ) -> Result<Self, String> {
-        if claims.is_empty() {
-            return Ok(Self::default());
-        }
+        if claims.is_empty() { Ok(Self::default()) } else { Self::new(claims, devices) }
+    }
+
+    /// Like `for_claims`, but reads the devices even if there are no claims, as `allocate_with` requires.
+    pub(crate) fn new(
+        claims: Vec<&'a ResourceClaim>,
+        devices: &'a DeviceCache,
+    ) -> Result<Self, String> {
         let mut requests = Vec::new();
-        for (claim_index, claim) in claims.iter().enumerate() {
-            for request in json::list(claim.device_spec(), "/requests") {
-                let name = json::text(request, "/name");
-                let parse = |spec: &'a Value, name: String| {
-                    parse_alternative(spec, name, claim.meta.name(), devices)
-                };
-                let alternatives = match request.get("exactly").filter(|it| it.is_object()) {
-                    Some(exactly) => vec![parse(exactly, name.to_owned())?],
-                    None => json::list(request, "/firstAvailable")
-                        .iter()
-                        .map(|it| parse(it, format!("{name}/{}", json::text(it, "/name"))))
-                        .collect::<Result<_, _>>()?,
-                };
-                requests.push(DeviceRequest { claim_index, alternatives });
-            }
+        for (claim_index, claim) in claims.iter().copied().enumerate() {
+            requests.extend(parse_requests(claim, claim_index, devices)?);
         }
-        let (inventory, allocated, domains) =
-            (devices.inventory(), devices.allocated_devices(), devices.domains());
+        let (inventory, usage) = (devices.inventory(), devices.usage());
+        let free_counters = inventory.free_counters(&usage);
         Ok(Self {
             claims,
             requests,
             inventory,
-            allocated,
-            domains,
+            usage,
+            free_counters,
+            taint_rules: devices.taint_rules.values().map(|it| &**it).collect(),
+            domains: devices.domains(),
             cost_left: Cell::new(CEL_COST_MAX),
+            steps_left: Cell::new(POD_STEPS_MAX),
         })
     }
 
@@ -108,35 +115,182 @@ impl<'a> DeviceAllocator<'a> {
         node: &str,
         labels: &Labels,
     ) -> Result<Option<Vec<ClaimAllocation>>, String> {
-        let available = self.inventory.available_on(node, labels);
-        let cel_devices: Vec<_> =
-            available.iter().map(|it| matching::to_cel(it, &self.domains)).collect();
-        let mut matching = BTreeMap::new();
-        for (request_index, request) in self.requests.iter().enumerate() {
-            for (alternative_index, alternative) in request.alternatives.iter().enumerate() {
-                let mut devices = Vec::new();
-                for (device, cel_device) in available.iter().zip(&cel_devices) {
-                    let is_eligible = matching::is_supported(device.device)
-                        && matching::tolerates(alternative.spec, device.device);
-                    if is_eligible && alternative.selectors.select(cel_device, &self.cost_left)? {
-                        devices.push(device);
-                    }
-                }
-                matching.insert((request_index, alternative_index), devices);
-            }
-        }
-        let search = AllocationSearch { allocator: self, matching };
-        let (mut chosen, mut steps_left) = (Vec::new(), STEPS_MAX);
-        if !search.satisfy_requests(0, &mut chosen, &mut steps_left) {
-            return Ok(None);
-        }
-        let allocations = (0..self.claims.len()).map(|claim_index| {
-            let assignments: Vec<DeviceAssignment<'_>> =
-                chosen.iter().filter(|it| it.request.claim_index == claim_index).copied().collect();
-            build_allocation(self.claims[claim_index], &assignments, node)
-        });
-        Ok(Some(allocations.collect()))
+        self.allocate_requests(&self.claims, &[], node, labels)
     }
+
+    /// Like `allocate`, with one more claim that the pod needs on this node. Its allocation comes last.
+    pub(crate) fn allocate_with(
+        &self,
+        claim: &ResourceClaim,
+        devices: &DeviceCache,
+        node: &str,
+        labels: &Labels,
+    ) -> Result<Option<Vec<ClaimAllocation>>, String> {
+        let requests = parse_requests(claim, self.claims.len(), devices)?;
+        let mut claims: Vec<&ResourceClaim> = self.claims.clone();
+        claims.push(claim);
+        self.allocate_requests(&claims, &requests, node, labels)
+    }
+
+    fn allocate_requests<'s>(
+        &'s self,
+        claims: &'s [&'s ResourceClaim],
+        more_requests: &'s [DeviceRequest<'s>],
+        node: &str,
+        labels: &Labels,
+    ) -> Result<Option<Vec<ClaimAllocation>>, String> {
+        let devices = self.devices_on(node, labels);
+        let unusable = self.inventory.unusable_on(node, labels);
+        let own_requests: &'s [DeviceRequest<'s>] = &self.requests;
+        let mut requests = Vec::new();
+        for request in own_requests.iter().chain(more_requests) {
+            let mut choices = Vec::new();
+            for alternative in &request.alternatives {
+                if let (None, Some((slice, problem))) = (alternative.count, unusable.first()) {
+                    let state = match problem {
+                        PoolProblem::Incomplete => "being updated",
+                        PoolProblem::Invalid => "invalid",
+                    };
+                    let claim = &claims[request.claim_index].meta;
+                    return Err(format!(
+                        "claim {}/{}, request {}: asks for all devices, but resource pool {}/{} is currently {state}",
+                        claim.namespace(),
+                        claim.name(),
+                        alternative.name,
+                        slice.driver,
+                        slice.pool
+                    ));
+                }
+                choices.extend(self.find_candidates(request.claim_index, alternative, &devices)?);
+            }
+            requests.push(choices);
+        }
+        let n_steps = self.steps_left.get().clamp(NODE_STEPS_MIN, NODE_STEPS_MAX);
+        let mut search = AllocationSearch {
+            claims,
+            requests: &requests,
+            free_counters: &self.free_counters,
+            used_counters: Counters::new(),
+            chosen: Vec::new(),
+            steps_left: n_steps,
+        };
+        let is_satisfied = requests.iter().all(|it| !it.is_empty()) && search.satisfy_requests(0);
+        self.steps_left.set(self.steps_left.get().saturating_sub(n_steps - search.steps_left));
+        if !is_satisfied {
+            return match unusable.iter().any(|it| it.1 == PoolProblem::Invalid) {
+                true => Err("invalid resource pools were encountered".to_owned()),
+                false => Ok(None),
+            };
+        }
+        let mut allocations = Vec::new();
+        for (index, claim) in claims.iter().enumerate() {
+            let chosen: Vec<&Candidate<'_>> =
+                search.chosen.iter().copied().filter(|it| it.claim_index == index).collect();
+            let used = chosen.iter().filter(|it| !it.is_admin);
+            allocations.push(ClaimAllocation {
+                allocation: allocation_result::build(claim, &chosen, node),
+                devices: used.map(|it| it.device.id.clone()).collect(),
+            });
+        }
+        Ok(Some(allocations))
+    }
+
+    /// The node's devices. Those with binding conditions come last, because they make the pod wait.
+    fn devices_on(&self, node: &str, labels: &Labels) -> Vec<NodeDevice<'a>> {
+        let mut available = self.inventory.available_on(node, labels);
+        available.sort_by_key(|it| !json::list(it.device, "/bindingConditions").is_empty());
+        let mut devices = Vec::new();
+        for device in available {
+            let (id, rules) = (&device.id, self.taint_rules.iter().copied());
+            let rules = rules.filter(|it| it.selects(&id.driver, &id.pool, &id.name));
+            let rule_taints = rules.map(|it| &it.taint).collect();
+            let cel = matching::to_cel(&device, &self.domains);
+            devices.push(NodeDevice { device, cel, rule_taints });
+        }
+        devices
+    }
+
+    /// Returns the devices that the alternative may get, or `None` if there are too few.
+    fn find_candidates<'s>(
+        &'s self,
+        claim_index: usize,
+        alternative: &'s RequestAlternative<'s>,
+        devices: &'s [NodeDevice<'s>],
+    ) -> Result<Option<Choice<'s>>, String> {
+        let request = alternative.request;
+        let is_admin = json::is_true(request, "/adminAccess");
+        let mut candidates = Vec::new();
+        for NodeDevice { device, cel, rule_taints } in devices {
+            let is_shared = json::is_true(device.device, "/allowMultipleAllocations");
+            let is_in_use = self.usage.contains(&device.id);
+            let is_free = !is_in_use || (is_shared && !self.usage.exclusive.contains(&device.id));
+            let is_usable = (is_free || is_admin)
+                && matching::tolerates(request, device.device)
+                && rule_taints.iter().all(|it| matching::tolerates_taint(request, it));
+            if (!is_usable && alternative.count.is_some())
+                || !alternative.selectors.select(cel, &self.cost_left)?
+            {
+                continue;
+            }
+            let consumed = self.usage.shared.get(&device.id).filter(|_| is_shared && !is_admin);
+            let Some(shares) = capacity::shares_for(request, device.device, consumed) else {
+                continue;
+            };
+            if !is_usable {
+                return Ok(None); // The request asks for all matching devices.
+            }
+            let counters = match is_admin || is_in_use {
+                true => Vec::new(),
+                false => pools::consumed_by(device.slice, device.device).collect(),
+            };
+            candidates.push(Candidate {
+                claim_index,
+                request_name: &alternative.name,
+                request,
+                class: alternative.class,
+                device,
+                is_admin,
+                is_shared,
+                shares,
+                counters,
+            });
+        }
+        let count = alternative.count.unwrap_or(candidates.len());
+        Ok((1..=candidates.len()).contains(&count).then_some(Choice { count, candidates }))
+    }
+}
+
+fn parse_requests<'a>(
+    claim: &'a ResourceClaim,
+    claim_index: usize,
+    devices: &'a DeviceCache,
+) -> Result<Vec<DeviceRequest<'a>>, String> {
+    let (mut requests, mut n_devices_min) = (Vec::new(), 0_usize);
+    for request in json::list(claim.device_spec(), "/requests") {
+        let name = json::text(request, "/name");
+        let parse = |spec: &'a Value, name: String| {
+            parse_alternative(spec, name, claim.meta.name(), devices)
+        };
+        let alternatives: Vec<RequestAlternative<'a>> =
+            match request.get("exactly").filter(|it| it.is_object()) {
+                Some(exactly) => vec![parse(exactly, name.to_owned())?],
+                None => json::list(request, "/firstAvailable")
+                    .iter()
+                    .map(|it| parse(it, format!("{name}/{}", json::text(it, "/name"))))
+                    .collect::<Result<_, _>>()?,
+            };
+        let smallest = alternatives.iter().map(|it| it.count.unwrap_or(1)).min();
+        n_devices_min = n_devices_min.saturating_add(smallest.unwrap_or(0));
+        if n_devices_min > DEVICES_PER_CLAIM_MAX {
+            return Err(format!(
+                "claim {}/{}: number of requested devices {n_devices_min} exceeds the claim limit of {DEVICES_PER_CLAIM_MAX}",
+                claim.meta.namespace(),
+                claim.meta.name()
+            ));
+        }
+        requests.push(DeviceRequest { claim_index, alternatives });
+    }
+    Ok(requests)
 }
 
 fn parse_alternative<'a>(
@@ -149,234 +303,15 @@ fn parse_alternative<'a>(
     let Some(device_class) = devices.class(class) else {
         return Err(format!("request {name}: device class {class} does not exist"));
     };
-    if spec["capacity"]["requests"].is_object() {
-        return Err(format!(
-            "request {name}: capacity requests (shared devices) are not supported"
-        ));
-    }
     let mut selectors = DeviceSelectors::default();
     selectors.add(&device_class.spec, &format!("class {class}"))?;
     selectors.add(spec, &format!("claim {claim}"))?;
-    Ok(RequestAlternative { name, class: &device_class.spec, spec, selectors })
+    let count = requested_count(spec);
+    Ok(RequestAlternative { name, class: &device_class.spec, request: spec, selectors, count })
 }
 
-struct AllocationSearch<'s> {
-    allocator: &'s DeviceAllocator<'s>,
-    /// The matching devices, by request index and alternative index.
-    matching: BTreeMap<(usize, usize), Vec<&'s SliceDevice<'s>>>,
-}
-
-impl<'s> AllocationSearch<'s> {
-    /// Satisfies this request and all following ones.
-    fn satisfy_requests(
-        &'s self,
-        request_index: usize,
-        chosen: &mut Vec<DeviceAssignment<'s>>,
-        steps_left: &mut u32,
-    ) -> bool {
-        let Some(request) = self.allocator.requests.get(request_index) else { return true };
-        request.alternatives.iter().enumerate().any(|(index, alternative)| {
-            if *steps_left == 0 {
-                return false;
-            }
-            *steps_left -= 1;
-            let devices = &self.matching[&(request_index, index)];
-            let n_chosen_before = chosen.len();
-            let is_satisfied = match json::text(alternative.spec, "/allocationMode") {
-                "All" => {
-                    let are_all_assignable = devices.iter().all(|device| {
-                        let choice = DeviceAssignment { request, alternative, device };
-                        let is_allowed = self.can_assign(choice, chosen);
-                        chosen.push(choice);
-                        is_allowed
-                    });
-                    are_all_assignable
-                        && !devices.is_empty()
-                        && self.satisfy_requests(request_index + 1, chosen, steps_left)
-                }
-                _ => {
-                    let count = json::int(alternative.spec, "/count").unwrap_or(1);
-                    let count = usize::try_from(count).unwrap_or(usize::MAX);
-                    self.assign_devices(
-                        (request_index, request, alternative),
-                        devices,
-                        count,
-                        chosen,
-                        steps_left,
-                    )
-                }
-            };
-            if !is_satisfied {
-                chosen.truncate(n_chosen_before);
-            }
-            is_satisfied
-        })
-    }
-
-    /// Assigns `count` of these devices, then continues with the next request.
-    fn assign_devices(
-        &'s self,
-        (request_index, request, alternative): (
-            usize,
-            &'s DeviceRequest<'s>,
-            &'s RequestAlternative<'s>,
-        ),
-        devices: &'s [&'s SliceDevice<'s>],
-        count: usize,
-        chosen: &mut Vec<DeviceAssignment<'s>>,
-        steps_left: &mut u32,
-    ) -> bool {
-        if count == 0 {
-            return self.satisfy_requests(request_index + 1, chosen, steps_left);
-        }
-        for (index, device) in devices.iter().enumerate() {
-            if devices.len() - index < count || *steps_left == 0 {
-                return false;
-            }
-            *steps_left -= 1;
-            let choice = DeviceAssignment { request, alternative, device };
-            if !self.can_assign(choice, chosen) {
-                continue;
-            }
-            chosen.push(choice);
-            let rest = &devices[index + 1..];
-            if self.assign_devices(
-                (request_index, request, alternative),
-                rest,
-                count - 1,
-                chosen,
-                steps_left,
-            ) {
-                return true;
-            }
-            chosen.pop();
-        }
-        false
-    }
-
-    /// Whether the device is free and satisfies the claim's constraints, given the assignments so far.
-    fn can_assign(&self, it: DeviceAssignment<'_>, chosen: &[DeviceAssignment<'_>]) -> bool {
-        let is_admin = json::is_true(it.alternative.spec, "/adminAccess");
-        let is_allocated = self.allocator.allocated.contains(&it.device.id)
-            || chosen.iter().any(|other| other.device.id == it.device.id);
-        if is_allocated && !is_admin {
-            return false;
-        }
-        let constraints =
-            json::list(self.allocator.claims[it.request.claim_index].device_spec(), "/constraints");
-        constraints.iter().all(|constraint| {
-            let applies_to = |alternative: &RequestAlternative<'_>| {
-                let request_names = json::list(constraint, "/requests");
-                let parent_name = alternative.name.split('/').next();
-                request_names.is_empty()
-                    || request_names
-                        .iter()
-                        .any(|it| it == alternative.name.as_str() || it.as_str() == parent_name)
-            };
-            if !applies_to(it.alternative) {
-                return true;
-            }
-            let mut others = chosen.iter().filter(|other| {
-                other.request.claim_index == it.request.claim_index && applies_to(other.alternative)
-            });
-            let (match_attribute, distinct_attribute) = (
-                json::opt_text(constraint, "/matchAttribute"),
-                json::opt_text(constraint, "/distinctAttribute"),
-            );
-            let Some(name) = match_attribute.or(distinct_attribute) else { return true };
-            let Some(value) = matching::attribute_of(it.device, name) else { return false };
-            others.all(|other| {
-                (matching::attribute_of(other.device, name) == Some(value))
-                    == match_attribute.is_some()
-            })
-        })
-    }
-}
-
-fn build_allocation(
-    claim: &ResourceClaim,
-    chosen: &[DeviceAssignment<'_>],
-    node: &str,
-) -> ClaimAllocation {
-    let result = |it: &DeviceAssignment<'_>| {
-        let id = &it.device.id;
-        let mut result = json!({
-            "request": it.alternative.name, "driver": id.driver, "pool": id.pool, "device": id.name,
-        });
-        for field in ["adminAccess", "tolerations"] {
-            if !it.alternative.spec[field].is_null() {
-                result[field] = it.alternative.spec[field].clone();
-            }
-        }
-        result
-    };
-    let results: Vec<Value> = chosen.iter().map(result).collect();
-    let mut allocation = json!({ "devices": { "results": results } });
-    let config = collect_config(claim, chosen);
-    if !config.is_empty() {
-        allocation["devices"]["config"] = json!(config);
-    }
-    if let Some(selector) = build_node_selector(chosen, node) {
-        allocation["nodeSelector"] = selector;
-    }
-    let exclusive = chosen.iter().filter(|it| !json::is_true(it.alternative.spec, "/adminAccess"));
-    ClaimAllocation { allocation, devices: exclusive.map(|it| it.device.id.clone()).collect() }
-}
-
-/// Collects the driver configuration: first from the classes, then from the claim.
-fn collect_config(claim: &ResourceClaim, chosen: &[DeviceAssignment<'_>]) -> Vec<Value> {
-    let mut config = Vec::new();
-    let mut names: Vec<&str> = Vec::new();
-    for it in chosen {
-        if names.contains(&it.alternative.name.as_str()) {
-            continue;
-        }
-        names.push(&it.alternative.name);
-        for entry in json::list(it.alternative.class, "/config") {
-            config.push(json!({
-                "source": "FromClass", "requests": [it.alternative.name], "opaque": entry["opaque"],
-            }));
-        }
-    }
-    for entry in json::list(claim.device_spec(), "/config") {
-        let requests = json::list(entry, "/requests");
-        let is_listed = |name: &&str| {
-            let parent_name = name.split('/').next();
-            requests.iter().any(|it| it.as_str() == Some(*name) || it.as_str() == parent_name)
-        };
-        if requests.is_empty() || names.iter().any(is_listed) {
-            let mut entry = entry.clone();
-            entry["source"] = json!("FromClaim");
-            config.push(entry);
-        }
-    }
-    config
-}
-
-/// Builds the allocation's node selector; `None` means all nodes.
-fn build_node_selector(chosen: &[DeviceAssignment<'_>], node: &str) -> Option<Value> {
-    let mut expressions: Vec<Value> = Vec::new();
-    for it in chosen {
-        if *it.device.availability() == DeviceAvailability::Everywhere {
-            continue;
-        }
-        // A device may have its own node selector.
-        let device_selector = &it.device.device["nodeSelector"];
-        let selector =
-            if device_selector.is_object() { device_selector } else { &it.device.slice.selector };
-        match json::list(selector, "/nodeSelectorTerms") {
-            [term] if json::list(term, "/matchFields").is_empty() => {
-                let new_expressions = json::list(term, "/matchExpressions").iter();
-                let new_expressions: Vec<Value> =
-                    new_expressions.filter(|it| !expressions.contains(it)).cloned().collect();
-                expressions.extend(new_expressions);
-            }
-            _ => {
-                let name = json!({"key": "metadata.name", "operator": "In", "values": [node]});
-                return Some(json!({"nodeSelectorTerms": [{"matchFields": [name]}]}));
-            }
-        }
-    }
-    let is_restricted = !expressions.is_empty();
-    is_restricted.then(|| json!({"nodeSelectorTerms": [{"matchExpressions": expressions}]}))
+/// The number of devices, or `None` for all.
+fn requested_count(request: &Value) -> Option<usize> {
+    let count = usize::try_from(json::int(request, "/count").unwrap_or(1)).unwrap_or(usize::MAX);
+    (json::text(request, "/allocationMode") != "All").then_some(count)
 }

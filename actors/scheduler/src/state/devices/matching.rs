@@ -1,4 +1,4 @@
-//! Matches devices against classes and requests: CEL selectors, taints and unsupported features.
+//! Matches devices against classes and requests: CEL selectors and taints.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ pub struct DeviceSelectors(Vec<Program>);
 impl DeviceSelectors {
     /// Compiles the selectors of a class spec or request. `source` is the prefix of error messages.
     pub fn add(&mut self, spec: &Value, source: &str) -> Result<(), String> {
-        let declarations = CelEnv::new().variable("device", Type::Dyn);
+        let declarations = CelEnv::new().variable("device", Type::Dyn).with_bind();
         for (index, it) in json::list(spec, "/selectors").iter().enumerate() {
             let text = json::text(it, "/cel/expression");
             let program = Program::compile(text, &declarations).map_err(|error| {
@@ -113,14 +113,17 @@ pub fn attribute_of<'a>(device: &SliceDevice<'a>, name: &str) -> Option<&'a Valu
 
 /// Whether the request tolerates the device's taints.
 pub fn tolerates(request: &Value, device: &Value) -> bool {
-    let tolerations = json::list(request, "/tolerations");
-    json::list(device, "/taints").iter().all(|taint| {
-        json::text(taint, "/effect") == "None"
-            || tolerations.iter().any(|it| devices::tolerates(it, taint))
-    })
+    json::list(device, "/taints").iter().all(|it| tolerates_taint(request, it))
 }
 
-/// Whether the device uses no unsupported feature (shared counters or binding conditions).
+/// Whether the taint lets the request allocate a device. An unknown effect counts as `None`.
+pub(super) fn tolerates_taint(request: &Value, taint: &Value) -> bool {
+    !matches!(json::text(taint, "/effect"), "NoSchedule" | "NoExecute")
+        || json::list(request, "/tolerations").iter().any(|it| devices::tolerates(it, taint))
+}
+
+/// Whether the device has neither shared counters nor binding conditions. The allocator supports both; this function
+/// remains for released plugins.
 pub fn is_supported(device: &Value) -> bool {
     ["consumesCounters", "bindingConditions"].iter().all(|it| device[*it].is_null())
 }
