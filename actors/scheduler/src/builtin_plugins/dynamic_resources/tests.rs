@@ -120,9 +120,9 @@ fn search_is_bounded() {
     let devices: Vec<Value> = racks.clone().map(device).collect();
     let slice_spec = json!({"driver": "x.y", "nodeName": "a", "devices": devices,
         "pool": {"name": "more", "generation": 1, "resourceSliceCount": 1}});
-    // Each request has eight satisfiable alternatives, except the last, which has none.
+    // Each request has eight alternatives, and the last one needs the device of the first.
     let request = |rack: usize| json!({"name": format!("r{rack}"), "firstAvailable": vec![alternative(rack); 8]});
-    let requests: Vec<Value> = racks.chain([99]).map(request).collect();
+    let requests: Vec<Value> = racks.chain([10]).map(request).collect();
     let fixture = cluster_with_claim(
         &json!(requests).to_string(),
         &format!("devices/more .spec={slice_spec}"),
