@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod device_allocation;
 mod quarantine;
 
 use kactor_tests::harness::kubectl::{self, Kubectl, with_each_kubectl};
