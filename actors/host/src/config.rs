@@ -80,7 +80,7 @@ pub struct HostConfig {
 impl HostConfig {
     /// The grace periods for pods at a host shutdown; `None` if they are disabled or there is no node.
     pub fn shutdown_periods(&self) -> Option<ShutdownPeriods> {
-        self.kubelet_config.shutdown.filter(|_| self.runtime != RuntimeKind::None)
+        self.kubelet_config.shutdown.clone().filter(|_| self.runtime != RuntimeKind::None)
     }
 
     /// The IP from which the node's addresses are derived. If it is a wildcard or loopback, they are detected.

@@ -52,6 +52,9 @@ pub struct KubeletArgs {
     /// data directory, otherwise none.
     #[arg(long, value_name = "DIR")]
     pub host_log_dir: Option<PathBuf>,
+    /// Let users who may read this node's log files also query its journal, with /logs/?query=SERVICE.
+    #[arg(long)]
+    pub enable_system_log_query: bool,
 
     #[command(flatten, next_help_heading = "CPU management (same flags as the kubelet)")]
     pub cpus: CpuArgs,
@@ -80,6 +83,7 @@ impl KubeletArgs {
             log_bytes_max: self.log_bytes_max()?,
             log_files_max: self.container_log_max_files - 1, // Excludes the current file.
             host_log_dir: self.host_log_dir.as_deref().map(std::path::absolute).transpose()?,
+            is_system_log_query_enabled: self.enable_system_log_query,
             shutdown: self.shutdown.to_periods()?,
             cpus: self.cpus.to_config()?,
             node: self.node.to_options()?,

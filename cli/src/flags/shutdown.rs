@@ -13,6 +13,16 @@ pub struct ShutdownArgs {
     /// system-node-critical.
     #[arg(long, value_name = "TIME", default_value = "0s")]
     pub shutdown_grace_period_critical_pods: String,
+    /// Instead of the two flags above: a period for the pods at or above each priority, such as 0=60s,1000=30s. The
+    /// lowest priorities terminate first.
+    #[arg(
+        long,
+        value_name = "PRIORITY=TIME,...",
+        default_value = "",
+        hide_default_value = true,
+        allow_hyphen_values = true
+    )]
+    pub shutdown_grace_period_by_pod_priority: String,
 }
 
 impl ShutdownArgs {
@@ -21,6 +31,7 @@ impl ShutdownArgs {
         ShutdownPeriods::parse(
             &self.shutdown_grace_period,
             &self.shutdown_grace_period_critical_pods,
+            &self.shutdown_grace_period_by_pod_priority,
         )
         .map_err(anyhow::Error::from)
     }

@@ -31,6 +31,7 @@ use crate::reference_fetcher::ReferenceFetcher;
 use crate::resources::cpu_manager::{CpuContext, CpuManager};
 use crate::resources::cpu_policy::CpuTopologyPolicy;
 use crate::resources::devices::{DeviceCleanup, DeviceContext};
+use crate::shutdown::periods::ShutdownPeriods;
 use crate::start_limiter::PodStartLimiter;
 use crate::streams::open::StreamOpener;
 use crate::token_cache::TokenCache;
@@ -210,8 +211,13 @@ impl AgentDependencies {
     fn kubelet_settings(&self) -> KubeletSettings {
         let config = &self.kubelet_config;
         let static_policy = config.static_cpu_policy();
-        let (regular, critical) =
-            config.shutdown.map(|it| (it.regular, it.critical)).unwrap_or_default();
+        let ((regular, critical), by_priority) = match &config.shutdown {
+            Some(ShutdownPeriods::Split { regular, critical }) => {
+                ((*regular, *critical), Vec::new())
+            }
+            Some(periods) => (Default::default(), periods.groups()),
+            None => Default::default(),
+        };
         KubeletSettings {
             cluster_domain: self.config.cluster_domain.clone(),
             max_pods: config.node.pods_max,
@@ -229,6 +235,8 @@ impl AgentDependencies {
             },
             shutdown_grace_period: regular + critical,
             shutdown_grace_period_critical_pods: critical,
+            shutdown_grace_period_by_pod_priority: by_priority,
+            is_system_log_query_enabled: config.is_system_log_query_enabled,
         }
     }
 }

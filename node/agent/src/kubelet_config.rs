@@ -21,6 +21,8 @@ pub struct KubeletConfig {
     pub log_files_max: u32,
     /// The directory in which log collectors find `pods` and `containers` (`--host-log-dir`).
     pub host_log_dir: Option<PathBuf>,
+    /// Whether the kubelet API serves `/logs/?query=`.
+    pub is_system_log_query_enabled: bool,
     /// `None` disables graceful node shutdown.
     pub shutdown: Option<ShutdownPeriods>,
     /// `None` means that all pods share all CPUs.
@@ -56,6 +58,7 @@ impl Default for KubeletConfig {
             log_bytes_max: kactor_drivers::spec::LOG_BYTES_MAX,
             log_files_max: kactor_drivers::spec::LOG_FILES_MAX,
             host_log_dir: None,
+            is_system_log_query_enabled: false,
             shutdown: None,
             cpus: None,
             node: NodeOptions::default(),

@@ -1,5 +1,5 @@
-//! Graceful node shutdown: the node stops admitting pods, then terminates regular pods, then critical ones, each within
-//! their period.
+//! Graceful node shutdown: the node stops admitting pods, then terminates them in groups from the lowest priority to
+//! the highest, each group within its period.
 //!
 //! Upstream: the kubelet's nodeshutdown manager, KEP-2000. The code that detects the shutdown calls `terminate_pods`
 //! and keeps kactor running until that function returns. The messages to the actors are re-sent at every poll, so an
@@ -7,6 +7,7 @@
 //! order holds even without a control plane. The `untracked` module stops pods that have no actor yet, in the same
 //! stages.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use futures::future::{join_all, pending};
@@ -34,27 +35,41 @@ pub struct UnfinishedShutdown {
     pub has_unreported_status: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 enum ShutdownStage {
-    Regular,
-    Critical,
+    /// Terminates the pods whose priority is in this range.
+    Group(Range<i64>),
     Finalize,
 }
 
 impl ShutdownStage {
     /// Returns a pod's grace period given the stage's remaining time, or `None` if the pod belongs to a later stage.
-    fn grace_for(self, is_critical: bool, remaining: Duration) -> Option<Duration> {
-        match (self, is_critical) {
-            (Self::Regular, true) => None,
-            (Self::Regular, false) | (Self::Critical, true) => Some(remaining),
-            (Self::Critical, false) | (Self::Finalize, _) => Some(Duration::ZERO),
+    fn grace_for(&self, priority: i32, remaining: Duration) -> Option<Duration> {
+        match self {
+            Self::Group(range) if i64::from(priority) >= range.end => None,
+            Self::Group(range) if i64::from(priority) >= range.start => Some(remaining),
+            Self::Group(_) | Self::Finalize => Some(Duration::ZERO),
         }
     }
 
-    /// Whether this stage waits for such a pod. The critical stage does not wait for stuck regular pods.
-    fn waits_for(self, is_critical: bool) -> bool {
-        self == Self::Finalize || is_critical == (self == Self::Critical)
+    /// Whether this stage waits for such a pod. A group does not wait for stuck pods of earlier groups.
+    fn waits_for(&self, priority: i32) -> bool {
+        match self {
+            Self::Group(range) => range.contains(&i64::from(priority)),
+            Self::Finalize => true,
+        }
     }
+}
+
+/// Returns the stages with their periods. The first group includes all lower priorities.
+fn stages(periods: &ShutdownPeriods) -> Vec<(ShutdownStage, Duration)> {
+    let groups = periods.groups();
+    let stages = groups.iter().enumerate().map(|(index, (priority, period))| {
+        let start = if index == 0 { i64::MIN } else { i64::from(*priority) };
+        let end = groups.get(index + 1).map_or(i64::MAX, |it| i64::from(it.0));
+        (ShutdownStage::Group(start..end), *period)
+    });
+    stages.chain([(ShutdownStage::Finalize, FINALIZE_PERIOD)]).collect()
 }
 
 /// Terminates the pods of the node whose agent has this name. A stage ends early once its pods are gone.
@@ -64,11 +79,7 @@ pub async fn terminate_pods(
     periods: ShutdownPeriods,
 ) -> UnfinishedShutdown {
     let mut unfinished = UnfinishedShutdown::default();
-    for (stage, period) in [
-        (ShutdownStage::Regular, periods.regular),
-        (ShutdownStage::Critical, periods.critical),
-        (ShutdownStage::Finalize, FINALIZE_PERIOD),
-    ] {
+    for (stage, period) in stages(&periods) {
         let deadline = system.env().monotonic() + period;
         let stage_run =
             StageRun { system, agent, stage, deadline, untracked: watch::Sender::new(None) };
@@ -137,15 +148,14 @@ impl StageRun<'_> {
         let remaining = self.remaining();
         let shutdown = self.notify_agent().await?;
         let requests = shutdown.pods.iter().filter_map(|pod| {
-            let message = TerminateWithin(self.stage.grace_for(pod.is_critical, remaining)?);
+            let message = TerminateWithin(self.stage.grace_for(pod.priority, remaining)?);
             let reply = pod.actor.ask(message, self.system.deadline(REPLY_TIMEOUT));
             Some(async move { (pod, reply.await.unwrap_or(TerminationProgress::Terminating)) })
         });
         let mut unfinished =
             UnfinishedShutdown { pods: Vec::new(), has_unreported_status: !shutdown.is_reported };
         for (pod, progress) in join_all(requests).await {
-            if progress == TerminationProgress::Terminating && self.stage.waits_for(pod.is_critical)
-            {
+            if progress == TerminationProgress::Terminating && self.stage.waits_for(pod.priority) {
                 unfinished.pods.push(pod.name.clone());
             }
             unfinished.has_unreported_status |= progress != TerminationProgress::Reported;
@@ -179,10 +189,10 @@ impl StageRun<'_> {
             &sandboxes,
             &shutdown.pods.iter().map(|it| it.uid.as_str()).collect(),
         );
-        let awaited = pods.iter().filter(|it| self.stage.waits_for(it.is_critical));
+        let awaited = pods.iter().filter(|it| self.stage.waits_for(it.priority));
         self.untracked.send_replace(Some(awaited.map(|it| it.name.clone()).collect()));
         let stops = pods.iter().filter_map(|it| {
-            let grace = self.stage.grace_for(it.is_critical, self.remaining())?;
+            let grace = self.stage.grace_for(it.priority, self.remaining())?;
             Some(async move {
                 if it.terminate(lifecycle, grace).await {
                     self.untracked.send_modify(|names| {
@@ -211,18 +221,48 @@ mod tests {
             ("30s", "500ms", Err("critical-pods 500ms must be 0, or from 1s")),
             ("25h", "0s", Err("to 24h")),
         ] {
-            match (ShutdownPeriods::parse(total, critical), expected) {
+            match (ShutdownPeriods::parse(total, critical, ""), expected) {
                 (Ok(periods), Ok(seconds)) => {
-                    assert_eq!(
-                        periods.map(|it| (it.regular.as_secs(), it.critical.as_secs())),
-                        seconds
-                    );
+                    let split = seconds.map(|(regular, critical)| ShutdownPeriods::Split {
+                        regular: Duration::from_secs(regular),
+                        critical: Duration::from_secs(critical),
+                    });
+                    assert_eq!(periods, split);
                 }
                 (Err(reason), Err(cause)) => {
                     assert!(reason.to_string().contains(cause), "{reason}")
                 }
                 (other, _) => panic!("{total} {critical}: {other:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_periods_by_priority() {
+        let too_many: Vec<String> = (0..33).map(|it| format!("{it}=1s")).collect();
+        for (total, by_priority, cause) in [
+            ("0s", "1000", "invalid entry"),
+            ("0s", "high=1s", "invalid entry"),
+            ("0s", "1=soon", "invalid duration"),
+            ("0s", "1=1s,1=2s", "priority 1 twice"),
+            ("0s", too_many.join(",").as_str(), "at most 32"),
+            ("30s", "1=1s", "cannot be combined"),
+        ] {
+            let error = ShutdownPeriods::parse(total, "0s", by_priority).unwrap_err().to_string();
+            assert!(error.contains(cause), "{by_priority}: {error}");
+        }
+        assert_eq!(ShutdownPeriods::parse("0s", "0s", "5=0s").unwrap(), None);
+    }
+
+    #[test]
+    fn pod_gets_period_of_highest_group_at_or_below_its_priority() {
+        let periods = ShutdownPeriods::parse("0s", "0s", "1000=30s,-5=10s,10=20s").unwrap();
+        let stages = stages(&periods.unwrap());
+        for (priority, seconds) in [(i32::MIN, 10), (9, 10), (10, 20), (999, 20), (i32::MAX, 30)] {
+            let first = stages.iter().find_map(|(it, period)| it.grace_for(priority, *period));
+            assert_eq!(first, Some(Duration::from_secs(seconds)), "{priority}");
+            let waiting = stages.iter().filter(|it| it.0.waits_for(priority));
+            assert_eq!(waiting.map(|it| it.1.as_secs()).collect::<Vec<_>>(), [seconds, 5]);
         }
     }
 }

@@ -46,6 +46,8 @@ pub struct KubeletSettings {
     /// Includes the grace period of critical pods.
     pub shutdown_grace_period: Duration,
     pub shutdown_grace_period_critical_pods: Duration,
+    pub shutdown_grace_period_by_pod_priority: Vec<(i32, Duration)>,
+    pub is_system_log_query_enabled: bool,
 }
 
 /// Provides the usage of a pod's volumes.

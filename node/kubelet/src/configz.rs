@@ -10,6 +10,10 @@ use kactor_json::{Value, json};
 
 pub fn configz(listen: SocketAddr, dns: Option<&str>, settings: &KubeletSettings) -> Value {
     let seconds = |it: Duration| format!("{}s", it.as_secs());
+    let by_priority = settings.shutdown_grace_period_by_pod_priority.iter().map(|(priority, it)| {
+        json!({ "priority": *priority, "shutdownGracePeriodSeconds": it.as_secs() })
+    });
+    let by_priority: Vec<Value> = by_priority.collect();
     json!({
         "kubeletconfig": {
             "kind": "KubeletConfiguration",
@@ -33,7 +37,9 @@ pub fn configz(listen: SocketAddr, dns: Option<&str>, settings: &KubeletSettings
             "topologyManagerPolicy": settings.topology_manager_policy,
             "shutdownGracePeriod": seconds(settings.shutdown_grace_period),
             "shutdownGracePeriodCriticalPods": seconds(settings.shutdown_grace_period_critical_pods),
+            "shutdownGracePeriodByPodPriority": by_priority,
             "enableServer": true,
+            "enableSystemLogQuery": settings.is_system_log_query_enabled,
             "nodeStatusReportFrequency": "5m0s",
             "nodeLeaseDurationSeconds": 40,
         },

@@ -15,6 +15,10 @@ pub(crate) enum KubeletApiError {
     #[error("Method Not Allowed")]
     MethodNotAllowed,
     #[error("{0}")]
+    NotAcceptable(String),
+    #[error("{0}")]
+    TooManyRequests(String),
+    #[error("{0}")]
     Invalid(String),
     #[error("{0}")]
     Failed(String),
@@ -27,6 +31,8 @@ impl KubeletApiError {
             KubeletApiError::Forbidden(_) => StatusCode::FORBIDDEN,
             KubeletApiError::NotFound(_) => StatusCode::NOT_FOUND,
             KubeletApiError::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            KubeletApiError::NotAcceptable(_) => StatusCode::NOT_ACCEPTABLE,
+            KubeletApiError::TooManyRequests(_) => StatusCode::TOO_MANY_REQUESTS,
             KubeletApiError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
             KubeletApiError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         }

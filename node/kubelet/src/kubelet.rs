@@ -24,6 +24,7 @@ use crate::error::KubeletApiError;
 use crate::host_stats::HostStatsSource;
 use crate::local_streams::LocalStreams;
 use crate::metrics::{self, ProbeMetric};
+use crate::node_logs::journal::Journal;
 use crate::reply::{self, KubeletResponse};
 use crate::request_metrics::KubeletRequestMetrics;
 use crate::route::{KubeletEndpoint, StreamTarget, required_permission, route};
@@ -80,6 +81,8 @@ struct KubeletState {
     /// For `/metrics`, which has only PVCs.
     claim_usage: Arc<DiskUsageCache>,
     streams: Arc<dyn NodeStreams>,
+    /// `None` unless node log queries are enabled.
+    journal: Option<Journal>,
     requests: KubeletRequestMetrics,
     host_metrics: OnceLock<HostMetricsFn>,
 }
@@ -114,6 +117,7 @@ impl Kubelet {
                 env: backends.env.clone(),
                 streams: backends.streams.clone(),
             }),
+            journal: backends.settings.is_system_log_query_enabled.then(Journal::default),
             requests: KubeletRequestMetrics::default(),
             host_metrics: OnceLock::new(),
             backends,
@@ -279,7 +283,8 @@ impl Kubelet {
                 let dir = dir.unwrap_or_else(|| node_logs::DEFAULT_LOG_DIR.into());
                 // A hollow node, whose driver is ephemeral, does not serve the host's log files.
                 let root = (!state.backends.driver.is_ephemeral()).then_some(dir);
-                node_logs::serve(&state.backends.env, root, path, &query).await?
+                let journal = state.journal.as_ref();
+                node_logs::serve(&state.backends.env, root, journal, path, &query).await?
             }
             KubeletEndpoint::Exec(_)
             | KubeletEndpoint::Attach(_)

@@ -1,4 +1,5 @@
-//! `/logs/PATH`: lists the directories and streams the files below the host's log directory.
+//! `/logs/PATH`: lists the directories and streams the files below the host's log directory. With
+//! `?query=`, serves the logs of services from the journal or from their files.
 //!
 //! Pods can write there through hostPath volumes, so names and symlinks are untrusted: every path is resolved beneath
 //! the directory, only regular files are opened, and names are escaped.
@@ -8,7 +9,8 @@ use std::io::{self, Read, Take};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use futures::Stream;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::Env;
 use kactor_streams::query::Query;
@@ -16,18 +18,20 @@ use kactor_volumes::confined_dir::{ConfinedDir, proc_fd_path};
 use nix::errno::Errno;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
+use self::journal::Journal;
+use self::query::{JournalFilter, LogQuery};
 use crate::error::KubeletApiError;
 use crate::reply::{self, KubeletResponse};
 use crate::route::NodeLogPath;
+
+pub(crate) mod journal;
+mod query;
 
 /// Used without `--host-log-dir`.
 pub(crate) const DEFAULT_LOG_DIR: &str = "/var/log";
 /// A listing is truncated after this many entries.
 const ENTRIES_MAX: usize = 10_000;
 const CHUNK_BYTES: u64 = 64 * 1024;
-/// The parameters of Kubernetes' node log query. Ignoring one would return lines that the client did not ask for.
-const QUERY_PARAMETERS: [&str; 6] =
-    ["query", "sinceTime", "untilTime", "tailLines", "pattern", "boot"];
 
 #[derive(Debug)]
 enum NodeLogContent {
@@ -44,31 +48,94 @@ struct DirectoryListing {
 }
 
 /// Serves a request for `/logs`. `root` is `None` on a hollow (simulated) node, which has no host of its own and shows
-/// an empty directory.
+/// an empty directory. `journal` is `None` unless node log queries are enabled.
 pub(crate) async fn serve(
     env: &Env,
     root: Option<PathBuf>,
+    journal: Option<&Journal>,
     path: &NodeLogPath,
     query: &Query,
 ) -> Result<KubeletResponse, KubeletApiError> {
-    reject_query(query)?;
+    if !LogQuery::is_requested(query) {
+        return serve_path(env, root, path).await;
+    }
+    // Ignoring the parameters would return lines that the client did not ask for.
+    let disabled = "node log queries are disabled; start the node with --enable-system-log-query, or request a \
+                    whole file as /logs/PATH";
+    let journal = journal.ok_or_else(|| KubeletApiError::BadRequest(disabled.to_owned()))?;
+    match LogQuery::parse(query)? {
+        LogQuery::File(path) => serve_path(env, root, &path).await,
+        LogQuery::Services { names, filter } => {
+            serve_services(env, root, journal, names, &filter).await
+        }
+    }
+}
+
+async fn serve_path(
+    env: &Env,
+    root: Option<PathBuf>,
+    path: &NodeLogPath,
+) -> Result<KubeletResponse, KubeletApiError> {
     let relative: PathBuf = path.segments.iter().collect();
     let opened = env.blocking(async move { open(root.as_deref(), &relative, ENTRIES_MAX) }).await;
-    let stopping = || KubeletApiError::Failed("the node is shutting down".to_owned());
-    Ok(match opened.ok_or_else(stopping)?? {
+    Ok(match opened.ok_or_else(stopping_error)?? {
         NodeLogContent::Directory(listing) => reply::html(render(path, &listing)),
         NodeLogContent::File(file) => reply::log(stream_file(env.clone(), file)),
     })
 }
 
-fn reject_query(query: &Query) -> Result<(), KubeletApiError> {
-    match QUERY_PARAMETERS.iter().find(|it| query.get(it).is_some()) {
-        Some(name) => Err(KubeletApiError::BadRequest(format!(
-            "node log queries are not supported (parameter {name:?}); request a whole file as /logs/PATH, or run \
-             journalctl on the host"
-        ))),
-        None => Ok(()),
+fn stopping_error() -> KubeletApiError {
+    KubeletApiError::Failed("the node is shutting down".to_owned())
+}
+
+/// Serves the journal of the services that have one, and then the log files of the others. As in the kubelet, a service
+/// without a log gets a line of text and does not fail the request.
+async fn serve_services(
+    env: &Env,
+    root: Option<PathBuf>,
+    journal: &Journal,
+    names: Vec<String>,
+    filter: &JournalFilter,
+) -> Result<KubeletResponse, KubeletApiError> {
+    let (entries, others) = match root {
+        Some(_) => journal.read(env, names, filter).await?,
+        None => (stream::empty().boxed(), names),
+    };
+    let mut parts = vec![entries];
+    for name in others {
+        if *filter != JournalFilter::default() {
+            parts.push(note(&format!(
+                "options present and query resolved to log files for [{name}]\ntry without specifying options"
+            )));
+            continue;
+        }
+        let (root, service) = (root.clone(), name.clone());
+        let opened = env.blocking(async move { open_service_log(root.as_deref(), &service) }).await;
+        parts.push(match opened.ok_or_else(stopping_error)? {
+            Ok(Some(file)) => stream_file(env.clone(), file).boxed(),
+            Ok(None) => note(&format!("log not found for {name}")),
+            Err(error) => note(&format!("error getting log for {name}: {error}")),
+        });
     }
+    Ok(reply::log(stream::iter(parts).flatten()))
+}
+
+fn note(text: &str) -> BoxStream<'static, Bytes> {
+    stream::iter([Bytes::from(format!("\n{text}\n"))]).boxed()
+}
+
+fn open_service_log(
+    root: Option<&Path>,
+    name: &str,
+) -> Result<Option<Take<File>>, KubeletApiError> {
+    for path in [name.to_owned(), format!("{name}.log"), format!("{name}/{name}.log")] {
+        match open(root, Path::new(&path), 0) {
+            Ok(NodeLogContent::File(file)) => return Ok(Some(file)),
+            Ok(NodeLogContent::Directory(_)) | Err(KubeletApiError::NotFound(_)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
 }
 
 fn open(
@@ -167,7 +234,7 @@ fn escape_html(name: &str) -> String {
 /// Reads the next chunk only when the client has taken the previous one. A read error becomes the last line, because
 /// the status code has already been sent.
 fn stream_file(env: Env, file: Take<File>) -> impl Stream<Item = Bytes> + Send + 'static {
-    futures::stream::unfold((env, Some(file)), |(env, file)| async move {
+    stream::unfold((env, Some(file)), |(env, file)| async move {
         let mut file = file?;
         let read = async move { (read_chunk(&mut file), file) };
         let (chunk, file) = env.blocking(read).await?;
@@ -277,11 +344,27 @@ mod tests {
     }
 
     #[test]
-    fn rejects_node_log_queries() {
-        for (query, is_accepted) in
-            [("", true), ("timeout=30s", true), ("query=kubelet", false), ("tailLines=5", false)]
-        {
-            assert_eq!(reject_query(&Query::parse(query)).is_ok(), is_accepted, "{query}");
+    fn finds_log_file_of_service_only_beneath_the_root() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path().join("log");
+        fs::create_dir_all(root.join("c")).unwrap();
+        for path in ["a", "a.log", "b.log", "c/c.log", "../outside"] {
+            fs::write(root.join(path), path).unwrap();
+        }
+        symlink("../outside", root.join("link.log")).unwrap();
+        for (name, expected) in [
+            ("a", "a"),
+            ("b", "b.log"),
+            ("c", "c/c.log"),
+            ("d", ""),
+            ("link", "403"),
+            ("..", "403"),
+        ] {
+            let actual = match open_service_log(Some(&root), name) {
+                Ok(file) => file.map(|it| io::read_to_string(it).unwrap()).unwrap_or_default(),
+                Err(error) => error.code().as_str().to_owned(),
+            };
+            assert_eq!(actual, expected, "{name}");
         }
     }
 }

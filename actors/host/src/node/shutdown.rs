@@ -43,11 +43,18 @@ pub async fn terminate_pods_on_host_shutdown(
                  {error}"
         ));
     }
-    print_line(&format!(
-        "the host is shutting down: pods have {} s to terminate, then critical pods have {} s",
-        periods.regular.as_secs(),
-        periods.critical.as_secs()
-    ));
+    let schedule = match &periods {
+        ShutdownPeriods::Split { regular, critical } => format!(
+            "pods have {} s to terminate, then critical pods have {} s",
+            regular.as_secs(),
+            critical.as_secs()
+        ),
+        ShutdownPeriods::ByPriority(groups) => format!(
+            "pods have {} s to terminate, in the order of their priority",
+            groups.values().sum::<Duration>().as_secs()
+        ),
+    };
+    print_line(&format!("the host is shutting down: {schedule}"));
     let UnfinishedShutdown { pods, has_unreported_status } =
         terminate_pods(system, AGENT, periods).await;
     if !pods.is_empty() {

@@ -8,7 +8,6 @@ use kactor_runtime::prelude::*;
 
 use super::AgentActor;
 use crate::dependencies::AgentDependencies;
-use crate::eviction::pressure::is_critical;
 use crate::pod_actor::PodActor;
 use crate::shutdown::periods::SHUTDOWN_NOT_READY_MESSAGE;
 
@@ -34,7 +33,7 @@ pub struct ShutdownPod {
     pub uid: String,
     /// `NAMESPACE/NAME`.
     pub name: String,
-    pub is_critical: bool,
+    pub priority: i32,
     pub actor: ActorRef<PodActor>,
 }
 
@@ -61,7 +60,7 @@ impl Handler<Ask<BeginShutdown>> for AgentActor {
         let pods = self.pods.iter().map(|(uid, it)| ShutdownPod {
             uid: uid.clone(),
             name: format!("{}/{}", it.key.0, it.key.1),
-            is_critical: is_critical(&it.pod),
+            priority: it.pod.spec.priority.unwrap_or(0),
             actor: it.actor.clone(),
         });
         ask.reply.reply(ShutdownProgress { is_reported, pods: pods.collect(), deps_if_unsynced });

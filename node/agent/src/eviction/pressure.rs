@@ -26,7 +26,7 @@ use crate::eviction::thresholds::EvictionThreshold;
 const TRANSITION_PERIOD: Duration = Duration::from_secs(300);
 
 /// Pods with at least this priority are never evicted (system-cluster-critical).
-const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+pub(crate) const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// A resource that is below its eviction threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

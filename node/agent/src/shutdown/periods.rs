@@ -1,6 +1,11 @@
 //! How long graceful node shutdown may take.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
+
+use kactor_model::quantity::duration;
+
+use crate::eviction::pressure::CRITICAL_PRIORITY;
 
 /// The message of the node's `Ready` condition.
 pub const SHUTDOWN_NOT_READY_MESSAGE: &str = "node is shutting down";
@@ -14,11 +19,19 @@ pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum shutdown period. It is longer than any host waits, and keeps sums of durations from overflowing.
 const PERIOD_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The shutdown grace periods of regular and critical pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShutdownPeriods {
-    pub regular: Duration,
-    pub critical: Duration,
+/// The maximum number of entries in `--shutdown-grace-period-by-pod-priority`.
+const GROUPS_MAX: usize = 32;
+const BY_PRIORITY_FLAG: &str = "shutdown-grace-period-by-pod-priority";
+
+/// The shutdown grace periods of a node's pods.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ShutdownPeriods {
+    Split {
+        regular: Duration,
+        critical: Duration,
+    },
+    /// Each period by the lowest pod priority that it applies to.
+    ByPriority(BTreeMap<i32, Duration>),
 }
 
 /// An invalid shutdown flag. The messages name the flag.
@@ -33,19 +46,49 @@ pub enum ShutdownPeriodError {
          is {total}: the critical period is the last part of the total"
     )]
     CriticalExceedsTotal { critical: String, total: String },
+    #[error(
+        "--shutdown-grace-period-by-pod-priority: invalid entry {0:?}; expected PRIORITY=TIME, such as 1000=30s"
+    )]
+    InvalidEntry(String),
+    #[error("--shutdown-grace-period-by-pod-priority lists priority {0} twice")]
+    DuplicatePriority(i32),
+    #[error("--shutdown-grace-period-by-pod-priority may have at most {} entries", GROUPS_MAX)]
+    TooManyEntries,
+    #[error(
+        "--shutdown-grace-period-by-pod-priority cannot be combined with --shutdown-grace-period"
+    )]
+    BothForms,
+}
+
+fn parse_period(flag: &'static str, text: &str) -> Result<Duration, ShutdownPeriodError> {
+    match duration::parse(text) {
+        Some(it) if it.is_zero() || (Duration::from_secs(1)..=PERIOD_MAX).contains(&it) => Ok(it),
+        Some(_) => Err(ShutdownPeriodError::OutOfRange { flag, text: text.to_owned() }),
+        None => Err(ShutdownPeriodError::InvalidDuration { flag, text: text.to_owned() }),
+    }
+}
+
+fn parse_by_priority(text: &str) -> Result<BTreeMap<i32, Duration>, ShutdownPeriodError> {
+    let mut periods = BTreeMap::new();
+    for entry in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
+        let invalid = || ShutdownPeriodError::InvalidEntry(entry.to_owned());
+        let (priority, period) = entry.split_once('=').ok_or_else(invalid)?;
+        let priority: i32 = priority.parse().map_err(|_| invalid())?;
+        if periods.insert(priority, parse_period(BY_PRIORITY_FLAG, period)?).is_some() {
+            return Err(ShutdownPeriodError::DuplicatePriority(priority));
+        }
+    }
+    if periods.len() > GROUPS_MAX { Err(ShutdownPeriodError::TooManyEntries) } else { Ok(periods) }
 }
 
 impl ShutdownPeriods {
-    /// Parses `--shutdown-grace-period` and `--shutdown-grace-period-critical-pods`. Returns `None` if graceful
-    /// shutdown is disabled.
-    pub fn parse(total_text: &str, critical: &str) -> Result<Option<Self>, ShutdownPeriodError> {
-        let parse_period = |flag, text: &str| match kactor_model::quantity::duration::parse(text) {
-            Some(it) if it.is_zero() || (Duration::from_secs(1)..=PERIOD_MAX).contains(&it) => {
-                Ok(it)
-            }
-            Some(_) => Err(ShutdownPeriodError::OutOfRange { flag, text: text.to_owned() }),
-            None => Err(ShutdownPeriodError::InvalidDuration { flag, text: text.to_owned() }),
-        };
+    /// Parses `--shutdown-grace-period`, `--shutdown-grace-period-critical-pods` and
+    /// `--shutdown-grace-period-by-pod-priority`. Returns `None` if graceful shutdown is disabled.
+    pub fn parse(
+        total_text: &str,
+        critical: &str,
+        by_priority: &str,
+    ) -> Result<Option<Self>, ShutdownPeriodError> {
         let total = parse_period("shutdown-grace-period", total_text)?;
         let critical_period = parse_period("shutdown-grace-period-critical-pods", critical)?;
         let regular = total.checked_sub(critical_period).ok_or_else(|| {
@@ -54,13 +97,31 @@ impl ShutdownPeriods {
                 total: total_text.to_owned(),
             }
         })?;
-        Ok((!total.is_zero()).then_some(Self { regular, critical: critical_period }))
+        let by_priority = parse_by_priority(by_priority)?;
+        match total.is_zero() {
+            true if by_priority.values().all(Duration::is_zero) => Ok(None),
+            true => Ok(Some(Self::ByPriority(by_priority))),
+            false if by_priority.is_empty() => {
+                Ok(Some(Self::Split { regular, critical: critical_period }))
+            }
+            false => Err(ShutdownPeriodError::BothForms),
+        }
+    }
+
+    /// Returns the lowest priority and the period of each group of pods, in the order in which they terminate.
+    pub fn groups(&self) -> Vec<(i32, Duration)> {
+        match self {
+            Self::Split { regular, critical } => {
+                vec![(0, *regular), (CRITICAL_PRIORITY, *critical)]
+            }
+            Self::ByPriority(periods) => periods.clone().into_iter().collect(),
+        }
     }
 
     /// The maximum time that `terminate_pods` takes.
-    pub fn max_duration(self) -> Duration {
-        // Each stage (regular pods, critical pods, finalization) can overrun by two reply timeouts: one for the node
-        // agent and one for the pod actors.
-        self.regular + self.critical + FINALIZE_PERIOD + REPLY_TIMEOUT * 2 * 3
+    pub fn max_duration(&self) -> Duration {
+        // Each stage can overrun by two reply timeouts: one for the node agent and one for the pod actors.
+        let periods = self.groups().into_iter().map(|it| it.1).chain([FINALIZE_PERIOD]);
+        periods.map(|it| it + REPLY_TIMEOUT * 2).sum()
     }
 }

@@ -19,12 +19,14 @@ use kactor_pod::state_machine::{ObservedPod, PodSyncAction};
 use serde::{Deserialize, Serialize};
 
 use crate::action::{ActionEventSender, ActionTask, KillDeadline};
-use crate::eviction::pressure::is_critical;
+use crate::eviction::pressure::{CRITICAL_PRIORITY, is_critical};
 use crate::lifecycle::LifecycleContext;
 use crate::lifecycle::stop::stop_container;
 
 /// Container annotation with `StopInfo` as JSON. A new format must use a new name.
 const STOP_INFO_ANNOTATION: &str = "kactor.io/end.v1";
+/// Container annotation with the pod's priority, unless that is 0. Without it, `StopInfo::is_critical` decides.
+const PRIORITY_ANNOTATION: &str = "kactor.io/priority.v1";
 /// A larger hook is not stored, because a container's annotations are limited to 64 KiB in total.
 const HOOK_BYTES_MAX: usize = 16 * 1024;
 
@@ -60,6 +62,9 @@ pub(crate) fn annotate_stop_info(
     };
     let text = serde_json::to_string(&info).expect("StopInfo serializes to JSON");
     spec.annotations.insert(STOP_INFO_ANNOTATION.to_owned(), text);
+    if let Some(priority) = pod.spec.priority.filter(|it| *it != 0) {
+        spec.annotations.insert(PRIORITY_ANNOTATION.to_owned(), priority.to_string());
+    }
 }
 
 fn resolved_pre_stop(container: &Container, address: &str) -> Option<Value> {
@@ -93,7 +98,7 @@ pub(super) struct UntrackedPod {
     uid: String,
     /// `NAMESPACE/NAME`.
     pub name: String,
-    pub is_critical: bool,
+    pub priority: i32,
     grace: Duration,
     /// The containers with their hooks, in groups that stop together: first the regular containers, then each sidecar
     /// in reverse order.
@@ -123,10 +128,14 @@ fn untracked_pod(sandbox: &SandboxStatus) -> Option<UntrackedPod> {
         group.iter().map(|(name, it)| ((*name).clone(), it.pre_stop.clone())).collect()
     });
     let seconds = running.iter().find_map(|(_, it)| it.grace_seconds);
+    let mut containers = sandbox.containers.iter();
+    let priority = containers.find_map(|it| it.spec.annotations.get(PRIORITY_ANNOTATION));
+    let priority = priority.and_then(|it| it.parse::<i32>().ok());
+    let is_critical = running.iter().any(|(_, it)| it.is_critical);
     (!running.is_empty()).then(|| UntrackedPod {
         uid: sandbox.spec.id.0.clone(),
         name: format!("{}/{}", sandbox.spec.namespace, sandbox.spec.name),
-        is_critical: running.iter().any(|(_, it)| it.is_critical),
+        priority: priority.unwrap_or(if is_critical { CRITICAL_PRIORITY } else { 0 }),
         grace: seconds.map_or(Duration::MAX, Duration::from_secs),
         stop_groups: groups.collect(),
     })
@@ -185,7 +194,7 @@ mod tests {
 
     fn sandbox() -> SandboxStatus {
         let pod = kactor_pod::spec::parse(
-            br#"{"metadata":{"uid":"u"},"spec":{"terminationGracePeriodSeconds":40,"priority":2000000000,
+            br#"{"metadata":{"uid":"u"},"spec":{"terminationGracePeriodSeconds":40,"priority":2000001000,
             "initContainers":[{"name":"s","restartPolicy":"Always"},
                 {"name":"t","restartPolicy":"Always","lifecycle":{"preStop":{"exec":{"command":["quit"]}}}}],
             "containers":[{"name":"a","ports":[{"name":"web","containerPort":81}],
@@ -228,6 +237,7 @@ mod tests {
             r#"{"graceSeconds":40,"isCritical":true}"#,
         ];
         assert_eq!(annotations.collect::<Vec<_>>(), golden);
+        assert_eq!(sandbox.containers[0].spec.annotations["kactor.io/priority.v1"], "2000001000");
         let it = untracked_pod(&sandbox).unwrap();
         let hook = |hook: Option<&Value>| {
             it.minimal_pod("a", hook).spec.containers[0].lifecycle.clone()?.pre_stop
@@ -243,18 +253,23 @@ mod tests {
     fn stops_untracked_pod_in_order_within_grace_period() {
         let mut unannotated = sandbox();
         unannotated.containers.iter_mut().for_each(|it| it.spec.annotations.clear());
+        let mut without_priority = sandbox();
+        for container in &mut without_priority.containers {
+            container.spec.annotations.remove(PRIORITY_ANNOTATION);
+        }
         let mut idle = sandbox();
         idle.containers.iter_mut().for_each(|it| it.state = ContainerState::Created);
         for (sandbox, tracked_uid, expected) in [
-            (sandbox(), "other", Some(("ab t s", true, 40))),
-            (unannotated, "other", Some(("stab", false, u64::MAX))),
+            (sandbox(), "other", Some(("ab t s", 2_000_001_000, 40))),
+            (without_priority, "other", Some(("ab t s", CRITICAL_PRIORITY, 40))),
+            (unannotated, "other", Some(("stab", 0, u64::MAX))),
             (sandbox(), "u", None),
             (idle, "other", None),
         ] {
             let actual = find_untracked(&[sandbox], &[tracked_uid].into()).pop().map(|it| {
                 let names =
                     it.stop_groups.iter().map(|it| it.iter().map(|it| it.0.as_str()).collect());
-                (names.collect::<Vec<String>>().join(" "), it.is_critical, it.grace.as_secs())
+                (names.collect::<Vec<String>>().join(" "), it.priority, it.grace.as_secs())
             });
             assert_eq!(actual.as_ref().map(|it| (it.0.as_str(), it.1, it.2)), expected);
         }

@@ -36,9 +36,12 @@ fn terminates_regular_pods_before_critical_and_rejects_new_pods() {
             node.wait_for_phase(pod, phase).await;
         }
         // The shutdown finishes without waiting for the full periods.
-        let remainder =
-            terminate_pods(&node.system, AGENT, ShutdownPeriods { regular: HOUR, critical: HOUR })
-                .await;
+        let remainder = terminate_pods(
+            &node.system,
+            AGENT,
+            ShutdownPeriods::Split { regular: HOUR, critical: HOUR },
+        )
+        .await;
         assert_eq!(remainder.pods, [""; 0]);
         let web = node.wait_for_phase("web", "Failed").await;
         assert_eq!(web["reason"], "Terminated");
@@ -84,7 +87,8 @@ fn shutdown_period_caps_deletion_grace_period() {
         let is_killing = |it: &(String, Value)| it.1["reason"] == "Killing";
         let has_started = async || node.api.writes.lock().iter().any(is_killing).then_some(());
         node.wait_until("the preStop hook", has_started).await;
-        let periods = ShutdownPeriods { regular: Duration::from_secs(1), critical: Duration::ZERO };
+        let periods =
+            ShutdownPeriods::Split { regular: Duration::from_secs(1), critical: Duration::ZERO };
         terminate_pods(&node.system, AGENT, periods).await;
         assert_eq!(node.wait_for_phase("slow-hook", "Failed").await["reason"], "Terminated");
         assert_eq!(node.wait_for_phase("deleted", "Failed").await["reason"], Value::Null);
@@ -114,7 +118,7 @@ fn terminates_unsynced_pods_in_order_within_period() {
         let node = TestNode::start_unsynced(&env, &runtime, KubeletConfig::default());
         let mut events = runtime.events();
         // The shutdown waits neither for the full period nor for the long hooks.
-        let periods = ShutdownPeriods { regular: HOUR, critical: Duration::from_secs(1) };
+        let periods = ShutdownPeriods::Split { regular: HOUR, critical: Duration::from_secs(1) };
         let remainder = terminate_pods(&node.system, AGENT, periods).await;
         assert_eq!(remainder, UnfinishedShutdown { pods: vec![], has_unreported_status: true });
         let mut exits = Vec::new();
