@@ -14,6 +14,22 @@ objects:
     metadata: {name: robot, annotations: {kubernetes.io/service-account.name: robot}}
     type: kubernetes.io/service-account-token
 
+  # An outdated bundle of the API server's signer.
+  - apiVersion: certificates.k8s.io/v1
+    kind: ClusterTrustBundle
+    metadata: {name: "kubernetes.io:kube-apiserver-serving:old"}
+    spec:
+      signerName: kubernetes.io/kube-apiserver-serving
+      trustBundle: |
+        Outdated
+        -----BEGIN CERTIFICATE-----
+        MIHlMIGYoAMCAQICAQEwBQYDK2VwMBIxEDAOBgNVBAMMB3Rlc3QtY2EwHhcNMjYx
+        MjMwMDUyMDQ1WhcNMzYxMjI3MDUyMDQ1WjASMRAwDgYDVQQDDAd0ZXN0LWNhMCow
+        BQYDK2VwAyEAEBDOPaK9ZIFaUxekrHRXv8vjOXkdJPNqnEBn+4a6OXyjEzARMA8G
+        A1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EAGRVJfWh0ZZ1hjspGBC38fhThO4kRppvt
+        b2XwWBR4LoE45v12lOFiWgJIbLs14uEgdkZ0pJA+WnjIVNzkS5yGCA==
+        -----END CERTIFICATE-----
+
   # Workloads.
   - apiVersion: apps/v1
     kind: Deployment

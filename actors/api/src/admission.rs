@@ -30,9 +30,11 @@ mod device_admin_access;
 mod flow_schema_status;
 mod limit_ranger;
 mod mountable_secrets;
+mod node_pod_certificates;
 mod node_restriction;
 mod node_taint;
 pub(crate) mod plugin;
+mod pod_certificate_signing;
 mod pod_resize;
 mod pod_security;
 mod policy_params;
@@ -48,6 +50,7 @@ mod tls_secret;
 mod token_audience;
 mod token_secret;
 mod topology;
+mod trust_bundle_attest;
 mod undeletable;
 
 use deps::AdmissionDeps;
@@ -73,6 +76,8 @@ static PLUGINS: &[&dyn AdmissionPlugin] = &[
     &runtime_class::RuntimeClass,
     &certificate_approval::CertificateApproval,
     &certificate_signing::CertificateSigning,
+    &pod_certificate_signing::PodCertificateSigning,
+    &trust_bundle_attest::ClusterTrustBundleAttest,
     &certificate_subject_restriction::CertificateSubjectRestriction,
     &default_ingress_class::DefaultIngressClass,
     &topology::PodTopology,

@@ -43,6 +43,7 @@ use crate::stateful_sets::StatefulSet;
 use crate::storage_classes::StorageClass;
 use crate::storage_drivers::{CsiNode, StorageCapacity, StorageDriver, VolumeAttachment};
 use crate::table::Table;
+use crate::trust_bundles::TrustBundle;
 use crate::workloads::ReplicationController;
 use crate::workloads::{Deployment, ReplicaSet};
 
@@ -147,6 +148,7 @@ projections! {
     autoscalers: HorizontalPodAutoscaler = "autoscaling" / "horizontalpodautoscalers",
     api_services: ApiService = "apiregistration.k8s.io" / "apiservices",
     certificate_requests: CertificateRequest = "certificates.k8s.io" / "certificatesigningrequests",
+    trust_bundles: TrustBundle = "certificates.k8s.io" / "clustertrustbundles",
     resource_claims: ResourceClaim = "resource.k8s.io" / "resourceclaims",
     resource_claim_templates: ResourceClaimTemplate = "resource.k8s.io" / "resourceclaimtemplates",
     device_classes: DeviceClass = "resource.k8s.io" / "deviceclasses",

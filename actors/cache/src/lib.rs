@@ -53,6 +53,7 @@ pub mod storage_classes;
 pub mod storage_drivers;
 pub mod table;
 pub mod termination;
+pub mod trust_bundles;
 pub mod watches;
 pub mod workloads;
 
@@ -90,5 +91,6 @@ pub use stateful_sets::StatefulSet;
 pub use storage_classes::StorageClass;
 pub use storage_drivers::{CsiNode, StorageCapacity, StorageDriver, VolumeAttachment};
 pub use table::{Projected, Table};
+pub use trust_bundles::TrustBundle;
 pub use workloads::ReplicationController;
 pub use workloads::{Deployment, PodTemplate, ReplicaSet};

@@ -53,6 +53,8 @@ pub const LEASES: WatchedResource = ("coordination.k8s.io", "leases");
 pub const NAMESPACES: WatchedResource = ("", "namespaces");
 pub const NODES: WatchedResource = ("", "nodes");
 pub const PODS: WatchedResource = ("", "pods");
+pub const POD_CERTIFICATE_REQUESTS: WatchedResource =
+    ("certificates.k8s.io", "podcertificaterequests");
 pub const PRIORITY_LEVELS: WatchedResource =
     ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations");
 pub const PVCS: WatchedResource = ("", "persistentvolumeclaims");
@@ -69,4 +71,5 @@ pub const SERVICE_ACCOUNTS: WatchedResource = ("", "serviceaccounts");
 pub const SERVICE_CIDRS: WatchedResource = ("networking.k8s.io", "servicecidrs");
 pub const STATEFUL_SETS: WatchedResource = ("apps", "statefulsets");
 pub const STORAGE_CLASSES: WatchedResource = ("storage.k8s.io", "storageclasses");
+pub const TRUST_BUNDLES: WatchedResource = ("certificates.k8s.io", "clustertrustbundles");
 pub const VOLUME_ATTACHMENTS: WatchedResource = ("storage.k8s.io", "volumeattachments");

@@ -54,6 +54,7 @@ pub mod persistent_volume_binder;
 pub mod plan;
 #[cfg(feature = "shell")]
 mod plan_messages;
+pub mod pod_certificate_cleaner;
 pub mod pod_gc;
 mod pod_tracker;
 pub mod pv_protection;
@@ -69,6 +70,7 @@ mod revisions;
 pub mod root_ca;
 pub mod service_account;
 pub mod service_cidrs;
+pub mod serving_trust_bundle;
 #[cfg(feature = "shell")]
 pub mod start;
 pub mod statefulset;

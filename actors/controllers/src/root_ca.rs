@@ -14,7 +14,7 @@ use crate::namespace::{is_active, metadata, namespace_key};
 use crate::owner;
 use crate::plan::{Plan, PlanOperation};
 
-const NAME: &str = "kube-root-ca.crt";
+pub(crate) const NAME: &str = "kube-root-ca.crt";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
      endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
      distributions of Kubernetes clusters.";
@@ -29,7 +29,7 @@ impl RootCaBundle {
         pem.clone_into(&mut self.0.lock());
     }
 
-    fn get(&self) -> String {
+    pub(crate) fn get(&self) -> String {
         self.0.lock().clone()
     }
 }

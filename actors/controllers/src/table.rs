@@ -35,6 +35,7 @@ use crate::node_eviction::NodeEvictionController;
 use crate::node_ipam::{CidrRange, NodeIpamController};
 use crate::node_lifecycle::{GRACE_PERIOD, NodeLifecycleController};
 use crate::persistent_volume_binder::PersistentVolumeBinder;
+use crate::pod_certificate_cleaner::PodCertificateCleaner;
 use crate::pod_gc::PodGarbageCollector;
 use crate::pv_protection::PvProtectionController;
 use crate::pvc_protection::PvcProtectionController;
@@ -45,6 +46,7 @@ use crate::resource_quota::ResourceQuotaController;
 use crate::root_ca::{RootCaBundle, RootCaPublisher};
 use crate::service_account::ServiceAccountController;
 use crate::service_cidrs::ServiceCidrController;
+use crate::serving_trust_bundle::ServingBundlePublisher;
 use crate::statefulset::StatefulSetController;
 use crate::taint_eviction::TaintEvictionController;
 use crate::token_secrets::TokenSecretController;
@@ -115,6 +117,11 @@ pub(crate) fn controllers(api: &Api, config: &ControllersConfig) -> Vec<Controll
             ApiServiceController { built_in: api.built_in_versions() },
         ),
         Entry::new("controller/certificate-requests", CertificateController),
+        Entry::new("controller/pod-certificate-cleaner", PodCertificateCleaner),
+        Entry::new(
+            "controller/serving-trust-bundle",
+            ServingBundlePublisher { bundle: config.root_ca.clone() },
+        ),
         Entry::new("controller/flow-schemas", FlowSchemaController),
         Entry::new("controller/service-cidrs", ServiceCidrController),
         Entry::new("controller/garbage-collector", GarbageCollector),

@@ -64,7 +64,7 @@ const RESERVE_BYTES: u64 = 4 << 20;
 /// A test key for signing tokens. It is not secret.
 const TOKEN_KEY: &[u8] = include_bytes!("token.key.p8");
 /// Placeholders for the cluster's CA and every certificate that it signs. Simulated hosts do not use TLS.
-pub(crate) const ROOT_CA: &str = "simulated";
+pub(crate) const ROOT_CA: &str = include_str!("ca.pem");
 const SIGNED_CERT: &str = include_str!("signed.pem");
 
 /// The delay before the simulated service manager restarts a process that exited.

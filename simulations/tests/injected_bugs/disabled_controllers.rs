@@ -75,12 +75,16 @@ const CONTROLLERS: &[ControllerEntry] = &[
     ("root-ca", "root-ca-cert-publisher", Second, "namespaces-have-authority"),
     ("service-account", "service-account-controller", Second, "namespaces-have-accounts"),
     ("service-cidrs", "service-cidrs-controller", Second, "service-cidrs-ready"),
+    ("serving-trust-bundle", "kube-apiserver-serving-clustertrustbundle-publisher", Second, "serving-bundle-published"),
     ("statefulset", "statefulset-controller", Second, "stateful-sets-have-pods"),
     ("taint-eviction", "node-controller pods", Second, "tainted-nodes-left"),
     ("token-secrets", "token-secrets-controller", Second, "tokens-follow-accounts"),
     ("ttl-after-finished", "ttl-after-finished-controller", Second, "finished-jobs-go"),
     ("vac-protection", "volumeattributesclass-protection-controller", Second, "unused-attributes-classes-go"),
 ];
+
+/// Controllers that first act long after the scenario has ended. A black-box test with a shifted clock covers them.
+const TOO_SLOW_FOR_SCENARIO: &[&str] = &["pod-certificate-cleaner"];
 
 /// The scenario's first object. All controllers run until it appears, or the cluster would not start.
 const FIRST_OBJECT_KEY: &str = "//namespaces//shop";
@@ -154,7 +158,8 @@ fn every_controller_has_an_entry_and_its_own_oracle() {
         };
         actors.iter().map(|it| it.address.name.as_str().replace("controller/", "")).collect()
     });
-    let entries: BTreeSet<String> = CONTROLLERS.iter().map(|it| it.0.to_owned()).collect();
+    let names = CONTROLLERS.iter().map(|it| it.0).chain(TOO_SLOW_FOR_SCENARIO.iter().copied());
+    let entries: BTreeSet<String> = names.map(str::to_owned).collect();
     let mismatched: Vec<&String> = started.symmetric_difference(&entries).collect();
     assert!(
         mismatched.is_empty(),

@@ -16,7 +16,7 @@ use kactor_protocol::node::{LOCAL_PV_NODE_LABEL, LOCAL_PV_PROVISIONER};
 use super::certificate_subject_restriction::CsrSubject;
 use super::deps::AdmissionDeps;
 use super::plugin::{AdmissionContext, AdmissionPlugin};
-use super::{classes, token_audience};
+use super::{classes, node_pod_certificates, token_audience};
 use crate::admission_output::AdmissionOutput;
 use crate::authorize::node::{PodReference, pod_references};
 use crate::request::Request;
@@ -84,6 +84,9 @@ fn check_write(admission: &AdmissionContext<'_>, new: Option<&Value>) -> Result<
         }
         ("", "PersistentVolume") => check_volume(admission, node, new),
         ("", "PersistentVolumeClaim") => check_pvc(admission, node, new),
+        ("certificates.k8s.io", "PodCertificateRequest") => {
+            node_pod_certificates::check(admission, node, new)
+        }
         ("certificates.k8s.io", "CertificateSigningRequest") => {
             check_certificate_request(admission, node, new)
         }

@@ -25,6 +25,7 @@ struct NodeGraphCache {
     volumes: MirrorWatch,
     attachments: MirrorWatch,
     slices: MirrorWatch,
+    certificates: MirrorWatch,
     graph: NodeGraph,
     pod_reader: IncrementalReader,
 }
@@ -42,6 +43,7 @@ impl BuiltinAuthorizers {
                 volumes: MirrorWatch::new("//persistentvolumes/"),
                 attachments: MirrorWatch::new("/storage.k8s.io/volumeattachments/"),
                 slices: MirrorWatch::new("/resource.k8s.io/resourceslices/"),
+                certificates: MirrorWatch::new("/certificates.k8s.io/podcertificaterequests/"),
                 graph: NodeGraph::default(),
                 pod_reader: node::pod_reader(),
             }),
@@ -68,7 +70,8 @@ impl BuiltinAuthorizers {
     /// Runs `query` on the current graph of nodes, pods and volumes.
     pub fn with_nodes<T>(&self, query: impl FnOnce(&NodeGraph) -> T) -> T {
         let mut guard = self.nodes.lock();
-        let NodeGraphCache { pods, volumes, attachments, slices, graph, pod_reader } = &mut *guard;
+        let NodeGraphCache { pods, volumes, attachments, slices, certificates, graph, pod_reader } =
+            &mut *guard;
         self.store.drain(pods, |event| match event {
             MirrorEvent::Reset => graph.clear_pods(),
             MirrorEvent::Put(it) => {
@@ -104,6 +107,16 @@ impl BuiltinAuthorizers {
                 );
             }
             MirrorEvent::Delete(key) => graph.set_slice(key.name(), None),
+        });
+        self.store.drain(certificates, |event| match event {
+            MirrorEvent::Reset => graph.clear_certificate_requests(),
+            MirrorEvent::Put(it) => {
+                let request = node::NODE_NAME_FIELD.read(&it.value.body).ok();
+                graph.set_certificate_request(it.key.namespace(), it.key.name(), request.as_ref());
+            }
+            MirrorEvent::Delete(key) => {
+                graph.set_certificate_request(key.namespace(), key.name(), None)
+            }
         });
         query(graph)
     }

@@ -115,7 +115,7 @@ fn check_aggregation(
 }
 
 /// Returns the object without the metadata that garbage collection and the store change.
-fn strip_gc_fields(object: &Value) -> Value {
+pub(crate) fn strip_gc_fields(object: &Value) -> Value {
     let mut stripped = object.clone();
     if let Some(metadata) = stripped.get_mut("metadata").and_then(Value::as_object_mut) {
         for field in

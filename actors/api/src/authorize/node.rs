@@ -41,7 +41,7 @@ const POD_REFERENCE_FIELDS: &[&str] = &[
     "status.extendedResourceClaimStatus",
     "status.resourceClaimStatuses",
 ];
-/// The fields that the graph parses from a VolumeAttachment or a ResourceSlice.
+/// The fields that the graph parses from a VolumeAttachment, a ResourceSlice or a PodCertificateRequest.
 pub(super) static NODE_NAME_FIELD: LazyLock<FieldMask> =
     LazyLock::new(|| FieldMask::only(&["spec.nodeName"]));
 /// In-tree volume types whose `secretRef` the node reads.
@@ -61,6 +61,8 @@ pub struct NodeGraph {
     attachments: BTreeMap<String, String>,
     /// ResourceSlice → node.
     slices: BTreeMap<String, String>,
+    /// PodCertificateRequest (namespace, name) → node.
+    certificate_requests: BTreeMap<(String, String), String>,
 }
 
 /// The claim, node and Secrets of a PersistentVolume.
@@ -176,6 +178,24 @@ impl NodeGraph {
 
     pub fn clear_slices(&mut self) {
         self.slices.clear();
+    }
+
+    /// Updates a PodCertificateRequest; `None` removes it.
+    pub fn set_certificate_request(
+        &mut self,
+        namespace: &str,
+        name: &str,
+        request: Option<&Value>,
+    ) {
+        let key = (namespace.to_owned(), name.to_owned());
+        match request.and_then(|it| it.pointer("/spec/nodeName")?.as_str()) {
+            Some(node) => self.certificate_requests.insert(key, node.to_owned()),
+            None => self.certificate_requests.remove(&key),
+        };
+    }
+
+    pub fn clear_certificate_requests(&mut self) {
+        self.certificate_requests.clear();
     }
 
     /// Whether the pod is on the node.

@@ -15,6 +15,7 @@ use x509_parser::prelude::{FromDer, X509CertificationRequest};
 use super::LivenessCheck;
 use super::LivenessRule::{Live, Terminating};
 use super::settled_cluster::{SettledCluster, condition_status};
+use crate::cluster::ROOT_CA;
 
 const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
 const API_SERVICES: &str = "apiregistration.k8s.io/apiservices";
@@ -51,11 +52,22 @@ pub(super) const CHECKS: &[LivenessCheck] = &[
         rules: &[Live(ROLES, check_role_aggregated)],
     },
     LivenessCheck {
+        name: "serving-bundle-published",
+        invariant: "Each ClusterTrustBundle of the API server's signer holds the cluster's CA.",
+        rules: &[Live("certificates.k8s.io/clustertrustbundles", check_serving_bundle)],
+    },
+    LivenessCheck {
         name: "certificates-issued",
         invariant: "An administrator's CSR for a kubelet client certificate is approved and signed.",
         rules: &[Live("certificates.k8s.io/certificatesigningrequests", check_csr_issued)],
     },
 ];
+
+fn check_serving_bundle(_: &SettledCluster<'_>, bundle: &Value) -> Option<String> {
+    let is_stale = json::text(bundle, "spec.signerName") == "kubernetes.io/kube-apiserver-serving"
+        && json::text(bundle, "spec.trustBundle") != ROOT_CA;
+    is_stale.then(|| "does not hold the current CA".to_owned())
+}
 
 fn check_crd_established(_: &SettledCluster<'_>, crd: &Value) -> Option<String> {
     let is_pending = condition_status(crd, "NamesAccepted") != "False"

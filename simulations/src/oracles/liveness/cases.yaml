@@ -221,7 +221,7 @@
     //configmaps/d/kube-root-ca.crt: {data: {ca.crt: mine}}
   expected: '//namespaces//d has the wrong CA in kube-root-ca.crt'
   legal:
-    - //configmaps/d/kube-root-ca.crt: {data: {ca.crt: simulated}}
+    - //configmaps/d/kube-root-ca.crt: {data: {ca.crt: "-----BEGIN CERTIFICATE-----\nMIHlMIGYoAMCAQICAQEwBQYDK2VwMBIxEDAOBgNVBAMMB3Rlc3QtY2EwHhcNMjYx\nMjMwMDUyMDQ1WhcNMzYxMjI3MDUyMDQ1WjASMRAwDgYDVQQDDAd0ZXN0LWNhMCow\nBQYDK2VwAyEAEBDOPaK9ZIFaUxekrHRXv8vjOXkdJPNqnEBn+4a6OXyjEzARMA8G\nA1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EAGRVJfWh0ZZ1hjspGBC38fhThO4kRppvt\nb2XwWBR4LoE45v12lOFiWgJIbLs14uEgdkZ0pJA+WnjIVNzkS5yGCA==\n-----END CERTIFICATE-----\n"}}
     - //configmaps/d/kube-root-ca.crt: {immutable: true}
     - //configmaps/d/kube-root-ca.crt: null
       //resourcequotas/d/q: {}
@@ -470,6 +470,14 @@
   expected: '/rbac.authorization.k8s.io/clusterroles//all has the rule {"verbs":["get"]}, which no selected role has'
   legal:
     - /rbac.authorization.k8s.io/clusterroles//all: {rules: null}
+
+- check: serving-bundle-published
+  objects:
+    /certificates.k8s.io/clustertrustbundles//b: {spec: {signerName: kubernetes.io/kube-apiserver-serving, trustBundle: old}}
+  expected: '/certificates.k8s.io/clustertrustbundles//b does not hold the current CA'
+  legal:
+    - /certificates.k8s.io/clustertrustbundles//b: {spec: {signerName: example.com/mine}}
+    - /certificates.k8s.io/clustertrustbundles//b: {spec: {trustBundle: "-----BEGIN CERTIFICATE-----\nMIHlMIGYoAMCAQICAQEwBQYDK2VwMBIxEDAOBgNVBAMMB3Rlc3QtY2EwHhcNMjYx\nMjMwMDUyMDQ1WhcNMzYxMjI3MDUyMDQ1WjASMRAwDgYDVQQDDAd0ZXN0LWNhMCow\nBQYDK2VwAyEAEBDOPaK9ZIFaUxekrHRXv8vjOXkdJPNqnEBn+4a6OXyjEzARMA8G\nA1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EAGRVJfWh0ZZ1hjspGBC38fhThO4kRppvt\nb2XwWBR4LoE45v12lOFiWgJIbLs14uEgdkZ0pJA+WnjIVNzkS5yGCA==\n-----END CERTIFICATE-----\n"}}
 
 - check: certificates-issued
   objects:

@@ -19,6 +19,7 @@ const STATIC_RULES: &[(&str, &str, &[&str])] = &[
     ("authorization.k8s.io", "localsubjectaccessreviews", &["create"]),
     ("authorization.k8s.io", "subjectaccessreviews", &["create"]),
     ("certificates.k8s.io", "certificatesigningrequests", &["create", "get", "list", "watch"]),
+    ("certificates.k8s.io", "clustertrustbundles", READ_VERBS),
     ("events.k8s.io", "events", &["create", "update", "patch"]),
     ("node.k8s.io", "runtimeclasses", READ_VERBS),
     ("storage.k8s.io", "csidrivers", READ_VERBS),
@@ -68,6 +69,10 @@ enum NotAllowed {
     SliceSubresource,
     #[error("can only list/watch/deletecollection resourceslices with nodeName field selector")]
     SliceSelector,
+    #[error("nodes may not access the status subresource of PodCertificateRequests")]
+    CertificateSubresource,
+    #[error("can only list/watch podcertificaterequests with nodeName field selector")]
+    CertificateSelector,
     #[error("no relationship found between node '{node}' and this object")]
     Unrelated { node: String },
     #[error("node '{node}' cannot read all nodes, only its own Node object")]
@@ -136,6 +141,10 @@ impl NodeGraph {
             }
             ("", "nodes") => request.authorize_node(),
             ("", "pods") => request.authorize_pod(self.has_pod(node, namespace, name)),
+            ("certificates.k8s.io", "podcertificaterequests") => {
+                let owner = self.certificate_requests.get(&(namespace.to_owned(), name.to_owned()));
+                request.authorize_pod_certificate(owner.is_some_and(|it| it == node))
+            }
             ("coordination.k8s.io", "leases") => request.authorize_lease(),
             ("resource.k8s.io", "resourceclaims") => {
                 request.authorize_get(is_referenced(PodReference::ResourceClaim))
@@ -233,6 +242,16 @@ impl NodeRequest<'_> {
         require(self.is_single_object_verb(), NotAllowed::CsiNodeVerb)?;
         require(self.subresource.is_empty(), NotAllowed::CsiNodeSubresource)?;
         require(self.is_named_after_node(), NotAllowed::CsiNodeName)
+    }
+
+    fn authorize_pod_certificate(&self, is_related: bool) -> RuleResult {
+        require(self.subresource.is_empty(), NotAllowed::CertificateSubresource)?;
+        match self.verb {
+            "create" => Ok(()),
+            "get" => self.require_relationship(is_related),
+            "list" | "watch" => require(self.selects_node, NotAllowed::CertificateSelector),
+            _ => Err(NotAllowed::Unlisted),
+        }
     }
 
     fn authorize_resource_slice(&self, is_related: bool) -> RuleResult {
