@@ -209,6 +209,16 @@ async fn explain_setup(cluster: &Cluster<'_>, pod: &Value) -> Finding {
         return Finding::waiting(format!("{subject} is starting on the node {node}."));
     };
     let fix = match json::text(&event, "reason") {
+        "FailedMount" if message(&event).contains("credential bundle is not issued yet") => {
+            "Check that a controller for that signer is running; kactor does not sign pod certificates. \
+             `kubectl get podcertificaterequests` shows the pod's request."
+        }
+        "FailedMount" if message(&event).contains(" : PodCertificateRequest ") => {
+            "The signer's answer is final. Correct the podCertificate source or the signer, and recreate the pod."
+        }
+        "FailedMount" if message(&event).contains("ClusterTrustBundle") => {
+            "Create the ClusterTrustBundle, correct the name or selector, or mark the source as optional."
+        }
         "Pulling" => {
             return Finding::waiting(format!("{subject} is starting: {}.", message(&event)));
         }

@@ -62,3 +62,15 @@ pub(crate) async fn get_object(
         code => Err(ApiCallError::rejected(code, &reply.body)),
     }
 }
+
+/// Sends a request and returns the object or list in its response. Any status but success is an error.
+pub(crate) async fn call_for_object(
+    api: &dyn ControlPlaneClient,
+    call: CallApi,
+) -> Result<Value, ApiCallError> {
+    let reply = api.call(call).await?;
+    match kactor_json::parse(&reply.body) {
+        Ok(object) if reply.code < 300 => Ok(object),
+        _ => Err(ApiCallError::rejected(reply.code, &reply.body)),
+    }
+}

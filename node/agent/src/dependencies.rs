@@ -39,6 +39,7 @@ use crate::volumes::VolumeContext;
 use crate::volumes::backend::VolumeBackend;
 use crate::volumes::local_volume_quota::QuotaTracker;
 use crate::volumes::local_volumes::ActiveReclaims;
+use crate::volumes::pod_certificates::PodCertificates;
 
 /// Returns the pod change that the agent should apply in place of the given change, or `None` to ignore it.
 pub type PodFilter = Arc<dyn Fn(NodeWatchChange) -> Option<NodeWatchChange> + Send + Sync>;
@@ -61,6 +62,7 @@ pub struct AgentDependencies {
     pub services: Arc<dyn ServiceLinkProvider>,
     pub prober: Arc<dyn Prober>,
     pub tokens: Arc<TokenCache>,
+    pub certificates: Arc<PodCertificates>,
     pub probe_counts: Arc<ProbeCounts>,
     pub termination_counts: Arc<TerminationCounts>,
     pub pod_metrics: Arc<PodMetrics>,
@@ -110,6 +112,7 @@ impl AgentDependencies {
             control_plane: self.control_plane.clone(),
             volumes: self.volumes.clone(),
             references: self.reference_fetcher(),
+            certificates: self.certificates.clone(),
             config: self.config.clone(),
             addresses: self.addresses.clone(),
             quotas: self.quotas.clone(),

@@ -336,6 +336,7 @@ impl PodActor {
     fn finish(&mut self, pod: &Pod, ctx: &mut Context<Self>) {
         let uid = pod.metadata.uid.clone();
         self.deps.tokens.remove_pod(&uid);
+        self.deps.certificates.remove_pod(&uid);
         self.deps.probe_counts.remove_pod(&uid);
         self.desired = None;
         let sent = self.agent.tell(PodFinished { uid });

@@ -103,6 +103,7 @@ impl NodeBackends {
             services: self.services.clone(),
             prober: self.prober.clone(),
             tokens: Arc::new(TokenCache::default()),
+            certificates: Arc::default(),
             probe_counts: Arc::default(),
             termination_counts: Arc::default(),
             pod_metrics: Arc::default(),

@@ -4,6 +4,7 @@
 //! in `backend`, implemented in `host_volumes`) create the directories and files.
 
 pub(crate) mod backend;
+mod certificate_files;
 pub(crate) mod csi;
 pub(crate) mod csi_node_info;
 pub(crate) mod env_files;
@@ -14,9 +15,11 @@ pub(crate) mod local_volume_quota;
 pub(crate) mod local_volumes;
 pub(crate) mod nested_mounts;
 mod plugin_name;
+pub(crate) mod pod_certificates;
 pub(crate) mod pvc;
 pub(crate) mod setup;
 pub(crate) mod sub_paths;
+mod trust_bundles;
 
 use std::sync::Arc;
 
@@ -31,6 +34,7 @@ use crate::reference_fetcher::ReferenceFetcher;
 use crate::volumes::backend::VolumeBackend;
 use crate::volumes::local_volume_quota::QuotaTracker;
 use crate::volumes::local_volumes::ActiveReclaims;
+use crate::volumes::pod_certificates::PodCertificates;
 
 /// The dependencies for setting up, expanding and reclaiming volumes.
 #[derive(Clone)]
@@ -40,6 +44,7 @@ pub(crate) struct VolumeContext {
     pub control_plane: Arc<dyn ControlPlaneClient>,
     pub volumes: Arc<dyn VolumeBackend>,
     pub references: ReferenceFetcher,
+    pub certificates: Arc<PodCertificates>,
     pub config: Arc<NodeConfig>,
     pub addresses: HostAddresses,
     pub quotas: Arc<QuotaTracker>,

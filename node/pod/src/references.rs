@@ -47,7 +47,9 @@ pub fn required_by_volumes(volumes: &[Volume]) -> RequiredObjects {
                     let (audience, expiration_seconds) = (audience.clone(), *expiration_seconds);
                     required.tokens.insert(TokenSpec { audience, expiration_seconds });
                 }
-                Projection::DownwardApi { .. } => {}
+                Projection::DownwardApi { .. }
+                | Projection::TrustBundle(_)
+                | Projection::PodCertificate(_) => {}
             }
         }
     }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::certificate_sources::CertificateFiles;
 use crate::volume_spec::{DownwardFile, KeyToPath, Projection};
 
 /// Maximum total size of one volume's files. A ConfigMap or Secret holds at most 1 MiB, so this is generous.
@@ -30,14 +31,24 @@ struct PayloadBuilder<'a> {
 }
 
 /// A file of a volume: its content, its mode bits, and its owner unless that is root.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct PayloadFile {
     pub content: Vec<u8>,
     pub mode: u32,
     pub user: Option<u32>,
 }
 
-/// The user and group that may read a pod's tokens, if its spec sets them.
+/// The content may be a Secret or a private key, and must not reach a log.
+impl std::fmt::Debug for PayloadFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PayloadFile")
+            .field("mode", &self.mode)
+            .field("user", &self.user)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The user and group that may read a pod's tokens and certificates, if its spec sets them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TokenOwner {
     /// The UID that all of the pod's containers run as.
@@ -77,6 +88,8 @@ pub enum ContentError {
     UnsupportedField(String),
     #[error("no service account token yet for audience {0:?}")]
     NoToken(Option<String>),
+    #[error("no certificate yet for {0:?}")]
+    NoCertificate(String),
     #[error("path {0:?} must be relative, without \"..\", and not begin with \"..\"")]
     InvalidPath(String),
     #[error("the volume's files take more than {VOLUME_BYTES_MAX} bytes")]
@@ -90,9 +103,17 @@ pub fn build_payload(
     sources: &[Projection],
     default_mode: u32,
     objects: &dyn ProjectionResolver,
+    certificates: &CertificateFiles,
     size_limiter: &mut PodSizeLimiter,
 ) -> Result<VolumePayload, ContentError> {
     let mut builder = PayloadBuilder { files: VolumePayload::new(), bytes: 0, size_limiter };
+    let add_certificate = |builder: &mut PayloadBuilder<'_>,
+                           path: &str|
+     -> Result<(), ContentError> {
+        let pem =
+            certificates.get(path).ok_or_else(|| ContentError::NoCertificate(path.to_owned()))?;
+        add_private_file(builder, path, pem, default_mode, objects.token_owner())
+    };
     for source in sources {
         match source {
             Projection::ConfigMap { name, items, optional } => match objects.config_map(name) {
@@ -131,17 +152,34 @@ pub fn build_payload(
             Projection::ServiceAccountToken { audience, expiration_seconds, path } => {
                 let token = objects.token(audience.as_deref(), *expiration_seconds);
                 let token = token.ok_or_else(|| ContentError::NoToken(audience.clone()))?;
-                let owner = objects.token_owner();
-                // `payload::write` adds the group's permission bits later.
-                let mode = if owner == TokenOwner::default() { default_mode } else { 0o600 };
-                add_file(&mut builder, path, token.as_bytes(), mode)?;
-                if let Some(file) = builder.files.get_mut(path) {
-                    file.user = owner.user;
+                add_private_file(&mut builder, path, &token, default_mode, objects.token_owner())?;
+            }
+            Projection::TrustBundle(it) => add_certificate(&mut builder, &it.path)?,
+            Projection::PodCertificate(it) => {
+                for path in it.paths() {
+                    add_certificate(&mut builder, path)?;
                 }
             }
         }
     }
     Ok(builder.files)
+}
+
+/// Adds a file that only `owner` may read, if the pod has one.
+fn add_private_file(
+    builder: &mut PayloadBuilder<'_>,
+    path: &str,
+    content: &str,
+    default_mode: u32,
+    owner: TokenOwner,
+) -> Result<(), ContentError> {
+    // `payload::write` adds the group's permission bits later.
+    let mode = if owner == TokenOwner::default() { default_mode } else { 0o600 };
+    add_file(builder, path, content.as_bytes(), mode)?;
+    if let Some(file) = builder.files.get_mut(path) {
+        file.user = owner.user;
+    }
+    Ok(())
 }
 
 /// Adds all entries, or those that `items` select. Returns the first missing key.
@@ -245,8 +283,14 @@ mod tests {
     }
 
     fn file_names(sources: &[Projection]) -> Result<Vec<String>, ContentError> {
-        build_payload(sources, 0o644, &resolver(), &mut PodSizeLimiter::default())
-            .map(|it| it.into_keys().collect())
+        build_payload(
+            sources,
+            0o644,
+            &resolver(),
+            &CertificateFiles::new(),
+            &mut PodSizeLimiter::default(),
+        )
+        .map(|it| it.into_keys().collect())
     }
 
     #[test]
@@ -299,6 +343,7 @@ mod tests {
             &[token, field("metadata.name")],
             0o644,
             &resolver(),
+            &CertificateFiles::new(),
             &mut PodSizeLimiter::default(),
         )
         .unwrap();
@@ -312,6 +357,7 @@ mod tests {
                 &[field("metadata.unknown")],
                 0,
                 &resolver(),
+                &CertificateFiles::new(),
                 &mut PodSizeLimiter::default()
             ),
             Err(ContentError::UnsupportedField(_))
@@ -333,9 +379,14 @@ mod tests {
             (Some(1000), Some(2000), (0o600, Some(1000))),
         ] {
             let with_owner = FakeResolver { owner: TokenOwner { user, group }, ..resolver() };
-            let payload =
-                build_payload(&sources, 0o644, &with_owner, &mut PodSizeLimiter::default())
-                    .unwrap();
+            let payload = build_payload(
+                &sources,
+                0o644,
+                &with_owner,
+                &CertificateFiles::new(),
+                &mut PodSizeLimiter::default(),
+            )
+            .unwrap();
             assert_eq!((payload["token"].mode, payload["token"].user), expected);
             assert_eq!(
                 (payload["a"].mode, payload["a"].user),
@@ -353,7 +404,7 @@ mod tests {
             (0..n).map(|it| config(&[(key, format!("{dirs}{it}").as_str())], false)).collect()
         };
         let error = |sources: &[Projection], size_limiter: &mut PodSizeLimiter| {
-            build_payload(sources, 0o644, &objects, size_limiter).err()
+            build_payload(sources, 0o644, &objects, &CertificateFiles::new(), size_limiter).err()
         };
         let many = copies("big", 20_000, "");
         assert_eq!(error(&many, &mut PodSizeLimiter::default()), Some(ContentError::TooLarge));

@@ -312,9 +312,11 @@ fn remove_mount_points(dir: &Path) -> io::Result<()> {
 }
 
 fn contains_secrets(volume: &Volume) -> bool {
-    use crate::volume_spec::Projection::{Secret, ServiceAccountToken};
+    use crate::volume_spec::Projection::{PodCertificate, Secret, ServiceAccountToken};
     let VolumeSource::Projected { sources, .. } = &volume.source else { return false };
-    sources.iter().any(|it| matches!(it, Secret { .. } | ServiceAccountToken { .. }))
+    sources
+        .iter()
+        .any(|it| matches!(it, Secret { .. } | ServiceAccountToken { .. } | PodCertificate(_)))
 }
 
 fn with_context<T>(

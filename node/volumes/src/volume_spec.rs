@@ -9,6 +9,7 @@ use kactor_json::Value;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use crate::certificate_sources::{PodCertificateSource, TrustBundleSource};
 use crate::csi::{CsiSource, RawCsiSource};
 use crate::file_system::{FileSystemMount, RawNfs};
 use crate::iscsi::{Lun, RawLun};
@@ -95,6 +96,8 @@ pub enum Projection {
     Secret { name: String, items: Vec<KeyToPath>, optional: bool },
     DownwardApi { items: Vec<DownwardFile> },
     ServiceAccountToken { audience: Option<String>, expiration_seconds: u64, path: String },
+    TrustBundle(Box<TrustBundleSource>),
+    PodCertificate(Box<PodCertificateSource>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -242,6 +245,8 @@ struct RawSource {
     #[serde(rename = "downwardAPI")]
     downward_api: Option<RawDownward>,
     service_account_token: Option<RawToken>,
+    cluster_trust_bundle: Option<Box<TrustBundleSource>>,
+    pod_certificate: Option<Box<PodCertificateSource>>,
 }
 
 /// In a projected volume, the Secret's name is in `name` rather than `secretName`.
@@ -365,6 +370,12 @@ fn parse_projection(raw: RawSource) -> Result<Projection, VolumeSourceError> {
     }
     if let Some(it) = raw.downward_api {
         return Ok(Projection::DownwardApi { items: it.items });
+    }
+    if let Some(it) = raw.cluster_trust_bundle {
+        return Ok(Projection::TrustBundle(it));
+    }
+    if let Some(it) = raw.pod_certificate {
+        return Ok(Projection::PodCertificate(it));
     }
     match raw.service_account_token {
         Some(it) => Ok(Projection::ServiceAccountToken {

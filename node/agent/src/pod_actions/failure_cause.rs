@@ -37,6 +37,7 @@ pub(super) fn of_volume_error(pod: &Pod, error: &PodVolumeError) -> FailureCause
         | PodVolumeError::Csi(_)
         | PodVolumeError::Unsupported(_)
         | PodVolumeError::Content(_)
+        | PodVolumeError::Certificate(_)
         | PodVolumeError::Unusable(_) => FailureCause::Other,
         // The pod's author chose the path of a hostPath volume, but not that of a PersistentVolume.
         _ => {

@@ -1,6 +1,7 @@
 //! The error for a volume that cannot be set up, expanded or reclaimed.
 
 use kactor_csi::CsiError;
+use kactor_pki::pod_key::PodKeyError;
 use kactor_volumes::content::ContentError;
 use kactor_volumes::source_error::VolumeSourceError;
 use kactor_volumes::volume_spec::UnsupportedVolumeError;
@@ -24,6 +25,8 @@ pub(crate) enum PodVolumeError {
     Unsupported(#[from] UnsupportedVolumeError),
     #[error(transparent)]
     Content(#[from] ContentError),
+    #[error(transparent)]
+    Certificate(CertificateError),
     #[error(transparent)]
     Unusable(#[from] UnusableVolumeError),
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {source}")]
@@ -91,4 +94,27 @@ pub(crate) enum PvSourceError {
         "unsupported volume type {kind}; supported types are csi, hostPath, iscsi, local and nfs"
     )]
     UnsupportedType { kind: String },
+}
+
+/// Why a `clusterTrustBundle` or `podCertificate` source has no content. `kactor why` recognizes these messages.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CertificateError {
+    #[error("ClusterTrustBundle \"{name}\" not found")]
+    BundleNotFound { name: String },
+    #[error("combination of signerName and labelSelector matched zero ClusterTrustBundles")]
+    NoBundleMatches,
+    #[error("credential bundle is not issued yet: waiting for the signer {signer}")]
+    NotIssued { signer: String },
+    #[error("{message}")]
+    Refused { message: String },
+    #[error("a pod may have at most {max} podCertificate sources")]
+    TooMany { max: usize },
+    #[error("podCertificate.keyType {name:?} is not supported")]
+    KeyType { name: String },
+    #[error(transparent)]
+    Key(#[from] PodKeyError),
+    #[error("failed to request a pod certificate")]
+    Api(#[from] ApiCallError),
+    #[error("kactor is stopping")]
+    Stopping,
 }

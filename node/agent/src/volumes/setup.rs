@@ -7,11 +7,12 @@ use kactor_pod::references::{self, PodReferences};
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{AttemptState, ObservedPod, SetupState};
 use kactor_pod::{huge_pages, limits};
-use kactor_volumes::content::{PodSizeLimiter, VolumePayload};
+use kactor_volumes::content::{PodSizeLimiter, VolumePayload, build_payload};
 use kactor_volumes::volume_spec;
 
 use crate::node::node_config::node_values;
 use crate::volumes::backend::VolumeBackendError;
+use crate::volumes::certificate_files::{self, FilesByVolume};
 use crate::volumes::error::PodVolumeError;
 use crate::volumes::plugin_name::plugin_name;
 use crate::volumes::{VolumeContext, csi, local_volume_directory, local_volume_quota, pvc};
@@ -55,6 +56,7 @@ pub(crate) async fn mount_all(
 pub(crate) async fn unmount_all(ctx: &VolumeContext, uid: &str) -> Result<(), VolumeBackendError> {
     let started = ctx.env.monotonic();
     let result = ctx.volumes.unmount(uid).await;
+    ctx.certificates.remove_pod(uid);
     let elapsed = ctx.env.monotonic().saturating_sub(started);
     ctx.metrics.volumes.record_unmount(uid, elapsed, result.is_ok());
     result
@@ -156,8 +158,10 @@ async fn set_up_volumes(
     let (contents, first_error) =
         match ctx.references.fetch(pod, &references::required_by_volumes(volumes)).await {
             Ok(fetched) => {
+                let certificates = certificate_files::fetch(ctx, pod, volumes).await;
                 let values = node_values(&ctx.config, &ctx.addresses, pod, observed);
-                build_contents(&PodReferences { pod, node: &values, fetched: &fetched }, volumes)
+                let resolver = PodReferences { pod, node: &values, fetched: &fetched };
+                build_contents(&resolver, volumes, certificates)
             }
             // A pod that already has its files can run without the control plane.
             Err(error) => (BTreeMap::new(), Some(error.into())),
@@ -171,6 +175,7 @@ async fn set_up_volumes(
 fn build_contents(
     resolver: &PodReferences<'_>,
     volumes: &[volume_spec::Volume],
+    mut certificates: FilesByVolume,
 ) -> (BTreeMap<String, VolumePayload>, Option<PodVolumeError>) {
     let (mut contents, mut first_error) = (BTreeMap::new(), None);
     let mut size_limiter = PodSizeLimiter::default();
@@ -178,12 +183,12 @@ fn build_contents(
         let volume_spec::VolumeSource::Projected { sources, default_mode } = &volume.source else {
             continue;
         };
-        match kactor_volumes::content::build_payload(
-            sources,
-            *default_mode,
-            resolver,
-            &mut size_limiter,
-        ) {
+        let payload = certificates.remove(&volume.name).transpose().and_then(|files| {
+            let files = files.unwrap_or_default();
+            build_payload(sources, *default_mode, resolver, &files, &mut size_limiter)
+                .map_err(PodVolumeError::Content)
+        });
+        match payload {
             Ok(files) => drop(contents.insert(volume.name.clone(), files)),
             Err(error) => {
                 let error = PodVolumeError::set_up(&volume.name, error);
