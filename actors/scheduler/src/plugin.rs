@@ -309,8 +309,8 @@ pub struct PreBindPatch {
     pub takes: Vec<DeviceId>,
 }
 
-/// Marks a `PreBindPatch` that creates its object. No subresource can have this name, and the struct cannot gain a field
-/// because plugins build it.
+/// Marks a `PreBindPatch` that creates its object. No subresource can have this name, and the struct cannot gain a
+/// field because plugins build it.
 const CREATE: &str = "/create";
 
 impl PreBindPatch {

@@ -283,7 +283,8 @@ fn parse_requests<'a>(
         n_devices_min = n_devices_min.saturating_add(smallest.unwrap_or(0));
         if n_devices_min > DEVICES_PER_CLAIM_MAX {
             return Err(format!(
-                "claim {}/{}: number of requested devices {n_devices_min} exceeds the claim limit of {DEVICES_PER_CLAIM_MAX}",
+                "claim {}/{}: number of requested devices {n_devices_min} exceeds the claim limit of \
+                 {DEVICES_PER_CLAIM_MAX}",
                 claim.meta.namespace(),
                 claim.meta.name()
             ));
