@@ -4,6 +4,9 @@
 //! computes a recommendation per metric (`metrics.rs`, `replicas.rs`), takes the largest, applies the scaling behavior
 //! (`behavior.rs`) and updates the scale. The next reconcile reports the result in the status (`status.rs`). A
 //! reconcile does no I/O: it returns a `Plan` of API requests and queries, and a later reconcile gets their results.
+//!
+//! A target without replicas is scaled up only if the condition `ScaledToZero` says that the HPA scaled it down.
+//! Otherwise a user did, which pauses autoscaling.
 
 mod behavior;
 mod metrics;
@@ -37,6 +40,7 @@ const SYNC_PERIOD: Duration = Duration::from_secs(15);
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
 const SCALING_LIMITED: &str = "ScalingLimited";
+const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 pub struct HpaController;
 
@@ -97,7 +101,7 @@ impl Controller for HpaController {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SyncProgress {
-    /// Waiting for query results or for the outcome of the scale update.
+    /// Waiting for query results or for the outcome of a write.
     Pending,
     Done,
 }
@@ -151,7 +155,12 @@ impl<'a> HpaSync<'a> {
         self.set_condition(ABLE_TO_SCALE, "True", ("SucceededGetScale", message));
         let current_replicas = json::int(scale, "/spec/replicas").unwrap_or(0);
         state.history.record_initial(current_replicas, ctx.now);
-        let recommendation = match self.enforce_limits(current_replicas) {
+        let was_scaled_to_zero =
+            Condition::find(&self.conditions, SCALED_TO_ZERO).is_some_and(Condition::is_true);
+        if was_scaled_to_zero && current_replicas > 0 {
+            self.set_scaled_to_zero(false);
+        }
+        let recommendation = match self.enforce_limits(current_replicas, was_scaled_to_zero) {
             Some(recommendation) => recommendation,
             None => match self.query_metrics(scale, current_replicas) {
                 MetricsResult::Recommended(recommendation) => self.normalize_recommendation(
@@ -174,19 +183,32 @@ impl<'a> HpaSync<'a> {
             self.report(current_replicas, current_replicas, recommendation.metrics);
             return SyncProgress::Done;
         }
+        if recommendation.replicas == 0 {
+            self.set_scaled_to_zero(true);
+            if !was_scaled_to_zero {
+                // Store the condition first. If it were lost after the scale update, the target would stay paused.
+                self.report(current_replicas, 0, recommendation.metrics);
+                self.plan.requeue_at(ctx.now);
+                return SyncProgress::Pending;
+            }
+        }
         state.rescale = Some(self.rescale(key, scale, current_replicas, recommendation));
         SyncProgress::Pending
     }
 
-    /// Handles the cases that need no metrics: a zero target, or a count outside the min and max.
-    fn enforce_limits(&mut self, current_replicas: i64) -> Option<Recommendation> {
+    /// Handles the cases that need no metrics: a paused target, or a count outside the min and max.
+    fn enforce_limits(
+        &mut self,
+        current_replicas: i64,
+        was_scaled_to_zero: bool,
+    ) -> Option<Recommendation> {
         let (min, max) = (self.hpa.min_replicas, self.hpa.max_replicas);
         let recommend = |replicas, reason: &str| Recommendation {
             replicas,
             reason: reason.to_owned(),
             metrics: Vec::new(),
         };
-        if current_replicas == 0 && min != 0 {
+        if current_replicas == 0 && !was_scaled_to_zero {
             let message = "scaling is disabled since the replica count of the target is zero";
             self.set_condition(SCALING_ACTIVE, "False", ("ScalingDisabled", message));
             Some(recommend(0, ""))

@@ -4,7 +4,10 @@ use kactor_cache::{Condition, json};
 use serde_json::{Value, json};
 
 use super::behavior::ScaleHistory;
-use super::{ABLE_TO_SCALE, HpaSync, MetricsResult, PendingRescale, SCALING_ACTIVE, SyncProgress};
+use super::{
+    ABLE_TO_SCALE, HpaSync, MetricsResult, PendingRescale, SCALED_TO_ZERO, SCALING_ACTIVE,
+    SyncProgress,
+};
 use crate::conditions::{self, WholeSeconds};
 use crate::merge_patch::merge;
 use crate::plan::{EventSeverity, PlannedRequestOutcome};
@@ -67,6 +70,7 @@ impl HpaSync<'_> {
         }
         let message = format!("the HPA controller was able to update the target scale to {to}");
         self.set_condition(ABLE_TO_SCALE, "True", ("SucceededRescale", &message));
+        self.set_scaled_to_zero(to == 0);
         history.record_scale_event(to - from, self.ctx.now);
         let mut status = self.status(from, to, metrics);
         status["lastScaleTime"] = self.ctx.now.to_string().into();
@@ -85,11 +89,29 @@ impl HpaSync<'_> {
     fn status(&self, current: i64, desired: i64, metrics: Vec<Value>) -> Value {
         let metrics = if metrics.is_empty() { Value::Null } else { metrics.into() };
         json!({
+            "observedGeneration": self.observed_generation(),
             "currentReplicas": current,
             "desiredReplicas": desired,
             "currentMetrics": metrics,
             "conditions": conditions::values(&self.conditions),
         })
+    }
+
+    /// An HPA of an earlier release has no generation until its spec changes.
+    fn observed_generation(&self) -> Option<i64> {
+        Some(self.hpa.meta.generation).filter(|it| *it > 0)
+    }
+
+    pub(super) fn set_scaled_to_zero(&mut self, is_zero: bool) {
+        let (status, reason, message) = match is_zero {
+            true => ("True", "ScaledToZero", "the HPA controller scaled the workload to zero"),
+            false => (
+                "False",
+                "NotScaledToZero",
+                "the HPA controller did not scale the workload to zero",
+            ),
+        };
+        self.set_condition(SCALED_TO_ZERO, status, (reason, message));
     }
 
     /// Patches the status if it changed.
@@ -123,7 +145,7 @@ impl HpaSync<'_> {
             last_transition: Some(since.unwrap_or(self.ctx.now.whole_seconds())),
             last_update: None,
             last_heartbeat: None,
-            observed_generation: None,
+            observed_generation: self.observed_generation(),
         };
         match position {
             Some(index) => self.conditions[index] = condition,

@@ -26,7 +26,7 @@ struct Harness {
     fixture: ClusterFixture,
     state: HpaState,
     now: u64,
-    /// The CPU usage of each pod, in millicores.
+    /// The CPU usage of each pod, in millicores, and the value of every object or external metric.
     usage: i64,
     rejects_updates: bool,
 }
@@ -44,7 +44,7 @@ impl Harness {
     /// Runs one sync to completion, and returns its Events.
     fn sync(&mut self) -> Vec<String> {
         let (mut observations, mut events) = (Observations::default(), Vec::new());
-        for _ in 0..5 {
+        for _ in 0..8 {
             let now = Timestamp::from_seconds(self.now);
             let ctx = ReconcileContext {
                 cache: self.fixture.cache(),
@@ -65,6 +65,9 @@ impl Harness {
                             true => Err(failure(409, "the object has been modified")),
                             false => Ok(None),
                         };
+                        if body["spec"]["replicas"] == 0 {
+                            assert!(self.is_scaled_to_zero(), "the condition is stored first");
+                        }
                         if result.is_ok() {
                             let replicas = json!({"spec": {"replicas": body["spec"]["replicas"]}});
                             self.merge("deploy/web", &replicas);
@@ -118,6 +121,10 @@ impl Harness {
                 });
                 json!({"items": pods.collect::<Vec<_>>()})
             }
+            ("external.metrics.k8s.io", _) => json!({"items": [{"value": self.usage.to_string()}]}),
+            ("custom.metrics.k8s.io", _) if query.resource != "pods" => {
+                json!({"items": [{"value": self.usage.to_string()}]})
+            }
             _ => return Err(failure(404, "the server could not find the requested resource")),
         };
         Ok(Arc::new(response))
@@ -129,6 +136,10 @@ impl Harness {
 
     fn status(&self) -> Value {
         self.fixture.body(&key_of("hpa/web")).unwrap()["status"].clone()
+    }
+
+    fn is_scaled_to_zero(&self) -> bool {
+        self.conditions().iter().any(|it| it == "ScaledToZero=True ScaledToZero")
     }
 
     /// Returns the HPA's conditions, each in the form `AbleToScale=True ReadyForNewScale`.
@@ -168,8 +179,61 @@ fn scales_up_immediately() {
             "AbleToScale=True SucceededRescale",
             "ScalingActive=True ValidMetricFound",
             "ScalingLimited=False DesiredWithinRange",
+            "ScaledToZero=False NotScaledToZero",
         ]
     );
+    assert_eq!(status["observedGeneration"], 1);
+    assert_eq!(status["conditions"][0]["observedGeneration"], 1);
+}
+
+const EXTERNAL_METRIC: &str = r#"{"type":"External","external":{"metric":{"name":"jobs"},"target":{"type":"AverageValue","averageValue":"10"}}}"#;
+const OBJECT_METRIC: &str = r#"{"type":"Object","object":{"describedObject":{"apiVersion":"v1","kind":"Service","name":"web"},"metric":{"name":"hits"},"target":{"type":"Value","value":"10"}}}"#;
+
+/// An HPA that has scaled its idle target to zero.
+fn scaled_to_zero(metric: &str) -> Harness {
+    let mut harness = Harness::new(&format!("min-replicas=0 .spec.metrics=[{metric}]"), 2);
+    harness.usage = 0;
+    assert!(harness.sync().is_empty());
+    harness.now += 301;
+    assert_eq!(
+        harness.sync(),
+        ["SuccessfulRescale: New size: 0; reason: All metrics below target"]
+    );
+    assert!(harness.is_scaled_to_zero());
+    harness.now += 15;
+    harness
+}
+
+#[test]
+fn scales_from_zero_after_a_change_of_leader() {
+    for metric in [EXTERNAL_METRIC, OBJECT_METRIC] {
+        let mut harness = scaled_to_zero(metric);
+        assert!(harness.sync().is_empty());
+        (harness.state, harness.usage) = (HpaState::default(), 25);
+        harness.sync();
+        assert_eq!((harness.replicas(), harness.is_scaled_to_zero()), (3, false), "{metric}");
+    }
+}
+
+#[test]
+fn raised_minimum_scales_from_zero() {
+    let mut harness = scaled_to_zero(EXTERNAL_METRIC);
+    harness.merge("hpa/web", &json!({"spec": {"minReplicas": 2}}));
+    harness.sync();
+    assert_eq!(harness.replicas(), 2);
+}
+
+#[test]
+fn manual_scale_to_zero_pauses() {
+    let mut harness = scaled_to_zero(EXTERNAL_METRIC);
+    harness.usage = 10;
+    for replicas in [1, 0] {
+        harness.merge("deploy/web", &json!({"spec": {"replicas": replicas}}));
+        assert!(harness.sync().is_empty());
+        assert_eq!(harness.replicas(), replicas);
+        harness.now += 15;
+    }
+    assert_eq!(harness.conditions()[1], "ScalingActive=False ScalingDisabled");
 }
 
 #[test]

@@ -77,8 +77,15 @@ const fn storage_with_converters(
 
 const STRATEGY: Strategy = Strategy {
     apply_defaults,
-    prepare_create: |hpa| json::set(hpa, "status", json!({"desiredReplicas": 0})),
-    prepare_update: |new, old| json::copy(new, old, "status"),
+    prepare_create: |hpa| {
+        json::set(hpa, "status", json!({"desiredReplicas": 0}));
+        meta::set_generation(hpa, 1);
+    },
+    prepare_update: |new, old| {
+        json::copy(new, old, "status");
+        let is_changed = json::get(new, "spec") != json::get(old, "spec");
+        preparation::bump_generation(new, old, is_changed);
+    },
     validate: validate::validate_hpa,
     preserve_empty: &["spec.behavior.scaleUp.policies", "spec.behavior.scaleDown.policies"],
     ..Strategy::DEFAULT

@@ -34,10 +34,14 @@ pub(super) const STRATEGY: Strategy = Strategy {
     prepare_create: |hpa| {
         json::set(hpa, "status", json!({"currentReplicas": 0, "desiredReplicas": 0}));
         STATUS_ANNOTATIONS.iter().for_each(|it| drop(take_annotation(hpa, it)));
+        meta::set_generation(hpa, 1);
     },
     prepare_update: |new, old| {
         json::copy(new, old, "status");
         copy_annotations(new, old, &STATUS_ANNOTATIONS);
+        // Part of the spec is in annotations.
+        let is_changed = to_v2(new.clone())["spec"] != to_v2(old.clone())["spec"];
+        preparation::bump_generation(new, old, is_changed);
     },
     validate: |hpa| validate::validate_hpa(&to_v2(hpa.clone())),
     ..Strategy::DEFAULT

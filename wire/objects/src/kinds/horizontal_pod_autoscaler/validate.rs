@@ -22,8 +22,8 @@ pub(super) fn validate_hpa(hpa: &Value) -> Vec<FieldError> {
     let (min, max) =
         (json::integer(spec, "minReplicas"), json::integer(spec, "maxReplicas").unwrap_or(0));
     let mut errors = Vec::new();
-    if let Some(min) = min.filter(|it| *it < 1) {
-        let detail = "must be greater than or equal to 1";
+    if let Some(min) = min.filter(|it| *it < 0) {
+        let detail = "must be greater than or equal to 0";
         errors.push(FieldError::invalid(path.child("minReplicas"), min, detail));
     }
     let max_path = path.child("maxReplicas");
@@ -57,6 +57,12 @@ pub(super) fn validate_hpa(hpa: &Value) -> Vec<FieldError> {
     }
     for (index, metric) in json::list(spec, "metrics").iter().enumerate() {
         errors.extend(validate_metric(metric, &path.child("metrics").index(index)));
+    }
+    // The other metric types are measured on pods, so they could never scale the target up again.
+    let needs_no_pods = |it: &Value| matches!(json::text(it, "type"), "Object" | "External");
+    if min == Some(0) && !json::list(spec, "metrics").iter().any(needs_no_pods) {
+        let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.push(FieldError::forbidden(path.child("metrics"), detail));
     }
     for direction in ["scaleUp", "scaleDown"] {
         let rules = json::get(json::get(spec, "behavior"), direction);

@@ -16,7 +16,6 @@ fn validates_hpa() {
         "behavior": {"scaleDown": {"stabilizationWindowSeconds": 9999, "policies": [policy]}},
     }});
     expect_test::expect![[r#"
-        spec.minReplicas: Invalid value: 0: must be greater than or equal to 1
         spec.maxReplicas: Required value: must be set and greater than 0
         spec.scaleTargetRef.kind: Required value
         spec.scaleTargetRef.name: Invalid value: "a/b": may not contain '/'
@@ -24,6 +23,7 @@ fn validates_hpa() {
         spec.metrics[0].pods: Required value: must populate information for the given metric source
         spec.metrics[1].resource.target.type: Invalid value: "Bogus": must be either Utilization, Value, or AverageValue
         spec.metrics[1].resource.target.averageUtilization: Invalid value: 0: must be greater than 0
+        spec.metrics: Forbidden: must specify at least one Object or External metric to support scaling to zero replicas
         spec.behavior.scaleDown.stabilizationWindowSeconds: Invalid value: 9999: must be less than or equal to 3600
         spec.behavior.scaleDown.policies[0].type: Unsupported value: "Bogus": supported values: "Percent", "Pods"
         spec.behavior.scaleDown.policies[0].value: Invalid value: 0: must be greater than zero
@@ -54,7 +54,7 @@ fn stored_hpa() -> Value {
         "status": {
             "currentReplicas": 2, "desiredReplicas": 2,
             "currentMetrics": [{"type": "Resource", "resource": current}],
-            "conditions": [{"type": "AbleToScale", "status": "True"}],
+            "conditions": [{"type": "AbleToScale", "status": "True", "observedGeneration": 2}],
         },
     })
 }
@@ -70,7 +70,7 @@ fn v1_stores_missing_fields_in_annotations() {
           "metadata": {
             "annotations": {
               "autoscaling.alpha.kubernetes.io/behavior": "{\"ScaleDown\":{\"Policies\":[{\"PeriodSeconds\":60,\"Type\":\"Pods\",\"Value\":1}],\"SelectPolicy\":\"Max\"}}",
-              "autoscaling.alpha.kubernetes.io/conditions": "[{\"status\":\"True\",\"type\":\"AbleToScale\"}]",
+              "autoscaling.alpha.kubernetes.io/conditions": "[{\"observedGeneration\":2,\"status\":\"True\",\"type\":\"AbleToScale\"}]",
               "autoscaling.alpha.kubernetes.io/current-metrics": "[{\"resource\":{\"currentAverageUtilization\":40,\"currentAverageValue\":\"100m\",\"name\":\"cpu\"},\"type\":\"Resource\"}]",
               "autoscaling.alpha.kubernetes.io/metrics": "[{\"pods\":{\"metricName\":\"hits\",\"targetAverageValue\":\"10\"},\"type\":\"Pods\"}]",
               "user-annotation": "x"
@@ -113,4 +113,37 @@ fn v1_update_preserves_status() {
         Some(1),
         "the annotated metrics were removed"
     );
+}
+
+#[test]
+fn external_metric_allows_zero_min_replicas() {
+    let target = json!({"type": "AverageValue", "averageValue": "10"});
+    let metric =
+        json!({"type": "External", "external": {"metric": {"name": "jobs"}, "target": target}});
+    let errors = |min: i64| {
+        let mut hpa = json!({"spec": stored_hpa()["spec"].clone()});
+        hpa["spec"]["minReplicas"] = json!(min);
+        hpa["spec"]["metrics"] = json!([metric.clone()]);
+        create_errors("horizontalpodautoscalers", hpa)
+    };
+    assert_eq!(errors(0), "");
+    assert_eq!(
+        errors(-1),
+        "spec.minReplicas: Invalid value: -1: must be greater than or equal to 0\n"
+    );
+}
+
+#[test]
+fn v1_generation_counts_annotations_that_hold_the_spec() {
+    let kind = v1_kind();
+    let mut old = (kind.storage_info().expect("stored").from_storage)(stored_hpa());
+    old["metadata"]["generation"] = json!(1);
+    for (annotation, generation) in
+        [("user-annotation", 1), ("autoscaling.alpha.kubernetes.io/metrics", 2)]
+    {
+        let mut new = old.clone();
+        new["metadata"]["annotations"][annotation] = json!("[]");
+        (kind.strategy.prepare_update)(&mut new, &old);
+        assert_eq!(crate::meta::generation(&new), generation, "{annotation}");
+    }
 }
