@@ -32,18 +32,18 @@ const COLLECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of objects read from the store at a time.
 const PAGE_LEN: usize = 500;
 
-const BASE_KIND: Kind = Kind {
-    group: "metrics.k8s.io",
-    version: "v1beta1",
-    verbs: &[Verb::Get, Verb::List],
-    ..Kind::DEFAULT
-};
+const BASE_KIND: Kind =
+    Kind { group: "metrics.k8s.io", verbs: &[Verb::Get, Verb::List], ..Kind::DEFAULT };
 
-/// The kinds of the group.
+/// The kinds of the group. The two versions have the same fields.
 pub(crate) fn metrics_kinds() -> Vec<Arc<Kind>> {
     let nodes = Kind { kind: "NodeMetrics", resource: "nodes", scope: Scope::Cluster, ..BASE_KIND };
     let pods = Kind { kind: "PodMetrics", resource: "pods", ..BASE_KIND };
-    vec![Arc::new(nodes), Arc::new(pods)]
+    let mut kinds = Vec::new();
+    for version in ["v1", "v1beta1"] {
+        kinds.extend([&nodes, &pods].map(|it| Arc::new(Kind { version, ..it.clone() })));
+    }
+    kinds
 }
 
 /// The fields of a Node or Pod that are needed here.

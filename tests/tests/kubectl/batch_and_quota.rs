@@ -14,6 +14,11 @@ fn quota_priority_cronjob_autoscaler_and_top_work() {
         check_job_from_cronjob(kubectl);
         check_autoscaler_minimum(kubectl);
         kubectl.wait_for(&["top", "nodes"], |it| it.contains(NODE));
+        for version in ["v1", "v1beta1"] {
+            let path = format!("/apis/metrics.k8s.io/{version}/nodes/{NODE}");
+            let metrics = kubectl.ok(&["get", "--raw", &path]);
+            assert!(metrics.contains(&format!("\"metrics.k8s.io/{version}\"")), "{metrics}");
+        }
     });
 }
 

@@ -87,6 +87,8 @@ async fn aggregated_metrics_server_replaces_built_in_metrics() {
         json!([{"type": "Available", "status": "True", "reason": "Passed"}]);
     let mut service = send(&fixture, status(), update, Some(service)).await;
     assert!(fixture.api.kinds().by_resource("metrics.k8s.io", "v1beta1", "nodes").is_none());
+    // Otherwise new clients would prefer the built-in v1, and never reach the installed server.
+    assert!(fixture.api.kinds().by_resource("metrics.k8s.io", "v1", "nodes").is_none());
 
     let unreachable =
         fixture.api.check_discovery("metrics.k8s.io", "v1beta1", fixture.deadline()).await;

@@ -13,7 +13,8 @@ fn reports_node_usage() {
         let groups = client.get("/apis").await.json();
         let is_metrics = |it: &&Value| it["name"] == "metrics.k8s.io";
         let group = groups["groups"].as_array().unwrap().iter().find(is_metrics).unwrap();
-        assert_eq!(group["preferredVersion"]["version"], "v1beta1");
+        assert_eq!(group["preferredVersion"]["version"], "v1");
+        assert_eq!(group["versions"][1]["version"], "v1beta1");
         let resources = client.get("/apis/metrics.k8s.io/v1beta1").await.json();
         assert_eq!(resources["resources"][0]["verbs"], json!(["get", "list"]));
 
@@ -24,7 +25,9 @@ fn reports_node_usage() {
         let cpu: Quantity = usage["cpu"].as_str().unwrap().parse().unwrap();
         assert!((499..=501).contains(&cpu.milli_value()), "half a CPU: {usage}");
         assert_eq!(usage["memory"], "4Ki");
-        let again = client.get("/apis/metrics.k8s.io/v1beta1/nodes/n1").await.json();
+        let again = client.get("/apis/metrics.k8s.io/v1/nodes/n1").await.json();
+        assert_eq!(nodes["apiVersion"], "metrics.k8s.io/v1beta1");
+        assert_eq!(again["apiVersion"], "metrics.k8s.io/v1");
         assert_eq!(again["timestamp"], nodes["items"][0]["timestamp"], "the result is cached");
         let watch = client.get("/apis/metrics.k8s.io/v1beta1/nodes?watch=1").await;
         assert_eq!(watch.error_status().0, 405);
