@@ -1,16 +1,20 @@
-//! PVC protection controller: delays the deletion of a PVC while a pod uses it.
+//! PVC protection controller: delays the deletion of a PVC while a pod uses it, and sets the condition `Unused`.
 //!
-//! Follows Kubernetes' pkg/controller/volume/pvcprotection. A terminated pod still counts as using the PVC, because the
-//! pod can still be inspected.
+//! Follows Kubernetes' pkg/controller/volume/pvcprotection. A terminated pod still delays the deletion, because the pod
+//! can still be inspected. It does not count for the condition, but an unscheduled pod does.
 
 use kactor_cache::watches::{self, Watches};
 use kactor_cache::{ClusterCache, Meta, Object, ObjectChange, Pod};
 use kactor_model::well_known::PVC_PROTECTION_FINALIZER;
 use kactor_protocol::store::Key;
+use serde_json::json;
 
+use crate::conditions::WholeSeconds;
 use crate::controller::{Controller, NoState, ReconcileContext};
 use crate::finalizers;
 use crate::plan::Plan;
+
+const UNUSED: &str = "Unused";
 
 pub struct PvcProtectionController;
 
@@ -21,6 +25,10 @@ impl Controller for PvcProtectionController {
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let mut keys = Vec::new();
+        let [before, after] = [&change.before, &change.after].map(|state| {
+            let pod = state.as_ref().and_then(Object::as_pod);
+            pod.filter(|it| may_run(it)).map(|it| &it.meta.uid)
+        });
         for state in change.states() {
             match state {
                 Object::PersistentVolumeClaim(claim) => keys.push(claim.meta.key.clone()),
@@ -32,7 +40,7 @@ impl Controller for PvcProtectionController {
                     });
                     keys.extend(claims.filter(|it| {
                         let claim = cache.persistent_volume_claims().get(it);
-                        claim.is_some_and(|it| it.meta.is_terminating())
+                        claim.is_some_and(|it| before != after || it.meta.is_terminating())
                     }));
                 }
                 _ => {}
@@ -61,10 +69,44 @@ impl Controller for PvcProtectionController {
                     }
                 }
             }
-            _ => {}
+            (false, true) => sync_unused_condition(&mut plan, claim, ctx),
+            (true, false) => {}
         }
         plan
     }
+}
+
+fn may_run(pod: &Pod) -> bool {
+    !pod.is_terminal() && (pod.node.is_some() || !pod.meta.is_terminating())
+}
+
+fn sync_unused_condition(plan: &mut Plan, claim: &Meta, ctx: &ReconcileContext<'_>) {
+    let is_used = ctx.cache.pods().referring_to(claim.namespace(), claim.name()).any(|pod| {
+        let mut claims = pod.spec.claims.iter().filter(|it| it.name == claim.name());
+        may_run(pod) && claims.any(|it| !it.is_ephemeral || claim.is_controlled_by(&pod.meta.uid))
+    });
+    let (status, reason, message) = match is_used {
+        true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
+        false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
+    };
+    let current = ctx.cache.claim_conditions(&claim.key);
+    let position = current.iter().position(|it| it["type"] == UNUSED);
+    if position.is_some_and(|index| current[index]["status"] == status) {
+        return;
+    }
+    let condition = json!({
+        "type": UNUSED,
+        "status": status,
+        "reason": reason,
+        "message": message,
+        "lastTransitionTime": ctx.now.whole_seconds().to_string(),
+    });
+    let mut conditions = current.to_vec();
+    match position {
+        Some(index) => conditions[index] = condition,
+        None => conditions.push(condition),
+    }
+    plan.patch_status_if_unchanged(claim, json!({"conditions": conditions}));
 }
 
 /// An unscheduled pod does not use the PVC, and cannot be scheduled while the PVC is being deleted.
@@ -121,6 +163,37 @@ mod tests {
             let planned = plan(&PvcProtectionController, &format!("{claim}\n{pod}"), 9).to_string();
             assert_eq!(planned, expected, "{claim} {pod}");
         }
+    }
+
+    #[test]
+    fn unused_condition_counts_pods_that_may_run() {
+        for (claim, pod, expected) in [
+            ("pvc/c", "", "True"),
+            ("pvc/c", "pod/p claim=c", "False"),
+            ("pvc/c", "pod/p claim=c deleting=5", "True"),
+            ("pvc/c", "pod/p claim=c node=n deleting=5", "False"),
+            ("pvc/c", "pod/p claim=c node=n phase=Succeeded", "True"),
+            ("pvc/p-c owner=pod/p", "pod/p ephemeral=c", "False"),
+            ("pvc/p-c", "pod/p ephemeral=c", "True"),
+        ] {
+            let mut fake = FakeCluster::new(&format!("{claim}\n{pod}"));
+            fake.settle(&PvcProtectionController);
+            let statuses = fake.field("persistentvolumeclaims", "/status/conditions/0/status");
+            assert_eq!(statuses[0].1, expected, "{claim} {pod}");
+        }
+    }
+
+    #[test]
+    fn unused_condition_keeps_other_conditions_and_its_time() {
+        let resizing = json!({"type": "Resizing", "lastProbeTime": "1970-01-01T00:00:01Z"});
+        let mut fake = FakeCluster::new(&format!("pvc/c .status.conditions=[{resizing}]"));
+        for now in [100, 200] {
+            fake.now = now;
+            fake.settle(&PvcProtectionController);
+        }
+        let conditions = fake.fixture.cache().claim_conditions(&key_of("pvc/c"));
+        assert_eq!(conditions[0], resizing);
+        assert_eq!(conditions[1]["lastTransitionTime"], "1970-01-01T00:01:40Z");
     }
 
     #[test]
