@@ -212,6 +212,10 @@ objects:
     kind: PriorityLevelConfiguration
     metadata: {name: robots}
     spec: {type: Limited, limited: {limitResponse: {type: Reject}}}
+  - apiVersion: storagemigration.k8s.io/v1
+    kind: StorageVersionMigration
+    metadata: {name: config-maps}
+    spec: {resource: {group: "", resource: configmaps}}
   - {apiVersion: networking.k8s.io/v1, kind: ServiceCIDR, metadata: {name: more}, spec: {cidrs: [10.200.0.0/24]}}
   - apiVersion: rbac.authorization.k8s.io/v1
     kind: ClusterRole

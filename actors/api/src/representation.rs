@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 
 use crate::body_layout::{BodyLayout, unset_fields_of};
+use crate::encrypt::key_id;
 use crate::keyring::Keyring;
 use crate::request::{IncludeObject, ResponseFormat};
 use crate::splice;
@@ -157,9 +158,13 @@ impl ObjectCodec {
         Ok(object)
     }
 
-    /// Whether the object is stored in the current storage version. Otherwise even a no-op write must be stored, since
-    /// that is how users migrate custom resources.
+    /// Whether the object is stored in the current storage version and with the current encryption key. Otherwise even
+    /// a no-op write must be stored, since that is how objects are migrated.
     pub fn is_in_storage_version(&self, kind: &Kind, stored: &StoredObject) -> bool {
+        if kind.storage_info().is_some_and(is_encrypted) {
+            let id = key_id(stored.value.flags);
+            return self.keyring.current().is_ok_and(|it| id == Some(it.secrets_key_id()));
+        }
         let (Some(storage), Some(_)) = (kind.storage_info(), &kind.custom) else { return true };
         stored_version(&stored.value.body).is_some_and(|it| it == storage.api_version)
     }

@@ -26,6 +26,7 @@ use crate::device_taint_rules::DeviceTaintRule;
 use crate::devices::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 use crate::flow_schemas::FlowSchema;
 use crate::jobs::Job;
+use crate::json;
 use crate::kinds;
 use crate::meta::{Meta, OwnerRef};
 use crate::namespaces::{ConfigMap, Lease, Namespace};
@@ -42,6 +43,7 @@ use crate::services::{EndpointSlice, Endpoints, Service};
 use crate::stateful_sets::StatefulSet;
 use crate::storage_classes::StorageClass;
 use crate::storage_drivers::{CsiNode, StorageCapacity, StorageDriver, VolumeAttachment};
+use crate::storage_migrations::StorageVersionMigration;
 use crate::table::Table;
 use crate::trust_bundles::TrustBundle;
 use crate::workloads::ReplicationController;
@@ -87,6 +89,8 @@ macro_rules! projections {
             graph: Arc<ObjectGraph>,
             pod_changes: Arc<PodChangeLog>,
             node_zones_revision: Revision,
+            /// Not part of the PVC projection, whose fields the scheduler plugin API fixes.
+            claim_conditions: Arc<BTreeMap<Key, Vec<Value>>>,
             $($table: Arc<Table<$kind>>,)*
         }
 
@@ -156,6 +160,7 @@ projections! {
     device_taint_rules: DeviceTaintRule = "resource.k8s.io" / "devicetaintrules",
     flow_schemas: FlowSchema = "flowcontrol.apiserver.k8s.io" / "flowschemas",
     service_cidrs: ServiceCidr = "networking.k8s.io" / "servicecidrs",
+    storage_migrations: StorageVersionMigration = "storagemigration.k8s.io" / "storageversionmigrations",
 }
 
 impl Object {
@@ -291,6 +296,13 @@ impl ClusterCache {
         current: Option<CurrentValue<'_>>,
     ) -> ObjectChange {
         self.advance(revision);
+        if key.resource() == "persistentvolumeclaims" && key.group().is_empty() {
+            let by_claim = Arc::make_mut(&mut self.claim_conditions);
+            match current.map(|it| json::list(it.body, "/status/conditions")) {
+                Some(conditions) => by_claim.insert(key.clone(), conditions.to_vec()),
+                None => by_claim.remove(key),
+            };
+        }
         let graph = Arc::make_mut(&mut self.graph);
         let (before, after) = match current {
             Some(it) => {
@@ -348,6 +360,11 @@ impl ClusterCache {
     /// The revision at which any node's zone label last changed.
     pub fn node_zones_revision(&self) -> Revision {
         self.node_zones_revision
+    }
+
+    /// The `status.conditions` of a PVC.
+    pub fn claim_conditions(&self, key: &Key) -> &[Value] {
+        self.claim_conditions.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// The metadata of an object of any kind.

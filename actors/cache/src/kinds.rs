@@ -109,6 +109,12 @@ pub const KINDS: &[KindMapping] = &[
         "validatingwebhookconfigurations",
         false,
     ),
+    mapping(
+        "storagemigration.k8s.io",
+        "StorageVersionMigration",
+        "storageversionmigrations",
+        false,
+    ),
     mapping("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions", false),
     mapping("scheduling.k8s.io", "PriorityClass", "priorityclasses", false),
     mapping("coordination.k8s.io", "Lease", "leases", true),

@@ -51,6 +51,7 @@ pub mod services;
 pub mod stateful_sets;
 pub mod storage_classes;
 pub mod storage_drivers;
+pub mod storage_migrations;
 pub mod table;
 pub mod termination;
 pub mod trust_bundles;

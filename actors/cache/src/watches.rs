@@ -72,4 +72,6 @@ pub const SERVICE_CIDRS: WatchedResource = ("networking.k8s.io", "servicecidrs")
 pub const STATEFUL_SETS: WatchedResource = ("apps", "statefulsets");
 pub const STORAGE_CLASSES: WatchedResource = ("storage.k8s.io", "storageclasses");
 pub const TRUST_BUNDLES: WatchedResource = ("certificates.k8s.io", "clustertrustbundles");
+pub const STORAGE_MIGRATIONS: WatchedResource =
+    ("storagemigration.k8s.io", "storageversionmigrations");
 pub const VOLUME_ATTACHMENTS: WatchedResource = ("storage.k8s.io", "volumeattachments");

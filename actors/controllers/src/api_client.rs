@@ -20,12 +20,14 @@ use kactor_protocol::{Deadline, LeaderEpoch, Revision, TraceId, Uid};
 use serde_json::{Value, json};
 
 use crate::certificate_requests::{SignFn, SigningRequest};
+use crate::controller::Controller;
 use crate::merge_patch::merge;
 use crate::plan::{
     Plan, PlanOperation, PlannedRequest, PlannedRequestOutcome, PropagationPolicy, RequestFailure,
     RequestVerb, SendMode,
 };
 use crate::query::PlanQuery;
+use crate::storage_version_migrator::StorageVersionMigrator;
 
 /// The timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -209,8 +211,10 @@ impl ControllerClient {
                 let result = self.api.check_discovery(&it.group, &it.version, deadline).await;
                 return result.map_err(|it| to_failure(&it));
             }
+            // The migrator's role is the reverse: it may patch every resource, but not update it.
             PlanOperation::Patch { subresource, patch }
-                if UPDATE_ONLY.contains(&(planned.key.resource(), *subresource)) =>
+                if UPDATE_ONLY.contains(&(planned.key.resource(), *subresource))
+                    && self.name != StorageVersionMigrator::NAME =>
             {
                 let mut resource = resource(&planned.key, version);
                 resource.subresource = subresource.map(str::to_owned);

@@ -76,6 +76,7 @@ pub mod start;
 pub mod statefulset;
 #[cfg(feature = "shell")]
 pub mod stepper;
+pub mod storage_version_migrator;
 #[cfg(feature = "shell")]
 mod table;
 pub mod taint_eviction;

@@ -48,6 +48,7 @@ use crate::service_account::ServiceAccountController;
 use crate::service_cidrs::ServiceCidrController;
 use crate::serving_trust_bundle::ServingBundlePublisher;
 use crate::statefulset::StatefulSetController;
+use crate::storage_version_migrator::StorageVersionMigrator;
 use crate::taint_eviction::TaintEvictionController;
 use crate::token_secrets::TokenSecretController;
 use crate::ttl_after_finished::TtlAfterFinishedController;
@@ -124,6 +125,7 @@ pub(crate) fn controllers(api: &Api, config: &ControllersConfig) -> Vec<Controll
         ),
         Entry::new("controller/flow-schemas", FlowSchemaController),
         Entry::new("controller/service-cidrs", ServiceCidrController),
+        Entry::new("controller/storage-version-migrator", StorageVersionMigrator),
         Entry::new("controller/garbage-collector", GarbageCollector),
         Entry::new("controller/service-account", ServiceAccountController).in_what_if(Admission),
         Entry::new("controller/root-ca", RootCaPublisher { bundle: config.root_ca.clone() }),

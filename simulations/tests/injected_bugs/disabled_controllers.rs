@@ -77,6 +77,7 @@ const CONTROLLERS: &[ControllerEntry] = &[
     ("service-cidrs", "service-cidrs-controller", Second, "service-cidrs-ready"),
     ("serving-trust-bundle", "kube-apiserver-serving-clustertrustbundle-publisher", Second, "serving-bundle-published"),
     ("statefulset", "statefulset-controller", Second, "stateful-sets-have-pods"),
+    ("storage-version-migrator", "storage-version-migrator-controller", Second, "storage-migrations-finish"),
     ("taint-eviction", "node-controller pods", Second, "tainted-nodes-left"),
     ("token-secrets", "token-secrets-controller", Second, "tokens-follow-accounts"),
     ("ttl-after-finished", "ttl-after-finished-controller", Second, "finished-jobs-go"),

@@ -64,6 +64,7 @@ pub mod service_cidr;
 mod signer;
 pub mod stateful_set;
 pub mod storage_class;
+pub mod storage_version_migration;
 pub mod volume_attachment;
 pub mod volume_attributes_class;
 pub mod volume_fields;

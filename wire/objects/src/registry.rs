@@ -61,6 +61,7 @@ static BUILT_IN_KINDS: &[&[Kind]] = &[
     kinds::service_cidr::KINDS,
     kinds::stateful_set::KINDS,
     kinds::storage_class::KINDS,
+    kinds::storage_version_migration::KINDS,
     kinds::volume_attachment::KINDS,
     kinds::volume_attributes_class::KINDS,
     kinds::webhook_configuration::KINDS,

@@ -1,5 +1,5 @@
 //! Liveness checks for the API server's own kinds: CRDs, APIServices, FlowSchemas, ServiceCIDRs, aggregated
-//! ClusterRoles and CSRs.
+//! ClusterRoles, CSRs and StorageVersionMigrations.
 //!
 //! The names of the checks are part of the simulator's output and cannot change. In them, "definitions" are CRDs, and
 //! "judged" means that the status condition is set.
@@ -47,6 +47,14 @@ pub(super) const CHECKS: &[LivenessCheck] = &[
         rules: &[Live("networking.k8s.io/servicecidrs", check_service_cidr_ready)],
     },
     LivenessCheck {
+        name: "storage-migrations-finish",
+        invariant: "A StorageVersionMigration succeeds or fails.",
+        rules: &[Live(
+            "storagemigration.k8s.io/storageversionmigrations",
+            check_migration_finished,
+        )],
+    },
+    LivenessCheck {
         name: "roles-aggregated",
         invariant: "A ClusterRole with an aggregationRule has the rules of the roles that it selects, and no others.",
         rules: &[Live(ROLES, check_role_aggregated)],
@@ -73,6 +81,16 @@ fn check_crd_established(_: &SettledCluster<'_>, crd: &Value) -> Option<String> 
     let is_pending = condition_status(crd, "NamesAccepted") != "False"
         && condition_status(crd, "Established") != "True";
     is_pending.then(|| "is not established, although its names do not conflict".to_owned())
+}
+
+fn check_migration_finished(cluster: &SettledCluster<'_>, migration: &Value) -> Option<String> {
+    let has_result =
+        ["Succeeded", "Failed"].iter().any(|it| condition_status(migration, it) == "True");
+    let group = json::text(migration, "spec.resource.group");
+    let resource = format!("{group}/{}", json::text(migration, "spec.resource.resource"));
+    // The controller waits for an unknown resource for longer than `PENDING_MAX`.
+    let is_pending = !has_result && cluster.list(&resource).next().is_some();
+    is_pending.then(|| "has neither succeeded nor failed".to_owned())
 }
 
 fn check_crd_finalized(cluster: &SettledCluster<'_>, crd: &Value) -> Option<String> {

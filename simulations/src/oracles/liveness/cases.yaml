@@ -455,6 +455,15 @@
   legal:
     - /networking.k8s.io/servicecidrs//more: {status: {conditions: [{type: Ready, status: "True"}]}}
 
+- check: storage-migrations-finish
+  objects:
+    /storagemigration.k8s.io/storageversionmigrations//m: {spec: {resource: {resource: configmaps}}}
+    //configmaps/d/c: {}
+  expected: /storagemigration.k8s.io/storageversionmigrations//m has neither succeeded nor failed
+  legal:
+    - /storagemigration.k8s.io/storageversionmigrations//m: {status: {conditions: [{type: Succeeded, status: "True"}]}}
+    - /storagemigration.k8s.io/storageversionmigrations//m: {spec: {resource: {resource: hats}}}
+
 - check: roles-aggregated
   objects:
     /rbac.authorization.k8s.io/clusterroles//all: {aggregationRule: {clusterRoleSelectors: [{}]}}

@@ -17,6 +17,7 @@ mod pods;
 mod policies;
 mod rejections;
 mod storage;
+mod storage_migration;
 mod warnings;
 mod workloads;
 

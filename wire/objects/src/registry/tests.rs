@@ -148,6 +148,8 @@ fn registry_matches_discovery() {
             status flowcontrol.apiserver.k8s.io/v1 FlowSchema [get,patch,update]
         flowcontrol.apiserver.k8s.io/v1 prioritylevelconfigurations PriorityLevelConfiguration Cluster [] [] [create,delete,deletecollection,get,list,patch,update,watch]
             status flowcontrol.apiserver.k8s.io/v1 PriorityLevelConfiguration [get,patch,update]
+        storagemigration.k8s.io/v1 storageversionmigrations StorageVersionMigration Cluster [] [] [create,delete,deletecollection,get,list,patch,update,watch]
+            status storagemigration.k8s.io/v1 StorageVersionMigration [get,patch,update]
     "#]].assert_eq(&out);
 }
 

@@ -220,6 +220,11 @@ fn manifests() -> Vec<(&'static Kind, Value)> {
             "volumeattributesclasses",
             json!({"driverName": "d", "parameters": {"speed": "high"}}),
         ),
+        (
+            "storagemigration.k8s.io",
+            "storageversionmigrations",
+            json!({"spec": {"resource": {"resource": "secrets"}}}),
+        ),
         ("networking.k8s.io", "servicecidrs", json!({"spec": {"cidrs": ["10.0.0.0/24"]}})),
         (
             "certificates.k8s.io",
