@@ -224,6 +224,8 @@ impl ServiceAccountTokens {
         };
         let token = self.sign(&claims)?;
         let mut result = token_request.clone();
+        // Its feature gate is off, and the response must not suggest that the token attests anything.
+        kactor_objects::json::remove(&mut result, "spec.attestations");
         result["metadata"] = json!({
             "name": name, "namespace": namespace, "uid": uid, "creationTimestamp": now.rfc3339(),
         });

@@ -691,4 +691,6 @@ pub struct PendingResize {
 }
 
 #[cfg(test)]
+mod field_tests;
+#[cfg(test)]
 mod tests;

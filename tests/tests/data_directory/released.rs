@@ -180,11 +180,20 @@ fn opens_after_a_clean_stop(release: &Release) {
         let (desired, ready) = (&web["spec"]["replicas"], &web["status"]["readyReplicas"]);
         if desired == ready { Ok(()) } else { Err(web["status"].to_string()) }
     });
+    // New default roles are created, and new rules are added to the existing ones.
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
+    wait_until("the default roles are up to date", || {
+        get(&access, &format!("{rbac}/clusterrolebindings/system:cluster-trust-bundle-discovery"))?;
+        let rules = get(&access, &format!("{rbac}/clusterroles/system:node"))?["rules"].to_string();
+        if rules.contains("podcertificaterequests") { Ok(()) } else { Err(rules) }
+    });
     // The directory also opens after this version has written to it.
     cluster.kill();
     cluster.spawn_with(&CIDR_FLAGS);
     cluster.wait_ready();
     assert_all_objects(release, &access);
+    let replica_sets = get(&access, "/apis/apps/v1/namespaces/shop/replicasets").unwrap();
+    assert_eq!(replica_sets["items"].as_array().unwrap().len(), 2, "the Deployment rolled out");
 }
 
 fn keeps_acknowledged_writes(release: &Release) {

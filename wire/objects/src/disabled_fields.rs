@@ -1,5 +1,5 @@
-//! Drops the fields of feature gates that are disabled in Kubernetes 1.36, like upstream's `dropDisabledFields`
-//! functions.
+//! Drops the fields of feature gates that are off by default in Kubernetes, like upstream's `dropDisabledFields`
+//! functions. `fields_are_dropped_if_their_gate_is_off` compares them with the gates.
 //!
 //! A field is kept if the stored object already uses it, so that an update never removes data that the client did not
 //! touch. A pattern is a dotted path in which `*` matches every list item or map value.
@@ -9,11 +9,37 @@ use kactor_json::Value;
 use crate::descriptor::Strategy;
 use crate::json;
 
-/// The disabled fields of a pod spec. `lifecycle.stopSignal` is not listed, because kactor has shipped support for it.
-const POD_SPEC_FIELDS: &[&str] = &[
-    "schedulingGroup",
-    "volumes.*.projected.sources.*.clusterTrustBundle.user",
-    "volumes.*.projected.sources.*.podCertificate.user",
+/// The disabled fields of a pod spec, apart from those in its volumes and containers.
+const POD_SPEC_FIELDS: &[&str] = &["evictionResponders", "schedulingGroup"];
+
+const VOLUME_FIELDS: &[&str] = &[
+    "configMap.defaultUser",
+    "configMap.items.*.user",
+    "downwardAPI.defaultUser",
+    "downwardAPI.items.*.user",
+    "emptyDir.mode",
+    "projected.defaultUser",
+    "projected.sources.*.configMap.items.*.user",
+    "projected.sources.*.downwardAPI.items.*.user",
+    "projected.sources.*.secret.items.*.user",
+    "projected.sources.*.serviceAccountToken.user",
+    "projected.sources.*.clusterTrustBundle.user",
+    "projected.sources.*.podCertificate.user",
+    "secret.defaultUser",
+    "secret.items.*.user",
+];
+
+/// `lifecycle.stopSignal` is not listed, because kactor has shipped support for it.
+const CONTAINER_FIELDS: &[&str] = &[
+    "lifecycle.postStart.httpGet.protocol",
+    "lifecycle.preStop.httpGet.protocol",
+    "livenessProbe.grpc.mode",
+    "livenessProbe.httpGet.protocol",
+    "readinessProbe.grpc.mode",
+    "readinessProbe.httpGet.protocol",
+    "startupProbe.grpc.mode",
+    "startupProbe.httpGet.protocol",
+    "volumeMounts.*.bindMountOptions",
 ];
 
 /// Drops the disabled fields of the object and of its pod spec. `old` is null for a create.
@@ -28,7 +54,25 @@ pub(crate) fn drop_all(strategy: &Strategy, new: &mut Value, old: &Value) {
         && !(is_controlled && path == "spec.template.spec")
         && let Some(spec) = json::find_mut(new, path)
     {
-        drop_unless_in_use(POD_SPEC_FIELDS, spec, json::get(old, path));
+        let old = json::get(old, path);
+        drop_unless_in_use(POD_SPEC_FIELDS, spec, old);
+        drop_from_items(VOLUME_FIELDS, "volumes", spec, old);
+        for list in ["initContainers", "containers", "ephemeralContainers"] {
+            drop_from_items(CONTAINER_FIELDS, list, spec, old);
+        }
+    }
+}
+
+/// Drops fields from each item of a list, except those that an item of the stored list uses.
+fn drop_from_items(patterns: &[&str], list: &str, new: &mut Value, old: &Value) {
+    let Some(Value::Array(items)) = new.get_mut(list) else {
+        return;
+    };
+    let old_items = json::list(old, list);
+    for pattern in patterns {
+        if !old_items.iter().any(|it| is_used(it, pattern)) {
+            items.iter_mut().for_each(|it| remove(it, pattern));
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The crate is pure: objects are JSON values, the time and generated values are passed in, and it does no IO. Each
 //! kind has a registry entry and strategy functions in `kinds/`, listed in `registry`; the API server runs every kind
 //! through the same steps (`writes`). To add a kind, add an entry and its functions. Behavior and messages follow
-//! Kubernetes 1.36.
+//! the Kubernetes release in `kactor_model::version`.
 
 #![forbid(unsafe_code)]
 
@@ -29,6 +29,8 @@ pub mod registry;
 pub mod scale;
 pub mod status;
 pub mod table;
+#[cfg(test)]
+mod version_tests;
 pub mod writes;
 
 use kactor_model::ip_warnings;

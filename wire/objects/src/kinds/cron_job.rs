@@ -34,6 +34,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
 }];
 
 const STRATEGY: Strategy = Strategy {
+    disabled_fields: &["spec.jobTemplate.spec.scheduling"],
     apply_defaults: |cron_job| {
         json::default_if_empty(cron_job, "spec.concurrencyPolicy", "Allow");
         json::default_if_empty(cron_job, "spec.suspend", false);

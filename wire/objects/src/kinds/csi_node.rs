@@ -27,6 +27,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
 const NODE_ID_BYTES_MAX: usize = 256;
 
 const STRATEGY: Strategy = Strategy {
+    disabled_fields: &["status.storageHealth"],
     validate,
     validate_update: |new, old| {
         let drivers = json::list(new, "spec.drivers").iter();

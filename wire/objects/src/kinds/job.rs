@@ -46,6 +46,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
 }];
 
 const STRATEGY: Strategy = Strategy {
+    disabled_fields: &["spec.scheduling"],
     apply_defaults,
     prepare_create: |job| {
         if !json::is_true(job, "spec.manualSelector") {

@@ -43,7 +43,7 @@ pub const STRATEGY: Strategy = Strategy {
     apply_defaults,
     // A Node may be created with a status, which is how node agents register.
     prepare_create: |_| {},
-    disabled_fields: &["spec.configSource", "status.config"],
+    disabled_fields: &["spec.configSource", "spec.podPreemptionPolicy", "status.config"],
     prepare_update: |new, old| json::copy(new, old, "status"),
     validate,
     warnings: |node, _| {

@@ -29,6 +29,7 @@ pub(crate) const KINDS: &[Kind] = &[Kind {
 }];
 
 const STRATEGY: Strategy = Strategy {
+    disabled_fields: &["status.healthStatus"],
     apply_defaults: |pvc| {
         default_spec(json::entry_mut(pvc, "spec"));
         json::default_if_empty(pvc, "status.phase", "Pending");

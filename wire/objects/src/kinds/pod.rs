@@ -91,6 +91,7 @@ pub const STRATEGY: Strategy = Strategy {
     pod_spec: Some("spec"),
     disabled_fields: &[
         "status.nodeAllocatableResourceClaimStatuses",
+        "status.volumeHealth",
         "status.containerStatuses.*.volumeMounts.*.volumeStatus",
         "status.initContainerStatuses.*.volumeMounts.*.volumeStatus",
         "status.ephemeralContainerStatuses.*.volumeMounts.*.volumeStatus",
