@@ -232,10 +232,15 @@ pub fn compress(mut reply: Reply, request: &HeaderMap) -> Reply {
         })),
         other => other,
     };
+    mark_gzip(&mut reply);
+    reply
+}
+
+/// Sets the headers of a compressed response.
+pub(crate) fn mark_gzip(reply: &mut Reply) {
     let headers = reply.headers_mut();
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     headers.insert(VARY, HeaderValue::from_static("Accept-Encoding"));
-    reply
 }
 
 /// Adds one `Warning` header per message (RFC 7234, code 299, no agent). If they are too long in total, each is

@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use http::{HeaderMap, StatusCode};
-use kactor_api::{ObjectWatch, Resource, Status, WatchEvent, WatchRequest, WatcherCount};
+use kactor_api::{
+    Bookmarks, InitialEvents, ObjectWatch, Resource, Status, WatchEvent, WatchRequest, WatcherCount,
+};
 use kactor_protobuf as protobuf;
 use kactor_runtime::env::Env;
 use kactor_streams::handshake::{
@@ -24,6 +26,8 @@ use crate::negotiate::{self, Encoding, ResponseShape, protobuf_support_of};
 use crate::options::{self, OptionsVerb};
 use crate::reply::{self, Reply, ReplyBody};
 use crate::upgrade::{handshake_error_status, spawn_session};
+
+mod gzip;
 
 /// A protobuf frame starts with its length, which a WebSocket message does not need.
 const LENGTH_PREFIX_BYTES: usize = 4;
@@ -69,10 +73,18 @@ pub(crate) async fn serve(
     reply::add_warnings(&mut reply, kind.and_then(|it| it.deprecation_warning()).as_slice());
     let is_websocket =
         accept_websocket(&http_request.headers, &mut reply).map_err(handshake_error_status)?;
+    let is_watch_list =
+        request.initial_events == InitialEvents::Send && request.bookmarks == Bookmarks::Allow;
     let watch = api_server.api.watch(request).await?;
     // A WebSocket message holds exactly one event.
     let chunk_bytes = if is_websocket { 0 } else { CHUNK_BYTES };
     let frames = frames(api_server.env.clone(), watch, negotiated.encoding, chunk_bytes);
+    if is_watch_list && !is_websocket && reply::accepts_gzip(&http_request.headers) {
+        reply::mark_gzip(&mut reply);
+        *reply.body_mut() =
+            ReplyBody::stream(http_request.reservation.limit_frames(gzip::compress(frames)));
+        return Ok(reply);
+    }
     let frames = http_request.reservation.limit_frames(frames);
     if !is_websocket {
         *reply.body_mut() = ReplyBody::stream(frames);

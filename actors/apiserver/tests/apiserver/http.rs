@@ -353,6 +353,15 @@ fn responds_with_json_yaml_table_and_gzip() {
         .unwrap();
         let items = |body: &[u8]| kactor_json::parse(body).unwrap()["items"].clone();
         assert_eq!(items(&unpacked), items(&plain.body));
+        let watch_list =
+            "sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
+        for (query, is_compressed) in [(watch_list, true), ("", false)] {
+            let watch = get(&format!("{CONFIG_MAPS}?watch=true&{query}"));
+            let response = client.start_request(watch.header("accept-encoding", "gzip"), "").await;
+            assert_eq!(response.headers().contains_key("content-encoding"), is_compressed);
+            let frame = response.into_body().frame().await.unwrap().unwrap().into_data().unwrap();
+            assert_eq!(frame.starts_with(&[0x1f, 0x8b]), is_compressed, "{query}");
+        }
         let head = client.send(request("HEAD", &one), "").await;
         assert_eq!((head.code, head.body.len()), (200, 0));
         let mut unknown = map("e");
