@@ -4,8 +4,12 @@
 //! A URL, or a Service endpoint that is not a pod, is dialed directly. Connections are pooled. A server may receive a
 //! request twice, because a pooled connection can close just as it is reused. Aggregated API servers get separate
 //! connections with the front proxy certificate. A server configured by a kubeconfig gets that file's credentials.
+//!
+//! Each call to a Service picks a random endpoint before it looks for a pooled connection. Otherwise the first
+//! connection would carry all calls that do not overlap.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -34,9 +38,11 @@ use crate::stream_target::RequestContext;
 use crate::{proxy, tls_outgoing};
 
 pub(crate) mod dial;
+mod endpoint_cache;
 mod error;
 
 use dial::dial;
+use endpoint_cache::EndpointCache;
 use error::RequestError;
 pub use error::{InvalidUrlError, WebhookEndpointError};
 
@@ -59,12 +65,14 @@ struct EgressState {
     env: Env,
     api_server: OnceLock<Weak<ApiServer>>,
     idle: Mutex<BTreeMap<PoolKey, Vec<IdleConnection>>>,
+    endpoints: EndpointCache,
 }
 
 /// A connection's destination and credentials.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum PoolKey {
-    Target(EgressTarget),
+    /// A Service has a pool for each of its endpoints.
+    Target(EgressTarget, Option<SocketAddr>),
     Webhook(Arc<WebhookEndpoint>),
 }
 
@@ -120,8 +128,12 @@ struct IdleConnection {
 
 impl EgressClient {
     pub fn new(env: &Env) -> Self {
-        let inner =
-            EgressState { env: env.clone(), api_server: OnceLock::new(), idle: Mutex::default() };
+        let inner = EgressState {
+            env: env.clone(),
+            api_server: OnceLock::new(),
+            idle: Mutex::default(),
+            endpoints: EndpointCache::default(),
+        };
         Self { inner: Arc::new(inner) }
     }
 
@@ -204,25 +216,53 @@ impl EgressState {
     ) -> Result<Bytes, RequestError> {
         let url = target.url();
         let uri = parse_url(&url)?;
-        let key = PoolKey::Target(target.clone());
+        let picked = self.pick_endpoint(&target, deadline).await?;
+        let key = PoolKey::Target(target.clone(), picked);
         loop {
             let pooled = self.take_idle(&key);
             let is_pooled = pooled.is_some();
-            let mut connection = match pooled {
-                Some(it) => it,
-                None => self.connect(&target, &uri, deadline).await?,
+            let (mut connection, endpoint) = match pooled {
+                Some(it) => (it, picked),
+                None => self.connect(&target, &uri, picked, deadline).await?,
             };
             let seconds = deadline.remaining(self.env.monotonic()).as_secs_f64().ceil();
             let request = webhook_request(&uri, seconds, &body)?;
             match send(&mut connection, request).await {
                 Ok(response) => {
-                    self.return_idle(key, connection);
+                    self.return_idle(PoolKey::Target(target, endpoint), connection);
                     return response;
                 }
                 Err(_) if is_pooled => {} // The pooled connection had been closed; try another.
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    /// Returns `None` for a URL, and for a Service without a ready endpoint.
+    async fn pick_endpoint(
+        &self,
+        target: &EgressTarget,
+        deadline: Deadline,
+    ) -> Result<Option<SocketAddr>, RequestError> {
+        let EgressAddress::Service { namespace, name, port, .. } = &target.address else {
+            return Ok(None);
+        };
+        let service = (namespace.clone(), name.clone(), *port);
+        let addresses = match self.endpoints.get(&service, self.env.monotonic()) {
+            Some(addresses) => addresses,
+            None => {
+                let api_server = self.api_server.get().and_then(Weak::upgrade);
+                let api_server = api_server.ok_or(RequestError::NotServing)?;
+                let context = RequestContext { trace: TraceId(self.env.random_u64()), deadline };
+                let found =
+                    proxy::service_addresses(&api_server, context, (namespace, name, *port)).await;
+                let addresses: Arc<[SocketAddr]> = found.map_err(RequestError::service)?.into();
+                self.endpoints.put(service, addresses.clone(), self.env.monotonic());
+                addresses
+            }
+        };
+        let index = self.env.random_u64().checked_rem(addresses.len() as u64);
+        Ok(index.map(|it| addresses[it as usize]))
     }
 
     async fn post(
@@ -290,7 +330,7 @@ impl EgressState {
     ) -> Result<Bytes, RequestError> {
         let url = target.url();
         let uri = parse_url(&url)?;
-        let mut connection = self.connect(target, &uri, deadline).await?;
+        let (mut connection, _) = self.connect(target, &uri, None, deadline).await?;
         let request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
             .header(HOST, uri.authority().map_or("", |it| it.as_str()))
             .header(USER_AGENT, "kactor")
@@ -327,12 +367,14 @@ impl EgressState {
         Ok(EgressResponse { code, body: read_body(response.into_body()).await? })
     }
 
+    /// For a Service, this connects to `preferred` if it is still ready, and also returns the endpoint that it used.
     async fn connect(
         &self,
         target: &EgressTarget,
         uri: &Uri,
+        preferred: Option<SocketAddr>,
         deadline: Deadline,
-    ) -> Result<HttpConnection, RequestError> {
+    ) -> Result<(HttpConnection, Option<SocketAddr>), RequestError> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let is_plain_http = matches!(target.address, EgressAddress::PlainHttp(_));
         let port = uri.port_u16().unwrap_or(if is_plain_http { 80 } else { 443 });
@@ -340,17 +382,20 @@ impl EgressState {
             let api_server = self.api_server.get().and_then(Weak::upgrade);
             let api_server = api_server.ok_or(RequestError::NotServing)?;
             let context = RequestContext { trace: TraceId(self.env.random_u64()), deadline };
-            let opened = proxy::open_service(&api_server, context, (namespace, name, *port)).await;
-            let stream = opened.map_err(RequestError::service)?;
+            let opened =
+                proxy::open_endpoint(&api_server, context, (namespace, name, *port), preferred)
+                    .await;
+            let (stream, endpoint) = opened.map_err(RequestError::service)?;
             let tls = tls_outgoing::connect_verified(stream, host, &target.ca_bundle).await;
-            return self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await;
+            let connection = self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await?;
+            return Ok((connection, Some(endpoint)));
         }
         let stream = dial(host, port).await?;
         if is_plain_http {
-            return self.handshake(Box::new(stream)).await;
+            return Ok((self.handshake(Box::new(stream)).await?, None));
         }
         let tls = tls_outgoing::connect_verified(stream, host, &target.ca_bundle).await;
-        self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await
+        Ok((self.handshake(Box::new(tls.map_err(RequestError::Tls)?)).await?, None))
     }
 
     async fn handshake(&self, stream: Box<dyn Duplex>) -> Result<HttpConnection, RequestError> {

@@ -7,6 +7,7 @@
 //! URL (`https:web:443`). `rewrite` adjusts the links in responses.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -54,26 +55,57 @@ pub(crate) async fn serve(
 pub(crate) async fn open_service(
     api_server: &ApiServer,
     context: RequestContext,
-    (namespace, name, port): (&str, &str, u16),
+    service: (&str, &str, u16),
 ) -> Result<Box<dyn Duplex>, Status> {
+    Ok(open_endpoint(api_server, context, service, None).await?.0)
+}
+
+/// Returns the addresses that [`open_endpoint`] chooses from.
+pub(crate) async fn service_addresses(
+    api_server: &ApiServer,
+    context: RequestContext,
+    service: (&str, &str, u16),
+) -> Result<Vec<SocketAddr>, Status> {
+    Ok(look_up_service(api_server, context, service).await?.addresses())
+}
+
+async fn look_up_service<'a>(
+    api_server: &ApiServer,
+    context: RequestContext,
+    (namespace, name, port): (&'a str, &str, u16),
+) -> Result<ServiceEndpoints<'a>, Status> {
     let port = port.to_string();
     let target = ProxyTarget { scheme: "https", name, port: &port };
     let endpoints = ServiceEndpoints::look_up(api_server, context, namespace, target).await;
-    let endpoints = endpoints.map_err(|status| match status.code {
+    endpoints.map_err(|status| match status.code {
         404 => Status::not_found(GroupResource { group: "", resource: "service" }, name),
         _ => status,
-    })?;
+    })
+}
+
+/// Like [`open_service`], but uses `preferred` if that endpoint is ready, and also returns the endpoint's address.
+pub(crate) async fn open_endpoint(
+    api_server: &ApiServer,
+    context: RequestContext,
+    service: (&str, &str, u16),
+    preferred: Option<SocketAddr>,
+) -> Result<(Box<dyn Duplex>, SocketAddr), Status> {
+    let mut endpoints = look_up_service(api_server, context, service).await?;
+    endpoints.preferred = preferred;
     if let Some((pod, address)) = endpoints.pick_pod(api_server, context).await? {
         // `may_fall_back` allows port forwarding if the node does not support dialing a pod.
         let request = DialRequest { target: pod.target()?, address, may_fall_back: true };
         let opened = api_server.node_streams.open_dial(request).await;
         let opened = opened.map_err(|it| workload::dial_failed(it, address))?;
-        return Ok(Box::new(duplex(opened)));
+        let stream: Box<dyn Duplex> = Box::new(duplex(opened));
+        return Ok((stream, address));
     }
-    let address =
-        endpoints.pick_external_address(api_server).ok_or_else(|| workload::no_endpoints(name))?;
+    let address = endpoints
+        .pick_external_address(api_server)
+        .ok_or_else(|| workload::no_endpoints(service.1))?;
     let dialed = dial(&address.ip().to_string(), address.port()).await;
-    Ok(Box::new(dialed.map_err(unreachable)?))
+    let stream: Box<dyn Duplex> = Box::new(dialed.map_err(unreachable)?);
+    Ok((stream, address))
 }
 
 /// Runs admission for a proxied request. Webhooks receive its path and may reject it.

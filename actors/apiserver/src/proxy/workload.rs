@@ -142,6 +142,8 @@ pub(super) struct ServiceEndpoints<'a> {
     namespace: &'a str,
     slices: Value,
     port_name: String,
+    /// The endpoint to pick if it is ready.
+    pub preferred: Option<SocketAddr>,
 }
 
 impl<'a> ServiceEndpoints<'a> {
@@ -174,7 +176,16 @@ impl<'a> ServiceEndpoints<'a> {
         let slices = Resource::new("discovery.k8s.io", "v1", "endpointslices");
         let slices =
             api_server.api.handle(internal_request(slices, Operation::List, options)).await?;
-        Ok(Self { namespace, slices: slices.object.to_json(), port_name })
+        Ok(Self { namespace, slices: slices.object.to_json(), port_name, preferred: None })
+    }
+
+    /// Returns the addresses of the ready pods or, if there are none, of the other ready endpoints.
+    pub(super) fn addresses(&self) -> Vec<SocketAddr> {
+        let pods = ready_pods(&self.slices, &self.port_name);
+        if pods.is_empty() {
+            return ready_addresses(&self.slices, &self.port_name);
+        }
+        pods.into_iter().map(|it| it.1).collect()
     }
 
     /// Picks a random ready pod and the address that it serves on; `None` if no pod is ready.
@@ -185,7 +196,9 @@ impl<'a> ServiceEndpoints<'a> {
     ) -> Result<Option<(StreamPod, SocketAddr)>, Status> {
         let mut pods = ready_pods(&self.slices, &self.port_name);
         while !pods.is_empty() {
-            let index = (api_server.env.random_u64() % pods.len() as u64) as usize;
+            let index = pods.iter().position(|it| Some(it.1) == self.preferred);
+            let index =
+                index.unwrap_or_else(|| (api_server.env.random_u64() % pods.len() as u64) as usize);
             let (pod_name, address) = pods.swap_remove(index);
             // Skip a pod that was deleted since the slice was written.
             match look_up_pod(api_server, context, self.namespace, pod_name).await {
@@ -203,6 +216,9 @@ impl<'a> ServiceEndpoints<'a> {
     /// Picks a random ready endpoint that is not a pod, from a manually managed slice.
     pub(super) fn pick_external_address(&self, api_server: &ApiServer) -> Option<SocketAddr> {
         let mut addresses = ready_addresses(&self.slices, &self.port_name);
+        if self.preferred.is_some_and(|it| addresses.contains(&it)) {
+            return self.preferred;
+        }
         if addresses.is_empty() {
             return None;
         }

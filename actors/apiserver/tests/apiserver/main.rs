@@ -16,3 +16,4 @@ mod node;
 mod protobuf;
 mod proxy;
 mod usage;
+mod webhook_service;

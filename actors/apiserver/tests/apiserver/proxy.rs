@@ -8,7 +8,7 @@ use crate::http::{TestClient, admin_identity, dial, request, with_server};
 
 const CORE: &str = "/api/v1/namespaces/default";
 
-fn pod(name: &str, spec: Value) -> Value {
+pub fn pod(name: &str, spec: Value) -> Value {
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "nodeName": "n1",
         "containers": [{"name": "app", "image": "demo", "ports": [{"containerPort": 80}]}],
@@ -32,7 +32,7 @@ pub async fn create_web_pod(client: &TestClient) {
     set_ip(client, "web", "10.0.0.2").await;
 }
 
-async fn set_ip(client: &TestClient, name: &str, ip: &str) {
+pub async fn set_ip(client: &TestClient, name: &str, ip: &str) {
     let patch = request("PATCH", &format!("{CORE}/pods/{name}/status"));
     let patch = patch.header("content-type", "application/merge-patch+json");
     let status = json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}});
