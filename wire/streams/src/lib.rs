@@ -9,6 +9,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod accept;
 pub mod fuzz;
 pub mod handshake;
 pub mod node_streams;
