@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kactor_pki::ClientCas;
 use kactor_runtime::env::Env;
-use kactor_store::{Store, StoredObject};
+use kactor_store::{MembershipControl, Store, StoredObject};
 use parking_lot::Mutex;
 
 use crate::activity::{ActivitySink, NullSink};
@@ -78,6 +78,8 @@ pub struct ApiOptions {
     pub metrics_source: Option<Arc<dyn MetricsSource>>,
     /// Whether Raft proposals record the user who made the write, for `kactor history` (`author.rs`).
     pub record_authors: bool,
+    /// The store's replicas. Without it, this is assumed to be the only one.
+    pub members: Option<Arc<dyn MembershipControl>>,
 }
 
 /// An address and port.
@@ -106,6 +108,7 @@ struct ApiInner {
     config: ApiConfig,
     store_bytes_max: Option<u64>,
     record_authors: bool,
+    members: Option<Arc<dyn MembershipControl>>,
     client_cas: Mutex<Option<ClientCas>>,
     client: EgressContext,
     kinds: Arc<KindCache>,
@@ -229,6 +232,7 @@ impl Api {
             shared_events: SharedEvents::default(),
             store_bytes_max: options.store_bytes_max,
             record_authors: options.record_authors,
+            members: options.members,
             client_cas: Mutex::new(options.client_cas),
             metrics_source: options.metrics_source,
             component_health: options.component_health,
@@ -295,6 +299,10 @@ impl Api {
 
     pub(crate) fn store_bytes_max(&self) -> Option<u64> {
         self.inner.store_bytes_max
+    }
+
+    pub(crate) fn members(&self) -> Option<&Arc<dyn MembershipControl>> {
+        self.inner.members.as_ref()
     }
 
     pub(crate) fn records_authors(&self) -> bool {

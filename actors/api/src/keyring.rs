@@ -48,6 +48,8 @@ pub enum KeyTrust {
     Unverified,
     /// The Secrets key decrypts no stored Secret, so Secrets are not written.
     SecretsKeyInDoubt,
+    /// The keys are used, but the control hosts have not agreed on theirs yet.
+    Unconfirmed,
     Trusted,
 }
 
@@ -172,7 +174,7 @@ impl Keyring {
     /// Like [`Self::current`], for a caller that stores something with the keys.
     pub fn for_writing(&self) -> Result<Arc<KeySet>, KeyringError> {
         match self.trust() {
-            KeyTrust::Trusted => self.current(),
+            KeyTrust::Trusted | KeyTrust::Unconfirmed => self.current(),
             KeyTrust::Unverified | KeyTrust::SecretsKeyInDoubt => Err(KeyringError::Unverified),
         }
     }
@@ -180,7 +182,9 @@ impl Keyring {
     pub fn token_keys(&self) -> Result<Arc<TokenKeys>, KeyringError> {
         match self.trust() {
             KeyTrust::Unverified => Err(KeyringError::Unverified),
-            KeyTrust::Trusted | KeyTrust::SecretsKeyInDoubt => Ok(self.current()?.tokens.clone()),
+            KeyTrust::Trusted | KeyTrust::Unconfirmed | KeyTrust::SecretsKeyInDoubt => {
+                Ok(self.current()?.tokens.clone())
+            }
         }
     }
 

@@ -98,8 +98,14 @@ impl Api {
         let mut list = ListWriter::new(self, kind, options.format);
         let expired_error = || self.list_expired(options.continue_token.as_deref());
         let page_end = self
-            .collect_items(&selection, revision, after, limit, expired_error, &mut list)
-            .await?;
+            .collect_items(&selection, revision, after.clone(), limit, expired_error, &mut list)
+            .await
+            .map_err(|status| match status.code == 500 && selection.key.is_none() {
+                true => self
+                    .unreadable_objects_error(kind, &selection, revision, after)
+                    .unwrap_or(status),
+                false => status,
+            })?;
         let mut metadata = json!({"resourceVersion": revision.to_string()});
         if let Some(last) = page_end {
             let start = last.as_str().strip_prefix(&selection.prefix).unwrap_or(last.as_str());

@@ -261,6 +261,12 @@ fn leader_with_a_damaged_event_steps_down() {
         true => Err("the damaged host is the leader".to_owned()),
         false => Ok(()),
     });
+    // The other hosts have the Event intact, so this one must not delete it as unreadable.
+    let path = format!("{EVENTS}/ev?ignoreStoreReadErrorWithClusterBreakingPotential=true");
+    wait_until("the deletion is refused", || {
+        let error = send(&hosts[damaged], &RestRequest::delete(&path)).unwrap_err();
+        if error.contains("only this host's copy is damaged") { Ok(()) } else { Err(error) }
+    });
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub enum StatusReason {
     RequestEntityTooLarge,
     UnsupportedMediaType,
     InternalError,
+    StoreReadError,
     Expired,
     ServiceUnavailable,
 }
@@ -57,6 +58,7 @@ impl StatusReason {
             Self::RequestEntityTooLarge => ("RequestEntityTooLarge", 413),
             Self::UnsupportedMediaType => ("UnsupportedMediaType", 415),
             Self::InternalError => ("InternalError", 500),
+            Self::StoreReadError => ("StorageReadError", 500),
             Self::Expired => ("Expired", 410),
             Self::ServiceUnavailable => ("ServiceUnavailable", 503),
         }
@@ -82,6 +84,7 @@ impl StatusReason {
             RequestEntityTooLarge,
             UnsupportedMediaType,
             InternalError,
+            StoreReadError,
             Expired,
             ServiceUnavailable,
         ];

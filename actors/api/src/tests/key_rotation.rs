@@ -144,6 +144,25 @@ async fn undecryptable_secret_is_found_skipped_by_rotations_and_deleted_on_reque
 }
 
 #[tokio::test]
+async fn failed_list_names_a_bounded_number_of_unreadable_objects() {
+    let fixture = ApiFixture::new().await;
+    create_secret(&fixture, "good", 1).await;
+    for (indexes, n_causes, last_reason) in
+        [(0..2, 2, "UnexpectedServerResponse"), (2..110, 101, "FieldValueTooMany")]
+    {
+        for index in indexes {
+            store_undecryptable(&fixture, &format!("bad-{index:03}")).await;
+        }
+        let status = fixture.list("secrets", |_| {}).await.unwrap_err();
+        assert_eq!((status.code, status.reason.as_str()), (500, "StorageReadError"));
+        assert!(status.message.contains("bad-000"), "{status}");
+        let causes = status.details.unwrap().causes;
+        assert!(causes[1].field.ends_with("default/bad-001"), "{causes:?}");
+        assert_eq!((causes.len(), causes[n_causes - 1].reason.as_str()), (n_causes, last_reason));
+    }
+}
+
+#[tokio::test]
 async fn unsafe_delete_needs_its_own_verb() {
     let fixture = ApiFixture::new().await;
     store_undecryptable(&fixture, "bad").await;

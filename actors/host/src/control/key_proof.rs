@@ -215,7 +215,9 @@ impl KeyProof {
             None if is_in_doubt => {
                 (ProofState::Pending, KeyTrust::SecretsKeyInDoubt, Some(self.describe_doubt()))
             }
-            None => (ProofState::Pending, KeyTrust::Trusted, self.describe_disagreement(&record)),
+            None => {
+                (ProofState::Pending, KeyTrust::Unconfirmed, self.describe_disagreement(&record))
+            }
         };
         self.api.set_key_trust(trust);
         let mut current = self.problem.lock();

@@ -301,6 +301,7 @@ impl<'a> OpenHost<'a> {
             keyring_key: Some(pki.current().keyring_key()),
             component_health: Some(Arc::new(health)),
             metrics_source: Some(Arc::new(KubeletScraper::new(streams, env.clone()))),
+            members: Some(replica.members()),
             record_authors: config.history.is_some(),
             ..config.access.api_options()?
         })
