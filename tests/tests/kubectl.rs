@@ -15,6 +15,7 @@ mod everyday;
 mod lifecycle;
 mod objects;
 mod reading;
+mod server_info;
 mod static_admission;
 mod webhooks;
 mod workload_controllers;

@@ -12,7 +12,7 @@ use futures::future::{Either, select};
 use kactor_api::{Api, Attributes, Resource, Status};
 use kactor_pki::{FrontProxy, Pki};
 use kactor_protocol::ids::TraceId;
-use kactor_protocol::time::Deadline;
+use kactor_protocol::time::{Deadline, Timestamp};
 use kactor_runtime::env::Env;
 use kactor_runtime::watch;
 use kactor_streams::NodeStreams;
@@ -70,6 +70,8 @@ pub struct ApiServer {
     pub(crate) web_ui: OnceLock<Arc<dyn WebUi>>,
     pub(crate) ui_tokens: UiTokens,
     pub(crate) listener: OnceLock<Weak<Listener>>,
+    pub(crate) flags: OnceLock<BTreeMap<String, String>>,
+    pub(crate) started_at: Timestamp,
     front_proxy: watch::Sender<Option<Arc<FrontProxy>>>,
     next_trace_id: AtomicU64,
 }
@@ -83,6 +85,8 @@ impl ApiServer {
             user_limiter: PerUserLimiter::new(&config.env, config.limits.user),
             bulk_executors: BulkExecutors::new(&config.env),
             next_trace_id: AtomicU64::new(config.env.random_u64()),
+            flags: OnceLock::new(),
+            started_at: config.env.wall(),
             api: config.api,
             env: config.env,
             node_streams: config.node_streams,
@@ -103,6 +107,11 @@ impl ApiServer {
     /// Lets `/metrics` report the listener's connections. Later calls have no effect.
     pub fn set_listener(&self, listener: &Arc<Listener>) {
         let _ = self.listener.set(Arc::downgrade(listener));
+    }
+
+    /// Sets what `/flagz` shows, which must not include credentials. Later calls have no effect.
+    pub fn set_flags(&self, flags: BTreeMap<String, String>) {
+        let _ = self.flags.set(flags);
     }
 
     /// Sets the certificate by which aggregated API servers authenticate this server. The API must publish

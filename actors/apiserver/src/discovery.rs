@@ -470,10 +470,11 @@ fn json_or_not_found(body: Option<Value>) -> Result<Reply, Status> {
 
 /// The response for `/`: a list of all non-resource paths.
 fn root_paths(kinds: &Registry, api_services: &ApiServices) -> Value {
-    const FIXED_PATHS: [&str; 11] = [
+    const FIXED_PATHS: [&str; 13] = [
         "/.well-known/openid-configuration",
         "/api",
         "/apis",
+        "/flagz",
         "/healthz",
         "/livez",
         "/metrics",
@@ -481,6 +482,7 @@ fn root_paths(kinds: &Registry, api_services: &ApiServices) -> Value {
         "/openapi/v3",
         "/openid/v1/jwks",
         "/readyz",
+        "/statusz",
         "/version",
     ];
     let mut paths: Vec<String> = FIXED_PATHS.into_iter().map(str::to_owned).collect();

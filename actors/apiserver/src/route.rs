@@ -4,6 +4,7 @@
 //! pkg/endpoints/request/requestinfo.go). The API layer checks later whether the kind exists.
 
 use kactor_api::Resource;
+use kactor_streams::zpages::ZPage;
 
 use crate::query::{PlusDecoding, decode};
 
@@ -72,6 +73,8 @@ pub enum SystemEndpoint {
     Metrics,
     /// `/metrics/slis`
     SliMetrics,
+    /// `/statusz` or `/flagz`
+    ZPage(ZPage),
     /// `/kactor/v1/registry`: a manifest, or the blob with this digest.
     Registry {
         digest: Option<String>,
@@ -183,6 +186,8 @@ fn non_resource_route(segments: &[&str]) -> ApiRoute {
             ApiRoute::Discovery(DiscoveryEndpoint::OpenIdConfiguration)
         }
         ["openid", "v1", "jwks"] => ApiRoute::Discovery(DiscoveryEndpoint::KeySet),
+        ["statusz"] => ApiRoute::SystemEndpoint(SystemEndpoint::ZPage(ZPage::Statusz)),
+        ["flagz"] => ApiRoute::SystemEndpoint(SystemEndpoint::ZPage(ZPage::Flagz)),
         ["metrics"] => ApiRoute::SystemEndpoint(SystemEndpoint::Metrics),
         ["metrics", "slis"] => ApiRoute::SystemEndpoint(SystemEndpoint::SliMetrics),
         ["kactor", "v1", "registry", "imported", collection @ ("manifests" | "blobs"), name] => {

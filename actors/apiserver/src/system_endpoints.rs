@@ -1,12 +1,13 @@
-//! Serves the endpoints that are not API resources: health checks, metrics, and `/kactor/v1`.
+//! Serves the endpoints that are not API resources: health checks, metrics, `/statusz`, `/flagz` and `/kactor/v1`.
 
 use std::sync::Weak;
 use std::time::Duration;
 
-use kactor_api::{Resource, Status};
+use kactor_api::{ApiResponseBody, Resource, Status};
 use kactor_metrics::MetricsPage;
 use kactor_protocol::inspection::{self, InspectionQuery, InspectionReply};
 use kactor_protocol::time::Deadline;
+use kactor_streams::zpages::{self, ComponentInfo, ZPage};
 
 use crate::actor_metrics;
 use crate::admin_backend::ImageRequest;
@@ -16,6 +17,7 @@ use crate::dependency_metrics;
 use crate::http_request::{HttpRequest, method_not_allowed};
 use crate::reply::{self, Reply, ReplyBody};
 use crate::route::SystemEndpoint;
+use crate::version::GIT_VERSION;
 
 /// Join requests are unauthenticated, so the body must arrive quickly.
 const JOIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,6 +70,7 @@ impl ApiServer {
             (SystemEndpoint::SliMetrics, "GET" | "HEAD") => {
                 Ok(reply::bytes(200, METRICS_CONTENT_TYPE, self.health.metrics().into_bytes()))
             }
+            (SystemEndpoint::ZPage(page), "GET" | "HEAD") => self.serve_zpage(page, &request),
             (SystemEndpoint::Status, "GET" | "HEAD") => {
                 Ok(reply::json(200, &self.admin_backend.status().await))
             }
@@ -128,6 +131,30 @@ impl ApiServer {
             }
             _ => Err(method_not_allowed()),
         }
+    }
+
+    fn serve_zpage(&self, page: ZPage, request: &HttpRequest) -> Result<Reply, Status> {
+        let component = ComponentInfo {
+            name: "kube-apiserver",
+            start_time: self.started_at.rfc3339(),
+            uptime: self.env.wall().since(self.started_at),
+            version: GIT_VERSION,
+            paths: &["/flagz", "/healthz", "/livez", "/metrics", "/readyz", "/statusz", "/version"],
+            flags: self.flags.get(),
+        };
+        let response = page.respond(&component, &request.headers);
+        let response = response.ok_or_else(|| Status::not_acceptable(&zpages::MEDIA_TYPES))?;
+        let mut reply = match response.content_type {
+            zpages::TEXT => reply::text(200, response.body),
+            zpages::YAML => {
+                let yaml =
+                    crate::pretty::yaml(ApiResponseBody::from_chunks(vec![response.body.into()]));
+                reply::with_body(200, reply::YAML, ReplyBody::from_chunks(yaml))
+            }
+            content_type => reply::bytes(200, content_type, response.body),
+        };
+        reply::add_warnings(&mut reply, response.warning.as_slice());
+        Ok(reply)
     }
 
     pub(crate) async fn serve_history(

@@ -37,6 +37,7 @@ mod component_status;
 mod diagnosis;
 mod host_metrics;
 mod hosts_status;
+mod identity_lease;
 mod ingress_polls;
 mod internal_client;
 mod ipv6_listener;

@@ -1,5 +1,6 @@
 //! Handles a kubelet API request: authenticates, authorizes, routes, responds and counts it.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -12,10 +13,11 @@ use http::{Request, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use kactor_interfaces::{DiskUsageScope, Duplex, KubeletBackends, KubeletConnector};
-use kactor_protocol::ErrorChain;
+use kactor_protocol::{ErrorChain, Timestamp};
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::Rejection;
 use kactor_streams::query::Query;
+use kactor_streams::zpages::ComponentInfo;
 use kactor_streams::{ContainerTarget, NodeStreams, PodTarget};
 
 use crate::auth::{KubeletAuth, KubeletAuthError, KubeletPeer};
@@ -85,6 +87,8 @@ struct KubeletState {
     journal: Option<Journal>,
     requests: KubeletRequestMetrics,
     host_metrics: OnceLock<HostMetricsFn>,
+    flags: OnceLock<BTreeMap<String, String>>,
+    started_at: Timestamp,
 }
 
 impl StreamTarget {
@@ -120,6 +124,8 @@ impl Kubelet {
             journal: backends.settings.is_system_log_query_enabled.then(Journal::default),
             requests: KubeletRequestMetrics::default(),
             host_metrics: OnceLock::new(),
+            flags: OnceLock::new(),
+            started_at: backends.env.wall(),
             backends,
             pods,
             listen,
@@ -132,6 +138,11 @@ impl Kubelet {
     /// Adds these metrics to `/metrics`, for a host that has no API server to serve them. Later calls have no effect.
     pub fn set_host_metrics(&self, render: HostMetricsFn) {
         let _ = self.shared.host_metrics.set(render);
+    }
+
+    /// Sets what `/flagz` shows, which must not include credentials. Later calls have no effect.
+    pub fn set_flags(&self, flags: BTreeMap<String, String>) {
+        let _ = self.shared.flags.set(flags);
     }
 
     /// Handles one request. It never fails: errors become responses.
@@ -271,6 +282,17 @@ impl Kubelet {
                     dns.as_deref(),
                     &state.backends.settings,
                 ))
+            }
+            KubeletEndpoint::ZPage(page) => {
+                let component = ComponentInfo {
+                    name: "kubelet",
+                    start_time: state.started_at.rfc3339(),
+                    uptime: state.backends.env.wall().since(state.started_at),
+                    version: &state.version,
+                    paths: &["/configz", "/flagz", "/healthz", "/metrics", "/statusz"],
+                    flags: state.flags.get(),
+                };
+                reply::zpage(page.respond(&component, request.headers()))
             }
             KubeletEndpoint::ContainerLogs(target) => {
                 let query = Query::parse(request.uri().query().unwrap_or_default());

@@ -5,12 +5,13 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use http::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use http::header::{CONTENT_TYPE, HeaderValue, WARNING, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::Frame;
 use kactor_json::Value;
+use kactor_streams::zpages::{MEDIA_TYPES, ZPageResponse};
 
 pub type KubeletResponse = Response<KubeletBody>;
 
@@ -57,6 +58,23 @@ pub fn json(value: &Value) -> KubeletResponse {
 
 pub fn json_bytes(bytes: Bytes) -> KubeletResponse {
     response(StatusCode::OK, "application/json", KubeletBody::Bytes(bytes))
+}
+
+/// `None` means that the client accepts no form of the page.
+pub fn zpage(page: Option<ZPageResponse>) -> KubeletResponse {
+    let Some(page) = page else {
+        let message =
+            format!("only the following media types are accepted: {}", MEDIA_TYPES.join(", "));
+        return text(StatusCode::NOT_ACCEPTABLE, message);
+    };
+    let mut reply =
+        response(StatusCode::OK, page.content_type, KubeletBody::Bytes(page.body.into()));
+    if let Some(Ok(warning)) =
+        page.warning.map(|it| HeaderValue::from_str(&format!("299 - {it:?}")))
+    {
+        reply.headers_mut().insert(WARNING, warning);
+    }
+    reply
 }
 
 /// A response in the Prometheus text format.

@@ -7,6 +7,7 @@
 
 use http::Method;
 use kactor_streams::query::{PlusDecoding, decode};
+use kactor_streams::zpages::ZPage;
 
 /// Longer paths match no endpoint.
 const SEGMENTS_MAX: usize = 32;
@@ -26,6 +27,8 @@ pub enum KubeletEndpoint {
     ImportedImage,
     StatsSummary,
     Configz,
+    /// `/statusz` or `/flagz`.
+    ZPage(ZPage),
     ContainerLogs(StreamTarget),
     /// The host's log directory.
     NodeLogs(NodeLogPath),
@@ -72,6 +75,8 @@ pub fn route(path: &str) -> KubeletEndpoint {
         ["images"] => KubeletEndpoint::ImportedImage,
         ["stats", "summary"] => KubeletEndpoint::StatsSummary,
         ["configz"] => KubeletEndpoint::Configz,
+        ["statusz"] => KubeletEndpoint::ZPage(ZPage::Statusz),
+        ["flagz"] => KubeletEndpoint::ZPage(ZPage::Flagz),
         ["containerLogs", namespace, pod, container] => {
             KubeletEndpoint::ContainerLogs(stream_target(namespace, pod, "", container))
         }
@@ -131,6 +136,8 @@ impl KubeletEndpoint {
             KubeletEndpoint::ImportedImage => "images",
             KubeletEndpoint::StatsSummary => "stats",
             KubeletEndpoint::Configz => "configz",
+            KubeletEndpoint::ZPage(ZPage::Statusz) => "statusz",
+            KubeletEndpoint::ZPage(ZPage::Flagz) => "flagz",
             KubeletEndpoint::ContainerLogs(_) => "containerLogs",
             KubeletEndpoint::NodeLogs(_) => "logs",
             KubeletEndpoint::Exec(_) => "exec",
@@ -177,6 +184,8 @@ pub fn required_permission(method: &Method, path: &str) -> RequiredPermission {
         "stats" => &["stats"],
         "metrics" => &["metrics"],
         "logs" => &["log"],
+        "statusz" => &["statusz"],
+        "flagz" => &["configz"],
         "checkpoint" => &["checkpoint"],
         "healthz" => &["healthz", "proxy"],
         "configz" => &["configz", "proxy"],
@@ -239,6 +248,8 @@ mod tests {
             (&get, "/healthz/ping", "get", &["healthz", "proxy"]),
             (&get, "/pods", "get", &["pods", "proxy"]),
             (&get, "/configz", "get", &["configz", "proxy"]),
+            (&get, "/statusz", "get", &["statusz"]),
+            (&get, "/flagz", "get", &["configz"]),
             (&get, "/metricsx", "get", &["proxy"]),
             (&get, "/containerLogs/a/b/c", "get", &["proxy"]),
             (&get, "/exec/a/b/c", "create", &["proxy"]),

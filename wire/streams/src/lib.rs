@@ -19,6 +19,7 @@ pub mod remote_command;
 pub mod serve;
 pub mod spdy;
 pub mod websocket;
+pub mod zpages;
 
 pub use node_streams::{
     AttachRequest, BoxFuture, ContainerOutput, ContainerSideStreams, ContainerStreams,

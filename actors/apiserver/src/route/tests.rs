@@ -65,6 +65,8 @@ fn parses_every_path_form_like_kubernetes() {
         ("/openapi/v2", "OpenApiV2"),
         ("/version", "Version"),
         ("/metrics", "Metrics"),
+        ("/statusz", "ZPage(Statusz)"),
+        ("/flagz", "ZPage(Flagz)"),
         ("/.well-known/openid-configuration", "OpenIdConfiguration"),
         ("/openid/v1/jwks", "KeySet"),
         ("/kactor/v1/insight", "Inspect"),

@@ -1,5 +1,7 @@
 //! The settings that a host runs with and the source of each, as `kactor config` prints them.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// One flag of `kactor up`.
@@ -31,4 +33,40 @@ pub enum SettingSource {
     /// A source that only a newer kactor knows.
     #[serde(untagged)]
     Other(String),
+}
+
+/// Returns the settings for `/flagz`. Monitoring may read that page, so in addition to credentials it hides the parts of
+/// any value that could be a URL's user or query.
+pub fn public_flags(settings: &[Setting]) -> BTreeMap<String, String> {
+    let entry =
+        |it: &Setting| (it.name.clone(), redact_url(it.value.as_deref().unwrap_or_default()));
+    settings.iter().map(entry).collect()
+}
+
+fn redact_url(value: &str) -> String {
+    let user_end = value.rfind('@').filter(|it| *it > 0);
+    match (user_end, value.find('?')) {
+        (None, None) => value.to_owned(),
+        (None, Some(query)) => format!("{}?<redacted>", &value[..query]),
+        (Some(user_end), None) => format!("<redacted>{}", &value[user_end..]),
+        (Some(_), Some(_)) => "<redacted>".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hides_user_and_query() {
+        for (value, expected) in [
+            ("@daily", "@daily"),
+            ("https://a.example/b", "https://a.example/b"),
+            ("key:secret@a.example", "<redacted>@a.example"),
+            ("https://a.example/?token=secret", "https://a.example/?<redacted>"),
+            ("https://a.example/?token=sec@ret", "<redacted>"),
+        ] {
+            assert_eq!(redact_url(value), expected);
+        }
+    }
 }

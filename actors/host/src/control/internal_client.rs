@@ -8,6 +8,7 @@ use kactor_api::{
     PatchType, Preconditions, Request, Resource, Status, StatusReason, User,
 };
 use kactor_json::Value;
+use kactor_objects::meta;
 use kactor_protocol::{Deadline, TraceId};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,6 +23,11 @@ impl InternalClient {
     /// A linearizable read. Returns `None` if the object does not exist.
     pub async fn get(&self, resource: Resource) -> Result<Option<Value>, Status> {
         ignore_not_found(self.send(resource, Operation::Get, Options::default(), None).await)
+    }
+
+    pub async fn list(&self, resource: Resource, label_selector: String) -> Result<Value, Status> {
+        let options = Options { label_selector: Some(label_selector), ..Options::default() };
+        self.send(resource, Operation::List, options, None).await
     }
 
     pub async fn merge_patch(&self, resource: Resource, patch: Value) -> Result<(), Status> {
@@ -48,6 +54,16 @@ impl InternalClient {
             preconditions: Preconditions { uid: Some(uid.to_owned()), resource_version: None },
             ..Options::default()
         };
+        ignore_not_found(self.send(resource, Operation::Delete, options, None).await).map(drop)
+    }
+
+    /// Fails with a conflict if the stored object is no longer this version.
+    pub async fn delete_unchanged(&self, resource: Resource, object: &Value) -> Result<(), Status> {
+        let preconditions = Preconditions {
+            uid: Some(meta::uid(object).to_owned()),
+            resource_version: meta::resource_version(object).map(|it| it.to_string()),
+        };
+        let options = Options { preconditions, ..Options::default() };
         ignore_not_found(self.send(resource, Operation::Delete, options, None).await).map(drop)
     }
 

@@ -22,7 +22,7 @@ use kactor_store::MembershipControl;
 
 use super::certificates::host_membership;
 use super::manifest_sync::{ManifestProblems, ManifestSync};
-use super::{ingress_polls, role_label, scheduler_config, shared_settings};
+use super::{identity_lease, ingress_polls, role_label, scheduler_config, shared_settings};
 use crate::access::admission_files::AdmissionFiles;
 use crate::config::HostConfig;
 use crate::dataplane::{self, Dataplane};
@@ -101,13 +101,14 @@ impl PostBootstrap {
         kubelet_server.serve(self.system.env(), kubelet, Box::new(is_host_key))
     }
 
-    /// Starts the tasks that write this host's role, settings and manifests to the cluster.
+    /// Starts the tasks that write this host's role, identity Lease, settings and manifests to the cluster.
     fn start_configuration_tasks(&self) {
         let (env, api, config) = (self.system.env(), &self.api, &self.config);
         let (records, host) = (&self.endpoints.records, &self.endpoints.host);
         if self.node.is_some() {
             env.spawn(Executor::Control, role_label::keep_labeled(api.clone(), host.to_string()));
         }
+        env.spawn(Executor::Control, identity_lease::maintain(api.clone(), host.to_string()));
         let (settings, admission) = (config.settings.clone(), self.admission_files.clone());
         env.spawn(
             Executor::Control,

@@ -37,6 +37,7 @@ use super::{ControlHost, activity_sink, api_address, certificates, component_sta
 use crate::access::admission_files::AdmissionFiles;
 use crate::access::audit_log::AuditLog;
 use crate::access::authentication::SERVICE_ACCOUNT_ISSUER;
+use crate::admin_api::settings::public_flags;
 use crate::backup::scheduler::SnapshotScheduler;
 use crate::ca_sync::CaSync;
 use crate::config::{HostConfig, config_summary};
@@ -358,6 +359,7 @@ impl<'a> OpenHost<'a> {
             advertised_address: SocketAddr::new(self.addresses[0], config.listen.port())
                 .to_string(),
         });
+        api_server.set_flags(public_flags(&config.settings));
         api_server.set_web_ui(Arc::new(kactor_ui::EmbeddedUi));
         services.egress.set_api_server(&api_server);
         api_server

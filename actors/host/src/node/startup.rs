@@ -255,6 +255,10 @@ pub fn start_node(
         &dependencies.dialer,
         kubelet,
     );
+    // A host can have thousands of additional hollow nodes, and each would hold a copy.
+    if !matches!(context.kind, NodeKind::Extra) {
+        kubelet.set_flags(crate::admin_api::settings::public_flags(&config.settings));
+    }
     let setup = NodeSetup {
         name_suffix: context.actor_suffix(),
         deps: agent_deps,
