@@ -359,6 +359,80 @@ def errors_carry_code_reason_and_status():
     assert expected in status["message"], status
 
 
+# A PKCS#10 request for a P-256 key that was discarded.
+STUB_CSR = (
+    "MIHJMHECAQAwDzENMAsGA1UEAwwEc3R1YjBZMBMGByqGSM49AgEGCCqGSM49AwEHA0IABJyivyzp0Kau8SBipBnqspIEYkcABtFN"
+    "lNIiZ7MmiCvHcmOepHKUYknbEG/aH+xCzJ4oluv6Uw3/DwN+YFL9TzmgADAKBggqhkjOPQQDAgNIADBFAiBQhgZ7D+O6sxeEdaJb"
+    "5PWxFB2puPQqCEsIyHzS4jQr5gIhAPWaWlDFYOAea5HXIq8RQhoeav2jZaUQ++riYe/0bkk8"
+)
+
+
+def create_list_and_watch(create, list_objects, body, *namespace):
+    """Creates the object, and expects it in a list and in a watch. Returns it as it was created."""
+    name = body.metadata.name
+    selector = f"metadata.name={name}"
+    since = list_objects(*namespace).metadata.resource_version
+    created = create(*namespace, body)
+    listed = list_objects(*namespace, field_selector=selector).items
+    assert [it.metadata.uid for it in listed] == [created.metadata.uid], listed
+    event = next(watch.Watch().stream(
+        list_objects, *namespace, field_selector=selector, resource_version=since, timeout_seconds=TIMEOUT_SECONDS
+    ))
+    assert event["type"] == "ADDED" and isinstance(event["object"], type(body)), event
+    assert event["object"].spec == created.spec, event
+    return created
+
+
+def check_certificate_kinds():
+    core, api = client.CoreV1Api(), client.CertificatesV1Api()
+    maps = lambda: core.list_namespaced_config_map(NAMESPACE, field_selector="metadata.name=kube-root-ca.crt").items
+    root = wait_until("the root CA is published", maps)[0].data["ca.crt"]
+    bundle = client.V1ClusterTrustBundle(
+        metadata=client.V1ObjectMeta(name="example.com:python:roots"),
+        spec=client.V1ClusterTrustBundleSpec(signer_name="example.com/python", trust_bundle=root),
+    )
+    created = create_list_and_watch(api.create_cluster_trust_bundle, api.list_cluster_trust_bundle, bundle)
+    assert created.spec.trust_bundle == root
+    spec = client.V1PodCertificateRequestSpec(
+        signer_name="example.com/python", pod_name="p", pod_uid="1", service_account_name="default",
+        service_account_uid="2", node_name="n", node_uid="3", stub_pkcs10_request=STUB_CSR,
+    )
+    request = client.V1PodCertificateRequest(metadata=client.V1ObjectMeta(name="p"), spec=spec)
+    created = create_list_and_watch(
+        api.create_namespaced_pod_certificate_request, api.list_namespaced_pod_certificate_request, request, NAMESPACE
+    )
+    assert created.spec.max_expiration_seconds == 86400, created
+
+
+def check_device_taint_rule():
+    api = client.ResourceV1Api()
+    spec = client.V1DeviceTaintRuleSpec(
+        device_selector=client.V1DeviceTaintSelector(driver="gpu.example.com"),
+        taint=client.V1DeviceTaint(key="example.com/broken", effect="NoSchedule"),
+    )
+    rule = client.V1DeviceTaintRule(metadata=client.V1ObjectMeta(name="broken"), spec=spec)
+    created = create_list_and_watch(api.create_device_taint_rule, api.list_device_taint_rule, rule)
+    assert created.spec.taint.time_added, created
+
+
+def check_storage_version_migration():
+    api = client.StoragemigrationV1Api()
+    spec = client.V1StorageVersionMigrationSpec(resource=client.V1GroupResource(group="", resource="secrets"))
+    migration = client.V1StorageVersionMigration(metadata=client.V1ObjectMeta(name="secrets"), spec=spec)
+    create_list_and_watch(api.create_storage_version_migration, api.list_storage_version_migration, migration)
+    conditions = lambda: api.read_storage_version_migration("secrets").status.conditions or []
+    wait_until("the migration succeeds", lambda: "Succeeded" in [it.type for it in conditions()])
+
+
+def creates_lists_and_watches_recent_kinds():
+    check_certificate_kinds()
+    check_device_taint_rule()
+    check_storage_version_migration()
+    nodes = lambda: client.CustomObjectsApi().list_cluster_custom_object("metrics.k8s.io", "v1", "nodes")["items"]
+    metrics = wait_until("the node has metrics", nodes)[0]
+    assert metrics["apiVersion"] == "metrics.k8s.io/v1" and set(metrics["usage"]) == {"cpu", "memory"}, metrics
+
+
 SCENARIOS = [
     deleting_namespace_deletes_its_contents,
     config_map_and_secret_crud,
@@ -370,6 +444,7 @@ SCENARIOS = [
     dynamic_client_discovers_kinds,
     leader_election_has_one_leader_at_a_time,
     errors_carry_code_reason_and_status,
+    creates_lists_and_watches_recent_kinds,
 ]
 
 

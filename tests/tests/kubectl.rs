@@ -8,6 +8,7 @@
 mod access;
 mod auth_webhooks;
 mod batch_and_quota;
+mod controller_conditions;
 mod custom_resources;
 mod discovery;
 mod dual_stack;

@@ -70,4 +70,5 @@ scenarios![
     dynamic_client_discovers_kinds,
     leader_election_has_one_leader_at_a_time,
     errors_carry_code_reason_and_status,
+    creates_lists_and_watches_recent_kinds,
 ];

@@ -196,3 +196,17 @@ async fn keys_are_used_only_as_far_as_they_are_trusted() {
         assert_eq!(started.err().map(|it| it.code), code, "{trust:?}");
     }
 }
+
+#[tokio::test]
+async fn empty_patch_rewrites_only_a_secret_with_an_old_key() {
+    let fixture = ApiFixture::new().await.with_options(options(1));
+    create_secret(&fixture, "a", 1).await;
+    let stored = || fixture.api.store().get(&secret_key("a")).unwrap();
+    let created = stored().modified;
+    let merge = crate::request::PatchType::Merge;
+    fixture.patch("secrets/a", merge, json!({})).await.unwrap();
+    assert_eq!(stored().modified, created);
+    step(&fixture, RotationStep::Start(RotatedKey::Secrets)).await;
+    fixture.patch("secrets/a", merge, json!({})).await.unwrap();
+    assert_eq!(stored().value.flags, 2);
+}
