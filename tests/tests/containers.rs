@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
+mod certificates;
 mod cpu_manager;
 mod devices;
 mod disk_host;
