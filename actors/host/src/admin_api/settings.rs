@@ -35,8 +35,8 @@ pub enum SettingSource {
     Other(String),
 }
 
-/// Returns the settings for `/flagz`. Monitoring may read that page, so in addition to credentials it hides the parts of
-/// any value that could be a URL's user or query.
+/// Returns the settings for `/flagz`. Monitoring may read that page, so in addition to credentials it hides the parts
+/// of any value that could be a URL's user or query.
 pub fn public_flags(settings: &[Setting]) -> BTreeMap<String, String> {
     let entry =
         |it: &Setting| (it.name.clone(), redact_url(it.value.as_deref().unwrap_or_default()));
