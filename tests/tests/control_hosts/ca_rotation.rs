@@ -74,6 +74,12 @@ fn wait_for_published_cas(host: &TestCluster, expected: &str) {
             if object["data"][field] == expected { Ok(()) } else { Err(object.to_string()) }
         });
     }
+    wait_until("the only ClusterTrustBundle has the current CAs", || {
+        let request = RestRequest::get("/apis/certificates.k8s.io/v1/clustertrustbundles");
+        let list = send(host, &request).json();
+        let is_current = list["items"][0]["spec"]["trustBundle"] == expected;
+        if is_current && list["items"][1].is_null() { Ok(()) } else { Err(list.to_string()) }
+    });
     let secret = send(host, &RestRequest::get(&format!("{SECRETS}/robot"))).object();
     assert_eq!(secret["data"]["ca.crt"], STANDARD.encode(expected));
 }
