@@ -15,6 +15,7 @@ pub mod fork;
 pub mod history;
 mod images;
 pub mod kubelet;
+mod memory;
 pub mod monitoring;
 mod node;
 #[cfg(test)]

@@ -31,6 +31,7 @@ pub fn read_machine_info(
         addresses: addresses.iter().map(ToString::to_string).collect(),
         cpus: std::thread::available_parallelism().map_or(1, |it| it.get() as u32),
         memory_bytes: total_memory_bytes(),
+        swap_bytes: total_swap_bytes(),
         disk_bytes,
         machine_id: read_file("/etc/machine-id").trim().to_owned(),
         boot_id: read_file("/proc/sys/kernel/random/boot_id").trim().to_owned(),
@@ -79,8 +80,16 @@ pub fn total_memory_bytes() -> u64 {
     memory_bytes(&read_file("/proc/meminfo"))
 }
 
+pub fn total_swap_bytes() -> u64 {
+    meminfo_bytes(&read_file("/proc/meminfo"), "SwapTotal:")
+}
+
 fn memory_bytes(meminfo: &str) -> u64 {
-    let line = meminfo.lines().find(|it| it.starts_with("MemTotal:"));
+    meminfo_bytes(meminfo, "MemTotal:")
+}
+
+fn meminfo_bytes(meminfo: &str, key: &str) -> u64 {
+    let line = meminfo.lines().find(|it| it.starts_with(key));
     let kib =
         line.and_then(|it| it.split_whitespace().nth(1)).and_then(|it| it.parse::<u64>().ok());
     kib.unwrap_or(0) * 1024

@@ -11,6 +11,7 @@ use kactor_host::runtime_kind::RuntimeKind;
 use kactor_objects::Quantity;
 
 use super::cpu::{self, CpuArgs};
+use super::memory::MemoryArgs;
 use super::node::NodeArgs;
 use super::shutdown::ShutdownArgs;
 
@@ -58,6 +59,8 @@ pub struct KubeletArgs {
 
     #[command(flatten, next_help_heading = "CPU management (same flags as the kubelet)")]
     pub cpus: CpuArgs,
+    #[command(flatten, next_help_heading = "Memory QoS and swap")]
+    pub memory: MemoryArgs,
     #[command(flatten, next_help_heading = "Graceful node shutdown (same flags as the kubelet)")]
     pub shutdown: ShutdownArgs,
     #[command(flatten, next_help_heading = "This node")]
@@ -86,6 +89,7 @@ impl KubeletArgs {
             is_system_log_query_enabled: self.enable_system_log_query,
             shutdown: self.shutdown.to_periods()?,
             cpus: self.cpus.to_config()?,
+            memory: self.memory.to_policy(),
             node: self.node.to_options()?,
         })
     }
@@ -117,6 +121,7 @@ impl KubeletArgs {
 pub fn validate(args: &KubeletArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     let config = args.to_config()?;
     cpu::validate(config.cpus.as_ref(), runtime)?;
+    args.memory.validate(runtime)?;
     if runtime != RuntimeKind::Docker {
         return Ok(());
     }
@@ -169,6 +174,10 @@ mod tests {
                 "",
             ),
             ("--shutdown-grace-period-critical-pods 10s", RuntimeKind::Cri, "must not be greater"),
+            ("--swap-behavior LimitedSwap", RuntimeKind::Hollow, "real containers"),
+            ("--memory-throttling-factor 0.9", RuntimeKind::Docker, "with --runtime docker"),
+            ("--swap-behavior NoSwap --memory-reservation-policy None", RuntimeKind::Docker, ""),
+            ("--shutdown-grace-period-by-pod-priority -1=5s,0=1m", RuntimeKind::Cri, ""),
             ("--cpu-manager-policy static", RuntimeKind::Embedded, "needs --reserved-cpus"),
             ("--reserved-cpus first", RuntimeKind::Embedded, "--reserved-cpus: invalid CPU list"),
             ("--reserved-cpus 65000", RuntimeKind::Embedded, "has no CPU 65000"),

@@ -239,6 +239,17 @@ impl AgentDependencies {
             shutdown_grace_period: regular + critical,
             shutdown_grace_period_critical_pods: critical,
             shutdown_grace_period_by_pod_priority: by_priority,
+            memory_throttling_factor: config.memory.throttling_factor,
+            memory_reservation_policy: if config.memory.protects_requests {
+                "TieredReservation"
+            } else {
+                "None"
+            },
+            swap_behavior: if config.memory.swap_bytes.is_some() {
+                "LimitedSwap"
+            } else {
+                "NoSwap"
+            },
             is_system_log_query_enabled: config.is_system_log_query_enabled,
         }
     }

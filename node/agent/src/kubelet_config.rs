@@ -3,6 +3,8 @@
 
 use std::path::PathBuf;
 
+pub use kactor_pod::memory_policy::MemoryPolicy;
+
 use crate::eviction::thresholds::{self, EVICTION_HARD, EvictionThreshold};
 use crate::images::image_gc::ImageGcPolicy;
 use crate::node::node_options::NodeOptions;
@@ -27,6 +29,7 @@ pub struct KubeletConfig {
     pub shutdown: Option<ShutdownPeriods>,
     /// `None` means that all pods share all CPUs.
     pub cpus: Option<CpuManagerConfig>,
+    pub memory: MemoryPolicy,
     pub node: NodeOptions,
 }
 
@@ -61,6 +64,7 @@ impl Default for KubeletConfig {
             is_system_log_query_enabled: false,
             shutdown: None,
             cpus: None,
+            memory: MemoryPolicy::default(),
             node: NodeOptions::default(),
         }
     }

@@ -106,7 +106,8 @@ async fn run_action(
                 .await
         }
         PodSyncAction::Resize { container } => {
-            resize_container(deps.driver.as_ref(), &task.pod, container).await
+            let memory = (deps.kubelet_config.memory, deps.config.node_memory());
+            resize_container(deps.driver.as_ref(), &task.pod, container, memory).await
         }
         PodSyncAction::ResizeSandbox => resize_sandbox(deps.driver.as_ref(), &task.pod).await,
         PodSyncAction::DeletePod => delete_pod(deps, task, events).await,
@@ -405,6 +406,8 @@ async fn prepare_container(
         node_memory_bytes: deps.config.memory_bytes,
     };
     let mut spec = container_spec(pod, container, inputs)?;
+    spec.resources.memory_controls =
+        deps.kubelet_config.memory.controls(pod, container, deps.config.node_memory());
     if let Seccomp::Localhost(path) = &mut spec.security.seccomp {
         *path = deps.volumes.find_seccomp_profile(path.clone()).await?;
     }

@@ -4,5 +4,6 @@ pub(crate) mod cpu_manager;
 pub mod cpu_policy;
 pub(crate) mod device_health;
 pub(crate) mod devices;
+pub(crate) mod memory_protection;
 pub mod qos_cgroups;
 pub(crate) mod resize;

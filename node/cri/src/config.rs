@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use kactor_drivers::memory_controls::SWAP_MAX_FILE;
 use kactor_drivers::spec::{MASKED_PATHS, OOM_GROUP_FILE, READ_ONLY_PATHS};
 use kactor_drivers::{
     AppArmorProfile, CgroupLimits, ContainerSpec, DeviceNode, DriverError, Image, IpcMode, Mount,
@@ -201,18 +202,27 @@ pub fn resources(
 ) -> api::LinuxContainerResources {
     let to_i64 = |it: u64| i64::try_from(it).unwrap_or(i64::MAX);
     let period = limits.cpu_quota_us.map(|_| limits.cpu_period_us.unwrap_or(100_000));
-    let memory = limits.memory_limit_bytes.unwrap_or_default();
+    let CgroupFeatures { has_swap_accounting, is_v2, .. } = cgroup_features;
+    let mut unified = labels::StringMap::new();
+    if is_v2 && has_swap_accounting {
+        // This also applies to a container without a memory limit.
+        unified.insert(SWAP_MAX_FILE.to_owned(), "0".to_owned());
+    }
+    if let Some(controls) = limits.memory_controls.filter(|_| is_v2) {
+        let files = controls.files(has_swap_accounting);
+        unified.extend(files.into_iter().map(|(file, text)| (file.to_owned(), text)));
+    }
+    let memory_and_swap = limits.memory_and_swap_bytes().filter(|_| has_swap_accounting);
     api::LinuxContainerResources {
         cpu_period: period.map(to_i64).unwrap_or_default(),
         cpu_quota: limits.cpu_quota_us.unwrap_or_default(),
         cpu_shares: limits.cpu_shares.map(|it| to_i64(it.clamp(2, 262_144))).unwrap_or_default(),
-        memory_limit_in_bytes: memory,
+        memory_limit_in_bytes: limits.memory_limit_bytes.unwrap_or_default(),
         oom_score_adj: limits.oom_score_adj.map(i64::from).unwrap_or_default(),
         cpuset_cpus: String::new(),
         hugepage_limits: Vec::new(),
-        unified: labels::StringMap::new(),
-        // Equal limits disable swap, as in Kubernetes without swap support.
-        memory_swap_limit_in_bytes: if cgroup_features.has_swap_accounting { memory } else { 0 },
+        unified,
+        memory_swap_limit_in_bytes: memory_and_swap.unwrap_or_default(),
     }
 }
 

@@ -287,8 +287,8 @@ fn host_config(
     config.cpu_period = limits.cpu_quota_us.map(|_| i64::try_from(period).unwrap_or(100_000));
     config.cpuset_cpus = spec.cpus.as_ref().map(ToString::to_string);
     config.memory = limits.memory_limit_bytes;
-    // Equal limits disable swap, as in Kubernetes without swap support.
-    config.memory_swap = limits.memory_limit_bytes;
+    // Docker can limit swap only together with memory.
+    config.memory_swap = limits.memory_and_swap_bytes();
     if !spec.devices.is_empty() {
         config.devices = Some(spec.devices.iter().map(device_mapping).collect());
     }

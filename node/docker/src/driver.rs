@@ -586,7 +586,7 @@ impl Driver for DockerDriver {
             cpu_quota: limits.cpu_quota_us,
             cpu_period: period.filter(|_| limits.cpu_quota_us.is_some()),
             memory: limits.memory_limit_bytes,
-            memory_swap: limits.memory_limit_bytes,
+            memory_swap: limits.memory_and_swap_bytes(),
             ..ContainerUpdateBody::default()
         };
         let engine = &self.inner.engine;

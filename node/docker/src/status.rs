@@ -74,6 +74,8 @@ impl DockerContainer {
         limits.cpu_shares = shares.or(limits.cpu_shares);
         limits.cpu_quota_us = positive(host_config.cpu_quota).or(limits.cpu_quota_us);
         limits.memory_limit_bytes = positive(host_config.memory).or(limits.memory_limit_bytes);
+        // The label keeps the first memory request, so the agent would repeat a resize forever.
+        limits.memory_controls = None;
         Some(spec)
     }
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::cpu_set::CpuSet;
+use crate::memory_controls::MemoryControls;
 
 /// A sandbox is identified by its pod's UID, so a pod has at most one at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -110,6 +111,20 @@ pub struct CgroupLimits {
     pub pids_max: Option<i64>,
     /// -1000 to 1000. Lowering it requires CAP_SYS_RESOURCE; if that fails, it is skipped with a warning.
     pub oom_score_adj: Option<i32>,
+    /// Set only for containers, and only on a node that enables memory QoS or swap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_controls: Option<MemoryControls>,
+}
+
+impl CgroupLimits {
+    pub fn swap_max_bytes(&self) -> u64 {
+        self.memory_controls.map_or(0, |it| it.swap_max_bytes)
+    }
+
+    /// The limit on memory plus swap, which is how container runtimes express a swap limit.
+    pub fn memory_and_swap_bytes(&self) -> Option<i64> {
+        self.memory_limit_bytes.map(|it| it.saturating_add_unsigned(self.swap_max_bytes()))
+    }
 }
 
 /// The cgroup v2 file that makes the kernel kill all processes of a container together when it runs out of memory.

@@ -276,7 +276,7 @@ fn resources(input: &RuntimeSpecInput<'_>) -> Value {
     if let Some(limit) = limits.memory_limit_bytes {
         out["memory"] = json!({ "limit": limit });
     }
-    // Disable swap, as the kubelet does. Otherwise it would bypass the memory limit.
+    // Disable swap by default, as the kubelet does. Otherwise it would bypass the memory limit.
     match (input.cgroup_mounts.swap, limits.memory_limit_bytes) {
         (Some(SwapAccounting::Combined), Some(limit)) => out["memory"]["swap"] = json!(limit),
         (Some(SwapAccounting::Separate), _) => out["unified"] = json!({ "memory.swap.max": "0" }),
@@ -284,6 +284,11 @@ fn resources(input: &RuntimeSpecInput<'_>) -> Value {
     }
     if input.cgroup_mounts.mount_points_dir.is_none() {
         out["unified"][OOM_GROUP_FILE] = json!("1");
+        if let Some(controls) = limits.memory_controls {
+            for (file, text) in controls.files(input.cgroup_mounts.swap.is_some()) {
+                out["unified"][file] = json!(text);
+            }
+        }
     }
     let hugepage_limits =
         input.container.huge_page_limits.iter().filter(|_| input.cgroup_mounts.has_hugetlb);

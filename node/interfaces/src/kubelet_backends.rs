@@ -36,7 +36,7 @@ pub struct KubeletBackends {
 }
 
 /// The node's settings, with the names and values that a `KubeletConfiguration` has.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct KubeletSettings {
     pub cluster_domain: String,
     pub max_pods: u32,
@@ -47,6 +47,9 @@ pub struct KubeletSettings {
     pub shutdown_grace_period: Duration,
     pub shutdown_grace_period_critical_pods: Duration,
     pub shutdown_grace_period_by_pod_priority: Vec<(i32, Duration)>,
+    pub memory_throttling_factor: Option<f64>,
+    pub memory_reservation_policy: &'static str,
+    pub swap_behavior: &'static str,
     pub is_system_log_query_enabled: bool,
 }
 

@@ -56,6 +56,21 @@ pub fn render_resource_metrics(sample: &StatsSample) -> String {
     for (pod, it) in all_containers(sample) {
         family.sample(&borrow_labels(&labels(pod, it)), it.started.0 as f64 / 1e3, None);
     }
+    let help = "Current swap limit of the container in bytes";
+    let mut family = page.family("container_swap_limit_bytes", MetricType::Gauge, help);
+    for (pod, it) in all_containers(sample) {
+        if let Some(controls) = it.limits.memory_controls {
+            let bytes = controls.swap_max_bytes as f64;
+            family.sample(&borrow_labels(&labels(pod, it)), bytes, Some(it.timestamp));
+        }
+    }
+    let help = "Current swap usage of the container in bytes";
+    let mut family = page.family("container_swap_usage_bytes", MetricType::Gauge, help);
+    for (pod, it) in all_containers(sample) {
+        if let Some(bytes) = it.stats.counters.memory_swap_bytes {
+            family.sample(&borrow_labels(&labels(pod, it)), bytes as f64, Some(it.timestamp));
+        }
+    }
     if let Some(node) = &sample.node {
         let help = "Cumulative cpu time consumed by the node in core-seconds";
         let mut family = page.family("node_cpu_usage_seconds_total", MetricType::Counter, help);
@@ -88,6 +103,13 @@ pub fn render_resource_metrics(sample: &StatsSample) -> String {
     for pod in with_containers() {
         let bytes = pod.total().memory_working_set_bytes as f64;
         family.sample(&borrow_labels(&labels(pod)), bytes, Some(sample.timestamp));
+    }
+    let help = "Current swap usage of the pod in bytes";
+    let mut family = page.family("pod_swap_usage_bytes", MetricType::Gauge, help);
+    for pod in &sample.pods {
+        if let Some(bytes) = pod.swap_bytes() {
+            family.sample(&borrow_labels(&labels(pod)), bytes as f64, Some(sample.timestamp));
+        }
     }
     let failed = if sample.failures.is_empty() { 0.0 } else { 1.0 };
     let help = "1 if there was an error while getting container metrics, 0 otherwise";
@@ -336,6 +358,8 @@ pub fn render_cadvisor_metrics(sample: &StatsSample) -> String {
             help,
             node.memory_total_bytes as f64,
         );
+        let (help, swap) = ("Amount of swap space on the machine.", node.swap_total_bytes as f64);
+        page.add_unlabeled("machine_swap_bytes", MetricType::Gauge, help, swap);
     }
     page.into_text()
 }

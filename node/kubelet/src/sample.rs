@@ -83,6 +83,12 @@ impl PodSample {
         })
     }
 
+    /// `None` if the kernel does not account for swap, or the pod has no containers.
+    pub fn swap_bytes(&self) -> Option<u64> {
+        let usage = self.containers.iter().filter_map(|it| it.stats.counters.memory_swap_bytes);
+        usage.reduce(u64::saturating_add)
+    }
+
     /// `None` until every container has a rate.
     pub fn cpu_nano_cores(&self) -> Option<u64> {
         self.containers.iter().map(|it| it.cpu_nano_cores).sum()

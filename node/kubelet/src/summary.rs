@@ -134,6 +134,9 @@ fn pod(sample: &StatsSample, it: &PodSample, disk: Option<&PodDiskUsage>) -> Val
         pod["memory"] = memory(timestamp, &total, None);
         pod["process_stats"] = json!({ "process_count": total.n_processes });
     }
+    if let Some(used) = it.swap_bytes() {
+        pod["swap"] = json!({ "time": timestamp.to_string(), "swapUsageBytes": used });
+    }
     if let Some(network) = network(timestamp, &it.interfaces) {
         pod["network"] = network;
     }
@@ -156,6 +159,13 @@ fn container(sample: &StatsSample, it: &ContainerSample, disk: Option<&PodDiskUs
         "cpu": cpu(it.timestamp, it.stats.cpu_usage_ns, it.cpu_nano_cores),
         "memory": memory(it.timestamp, &it.stats, limit),
     });
+    if let Some(used) = it.stats.counters.memory_swap_bytes {
+        container["swap"] = json!({ "time": it.timestamp.to_string(), "swapUsageBytes": used });
+        if let Some(controls) = it.limits.memory_controls {
+            container["swap"]["swapAvailableBytes"] =
+                json!(controls.swap_max_bytes.saturating_sub(used));
+        }
+    }
     if let Some(disk) = disk
         && let Some(&ContainerDiskUsage { writable_layer_bytes, log_bytes }) =
             disk.containers.get(&it.name)

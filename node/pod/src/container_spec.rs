@@ -19,6 +19,7 @@ use kactor_model::quantity::Quantity;
 use crate::environment::command_and_args;
 use crate::huge_pages;
 use crate::limits::{get_quantity, pod_memory_limit};
+use crate::memory_policy::memory_request_bytes;
 use crate::requests::{pod_requests, qos_class};
 use crate::spec::{
     Container, Pod, SeLinuxOptions, SeccompProfile, SupplementalGroupsPolicy, VolumeList,
@@ -350,6 +351,7 @@ fn container_cgroup_resources(
         memory_limit_bytes: memory_limit.filter(|it| *it > 0),
         pids_max: None,
         oom_score_adj: Some(oom_score_adj(pod, memory_request, node_memory_bytes)),
+        memory_controls: None, // Set by `MemoryPolicy::controls`.
     })
 }
 
@@ -385,7 +387,11 @@ pub fn resize_method(
     let cpu = |it: &CgroupLimits| (it.cpu_shares, it.cpu_quota_us);
     let differs = |name: &str| match name {
         "cpu" => cpu(&desired) != cpu(actual),
-        _ => desired.memory_limit_bytes != actual.memory_limit_bytes,
+        _ => {
+            let request = || memory_request_bytes(container);
+            desired.memory_limit_bytes != actual.memory_limit_bytes
+                || actual.memory_controls.is_some_and(|it| it.request_bytes != request())
+        }
     };
     let requires_restart = |name: &str| {
         let mut policies = container.resize_policy.iter().filter(|it| it.resource_name == name);

@@ -16,6 +16,7 @@ pub mod huge_pages;
 pub mod image_update;
 pub mod kubelet_event;
 pub mod limits;
+pub mod memory_policy;
 pub mod observe;
 pub mod pod_files;
 pub mod probes;

@@ -25,3 +25,6 @@ pub fn shutdown_rejection() -> TerminationReason {
     let message = "Pod was rejected: Pod was rejected as the node is shutting down.";
     TerminationReason { reason: NODE_SHUTDOWN_REASON.to_owned(), message: message.to_owned() }
 }
+
+/// The lowest priority of critical pods (system-cluster-critical), which are never evicted and terminate last.
+pub const CRITICAL_PRIORITY: i32 = 2_000_000_000;

@@ -230,7 +230,12 @@ impl PodVolumes {
             return Ok(());
         }
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        let mounted = mount(Some(kind), path, Some(kind), flags, Some(options));
+        let mount_with = |options: &str| mount(Some(kind), path, Some(kind), flags, Some(options));
+        // `noswap` keeps Secrets off the disk. Linux before 6.4 and user namespaces reject it.
+        let mounted = match (kind == "tmpfs").then(|| mount_with(&format!("{options},noswap"))) {
+            None | Some(Err(nix::errno::Errno::EINVAL)) => mount_with(options),
+            Some(result) => result,
+        };
         with_context(
             volume,
             "mount a memory file system on",

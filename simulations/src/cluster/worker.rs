@@ -241,6 +241,7 @@ fn machine_info(name: &str, runtime_version: &str) -> MachineInfo {
         addresses: vec![address_of(name).ip().to_string()],
         cpus: CPUS,
         memory_bytes: MEMORY_BYTES,
+        swap_bytes: 0,
         disk_bytes: 64 << 30,
         machine_id: format!("machine-{name}"),
         boot_id: format!("boot-{name}"),

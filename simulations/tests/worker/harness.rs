@@ -336,6 +336,7 @@ fn machine_info(name: &str) -> MachineInfo {
         addresses: vec![text("192.0.2.9")],
         cpus: 4,
         memory_bytes: 4 << 30,
+        swap_bytes: 0,
         disk_bytes: 64 << 30,
         machine_id: text("m"),
         boot_id: text("b"),

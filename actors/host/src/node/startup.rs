@@ -39,6 +39,7 @@ use super::{host_logs, kubelet};
 use crate::config::HostConfig;
 use crate::data_dir::data_dir_id;
 use crate::host_facts;
+use crate::runtime_kind::RuntimeKind;
 
 /// The agent's side of a session with the control plane on the same host.
 struct LocalSession {
@@ -231,6 +232,9 @@ pub fn start_node(
     if !dependencies.driver.is_ephemeral() {
         agent_deps.node_credentials =
             Some(config.images.node_credentials(system.env(), &config.kubelet_dir)?);
+        if machine_info.swap_bytes > 0 {
+            warn_about_swap(config.runtime);
+        }
         let node_id = data_dir_id(&config.dir);
         let reserved = config.kubelet_config.node.system_reserved.memory_bytes;
         let memory_bytes = machine_info.memory_bytes.saturating_sub(reserved);
@@ -296,6 +300,20 @@ pub(crate) fn is_node_starting(node: &Value) -> bool {
     conditions.find(|it| it["type"] == "Ready").is_none_or(|it| {
         it["status"] == "Unknown" || it["message"] == kactor_agent::node_object::STARTING_MESSAGE
     })
+}
+
+/// Logs where the node cannot keep pods' memory out of the host's swap space.
+fn warn_about_swap(runtime: RuntimeKind) {
+    if kactor_drivers::features::kernel_version() < (6, 4) {
+        tracing::warn!(
+            "Secrets and memory-backed volumes may be written to swap; preventing that requires Linux 6.4"
+        );
+    }
+    if runtime == RuntimeKind::Docker {
+        tracing::warn!(
+            "Docker cannot limit the swap usage of containers that have no memory limit"
+        );
+    }
 }
 
 fn node_config(context: &NodeStartContext<'_>, machine_info: &MachineInfo) -> NodeConfig {

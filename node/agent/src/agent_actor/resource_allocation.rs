@@ -75,10 +75,17 @@ impl AgentActor {
     pub(super) fn update_qos_cgroups(&mut self, ctx: &mut Context<Self>) {
         let pods_synced = self.watches.get(&NodeWatchKind::Pods).is_some_and(|it| it.is_complete());
         let Some(cgroups) = self.deps.qos_cgroups.clone().filter(|_| pods_synced) else { return };
-        let cpu = CpuRequests::from_pods(&self.other_active_pods(""), self.allocatable().cpu_milli);
+        let pods = self.other_active_pods("");
+        let cpu = CpuRequests::from_pods(&pods, self.allocatable().cpu_milli);
+        let protection =
+            cgroups.memory_protection(&pods, self.deps.kubelet_config.memory.protects_requests);
+        let write = async move {
+            let protected = protection.map_or(Ok(()), |it| cgroups.protect(&it));
+            cgroups.apply(cpu).and(protected)
+        };
         let env = self.deps.env.clone();
         let update = async move {
-            if let Some(Err(error)) = env.blocking(async move { cgroups.apply(cpu) }).await {
+            if let Some(Err(error)) = env.blocking(write).await {
                 tracing::warn!(
                     error = %ErrorChain(&error),
                     "failed to update the cgroups of the QoS classes; will retry"

@@ -15,7 +15,7 @@ use kactor_pod::limits;
 use kactor_pod::requests::qos_class;
 use kactor_pod::spec::{Container, Pod};
 use kactor_pod::status::NODE_PRESSURE_PREFIX;
-use kactor_pod::termination::TerminationReason;
+use kactor_pod::termination::{CRITICAL_PRIORITY, TerminationReason};
 
 use crate::eviction::eviction_resource::{EvictionResource, MEMORY_PRESSURE};
 use crate::eviction::storage_eviction::{EVICTED, GRACE_SECONDS, PodResourceUsage};
@@ -24,9 +24,6 @@ use crate::eviction::thresholds::EvictionThreshold;
 /// How long a pressure condition stays set after its threshold was last crossed (kubelet
 /// evictionPressureTransitionPeriod).
 const TRANSITION_PERIOD: Duration = Duration::from_secs(300);
-
-/// Pods with at least this priority are never evicted (system-cluster-critical).
-pub(crate) const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// A resource that is below its eviction threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use kactor_pod::downward::NodeValues;
+use kactor_pod::memory_policy::NodeMemory;
 use kactor_pod::pod_files::ResolvConf;
 use kactor_pod::spec::Pod;
 use kactor_pod::state_machine::{ObservedPod, ObservedSandbox};
@@ -21,6 +22,16 @@ pub struct NodeConfig {
     /// The values that the downward API takes from the node, such as its addresses and allocatable resources.
     pub node_values: NodeValues,
     pub memory_bytes: u64,
+}
+
+impl NodeConfig {
+    pub(crate) fn node_memory(&self) -> NodeMemory {
+        let allocatable = u64::try_from(self.node_values.allocatable_memory_bytes);
+        NodeMemory {
+            capacity_bytes: self.memory_bytes,
+            allocatable_bytes: allocatable.unwrap_or(0),
+        }
+    }
 }
 
 /// Returns the downward API values of a pod that only its node knows.

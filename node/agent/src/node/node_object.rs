@@ -31,6 +31,7 @@ pub struct MachineInfo {
     pub addresses: Vec<String>,
     pub cpus: u32,
     pub memory_bytes: u64,
+    pub swap_bytes: u64,
     pub disk_bytes: u64,
     pub machine_id: String,
     pub boot_id: String,
@@ -202,6 +203,11 @@ pub fn status(
             "architecture": machine_info.architecture,
         },
     });
+    if machine_info.swap_bytes > 0 {
+        status["nodeInfo"]["swap"] = json!({ "capacity": machine_info.swap_bytes });
+    } else if !previous["nodeInfo"]["swap"].is_null() {
+        status["nodeInfo"]["swap"] = Value::Null;
+    }
     if let Some(features) = node_state.features {
         status["runtimeHandlers"] = runtime_handlers(features);
         status["features"] = json!({ "supplementalGroupsPolicy": features.strict_groups });
@@ -392,6 +398,16 @@ mod tests {
             memory_bytes: 1 << 30,
             ..MachineInfo::default()
         }
+    }
+
+    #[test]
+    fn reports_swap_capacity_only_if_host_has_swap() {
+        let node_state = NodeState::default();
+        let swapping = MachineInfo { swap_bytes: 4096, ..machine_info() };
+        let before = status(&swapping, &node_state, &Value::Null, Timestamp(0));
+        assert_eq!(before["nodeInfo"]["swap"], json!({ "capacity": 4096 }));
+        let after = status(&machine_info(), &node_state, &before, Timestamp(0));
+        assert_eq!(after["nodeInfo"].get("swap"), Some(&Value::Null));
     }
 
     fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {

@@ -4,6 +4,7 @@
 //! drivers create and remove these cgroups; this module only adjusts existing ones. Upstream: the kubelet's QoS and
 //! node container managers.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, io};
 
 use kactor_drivers::cgroups::{Hierarchy, instance_path};
@@ -15,9 +16,7 @@ use kactor_pod::spec::Pod;
 use crate::node::node_object::{
     DEFAULT_EVICTION_MEMORY_BYTES, MachineInfo, allocatable_memory_bytes,
 };
-
-/// The kernel rounds a memory limit down to whole pages, which have at most this size.
-const PAGE_BYTES_MAX: u64 = 64 << 10;
+use crate::resources::memory_protection::{MemoryProtection, PAGE_BYTES_MAX};
 
 /// The node's allocatable CPU and the CPU requests of each QoS class, in millicores.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,6 +46,8 @@ pub struct QosCgroups {
     /// The root of this node's cgroup tree.
     root: String,
     memory_limit_bytes: u64,
+    /// Whether this process has written the memory protection, replacing that of an earlier run.
+    has_written_protection: AtomicBool,
 }
 
 impl QosCgroups {
@@ -61,7 +62,12 @@ impl QosCgroups {
             eviction_memory_bytes,
             ..machine_info.clone()
         });
-        Some(Self { hierarchy, root: instance_path(instance), memory_limit_bytes })
+        Some(Self {
+            hierarchy,
+            root: instance_path(instance),
+            memory_limit_bytes,
+            has_written_protection: AtomicBool::new(false),
+        })
     }
 
     /// Writes the values that differ. Blocking. A failed write does not prevent the others.
@@ -92,6 +98,25 @@ impl QosCgroups {
             }
         }
         result
+    }
+
+    /// Returns the memory protection to apply. If it is disabled, it is only cleared once.
+    pub(crate) fn memory_protection(
+        &self,
+        pods: &[&Pod],
+        is_enabled: bool,
+    ) -> Option<MemoryProtection> {
+        let is_due = is_enabled || !self.has_written_protection.load(Ordering::Relaxed);
+        is_due.then(|| MemoryProtection::from_pods(pods, is_enabled))
+    }
+
+    /// Blocking. Does nothing under cgroup v1.
+    pub(crate) fn protect(&self, protection: &MemoryProtection) -> io::Result<()> {
+        if let Hierarchy::V2(mount_point) = &self.hierarchy {
+            protection.apply(&mount_point.join(self.root.trim_start_matches('/')))?;
+        }
+        self.has_written_protection.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     fn is_set(&self, actual: &str, desired: &str) -> bool {
@@ -127,8 +152,12 @@ mod tests {
             (v1, "cpu.shares", "memory.limit_in_bytes", ["4096", "2048", "512", "2"]),
             (Hierarchy::V2(root.clone()), "cpu.weight", "memory.max", ["157", "79", "20", "1"]),
         ] {
-            let cgroups =
-                QosCgroups { hierarchy, root: format!("/{cpu_file}"), memory_limit_bytes: 1 << 30 };
+            let cgroups = QosCgroups {
+                hierarchy,
+                root: format!("/{cpu_file}"),
+                memory_limit_bytes: 1 << 30,
+                has_written_protection: AtomicBool::new(false),
+            };
             let kubepods = root.join(cpu_file).join("kubepods");
             cgroups.apply(cpu).unwrap();
             assert!(!kubepods.exists(), "`apply` must not create cgroups");

@@ -6,10 +6,12 @@
 
 use kactor_drivers::driver::Driver;
 use kactor_drivers::error::DriverError;
+use kactor_drivers::memory_controls::MemoryControls;
 use kactor_drivers::spec::{CgroupLimits, SandboxId};
 use kactor_drivers::status::{ContainerState, SandboxStatus};
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::container_spec::{ContainerSpecError, pod_cgroup_resources, resized_resources};
+use kactor_pod::memory_policy::{MemoryPolicy, NodeMemory, memory_request_bytes};
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
 
@@ -66,9 +68,14 @@ async fn update_sandbox(
     Ok(driver.resize_sandbox(&sandbox.spec.id, limits).await?)
 }
 
-pub(crate) async fn resize_container(driver: &dyn Driver, pod: &Pod, name: &str) -> ActionOutcome {
+pub(crate) async fn resize_container(
+    driver: &dyn Driver,
+    pod: &Pod,
+    name: &str,
+    memory: (MemoryPolicy, NodeMemory),
+) -> ActionOutcome {
     let container = name.to_owned();
-    match update_container(driver, pod, name).await {
+    match update_container(driver, pod, name, memory).await {
         Ok(()) => ActionOutcome::Resized { container },
         Err(error) => {
             ActionOutcome::ResizeFailed { container, message: ErrorChain(&error).to_string() }
@@ -76,7 +83,12 @@ pub(crate) async fn resize_container(driver: &dyn Driver, pod: &Pod, name: &str)
     }
 }
 
-async fn update_container(driver: &dyn Driver, pod: &Pod, name: &str) -> Result<(), ResizeError> {
+async fn update_container(
+    driver: &dyn Driver,
+    pod: &Pod,
+    name: &str,
+    (policy, node): (MemoryPolicy, NodeMemory),
+) -> Result<(), ResizeError> {
     let container =
         pod.spec.find_container(name).ok_or_else(|| ResizeError::NoContainer(name.to_owned()))?;
     let sandbox = SandboxId(pod.metadata.uid.clone());
@@ -84,7 +96,13 @@ async fn update_container(driver: &dyn Driver, pod: &Pod, name: &str) -> Result<
     let attempt = sandbox.containers.iter().rev().find(|it| it.id().name == name);
     let attempt = attempt.ok_or_else(|| ResizeError::ContainerGone(name.to_owned()))?;
     let current = &attempt.spec.resources;
-    let limits = resized_resources(pod, container, current)?;
+    let mut limits = resized_resources(pod, container, current)?;
+    // Values from an earlier policy are cleared, because they would not fit the new size.
+    let cleared = current.memory_controls.map(|_| MemoryControls {
+        request_bytes: memory_request_bytes(container),
+        ..MemoryControls::default()
+    });
+    limits.memory_controls = policy.controls(pod, container, node).or(cleared);
     if let Some(limit) = limits.memory_limit_bytes
         && limits.memory_limit_bytes != current.memory_limit_bytes
     {

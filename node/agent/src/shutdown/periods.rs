@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kactor_model::quantity::duration;
-
-use crate::eviction::pressure::CRITICAL_PRIORITY;
+use kactor_pod::termination::CRITICAL_PRIORITY;
 
 /// The message of the node's `Ready` condition.
 pub const SHUTDOWN_NOT_READY_MESSAGE: &str = "node is shutting down";

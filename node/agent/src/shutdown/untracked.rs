@@ -16,10 +16,11 @@ use kactor_json::{Value, json};
 use kactor_pod::action_outcome::ActionOutcome;
 use kactor_pod::spec::{Container, Pod, PortRef, Scheme};
 use kactor_pod::state_machine::{ObservedPod, PodSyncAction};
+use kactor_pod::termination::CRITICAL_PRIORITY;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{ActionEventSender, ActionTask, KillDeadline};
-use crate::eviction::pressure::{CRITICAL_PRIORITY, is_critical};
+use crate::eviction::pressure::is_critical;
 use crate::lifecycle::LifecycleContext;
 use crate::lifecycle::stop::stop_container;
 

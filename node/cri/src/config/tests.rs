@@ -298,3 +298,19 @@ fn passes_devices_to_runtime() {
         ("rw", "example.com/gpu=a")
     );
 }
+
+#[test]
+fn swap_is_disabled_unless_memory_controls_allow_it() {
+    use kactor_drivers::memory_controls::MemoryControls;
+
+    let features = CgroupFeatures { has_swap_accounting: true, is_v2: true, has_hugetlb: false };
+    let mut limits = CgroupLimits::default();
+    assert_eq!(resources(&limits, features).unified["memory.swap.max"], "0");
+    limits.memory_limit_bytes = Some(64);
+    limits.memory_controls =
+        Some(MemoryControls { low_bytes: 32, swap_max_bytes: 8, ..MemoryControls::default() });
+    let it = resources(&limits, features);
+    assert_eq!(it.memory_swap_limit_in_bytes, 72);
+    let files = ["memory.low", "memory.high", "memory.swap.max"];
+    assert_eq!(files.map(|file| it.unified[file].as_str()), ["32", "max", "8"]);
+}

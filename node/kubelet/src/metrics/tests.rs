@@ -102,3 +102,26 @@ fn terminations_are_labeled_by_container_type_exit_code_and_reason() {
     "##]]
     .assert_eq(&render_termination_metrics(&[(labels, 2)].into()));
 }
+
+#[test]
+fn reports_swap_of_containers_and_pods() {
+    use kactor_drivers::memory_controls::MemoryControls;
+
+    let mut sample = fixture::with_rates();
+    for container in &mut sample.pods[0].containers {
+        container.stats.counters.memory_swap_bytes = Some(3);
+        container.limits.memory_controls =
+            Some(MemoryControls { swap_max_bytes: 8, ..MemoryControls::default() });
+    }
+    let page = render_resource_metrics(&sample);
+    for line in [
+        r#"container_swap_limit_bytes{container="app",namespace="default",pod="busy"} 8 12000"#,
+        r#"container_swap_usage_bytes{container="app",namespace="default",pod="busy"} 3 12000"#,
+        r#"pod_swap_usage_bytes{namespace="default",pod="busy"} 6 12000"#,
+    ] {
+        assert!(page.lines().any(|it| it == line), "{line}\nis not in\n{page}");
+    }
+    let summary = crate::summary::summary("n", &sample, &Default::default());
+    assert_eq!(summary["pods"][0]["swap"]["swapUsageBytes"], 6);
+    assert_eq!(summary["pods"][0]["containers"][0]["swap"]["swapAvailableBytes"], 5);
+}
