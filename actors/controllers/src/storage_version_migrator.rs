@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::conditions;
 use crate::controller::{Controller, ReconcileContext};
-use crate::plan::{EventSeverity, Plan, PlanOperation, RequestVerb, SendMode};
+use crate::plan::{Plan, PlanOperation, RequestVerb, SendMode};
 use crate::query::PlanQuery;
 
 const RUNNING: &str = "Running";
@@ -197,7 +197,8 @@ impl MigrationSync<'_> {
             // After a 404, the cache is about to see the deletion.
             if matches!(failure.code, 404 | 408 | 409 | 429 | 500..) {
                 let message = format!("failed to migrate {}; will retry: {cause}", outcome.key);
-                self.plan.record_event(ctx.key, EventSeverity::Warning, "MigrationRetry", message);
+                // Kubernetes' role for this controller does not allow Events.
+                self.plan.explain(ctx.key, "MigrationRetry", message);
             } else {
                 progress.failure = Some(cause);
             }
@@ -247,7 +248,8 @@ impl MigrationSync<'_> {
     fn finish_crd(&mut self, crd: &Definition) {
         let ctx = self.ctx;
         if migrating_generation(crd) != Some(crd.meta.generation) {
-            let message = "The migration has succeeded but the stored versions have not been updated due to a generation mismatch";
+            let message = "The migration has succeeded but the stored versions have not been updated \
+                 due to a generation mismatch";
             let status = self.crd_status(crd, ("False", "MigrationSucceeded", message));
             self.plan.patch_status_if_unchanged(&crd.meta, status);
             return;
