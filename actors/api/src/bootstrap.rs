@@ -30,7 +30,7 @@ mod ingress_class;
 mod service_addresses;
 mod storage_class;
 
-/// The default roles and bindings of Kubernetes 1.36, and those of controllers that only kactor has.
+/// The default roles and bindings of Kubernetes, and those of controllers that only kactor has.
 const ROLES: &[&str] = &[
     include_str!("../data/cluster-roles.json"),
     include_str!("../data/controller-roles.json"),

@@ -3,8 +3,8 @@
 //! The API server, discovery, RBAC and the controllers know a kind only through its entry. An entry holds the discovery
 //! information (resource, verbs, short names, subresources), the storage location, and the kind's pure functions:
 //! defaulting, preparation, validation and table cells. A kind that another group or version serves from the same
-//! storage (events.k8s.io) has its own entry with converters. The entries follow the discovery document of Kubernetes
-//! 1.36. Custom resources have entries too, built from their CRDs (`crate::custom`).
+//! storage (events.k8s.io) has its own entry with converters. The entries follow the discovery document of Kubernetes.
+//! Custom resources have entries too, built from their CRDs (`crate::custom`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The default FlowSchemas and priority levels of Kubernetes 1.36 (k8s.io/apiserver pkg/apis/flowcontrol/bootstrap).
+//! The default FlowSchemas and priority levels of Kubernetes (k8s.io/apiserver pkg/apis/flowcontrol/bootstrap).
 //!
 //! They are created at startup, and restored unless annotated with `apf.kubernetes.io/autoupdate-spec: "false"`.
 

@@ -1,4 +1,4 @@
-//! Looks up paths in the schemas of all built-in kinds, starting from any of their structs.
+//! Looks up paths in the schemas of all stable built-in kinds, starting from any of their structs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,9 @@ impl KnownFields {
         let definitions = facts["definitions"].as_array().expect("a list of definitions");
         for kind in definitions.iter().filter_map(|it| it["g"].as_array()).flatten() {
             let [group, version, kind] = [0, 1, 2].map(|it| kind[it].as_str().expect("a name"));
+            if version.contains("alpha") || version.contains("beta") {
+                continue;
+            }
             known.add(Schema::of(group, version, kind).expect("a built-in kind").root(), &mut seen);
         }
         known
