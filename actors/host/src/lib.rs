@@ -28,6 +28,7 @@ pub mod release;
 pub mod replica;
 pub mod runtime_kind;
 pub mod shared_pki;
+pub mod systemd;
 pub mod terminal;
 #[cfg(debug_assertions)]
 mod test_hooks;

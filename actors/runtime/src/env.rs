@@ -72,6 +72,10 @@ pub trait Entropy: Send + Sync {
     fn fill(&self, out: &mut [u8]);
 }
 
+/// The variable in which systemd passes the socket that controls the state of kactor's unit. No child process may
+/// inherit it: container runtimes, for example, would hand the socket to their containers.
+pub const NOTIFY_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+
 /// Describes a child process to start, such as the dataplane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessSpec {

@@ -14,6 +14,7 @@ use kactor_images::{
     ImageError, ImageReference, ImageStore, ImageStoreLimits, PullFailure, archive, export,
 };
 use kactor_plugins::{GrpcCallError, GrpcCode};
+use kactor_runtime::env::NOTIFY_SOCKET_VARIABLE;
 use serde::Deserialize;
 
 use crate::api;
@@ -255,6 +256,7 @@ fn ctr_import(socket: &Path, validated_tarball: &Path) -> Result<(), DriverError
         .arg(socket)
         .args(["--namespace", "k8s.io", "images", "import"])
         .arg(validated_tarball)
+        .env_remove(NOTIFY_SOCKET_VARIABLE)
         .stdin(Stdio::null())
         .output();
     let output = output.map_err(|it| DriverError::Runtime {

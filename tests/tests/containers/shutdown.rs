@@ -25,6 +25,34 @@ fn fake_systemd(cluster: &mut TestCluster) {
     cluster.set_env("NOTIFY_SOCKET", dir.join("notify").to_str().unwrap());
 }
 
+fn take_messages(socket: &UnixDatagram) -> Vec<String> {
+    let (mut messages, mut buffer) = (Vec::new(), [0; 4096]);
+    while let Ok(len) = socket.recv(&mut buffer) {
+        messages.push(String::from_utf8_lossy(&buffer[..len]).into_owned());
+    }
+    messages
+}
+
+/// The command lines of the processes that inherited the variable from kactor. A child that has not yet called exec
+/// still has kactor's command line, and does not count.
+fn other_processes_with(variable: &str, kactor_pid: u32) -> Vec<String> {
+    let read = |pid: &str, file: &str| {
+        let content = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        String::from_utf8_lossy(&content).into_owned()
+    };
+    let own_command = read(&kactor_pid.to_string(), "cmdline");
+    let mut commands = Vec::new();
+    for entry in fs::read_dir("/proc").unwrap().flatten() {
+        let pid = entry.file_name().to_string_lossy().into_owned();
+        let command = read(&pid, "cmdline");
+        let is_other = !command.is_empty() && command != own_command;
+        if is_other && read(&pid, "environ").split('\0').any(|it| it == variable) {
+            commands.push(command);
+        }
+    }
+    commands
+}
+
 #[test]
 fn pods_terminate_in_order_on_shutdown_but_not_on_kactor_stop() {
     let Some(mut cluster) = container_cluster_with(&FLAGS, fake_systemd) else { return };
@@ -55,13 +83,16 @@ fn pods_terminate_in_order_on_shutdown_but_not_on_kactor_stop() {
     cluster.wait_ready();
     start_idle_pod(&kubectl, "later"); // Once this pod runs, the node has synced all of its pods.
 
+    take_messages(&notify_socket); // The socket's queue is short, and has the reports of readiness.
+    let variable = format!("NOTIFY_SOCKET={}", systemd.join("notify").display());
+    assert_eq!(other_processes_with(&variable, cluster.pid()), Vec::<String>::new());
+
     fs::write(systemd.join("state"), "stopping\n").unwrap();
     assert!(cluster.stop_with(Signal::SIGTERM).success(), "{}", cluster.output());
     let order = fs::read_to_string(out.join("order")).unwrap();
     assert_eq!(order, "web hook\nweb signal\ndns hook\ndns signal\n");
-    let mut message = [0; 64];
-    let len = notify_socket.recv(&mut message).unwrap();
-    assert!(message[..len].starts_with(b"EXTEND_TIMEOUT_USEC="));
+    let messages = take_messages(&notify_socket);
+    assert!(messages.iter().any(|it| it.starts_with("EXTEND_TIMEOUT_USEC=")), "{messages:?}");
 
     fs::write(systemd.join("state"), "running\n").unwrap();
     cluster.restart();

@@ -4,9 +4,6 @@
 //! systemd waits for kactor to stop before it stops the container runtimes, network and file systems. A shutdown and an
 //! upgrade both send SIGTERM, so pods are terminated only if `systemctl is-system-running` prints "stopping".
 
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use kactor_agent::shutdown::{ShutdownPeriods, UnfinishedShutdown, terminate_pods};
@@ -93,15 +90,7 @@ fn parse_system_state(output: &str) -> Result<bool, String> {
 /// Extends the unit's stop timeout (sd_notify(3)), so that the configured one can stay short for upgrades. Does nothing
 /// outside a systemd unit.
 fn extend_stop_timeout(time: Duration) -> std::io::Result<()> {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(&socket)?,
-    };
-    let sender = UnixDatagram::unbound()?;
-    sender.set_write_timeout(Some(SYSTEMD_TIMEOUT))?;
-    let message = format!("EXTEND_TIMEOUT_USEC={}", time.as_micros());
-    sender.send_to_addr(message.as_bytes(), &address).map(drop)
+    crate::systemd::notify(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros()))
 }
 
 #[cfg(test)]

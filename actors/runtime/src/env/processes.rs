@@ -18,7 +18,7 @@ use nix::unistd::{ForkResult, Pid, fork, getpid, setsid, write};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::ChildStdin;
 
-use super::{BoxFuture, ProcessOutput, ProcessSpec, Processes};
+use super::{BoxFuture, NOTIFY_SOCKET_VARIABLE, ProcessOutput, ProcessSpec, Processes};
 
 pub(crate) struct HostProcesses;
 
@@ -30,6 +30,7 @@ impl Processes for HostProcesses {
     fn spawn_detached(&self, command: &ProcessSpec) -> io::Result<u32> {
         let (pid_reader, pid_writer) = nix::unistd::pipe2(OFlag::O_CLOEXEC)?;
         let mut builder = std::process::Command::new(&command.program);
+        builder.env_remove(NOTIFY_SOCKET_VARIABLE);
         builder.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
         builder.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         if let Some(dir) = &command.dir {
@@ -65,6 +66,7 @@ async fn run(
     output_bytes_max: usize,
 ) -> io::Result<ProcessOutput> {
     let mut builder = tokio::process::Command::new(&command.program);
+    builder.env_remove(NOTIFY_SOCKET_VARIABLE);
     builder.args(&command.args).envs(command.env.iter().map(|(name, value)| (name, value)));
     builder.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     builder.process_group(0);

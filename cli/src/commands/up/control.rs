@@ -9,6 +9,7 @@ use kactor_host::format::error_chain;
 use kactor_host::network::{pod_encryption, pod_network};
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
 use kactor_host::runtime_kind::RuntimeKind;
+use kactor_host::systemd;
 use kactor_host::terminal::escape;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_json::Value;
@@ -84,6 +85,7 @@ pub(super) async fn serve(
             ExitAction::Exit(ExitCode::FAILURE)
         }
         never = admin_renewal::keep_renewed(env, &config.dir, &host.kubeconfig_issuer, &admin_kubeconfig) => match never {},
+        never = systemd::report_readiness(env, &config.dir) => match never {},
         never = reporter.run(&host, config, args, &merged) => match never {},
     };
     print_stopping(terminated_pods);

@@ -12,6 +12,7 @@ use kactor_protocol::ErrorChain;
 use kactor_host::join::{self, JoinOptions, JoinTarget};
 use kactor_host::network::pod_encryption;
 use kactor_host::node::shutdown::terminate_pods_on_host_shutdown;
+use kactor_host::systemd;
 use kactor_host::terminal::escape;
 use kactor_host::upgrade::upgrade_actor::UpgradeActor;
 use kactor_host::worker::WorkerHost;
@@ -103,6 +104,7 @@ pub(super) async fn serve(
             kactor_host::logging::print_error(&format!("fatal error: {}", escape(&reason)));
             ExitAction::Exit(ExitCode::FAILURE)
         }
+        never = systemd::report_readiness(env, &config.dir) => match never {},
         never = report_ready(&reporter, &worker, config) => match never {},
     };
     print_stopping(terminated_pods);

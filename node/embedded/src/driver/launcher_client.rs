@@ -12,6 +12,8 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
+use kactor_runtime::env::NOTIFY_SOCKET_VARIABLE;
+
 use super::{EmbeddedDriverInner, SHIM_START_TIMEOUT};
 use crate::cgroups::instance_path;
 use crate::layout::PodLayout;
@@ -50,6 +52,7 @@ impl EmbeddedDriverInner {
             .arg(GUARD_FLAG)
             .arg(self.layout.pods())
             .arg(cgroup)
+            .env_remove(NOTIFY_SOCKET_VARIABLE)
             .current_dir("/")
             .stdin(launcher_end)
             .stdout(self.shim_executable.sealed_file()?)
