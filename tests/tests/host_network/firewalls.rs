@@ -125,7 +125,7 @@ fn pods_work_with_iptables_ufw_and_nftables() {
     assert_eq!(listed.matches("kactor_").count(), 3, "{listed}");
     assert!(listed.contains("-m connmark --mark 0x4000/0x4000"), "{listed}");
 
-    // `iptables-restore` changes how comments are stored. An older kactor (commit 328a32d7) also wrote a rule that
+    // `iptables-restore` changes how comments are stored. An older kactor (0.1.0-r2) also wrote a rule that
     // iptables cannot read. kactor must repair both at its next start.
     fixture.hosts.host(0).stop();
     let name = listed.split_whitespace().find(|it| it.contains("kactor_")).unwrap();

@@ -5,7 +5,7 @@ use std::fs;
 use super::*;
 use crate::backup::{SECRETS, assert_secret, create_secret};
 
-/// A single host at which kactor 6c6b7c95 wrote the Secret `old` with the cluster's key and `new` with another.
+/// A single host at which kactor 0.1.0-r3 wrote the Secret `old` with the cluster's key and `new` with another.
 const MIXED_KEYS: &[u8] = include_bytes!("../../data/formats/undecryptable-secret.tar.gz");
 
 /// Replaces a key file of a stopped host by a valid one with another key.

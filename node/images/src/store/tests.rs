@@ -310,7 +310,7 @@ fn damaged_index_is_restored_from_its_copy() {
     assert!(error.to_string().contains("move the file away"), "{error}");
 }
 
-/// The index as 6c6b7c95 writes it, and with its optional checksum. These files never change.
+/// The index as kactor 0.1.0-r3 writes it, and with its optional checksum. These files never change.
 const INDEX: &str = include_str!("index.1.json");
 const INDEX_WITH_CHECKSUM: &str = include_str!("index.1-checksum.json");
 
