@@ -72,6 +72,8 @@ upgrade_keeps_pods() {
     pod_field_is web '.status.containerStatuses[0].containerID' "$container"
 }
 
+active_means_ready() { systemctl restart kactor && kubectl get --raw /readyz; }
+
 stop_keeps_dns() {
   systemctl stop kactor && busybox nslookup -type=a web.default.svc.cluster.local 10.96.0.10 &&
     systemctl start kactor && eventually kactor status --wait
@@ -84,6 +86,14 @@ purge_leaves_nothing() {
 
 # The script itself waits until kactor is ready.
 install_script_starts_service() { ./install.sh && systemctl is-enabled kactor && systemctl is-active kactor; }
+
+uninstall_leaves_no_unit() { ./install.sh --uninstall && ! systemctl cat kactor && ! pgrep -a kactor; }
+
+# In a subshell, so that the trap makes /usr writable again.
+install_with_read_only_usr() (
+  mount --bind -o ro /usr /usr && trap 'umount --lazy /usr' EXIT && ! ./install.sh &&
+    ./install.sh --prefix /opt/kactor && systemctl is-active kactor
+)
 
 # run_test DIRECTORY PROGRAM TEST
 run_test() {
@@ -108,6 +118,8 @@ if [ ! -e installed ]; then
   check "a container has an AppArmor profile" is_confined
   check "container logs are in /var/log/containers" sh -c 'cat /var/log/containers/web_default_web-*.log'
   check "a restart of kactor keeps the container" restart_keeps_pods
+  check "the API is ready when systemctl restart returns" active_means_ready
+  check "the pod resolves names after that restart" eventually resolve_and_fetch
   check "kactor upgrade keeps the container" upgrade_keeps_pods
   check "cluster DNS responds while the unit is stopped" stop_keeps_dns
   # So that the shutdown's messages reach the serial log.
@@ -122,5 +134,7 @@ else
   done <tests
   systemctl stop docker.socket docker.service containerd.service
   check "the install script starts the service" install_script_starts_service
+  check "the install script removes the service" uninstall_leaves_no_unit
+  check "the install script takes a prefix" install_with_read_only_usr
 fi
 echo FINISHED

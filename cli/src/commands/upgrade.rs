@@ -16,6 +16,7 @@ use kactor_protocol::upgrade::UpgradeRequest;
 use self::binary::NewBinary;
 use self::client::{RETRY_TIMEOUT, UpgradeClient, UpgradeRequestError};
 use self::rollout::{Rollout, TargetHost, unavailable};
+use self::signature::ReleaseKey;
 use crate::flags::upgrade::UpgradeArgs;
 use crate::progress::Progress;
 
@@ -23,6 +24,7 @@ mod binary;
 mod client;
 mod plan;
 mod rollout;
+mod signature;
 
 const NOTHING_CHANGED: &str = "no host was restarted";
 
@@ -30,9 +32,10 @@ type Target<'a> = (TargetHost, &'a NewBinary);
 
 pub fn run(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     ensure!(args.min_ready < args.timeout, "--min-ready must be less than --timeout");
+    let key = args.public_key.as_deref().map(ReleaseKey::read).transpose()?;
     let mut binaries: Vec<NewBinary> = Vec::new();
     for path in &args.files {
-        let binary = NewBinary::read(path, &args.sha256)?;
+        let binary = NewBinary::read(path, &args.sha256, key.as_ref())?;
         let architecture = binary.architecture;
         let is_duplicate = binaries.iter().any(|it| it.architecture == architecture);
         ensure!(!is_duplicate, "several files are for {architecture}; pass only one");
@@ -100,6 +103,11 @@ async fn select_hosts<'a>(
         if binary.sha256 == host.status.sha256 {
             report(&name, "already runs this binary");
             continue;
+        }
+        // Check this before the binary is sent, because a host runs it to verify it.
+        if let Some(version) = binary.signed_version.filter(|_| !args.allow_downgrade) {
+            let member = cluster.hosts.iter().find(|it| it.name == name);
+            version.check_not_older(&name, member.map_or("", |it| it.version.as_str()))?;
         }
         client.retry(RETRY_TIMEOUT, async || rollout.check_quorum(&name).await).await?;
         if plan::voters(&cluster).len() < 3 && plan::voters(&cluster).contains(&name.as_str()) {

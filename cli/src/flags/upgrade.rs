@@ -16,6 +16,12 @@ pub struct UpgradeArgs {
     /// The expected checksum; repeat it for several files. Default: those in SHA256SUMS in the file's directory.
     #[arg(long, value_name = "HEX", value_parser = parse_sha256)]
     pub sha256: Vec<String>,
+    /// Require that this Ed25519 public key (PEM) signed SHA256SUMS, and that no host gets an older version.
+    #[arg(long, value_name = "FILE", conflicts_with = "sha256")]
+    pub public_key: Option<PathBuf>,
+    /// With --public-key, accept a release that is older than the one that a host runs.
+    #[arg(long, requires = "public_key")]
+    pub allow_downgrade: bool,
     /// Upgrade only these hosts. Can be repeated.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     pub host: Vec<String>,

@@ -18,21 +18,21 @@ const FAKE_KACTOR: &str = r#"#!/bin/sh
 case $1 in
   version) echo "kactor 0.1.0" ;;
   completion) echo "complete kactor" ;;
-  status) echo "kactor $*" >>/calls; [ ! -e /start-error ] ;;
   *) echo "kactor $*" >>/calls ;;
 esac
 "#;
 const SYSTEMCTL: &str = r#"#!/bin/sh
 case $1 in
-  is-active) [ ! -e /start-error ] ;;
+  start | try-restart) echo "systemctl $*" >>/calls; [ ! -e /start-error ] ;;
   show) echo 7 ;;
   *) echo "systemctl $*" >>/calls ;;
 esac
 "#;
 const JOURNALCTL: &str = "#!/bin/sh\ncase $* in *_ID=7) cat /start-error ;; esac\n";
-const STATUS_CHECK: &str = "kactor status --wait --timeout 1";
+/// While the file `/no-quorum` exists, every command times out.
+const TIMEOUT: &str = "#!/bin/sh\n[ ! -e /no-quorum ] || exit 124\nshift\nexec \"$@\"\n";
 
-fn write_script(path: &Path, text: &str) {
+pub(super) fn write_script(path: &Path, text: &str) {
     let source = tempfile::NamedTempFile::new().unwrap();
     fs::write(source.path(), text).unwrap();
     install_executable(source.path(), path);
@@ -55,10 +55,17 @@ fn build(dir: &Path) -> (PathBuf, PathBuf) {
     (artifact(&release, ".deb"), artifact(&release, ".tar.gz"))
 }
 
+/// The command that packages `binary` into `dir/package`.
+pub(super) fn build_command(binary: &Path, dir: &Path) -> Command {
+    let build = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/packaging/build");
+    let mut command = Command::new(build);
+    command.arg("--program").arg(binary).env("CARGO_TARGET_DIR", dir);
+    command
+}
+
 /// Packages `binary` and returns the directory of the release.
 pub(super) fn build_release(binary: &Path, dir: &Path) -> PathBuf {
-    let build = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/packaging/build");
-    run(Command::new(build).arg("--program").arg(binary).env("CARGO_TARGET_DIR", dir));
+    run(build_command(binary, dir).arg("--no-advisories"));
     dir.join("package")
 }
 
@@ -92,6 +99,7 @@ impl FakeRoot {
         }
         write_script(&root.path("bin/systemctl"), SYSTEMCTL);
         write_script(&root.path("bin/journalctl"), JOURNALCTL);
+        write_script(&root.path("bin/timeout"), TIMEOUT);
         root
     }
 
@@ -124,13 +132,13 @@ fn package_installs_upgrades_and_removes_but_keeps_data() {
     let (package, _) = build(temp.path());
     let package = package.to_str().unwrap();
     let root = FakeRoot::new(temp.path().join("root"));
-    let start_calls = ["systemctl enable --quiet --now kactor.service", STATUS_CHECK];
+    let start_calls = ["systemctl enable --quiet kactor.service", "systemctl start kactor.service"];
     assert_eq!(root.dpkg(&["-i", package]), start_calls);
     assert!(root.path("usr/lib/systemd/system/kactor.service").exists());
 
     let flags = "KACTOR_UP_FLAGS=\"--runtime docker\"\n";
     fs::write(root.path("etc/default/kactor"), flags).unwrap();
-    assert_eq!(root.dpkg(&["-i", package]), ["systemctl try-restart kactor.service", STATUS_CHECK]);
+    assert_eq!(root.dpkg(&["-i", package]), ["systemctl try-restart kactor.service"]);
 
     fs::create_dir_all(root.path("var/lib/kactor")).unwrap();
     fs::write(root.path("var/lib/kactor/kactor.lock"), "").unwrap();
@@ -170,6 +178,9 @@ fn install_reports_why_kactor_failed_to_start() {
     fs::write(root.path("start-error"), "kactor: no cgroups here\n").unwrap();
     let stderr = root.dpkg_stderr(&["-i", &package]);
     assert!(stderr.contains("kactor: no cgroups here\nkactor does not start"), "{stderr}");
+    fs::write(root.path("no-quorum"), "").unwrap();
+    let stderr = root.dpkg_stderr(&["-i", &package]);
+    assert!(stderr.contains("kactor is still starting"), "{stderr}");
     // After the user fixes the flags, systemd must not refuse the start because of the earlier failures.
     let unit = fs::read_to_string(root.path("usr/lib/systemd/system/kactor.service")).unwrap();
     assert!(unit.contains("\nStartLimitIntervalSec=0\n"), "{unit}");

@@ -1,4 +1,4 @@
-//! The checksums, the install script and the OCI image of a release, built from a fake binary.
+//! The checksums, the install script, the SBOM and the OCI image of a release, built from a fake binary.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::is_root;
-use super::packages::{artifact, build_release};
+use super::packages::{artifact, build_command, build_release, write_script};
 
 fn build(dir: &Path) -> PathBuf {
     fake_kactor::compile(&dir.join("program"), 1, "");
@@ -17,7 +17,7 @@ fn build(dir: &Path) -> PathBuf {
 }
 
 #[track_caller]
-fn run_ok(command: &mut Command) -> String {
+pub(super) fn run_ok(command: &mut Command) -> String {
     let result = process::run(command, "");
     assert!(result.is_ok(), "{command:?}: {}", result.combined());
     result.stdout
@@ -29,8 +29,8 @@ fn install_script_installs_only_a_verified_tarball() {
     let release = build(temp.path());
     let checked =
         run_ok(Command::new("sha256sum").args(["-c", "SHA256SUMS"]).current_dir(&release));
-    // The binary, the package, the tarball, the image and the script.
-    assert_eq!(checked.matches(": OK").count(), 5, "{checked}");
+    // The binary, the package, the tarball, the image, the SBOM and the script.
+    assert_eq!(checked.matches(": OK").count(), 6, "{checked}");
 
     let root = temp.path().join("a root");
     let install = |args: &[&str]| {
@@ -62,6 +62,70 @@ fn install_script_installs_only_a_verified_tarball() {
     assert_eq!(run_ok(Command::new(root.join("usr/bin/kactor")).arg("version")), "kactor 9.9.9\n");
     assert!(root.join("usr/lib/systemd/system/kactor.service").exists());
     assert_eq!(fs::read_dir(root.join("usr/bin")).unwrap().count(), 1, "no temporary file remains");
+}
+
+#[test]
+fn install_script_remembers_its_prefix_and_uninstalls() {
+    let temp = tempfile::tempdir().unwrap();
+    let (release, root) = (build(temp.path()), temp.path().join("root"));
+    let install = |args: &[&str]| {
+        let mut command = Command::new("sh");
+        command.arg(release.join("install.sh")).arg("--root").arg(&root).args(args);
+        process::run(&mut command, "")
+    };
+    for prefix in ["/", "opt", "/a b", "/a%n"] {
+        assert_eq!(install(&["--prefix", prefix]).code, 2, "{prefix}");
+    }
+    for args in [&["--prefix", "/opt/kactor/"][..], &[]] {
+        let result = install(args);
+        assert!(result.stdout.contains("/root/opt/kactor/bin/kactor"), "{result:?}");
+    }
+    assert!(!root.join("usr").exists());
+    let unit_path = root.join("etc/systemd/system/kactor.service");
+    let unit = fs::read_to_string(&unit_path).unwrap();
+    assert!(unit.contains(" /opt/kactor/bin/kactor up ") && !unit.contains("/usr/bin"), "{unit}");
+    assert!(install(&["--prefix", "/srv"]).stderr.contains("is installed in /opt/kactor"));
+
+    assert!(install(&["--uninstall"]).is_ok());
+    assert_eq!(run_ok(Command::new("find").arg(&root).args(["-type", "f"])), "");
+    fs::write(&unit_path, "mine").unwrap();
+    assert!(install(&["--prefix", "/srv"]).stderr.contains("was not written by this script"));
+}
+
+#[test]
+fn advisory_stops_a_release_and_an_unreachable_database_is_reported() {
+    let temp = tempfile::tempdir().unwrap();
+    let program = temp.path().join("program");
+    fake_kactor::compile(&program, 1, "");
+    let path = format!("{}:{}", temp.path().display(), std::env::var("PATH").unwrap());
+    for (cargo_deny, is_built, message) in [
+        ("[ $1 = fetch ]", false, "the check of security advisories failed"),
+        ("false", true, "NOT checked: the RustSec database cannot be reached"),
+    ] {
+        write_script(&temp.path().join("cargo-deny"), &format!("#!/bin/sh\n{cargo_deny}\n"));
+        let result = process::run(build_command(&program, temp.path()).env("PATH", &path), "");
+        assert!(result.is_ok() == is_built && result.stderr.contains(message), "{result:?}");
+        assert_eq!(temp.path().join("package").exists(), is_built);
+    }
+}
+
+#[test]
+fn sbom_lists_the_linked_crates_and_no_others() {
+    let temp = tempfile::tempdir().unwrap();
+    let text = fs::read(artifact(&build(temp.path()), ".cdx.json")).unwrap();
+    let sbom: Value = serde_json::from_slice(&text).unwrap();
+    let application = &sbom["metadata"]["component"];
+    let sha256 = format!("{:x}", Sha256::digest(fs::read(temp.path().join("program")).unwrap()));
+    assert_eq!(application["hashes"][0]["content"], sha256);
+    let components = sbom["components"].as_array().unwrap();
+    let find = |name: &str| components.iter().find(|it| it["name"] == name);
+    assert!(find("ring").unwrap()["purl"].as_str().unwrap().starts_with("pkg:cargo/ring@"));
+    assert!(find("kactor-host").is_some() && find("kube").is_none());
+    for node in sbom["dependencies"].as_array().unwrap() {
+        for reference in node["dependsOn"].as_array().unwrap() {
+            assert!(components.iter().any(|it| it["bom-ref"] == *reference), "{reference}");
+        }
+    }
 }
 
 #[test]

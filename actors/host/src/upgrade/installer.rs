@@ -235,7 +235,8 @@ impl Installer {
         let directory = paths.directory().display();
         let unwritable = || {
             format!(
-                "failed to write to {directory}; make it writable, or upgrade this host manually"
+                "failed to write to {directory}; make it writable, move kactor with `install.sh --prefix`, or \
+                 upgrade this host manually"
             )
         };
         remove_if_exists(&paths.staged).with_context(unwritable)?;

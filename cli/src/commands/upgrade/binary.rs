@@ -1,4 +1,4 @@
-//! Reads the new binaries and verifies their checksums.
+//! Reads the new binaries and verifies their checksums and signatures.
 
 use std::io::Read;
 use std::path::Path;
@@ -9,18 +9,25 @@ use kactor_host::text_file;
 use kactor_host::upgrade::executable;
 use kactor_protocol::upgrade::BINARY_BYTES_MAX;
 
-const CHECKSUMS_FILE: &str = "SHA256SUMS";
+use super::signature::{CHECKSUMS_FILE, ReleaseKey, ReleaseVersion};
 
 /// A new binary. It is held in memory, so that the bytes that are sent are those that were verified.
 pub(super) struct NewBinary {
     pub content: Bytes,
     pub sha256: String,
     pub architecture: &'static str,
+    /// The version in the binary's signed name, if a signature was required.
+    pub signed_version: Option<ReleaseVersion>,
 }
 
 impl NewBinary {
-    /// `expected` holds the acceptable checksums; if it is empty, they come from the checksum file.
-    pub fn read(path: &Path, expected: &[String]) -> anyhow::Result<Self> {
+    /// `expected` holds the acceptable checksums; if it is empty, they come from the checksum file. With a `key`,
+    /// they come from the checksum file, which it must have signed.
+    pub fn read(
+        path: &Path,
+        expected: &[String],
+        key: Option<&ReleaseKey>,
+    ) -> anyhow::Result<Self> {
         let (name, mut content) = (path.display(), Vec::new());
         std::fs::File::open(path)
             .and_then(|it| it.take(BINARY_BYTES_MAX + 1).read_to_end(&mut content))
@@ -30,6 +37,11 @@ impl NewBinary {
             anyhow!("cannot use {name}: {it}; pass the kactor binary, not a package or an archive")
         })?;
         let sha256 = executable::sha256(&content[..])?;
+        if let Some(key) = key {
+            let version = key.verify(path, &sha256, architecture);
+            let signed_version = Some(version.with_context(|| format!("cannot verify {name}"))?);
+            return Ok(Self { content: content.into(), sha256, architecture, signed_version });
+        }
         let (is_expected, source) = match expected {
             [] => {
                 let checksums = path.with_file_name(CHECKSUMS_FILE);
@@ -44,7 +56,7 @@ impl NewBinary {
             is_expected,
             "checksum mismatch: {name} has the SHA-256 {sha256}, which is not in {source}; get the file again"
         );
-        Ok(Self { content: content.into(), sha256, architecture })
+        Ok(Self { content: content.into(), sha256, architecture, signed_version: None })
     }
 }
 
