@@ -127,6 +127,7 @@ impl AgentDependencies {
             metrics: self.pod_metrics.clone(),
             driver: self.driver.clone(),
             control_plane: self.control_plane.clone(),
+            references: self.reference_fetcher(),
             pull_records: self.pull_records.clone(),
             node_credentials: self.node_credentials.clone(),
         }

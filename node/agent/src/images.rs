@@ -8,10 +8,13 @@ use kactor_images::node_credentials::NodeCredentials;
 use kactor_interfaces::{ControlPlaneClient, PodMetrics};
 use kactor_runtime::env::Env;
 
+use crate::reference_fetcher::ReferenceFetcher;
+
 pub(crate) mod access;
 pub(crate) mod ensure;
 pub mod image_gc;
 pub(crate) mod image_volumes;
+mod service_account;
 
 /// The dependencies for pulling and mounting images.
 pub(crate) struct ImageContext {
@@ -19,6 +22,7 @@ pub(crate) struct ImageContext {
     pub metrics: Arc<PodMetrics>,
     pub driver: Arc<dyn Driver>,
     pub control_plane: Arc<dyn ControlPlaneClient>,
+    pub references: ReferenceFetcher,
     pub pull_records: Arc<PullRecords>,
     pub node_credentials: Option<Arc<dyn NodeCredentials>>,
 }

@@ -140,6 +140,15 @@ mod tests {
         assert_eq!(merge_limits(&limits, &before), expected);
         assert_eq!(merge_limits(&CgroupLimits::default(), &before), before);
     }
+
+    #[test]
+    fn memory_controls_round_trip() {
+        const GOLDEN: &str = r#"{"cpu_shares":null,"cpu_quota_us":null,"cpu_period_us":null,"memory_limit_bytes":null,"pids_max":null,"oom_score_adj":null,"memory_controls":{"request_bytes":1,"min_bytes":2,"low_bytes":3,"high_bytes":4,"swap_max_bytes":5}}"#;
+        let limits: CgroupLimits = serde_json::from_str(GOLDEN).unwrap();
+        assert_eq!(limits.swap_max_bytes(), 5);
+        assert_eq!(serde_json::to_string(&limits).unwrap(), GOLDEN);
+    }
+
     #[test]
     fn version_1_format_round_trips() {
         const GOLDEN: &str = r#"{"cpu_shares":512,"cpu_quota_us":null,"cpu_period_us":null,"memory_limit_bytes":64,"pids_max":7,"oom_score_adj":null}"#;

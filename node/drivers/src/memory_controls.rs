@@ -67,12 +67,4 @@ mod tests {
             assert_eq!(actual, expected);
         }
     }
-
-    #[test]
-    fn version_1_format_round_trips() {
-        const GOLDEN: &str =
-            r#"{"request_bytes":1,"min_bytes":2,"low_bytes":3,"high_bytes":4,"swap_max_bytes":5}"#;
-        assert_eq!(serde_json::to_string(&CONTROLS).unwrap(), GOLDEN);
-        assert_eq!(serde_json::from_str::<MemoryControls>(GOLDEN).unwrap(), CONTROLS);
-    }
 }

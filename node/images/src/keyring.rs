@@ -14,6 +14,7 @@ use kactor_json::{Value, json};
 use kactor_protocol::ErrorChain;
 use serde::Deserialize;
 
+use crate::node_credentials::{CredentialLookup, PullServiceAccount};
 use crate::pull_records::PullCredentials;
 use crate::reference::ImageReference;
 
@@ -185,15 +186,20 @@ impl PullKeyring {
     }
 }
 
-/// Returns a pod's pull attempts, followed by attempts with the node's credentials. An image that is pulled with the
-/// node's credentials is available to all pods. An anonymous attempt comes last, so that an expired login of the node
-/// does not block public images.
+/// Returns a pod's pull attempts, followed by attempts with the credentials of its ServiceAccount and then of the node.
+/// An image that is pulled with the node's credentials is available to all pods. An anonymous attempt comes last, so
+/// that an expired login of the node does not block public images.
 pub fn with_node_credentials(
     pod_attempts: Vec<PullAttempt>,
-    node_credentials: Vec<RegistryAuth>,
+    lookup: &CredentialLookup,
+    account: Option<&PullServiceAccount>,
 ) -> Vec<PullAttempt> {
+    let account_attempts = lookup.account_credentials.iter().filter_map(|auth| {
+        Some(PullAttempt { auth: auth.clone(), credentials: Some(account?.pull_credentials()) })
+    });
     let node_attempts =
-        node_credentials.into_iter().map(|auth| PullAttempt { auth, credentials: None });
+        lookup.credentials.iter().map(|auth| PullAttempt { auth: auth.clone(), credentials: None });
+    let node_attempts = account_attempts.chain(node_attempts);
     match pod_attempts.iter().all(|it| it.credentials.is_none()) {
         true => node_attempts.chain(pod_attempts).collect(),
         false => pod_attempts.into_iter().chain(node_attempts).collect(),

@@ -34,7 +34,7 @@ const CREDENTIALS_MAX: usize = 100;
 /// Maximum number of interrupted pulls to remember.
 const INTERRUPTED_MAX: usize = 1000;
 
-/// Identifies the credentials of a pull secret.
+/// Identifies the credentials of a pull secret, or a ServiceAccount (`PullServiceAccount::pull_credentials`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PullCredentials {
     pub namespace: String,

@@ -10,15 +10,18 @@ use anyhow::{Context, anyhow, bail, ensure};
 use kactor_api::parse_go_duration;
 use kactor_drivers::RegistryAuth;
 use kactor_images::keyring::image_matches;
-use kactor_images::{ImageReference, PullKeyring};
+use kactor_images::node_credentials::{PullServiceAccount, TokenRequirement};
+use kactor_images::{Digest, ImageReference, PullKeyring};
 use kactor_json::{Value, json};
 use kactor_runtime::env::{Env, ProcessSpec};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 
+use self::token_attributes::{AccountInput, TokenAttributes, TokenAttributesEntry};
 use super::parse_yaml;
 use crate::text_file;
 use crate::yaml_source::YamlSource;
+
+mod token_attributes;
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// The kubelet's timeout.
@@ -45,7 +48,7 @@ struct ProviderEntry {
     api_version: String,
     args: Option<Vec<String>>,
     env: Option<Vec<EnvVariable>>,
-    token_attributes: Option<IgnoredAny>,
+    token_attributes: Option<TokenAttributesEntry>,
 }
 
 #[derive(Deserialize)]
@@ -74,15 +77,17 @@ enum CacheKeyType {
     Global,
 }
 
-type CacheKey = (CacheKeyType, String);
+/// The images that a response is valid for, and its `AccountInput::cache_scope`.
+type CacheKey = (CacheKeyType, String, Option<Digest>);
 
 impl CacheKeyType {
-    fn key(self, image: &ImageReference) -> CacheKey {
-        match self {
-            Self::Image => (self, image.name()),
-            Self::Registry => (self, image.registry.clone()),
-            Self::Global => (self, String::new()),
-        }
+    fn key(self, image: &ImageReference, input: Option<&AccountInput<'_>>) -> CacheKey {
+        let images = match self {
+            Self::Image => image.name(),
+            Self::Registry => image.registry.clone(),
+            Self::Global => String::new(),
+        };
+        (self, images, input.map(|it| it.cache_scope.clone()))
     }
 }
 
@@ -91,6 +96,7 @@ pub(super) struct CredentialProvider {
     match_images: Vec<String>,
     default_cache_duration: Duration,
     api_version: String,
+    token_attributes: Option<TokenAttributes>,
     command: ProcessSpec,
     /// Each response with its expiry. The lock is held while the plugin runs, so that concurrent pulls share one run.
     cache: futures::lock::Mutex<BTreeMap<CacheKey, (Duration, PullKeyring)>>,
@@ -150,9 +156,10 @@ impl CredentialProvider {
             "apiVersion: must be credentialprovider.kubelet.k8s.io/v1"
         );
         ensure!(
-            entry.token_attributes.is_none(),
-            "tokenAttributes: not supported; configure the plugin with the node's credentials instead"
+            entry.token_attributes.is_none() || entry.api_version.ends_with("/v1"),
+            "tokenAttributes: requires apiVersion credentialprovider.kubelet.k8s.io/v1"
         );
+        let token_attributes = entry.token_attributes.map(TokenAttributes::new).transpose()?;
         let default_cache_duration = parse_go_duration(&entry.default_cache_duration)
             .context("defaultCacheDuration: must be a duration such as 12h")?;
         let program = std::path::absolute(bin_dir).context("name")?.join(&entry.name);
@@ -165,30 +172,56 @@ impl CredentialProvider {
             match_images: entry.match_images,
             default_cache_duration,
             api_version: entry.api_version,
+            token_attributes,
             command: ProcessSpec { program, args: entry.args.unwrap_or_default(), env, dir: None },
             cache: futures::lock::Mutex::default(),
         })
     }
 
-    /// Returns the credentials for an image, or none if the plugin is not responsible for it.
+    fn matches(&self, image: &ImageReference) -> bool {
+        self.match_images.iter().any(|it| image_matches(it, image))
+    }
+
+    pub fn token_requirement(&self, image: &ImageReference) -> Option<&TokenRequirement> {
+        self.token_attributes.as_ref().filter(|_| self.matches(image)).map(|it| &it.requirement)
+    }
+
+    /// Returns the credentials for an image, or none if the plugin is not responsible for it or for this account.
     pub async fn credentials(
         &self,
         env: &Env,
         image: &ImageReference,
+        account: Option<&PullServiceAccount>,
     ) -> anyhow::Result<Vec<RegistryAuth>> {
-        if !self.match_images.iter().any(|it| image_matches(it, image)) {
+        let attributes = self.token_attributes.as_ref();
+        let input = attributes.zip(account).and_then(|(it, account)| it.input(account));
+        let input = input.as_ref();
+        let needs_token =
+            attributes.is_some_and(|it| it.requires_service_account || account.is_some());
+        if !self.matches(image) || (needs_token && input.is_none()) {
             return Ok(Vec::new());
         }
         let mut cache = self.cache.lock().await;
         let now = env.monotonic();
         cache.retain(|_, (expiry, _)| *expiry > now);
         let key_types = [CacheKeyType::Image, CacheKeyType::Registry, CacheKeyType::Global];
-        if let Some((_, keyring)) = key_types.iter().find_map(|it| cache.get(&it.key(image))) {
+        if let Some((_, keyring)) = key_types.iter().find_map(|it| cache.get(&it.key(image, input)))
+        {
             return Ok(keyring.credentials(image));
         }
-        let response = self.run(env, image).await;
+        let response = self.run(env, image, input).await;
         let response =
             response.with_context(|| format!("credential provider {} failed", self.name))?;
+        // Otherwise the cache would give one pod's token to other pods, and keep it after it has expired.
+        if let Some(input) = input.filter(|it| !it.is_cached_by_token) {
+            let mut entries = response.auth.as_object().into_iter().flatten();
+            ensure!(
+                !entries.any(|(_, it)| it["password"].as_str() == Some(input.token)),
+                "credential provider {} returned the ServiceAccount token as the password, which requires \
+                 cacheType: Token",
+                self.name
+            );
+        }
         let keyring =
             PullKeyring::from_docker_config(&json!({ "auths": response.auth }).to_string());
         ensure!(
@@ -203,19 +236,30 @@ impl CredentialProvider {
         };
         if cache.len() < CACHE_ENTRIES_MAX {
             cache.insert(
-                response.cache_key_type.key(image),
+                response.cache_key_type.key(image, input),
                 (now.saturating_add(duration), keyring),
             );
         }
         Ok(credentials)
     }
 
-    async fn run(&self, env: &Env, image: &ImageReference) -> anyhow::Result<ProviderResponse> {
-        let request = json!({
+    async fn run(
+        &self,
+        env: &Env,
+        image: &ImageReference,
+        account: Option<&AccountInput<'_>>,
+    ) -> anyhow::Result<ProviderResponse> {
+        let mut request = json!({
             "apiVersion": self.api_version,
             "kind": "CredentialProviderRequest",
             "image": image.name(),
         });
+        if let Some(it) = account {
+            request["serviceAccountToken"] = json!(it.token);
+            if !it.annotations.is_empty() {
+                request["serviceAccountAnnotations"] = json!(it.annotations);
+            }
+        }
         let input = format!("{request}\n").into_bytes();
         let output = tokio::select! {
             biased;
@@ -223,11 +267,11 @@ impl CredentialProvider {
             () = env.sleep(PLUGIN_TIMEOUT) => bail!("timed out after {} s", PLUGIN_TIMEOUT.as_secs()),
         };
         if output.code != Some(0) {
-            let stderr: String = String::from_utf8_lossy(&output.stderr)
-                .trim()
-                .chars()
-                .take(STDERR_CHARS_MAX)
-                .collect();
+            let mut stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            if let Some(it) = account {
+                stderr = stderr.replace(it.token, "[token]");
+            }
+            let stderr: String = stderr.trim().chars().take(STDERR_CHARS_MAX).collect();
             tracing::warn!(provider = self.name, stderr, "credential provider plugin failed");
             let status = output.code.map_or("a signal".to_owned(), |it| format!("exit code {it}"));
             bail!("the plugin ended with {status}; the node's log has its output");
@@ -279,7 +323,6 @@ providers:
             ("['*.example']", "[]", "line 5: providers[0].matchImages"),
             ("matchImages", "matchImage", "line 5"),
             ("kind: CredentialProviderConfig", "kind: Config", "kind CredentialProviderConfig"),
-            ("12h", "12h\n  tokenAttributes: {requireServiceAccount: true}", "not supported"),
         ] {
             let error =
                 read_config(dir.path(), &CONFIG.replace(from, to)).err().unwrap_or_default();
@@ -311,7 +354,7 @@ providers:
             let config = format!("{CONFIG}  args: {args}\n  env: {variables}\n");
             let provider = read_config(dir.path(), &config).unwrap().remove(0);
             let n_credentials = images.map(|image| {
-                block_on(provider.credentials(&env, &image.parse().unwrap())).unwrap().len()
+                block_on(provider.credentials(&env, &image.parse().unwrap(), None)).unwrap().len()
             });
             assert_eq!(n_credentials, [1, 1, 1, 0, 0], "{key_type}");
             let requests = std::fs::read_to_string(requests).unwrap();
@@ -319,6 +362,85 @@ providers:
             assert!(
                 requests.contains(r#""image":"a.example/x","kind":"CredentialProviderRequest""#)
             );
+        }
+    }
+
+    const ATTRIBUTES: &str = "  tokenAttributes:
+    serviceAccountTokenAudience: registry
+    cacheType: ServiceAccount
+    requireServiceAccount: true
+    requiredServiceAccountAnnotationKeys: [role]
+";
+
+    #[test]
+    fn rejects_invalid_token_attributes() {
+        let dir = tempfile::tempdir().unwrap();
+        for (from, to, expected) in [
+            ("Audience: registry", "Audience: ''", "must not be empty"),
+            ("    cacheType: ServiceAccount\n", "", "cacheType"),
+            ("Account: true", "Account: false", "cannot be false"),
+            ("[role]", "[role, role]", "listed twice"),
+            ("[role]", "['a b']", "invalid annotation key"),
+            (
+                "credentialprovider.kubelet.k8s.io/v1",
+                "credentialprovider.kubelet.k8s.io/v1beta1",
+                "requires apiVersion",
+            ),
+        ] {
+            let config = format!("{CONFIG}{ATTRIBUTES}").replace(from, to);
+            let error = read_config(dir.path(), &config).err().unwrap_or_default();
+            assert!(error.contains(expected), "{to}: {error}");
+        }
+    }
+
+    #[test]
+    fn caches_responses_by_service_account_or_token() {
+        let account = |uid: &str, (key, value): (&str, &str), token: &str| PullServiceAccount {
+            uid: uid.to_owned(),
+            annotations: [
+                (key.to_owned(), value.to_owned()),
+                ("unlisted".to_owned(), String::new()),
+            ]
+            .into(),
+            tokens: [("registry".to_owned(), token.to_owned())].into(),
+            ..PullServiceAccount::default()
+        };
+        let accounts = [
+            Some(account("1", ("role", "a"), "t1")),
+            Some(account("1", ("role", "a"), "t2")),
+            Some(account("1", ("role", "b"), "t2")),
+            Some(account("2", ("role", "a"), "t3")),
+            Some(account("3", ("other", "a"), "t4")),
+            None,
+        ];
+        let (env, image) = (Env::host(), "a.example/x".parse::<ImageReference>().unwrap());
+        for (cache_type, password, expected, expected_runs) in [
+            ("ServiceAccount", "p", "1 1 1 1 0 0", 3),
+            ("Token", "t1", "1 1 1 1 0 0", 4),
+            ("ServiceAccount", "t1", "error 1 1 1 0 0", 4),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let requests = dir.path().join("requests");
+            let response = json!({
+                "apiVersion": "credentialprovider.kubelet.k8s.io/v1",
+                "kind": "CredentialProviderResponse",
+                "cacheKeyType": "Global",
+                "auth": { "a.example": { "username": "u", "password": password } },
+            });
+            let args = json!(["-c", "cat >>\"$0\"; echo \"$1\"", requests, response.to_string()]);
+            let attributes =
+                ATTRIBUTES.replace("Type: ServiceAccount", &format!("Type: {cache_type}"));
+            let config = format!("{CONFIG}{attributes}  args: {args}\n");
+            let provider = read_config(dir.path(), &config).unwrap().remove(0);
+            let results = accounts.each_ref().map(|it| {
+                let found = block_on(provider.credentials(&env, &image, it.as_ref()));
+                found.map_or("error".to_owned(), |it| it.len().to_string())
+            });
+            assert_eq!(results.join(" "), expected, "{cache_type}");
+            let requests = std::fs::read_to_string(requests).unwrap();
+            assert_eq!(requests.lines().count(), expected_runs, "{cache_type}: {requests}");
+            let sent = r#""serviceAccountAnnotations":{"role":"a"},"serviceAccountToken":"t1""#;
+            assert!(requests.contains(sent), "{requests}");
         }
     }
 
@@ -331,7 +453,8 @@ providers:
         ] {
             let config = format!("{CONFIG}  args: {}\n", json!(["-c", script]));
             let provider = read_config(dir.path(), &config).unwrap().remove(0);
-            let result = block_on(provider.credentials(&env, &"a.example/x".parse().unwrap()));
+            let result =
+                block_on(provider.credentials(&env, &"a.example/x".parse().unwrap(), None));
             let error = format!("{:#}", result.unwrap_err());
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use futures::future::BoxFuture;
-use kactor_images::node_credentials::{CredentialLookup, NodeCredentials};
+use kactor_images::node_credentials::{
+    CredentialLookup, NodeCredentials, PullServiceAccount, TokenRequirement,
+};
 use kactor_images::registry::hosts::RegistryHosts;
 use kactor_images::{ImageReference, PullKeyring};
 use kactor_runtime::env::Env;
@@ -58,12 +60,24 @@ impl HostCredentials {
 }
 
 impl NodeCredentials for HostCredentials {
-    fn find<'a>(&'a self, image: &'a ImageReference) -> BoxFuture<'a, CredentialLookup> {
+    fn token_requirements(&self, image: &ImageReference) -> Vec<&TokenRequirement> {
+        self.providers.iter().filter_map(|it| it.token_requirement(image)).collect()
+    }
+
+    fn find<'a>(
+        &'a self,
+        image: &'a ImageReference,
+        account: Option<&'a PullServiceAccount>,
+    ) -> BoxFuture<'a, CredentialLookup> {
         Box::pin(async move {
             let mut lookup = CredentialLookup::default();
             self.add_docker_config(image, &mut lookup);
             for provider in &self.providers {
-                match provider.credentials(&self.env, image).await {
+                let account = account.filter(|_| provider.token_requirement(image).is_some());
+                match provider.credentials(&self.env, image, account).await {
+                    Ok(credentials) if account.is_some() => {
+                        lookup.account_credentials.extend(credentials);
+                    }
                     Ok(credentials) => lookup.credentials.extend(credentials),
                     Err(error) => lookup.errors.push(format!("{error:#}")),
                 }

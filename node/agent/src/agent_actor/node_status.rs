@@ -24,6 +24,11 @@ fn status_patch(status: &Value, previous: &Value) -> Value {
     {
         addresses.push(json!({ "$patch": "replace" }));
     }
+    // The host may have had swap space before this start.
+    if previous.is_null() && status["nodeInfo"].is_object() && status["nodeInfo"]["swap"].is_null()
+    {
+        patch["status"]["nodeInfo"]["swap"] = Value::Null;
+    }
     patch
 }
 

@@ -8,9 +8,8 @@ use std::collections::BTreeSet;
 use kactor_drivers::Image;
 use kactor_drivers::error::{DriverError, PullRetry};
 use kactor_images::keyring::with_node_credentials;
-use kactor_images::node_credentials::CredentialLookup;
 use kactor_images::pull_records::{ImageAccess, PullCredentials, PullIntent};
-use kactor_images::{ImageError, ImageReference, PullKeyring, PullRecords};
+use kactor_images::{ImageError, PullKeyring, PullRecords};
 use kactor_interfaces::RuntimeOperation;
 use kactor_pod::event::warning;
 use kactor_pod::spec::Pod;
@@ -18,7 +17,7 @@ use kactor_protocol::ErrorChain;
 
 use crate::action::ActionEventSender;
 use crate::api::get_namespaced;
-use crate::images::ImageContext;
+use crate::images::{ImageContext, service_account};
 
 /// Calls `work` with the records of which credentials pulled each image. Uses the blocking executor if they are stored
 /// on disk. Returns `None` if kactor is stopping.
@@ -51,8 +50,11 @@ pub(crate) async fn may_use_image(
         return false;
     }
     let (keyring, _) = load_keyring(ctx, pod).await;
-    let pod_credentials: Vec<PullCredentials> =
+    let mut pod_credentials: Vec<PullCredentials> =
         keyring.find(reference).into_iter().filter_map(|it| it.credentials).collect();
+    if access.as_ref().is_some_and(|it| it.granted_by(&pod_credentials).is_none()) {
+        pod_credentials.extend(service_account::pull_credentials(ctx, pod, reference).await);
+    }
     let Some(used_credentials) = access.as_ref().and_then(|it| it.granted_by(&pod_credentials))
     else {
         return false;
@@ -92,7 +94,7 @@ pub(crate) struct ImagePullError {
     pub is_unreachable: bool,
 }
 
-/// Tries each matching credential from the pod's pull secrets in turn, and then the node's.
+/// Tries each matching credential from the pod's pull secrets in turn, then its ServiceAccount's, then the node's.
 pub(crate) async fn pull(
     ctx: &ImageContext,
     pod: &Pod,
@@ -107,14 +109,11 @@ pub(crate) async fn pull(
         );
         events.push(warning("FailedToRetrieveImagePullSecret", message));
     }
-    let lookup = match (&ctx.node_credentials, image.parse::<ImageReference>()) {
-        (Some(credentials), Ok(reference)) => credentials.find(&reference).await,
-        _ => CredentialLookup::default(),
-    };
+    let (lookup, account) = service_account::find_credentials(ctx, pod, image).await;
     let intent = record_pull_intent(ctx, image).await?;
     let mut failures: Vec<String> = Vec::new();
     let mut is_unreachable = true;
-    for candidate in with_node_credentials(keyring.find(image), lookup.credentials) {
+    for candidate in with_node_credentials(keyring.find(image), &lookup, account.as_ref()) {
         let pull = ctx.driver.pull_image(image, &candidate.auth);
         let pulled = ctx.metrics.runtime.measure(&ctx.env, RuntimeOperation::PullImage, pull).await;
         let error = match pulled {

@@ -205,8 +205,6 @@ pub fn status(
     });
     if machine_info.swap_bytes > 0 {
         status["nodeInfo"]["swap"] = json!({ "capacity": machine_info.swap_bytes });
-    } else if !previous["nodeInfo"]["swap"].is_null() {
-        status["nodeInfo"]["swap"] = Value::Null;
     }
     if let Some(features) = node_state.features {
         status["runtimeHandlers"] = runtime_handlers(features);
@@ -407,7 +405,7 @@ mod tests {
         let before = status(&swapping, &node_state, &Value::Null, Timestamp(0));
         assert_eq!(before["nodeInfo"]["swap"], json!({ "capacity": 4096 }));
         let after = status(&machine_info(), &node_state, &before, Timestamp(0));
-        assert_eq!(after["nodeInfo"].get("swap"), Some(&Value::Null));
+        assert_eq!(after["nodeInfo"].get("swap"), None);
     }
 
     fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {

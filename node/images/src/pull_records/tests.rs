@@ -187,3 +187,30 @@ fn image_whose_record_was_not_saved_is_private_under_every_name() {
     assert!(!records.access(&image("sha256:1"), &by_digest).is_public, "the tag has moved");
     assert!(reopened.access(&image("sha256:2"), "r.io/app:2").is_public, "a preloaded image");
 }
+
+#[test]
+fn image_pulled_by_service_account_is_usable_only_by_that_account() {
+    use crate::node_credentials::PullServiceAccount;
+
+    const GOLDEN: &str = r#"{"namespace":"a","name":"serviceaccount:puller","uid":"1","hash":"sha256:79ab1178b9a4cc1bec33385424c5db1cbfc6b88fc5413e55c84b5673f7f94403"}"#;
+    let account = |namespace: &str, name: &str, uid: &str| {
+        let (namespace, name, uid) = (namespace.to_owned(), name.to_owned(), uid.to_owned());
+        PullServiceAccount { namespace, name, uid, ..PullServiceAccount::default() }
+            .pull_credentials()
+    };
+    let owner = account("a", "puller", "1");
+    assert_eq!(manifest::parse::<PullCredentials>("golden", GOLDEN.as_bytes()).unwrap(), owner);
+    let records = PullRecords::default();
+    records.allow("sha256:1", "r.io/app:1", Some(&owner)).unwrap();
+    let access = records.access(&image("sha256:1"), "r.io/app:1");
+    for (credentials, is_granted) in [
+        (owner, true),
+        (account("a", "puller", "2"), false),
+        (account("a", "other", "1"), false),
+        (account("b", "puller", "1"), false),
+        (secret_credentials("a/puller", "p"), false),
+    ] {
+        let granted = access.granted_by(std::slice::from_ref(&credentials));
+        assert_eq!(granted.is_some(), is_granted, "{credentials:?}");
+    }
+}
