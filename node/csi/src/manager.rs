@@ -48,6 +48,12 @@ pub enum CsiError {
     DriverNotRegistered(String),
     #[error("the volume has already been unpublished from the pod")]
     Unpublished,
+    /// It does not name the other pod or its label, which may belong to another tenant.
+    #[error(
+        "the volume is already mounted for another pod with a different SELinux label; give the pods the same \
+         seLinuxOptions and seLinuxChangePolicy"
+    )]
+    SelinuxConflict,
     #[error(transparent)]
     Call(#[from] GrpcCallError),
     #[error("failed to {operation}: {source}")]
@@ -81,6 +87,8 @@ pub struct CsiMountRequest {
     pub publish_secrets: BTreeMap<String, String>,
     /// The pod's fsGroup.
     pub fs_group: Option<u32>,
+    /// The label for the `context` mount option.
+    pub selinux_label: Option<String>,
     /// Whether this is a republish, which fails if the volume has been unpublished meanwhile.
     pub is_republish: bool,
 }
@@ -303,6 +311,8 @@ impl CsiManager {
             return Err(CsiError::Unpublished);
         }
         let driver = self.driver(&mount.driver)?;
+        let selinux_label = self.resolve_selinux_label(mount).await?;
+        let mount = &CsiMountRequest { selinux_label, ..mount.clone() };
         let staging = match driver.info.capabilities.stage_unstage && !mount.is_ephemeral {
             true => Some(self.stage(&driver, &id, mount).await?),
             false => None,
@@ -316,7 +326,11 @@ impl CsiManager {
         })
         .await?;
         let pod = mount.pod_uid.as_str();
-        let is_first = self.update_state(|it| it.begin_publishing(&id, &target, pod)).await?;
+        let begin = |it: &mut CsiState| {
+            it.set_selinux_label(&id, mount.selinux_label.as_deref());
+            it.begin_publishing(&id, &target, pod)
+        };
+        let is_first = self.update_state(begin).await?;
         let request = NodePublishVolumeRequest {
             volume_id: mount.handle.clone(),
             publish_context: mount.publish_context.clone(),
@@ -345,6 +359,26 @@ impl CsiManager {
         Ok(PublishedVolume { target_path: target, has_fs_group })
     }
 
+    /// Returns the label to mount with. A pod that already has the volume keeps its label, even if the driver's
+    /// settings have changed. An unused volume with another label is unstaged. Requires the volume's lock.
+    async fn resolve_selinux_label(
+        &self,
+        mount: &CsiMountRequest,
+    ) -> Result<Option<String>, CsiError> {
+        let name = volume_id(mount).name();
+        let record = self.checkpoint.inspect(|it| it.get(&name).cloned());
+        if let Some(record) = record.filter(|it| it.selinux_label != mount.selinux_label) {
+            if record.published.contains_key(&self.target_path(mount)) {
+                return Ok(record.selinux_label);
+            }
+            if !record.published.is_empty() {
+                return Err(CsiError::SelinuxConflict);
+            }
+            self.unstage(&name).await?;
+        }
+        Ok(mount.selinux_label.clone())
+    }
+
     async fn stage(
         &self,
         driver: &CsiDriver,
@@ -363,7 +397,11 @@ impl CsiManager {
             dir.parent().zip(data).map_or(Ok(()), |(parent, it)| write_volume_data(parent, &it))
         })
         .await?;
-        let is_first = self.update_state(|it| it.begin_staging(id, &staging_path)).await?;
+        let begin = |it: &mut CsiState| {
+            it.set_selinux_label(id, mount.selinux_label.as_deref());
+            it.begin_staging(id, &staging_path)
+        };
+        let is_first = self.update_state(begin).await?;
         let request = NodeStageVolumeRequest {
             volume_id: mount.handle.clone(),
             publish_context: mount.publish_context.clone(),
@@ -529,9 +567,10 @@ fn has_no_effect(error: &GrpcCallError, is_first: bool) -> bool {
 
 fn capability(mount: &CsiMountRequest, capabilities: NodeCapabilities) -> VolumeCapability {
     let group = mount.fs_group.filter(|_| capabilities.volume_mount_group);
+    let context = mount.selinux_label.as_ref().map(|it| format!("context=\"{it}\""));
     let mounted = MountVolume {
         fs_type: mount.fs_type.clone(),
-        mount_flags: mount.options.clone(),
+        mount_flags: mount.options.iter().cloned().chain(context).collect(),
         volume_mount_group: group.map(|it| it.to_string()).unwrap_or_default(),
     };
     VolumeCapability {

@@ -26,6 +26,9 @@ pub(crate) struct VolumeRecord {
     pub staged: Option<StagingRecord>,
     /// By target path.
     pub published: BTreeMap<PathBuf, PublishRecord>,
+    /// The label in the `context` mount option, which all mounts of a volume must share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selinux_label: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +89,13 @@ impl CsiState {
             handle: id.handle.clone(),
             staged: None,
             published: BTreeMap::new(),
+            selinux_label: None,
         })
+    }
+
+    /// Call this together with `begin_staging` or `begin_publishing`, which keep the record alive.
+    pub fn set_selinux_label(&mut self, id: &CsiVolumeId, label: Option<&str>) {
+        self.record_entry(id).selinux_label = label.map(str::to_owned);
     }
 
     /// Records that the volume is about to be staged. Returns whether this is the first attempt.
@@ -261,5 +270,9 @@ mod tests {
         assert_eq!(String::from_utf8(versioned::serialize(&state).unwrap()).unwrap(), GOLDEN);
         let read: CsiState = versioned::parse(Path::new("csi.json"), GOLDEN.as_bytes()).unwrap();
         assert_eq!(read, state);
+
+        state.set_selinux_label(&id, Some("u:r:t:s0"));
+        let labeled = GOLDEN.replace("false}}", r#"false}},"selinux_label":"u:r:t:s0""#);
+        assert_eq!(String::from_utf8(versioned::serialize(&state).unwrap()).unwrap(), labeled);
     }
 }

@@ -14,12 +14,14 @@ use serde::de::IgnoredAny;
 
 mod claims;
 mod restart_rules;
+mod selinux;
 mod tolerations;
 mod volume_device;
 mod volume_list;
 
 pub use self::claims::{ContainerResourceClaim, ExtendedResourceClaim, PodResourceClaim};
 pub use self::restart_rules::{ExitCodeOperator, ExitCodes, RestartAction, RestartRule};
+pub use self::selinux::{SeLinuxChangePolicy, SeLinuxOptions};
 pub use self::volume_device::VolumeDevice;
 pub use self::volume_list::VolumeList;
 
@@ -249,9 +251,7 @@ pub struct PodSecurityContext {
     pub se_linux_options: Option<SeLinuxOptions>,
     pub sysctls: Vec<Sysctl>,
     pub supplemental_groups_policy: SupplementalGroupsPolicy,
-    /// Specifies how volumes are relabeled. Ignored: kactor only uses `seLinuxOptions`.
-    #[serde(rename = "seLinuxChangePolicy")]
-    _se_linux_change: IgnoredField,
+    pub se_linux_change_policy: SeLinuxChangePolicy,
     /// Only for Windows nodes, but allowed so that a manifest can serve both systems.
     #[serde(rename = "windowsOptions")]
     _windows: IgnoredField,
@@ -278,17 +278,6 @@ pub enum AppArmorKind {
     Unconfined,
     RuntimeDefault,
     Localhost,
-}
-
-/// The parts of an SELinux label: `type` decides what a process may access, and `level` isolates pods from each other.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct SeLinuxOptions {
-    pub user: String,
-    pub role: String,
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub level: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

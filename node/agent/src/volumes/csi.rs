@@ -4,6 +4,7 @@
 //! `requiresRepublish` and volumes that were expanded. Upstream: pkg/volume/csi, whose messages are reused.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,9 +19,9 @@ use kactor_volumes::iscsi::{self, Lun};
 use kactor_volumes::volume_spec::{Volume, VolumeSource};
 
 use crate::api::{ApiCallError, core_target, get_namespaced, get_object};
-use crate::volumes::VolumeContext;
 use crate::volumes::error::{PodVolumeError, UnusableVolumeError};
 use crate::volumes::pvc::is_read_only_pvc;
+use crate::volumes::{VolumeContext, selinux};
 
 /// How long one attempt waits for a volume to be attached, and the poll interval.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -99,6 +100,7 @@ struct CsiDriverSettings {
     pod_info_on_mount: bool,
     requires_republish: bool,
     has_tokens_in_secrets: bool,
+    supports_selinux_mount: bool,
     fs_group_policy: String,
     modes: Vec<String>,
     tokens: Vec<TokenSpec>,
@@ -118,6 +120,7 @@ impl CsiDriverSettings {
             pod_info_on_mount: spec["podInfoOnMount"] == true,
             requires_republish: spec["requiresRepublish"] == true,
             has_tokens_in_secrets: spec["serviceAccountTokenInSecrets"] == true,
+            supports_selinux_mount: spec["seLinuxMount"] == true,
             fs_group_policy: spec["fsGroupPolicy"].as_str().unwrap_or_default().to_owned(),
             modes: if modes.is_empty() { vec!["Persistent".to_owned()] } else { modes },
             tokens: tokens.collect(),
@@ -236,6 +239,12 @@ impl CsiMounter<'_> {
         mount: &mut CsiMountRequest,
     ) -> Result<(), PodVolumeError> {
         if let Some(persistent) = &self.csi.persistent {
+            if settings.supports_selinux_mount && !persistent.is_block && !mount.is_republish {
+                let read = async { selinux::container_file_label(Path::new("/")) };
+                if let Some(file_label) = self.ctx.env.blocking(read).await.flatten() {
+                    mount.selinux_label = selinux::mount_label(self.pod, self.volume, &file_label)?;
+                }
+            }
             if settings.attach_required {
                 if self.phase == MountPhase::Initial {
                     self.csi_manager.mark_in_use(mount);

@@ -1,5 +1,7 @@
 //! The error for a volume that cannot be set up, expanded or reclaimed.
 
+use std::collections::BTreeSet;
+
 use kactor_csi::CsiError;
 use kactor_pki::pod_key::PodKeyError;
 use kactor_volumes::content::ContentError;
@@ -61,6 +63,10 @@ pub(crate) enum UnusableVolumeError {
     SecretNotFound { namespace: String, name: String },
     #[error("volume mode \"{mode}\" not supported by driver {driver} (only supports {modes:?})")]
     LifecycleMode { mode: String, driver: String, modes: Vec<String> },
+    #[error("the volume is used with more than one SELinux label: {labels:?}")]
+    SeveralSelinuxLabels { labels: BTreeSet<String> },
+    #[error("seLinuxOptions form the invalid SELinux label {label:?}")]
+    InvalidSelinuxLabel { label: String },
     /// `message` is the VolumeAttachment's `attachError`.
     #[error("{message}")]
     AttachFailed { message: String },

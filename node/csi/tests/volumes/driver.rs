@@ -48,6 +48,8 @@ pub struct FakeState {
     pub supports_mount_group: bool,
     /// The `volume_mount_group` of each stage and publish call.
     pub mount_groups: Vec<String>,
+    /// The mount options of all stage and publish calls.
+    pub mount_flags: Vec<String>,
 }
 
 type CallStatus = (GrpcCode, String);
@@ -57,13 +59,14 @@ fn reject<T>(reason: &str) -> Result<T, CallStatus> {
 }
 
 impl FakeState {
-    fn record_mount_group(&mut self, capability: Option<&VolumeCapability>) {
+    fn record_capability(&mut self, capability: Option<&VolumeCapability>) {
         let mount = capability.and_then(|it| it.mount.as_ref());
         self.mount_groups.extend(mount.map(|it| it.volume_mount_group.clone()));
+        self.mount_flags.extend(mount.into_iter().flat_map(|it| it.mount_flags.clone()));
     }
 
     fn stage(&mut self, it: NodeStageVolumeRequest) -> Result<Empty, CallStatus> {
-        self.record_mount_group(it.volume_capability.as_ref());
+        self.record_capability(it.volume_capability.as_ref());
         if !Path::new(&it.staging_target_path).is_dir() {
             return reject("the staging directory does not exist");
         }
@@ -77,7 +80,7 @@ impl FakeState {
     }
 
     fn publish(&mut self, it: NodePublishVolumeRequest) -> Result<Empty, CallStatus> {
-        self.record_mount_group(it.volume_capability.as_ref());
+        self.record_capability(it.volume_capability.as_ref());
         let target = PathBuf::from(&it.target_path);
         // A volume without a staging path is an ephemeral one.
         let staged = self.staged.get(&it.volume_id);

@@ -348,3 +348,27 @@ fn stages_again_after_an_unstage_that_was_not_recorded() {
         });
     }
 }
+
+#[test]
+fn volume_has_one_selinux_label_at_a_time() {
+    run(|env, root| async move {
+        let (driver, manager) = with_driver(&env, &root).await;
+        let labeled = |pod: &str, label: &str| CsiMountRequest {
+            selinux_label: Some(label.to_owned()),
+            ..mount(pod)
+        };
+        manager.publish(&labeled("a", "s0:c1,c2")).await.unwrap();
+        manager.publish(&labeled("b", "s0:c1,c2")).await.unwrap();
+        manager.publish(&CsiMountRequest { is_republish: true, ..mount("b") }).await.unwrap();
+        assert_eq!(std::mem::take(&mut driver.state().mount_flags), [r#"context="s0:c1,c2""#; 4]);
+        for request in [labeled("c", "s1"), mount("c")] {
+            let error = manager.publish(&request).await.unwrap_err();
+            assert!(matches!(error, CsiError::SelinuxConflict), "{error}");
+        }
+        for pod in ["a", "b"] {
+            manager.unpublish(pod).await.unwrap();
+        }
+        manager.publish(&labeled("c", "s1")).await.unwrap();
+        assert_eq!(driver.state().mount_flags, [r#"context="s1""#; 2]);
+    });
+}

@@ -36,8 +36,7 @@ pub(super) fn validate_pod(spec: &Value, path: &FieldPath) -> Vec<FieldError> {
     for (field, supported) in [
         ("fsGroupChangePolicy", &["Always", "OnRootMismatch"][..]),
         ("supplementalGroupsPolicy", &["Merge", "Strict"]),
-        // `MountOption` requires the SELinuxMount feature gate, which is disabled.
-        ("seLinuxChangePolicy", &["Recursive"]),
+        ("seLinuxChangePolicy", &["MountOption", "Recursive"]),
     ] {
         errors.extend(FieldError::check_enum(context, field, &context_path, supported));
     }
