@@ -15,6 +15,7 @@ use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 use serde_json::Value;
 
+use self::side_tables::SideTables;
 use crate::api_services::ApiService;
 use crate::autoscalers::HorizontalPodAutoscaler;
 use crate::certificate_requests::CertificateRequest;
@@ -22,11 +23,9 @@ use crate::controller_revisions::ControllerRevision;
 use crate::cron_jobs::CronJob;
 use crate::daemon_sets::DaemonSet;
 use crate::definitions::{self, Definition};
-use crate::device_taint_rules::DeviceTaintRule;
 use crate::devices::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice};
 use crate::flow_schemas::FlowSchema;
 use crate::jobs::Job;
-use crate::json;
 use crate::kinds;
 use crate::meta::{Meta, OwnerRef};
 use crate::namespaces::{ConfigMap, Lease, Namespace};
@@ -43,21 +42,21 @@ use crate::services::{EndpointSlice, Endpoints, Service};
 use crate::stateful_sets::StatefulSet;
 use crate::storage_classes::StorageClass;
 use crate::storage_drivers::{CsiNode, StorageCapacity, StorageDriver, VolumeAttachment};
-use crate::storage_migrations::StorageVersionMigration;
 use crate::table::Table;
-use crate::trust_bundles::TrustBundle;
 use crate::workloads::ReplicationController;
 use crate::workloads::{Deployment, ReplicaSet};
 
-/// Declares the projections (the cached fields of a kind): table name, type, group and resource. Only metadata is
-/// cached for all other kinds.
+mod side_tables;
+
+/// Declares the released projections (the cached fields of a kind): table name, type, group and resource. The list
+/// cannot grow, because scheduler plugins match `Object`; later kinds are in `side_tables`.
 macro_rules! projections {
     ($($table:ident: $kind:ident = $group:literal / $resource:literal,)*) => {
         /// The projection of one object.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub enum Object {
             $($kind(Arc<$kind>),)*
-            /// Any other kind, such as Secret or ServiceAccount, of which only the metadata is cached.
+            /// Any other kind, such as Secret or ServiceAccount, with only its metadata.
             Other(Arc<Meta>),
         }
 
@@ -89,8 +88,7 @@ macro_rules! projections {
             graph: Arc<ObjectGraph>,
             pod_changes: Arc<PodChangeLog>,
             node_zones_revision: Revision,
-            /// Not part of the PVC projection, whose fields the scheduler plugin API fixes.
-            claim_conditions: Arc<BTreeMap<Key, Vec<Value>>>,
+            side_tables: SideTables,
             $($table: Arc<Table<$kind>>,)*
         }
 
@@ -152,15 +150,12 @@ projections! {
     autoscalers: HorizontalPodAutoscaler = "autoscaling" / "horizontalpodautoscalers",
     api_services: ApiService = "apiregistration.k8s.io" / "apiservices",
     certificate_requests: CertificateRequest = "certificates.k8s.io" / "certificatesigningrequests",
-    trust_bundles: TrustBundle = "certificates.k8s.io" / "clustertrustbundles",
     resource_claims: ResourceClaim = "resource.k8s.io" / "resourceclaims",
     resource_claim_templates: ResourceClaimTemplate = "resource.k8s.io" / "resourceclaimtemplates",
     device_classes: DeviceClass = "resource.k8s.io" / "deviceclasses",
     resource_slices: ResourceSlice = "resource.k8s.io" / "resourceslices",
-    device_taint_rules: DeviceTaintRule = "resource.k8s.io" / "devicetaintrules",
     flow_schemas: FlowSchema = "flowcontrol.apiserver.k8s.io" / "flowschemas",
     service_cidrs: ServiceCidr = "networking.k8s.io" / "servicecidrs",
-    storage_migrations: StorageVersionMigration = "storagemigration.k8s.io" / "storageversionmigrations",
 }
 
 impl Object {
@@ -296,13 +291,6 @@ impl ClusterCache {
         current: Option<CurrentValue<'_>>,
     ) -> ObjectChange {
         self.advance(revision);
-        if key.resource() == "persistentvolumeclaims" && key.group().is_empty() {
-            let by_claim = Arc::make_mut(&mut self.claim_conditions);
-            match current.map(|it| json::list(it.body, "/status/conditions")) {
-                Some(conditions) => by_claim.insert(key.clone(), conditions.to_vec()),
-                None => by_claim.remove(key),
-            };
-        }
         let graph = Arc::make_mut(&mut self.graph);
         let (before, after) = match current {
             Some(it) => {
@@ -315,6 +303,7 @@ impl ClusterCache {
             }
             None => (graph.remove(key), None),
         };
+        self.side_tables.apply(key, after.as_ref().zip(current.map(|it| it.body)));
         match (&before, &after) {
             (_, Some(object)) => self.insert_typed(object),
             (Some(object), None) => self.remove_typed(object),
@@ -360,11 +349,6 @@ impl ClusterCache {
     /// The revision at which any node's zone label last changed.
     pub fn node_zones_revision(&self) -> Revision {
         self.node_zones_revision
-    }
-
-    /// The `status.conditions` of a PVC.
-    pub fn claim_conditions(&self, key: &Key) -> &[Value] {
-        self.claim_conditions.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// The metadata of an object of any kind.

@@ -9,6 +9,7 @@ use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct DeviceTaintRule {
     pub meta: Arc<Meta>,
     /// `spec.deviceSelector`; null selects no device, and an empty object selects all.
@@ -16,8 +17,6 @@ pub struct DeviceTaintRule {
     /// `spec.taint`, in the same form as the taints of a device in a ResourceSlice.
     pub taint: Value,
     pub conditions: Vec<Condition>,
-    /// `status.conditions` as stored, with each `observedGeneration`.
-    pub raw_conditions: Vec<Value>,
 }
 
 impl DeviceTaintRule {
@@ -28,7 +27,6 @@ impl DeviceTaintRule {
             selector: field("/spec/deviceSelector"),
             taint: field("/spec/taint"),
             conditions: Condition::parse_all(body, "/status/conditions"),
-            raw_conditions: json::list(body, "/status/conditions").to_vec(),
         }
     }
 

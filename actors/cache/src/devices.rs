@@ -175,8 +175,6 @@ pub struct ResourceSlice {
     pub selector: Value,
     /// Each device, with the nodes on which it is available.
     pub devices: Vec<(DeviceAvailability, Value)>,
-    /// `spec.sharedCounters`: the counter sets that the pool's devices consume from.
-    pub shared_counters: Vec<Value>,
 }
 
 impl ResourceSlice {
@@ -200,7 +198,6 @@ impl ResourceSlice {
             n_slices: json::int(spec, "/pool/resourceSliceCount").unwrap_or(1),
             selector: spec.get("nodeSelector").cloned().unwrap_or_default(),
             devices: json::list(spec, "/devices").iter().map(device).collect(),
-            shared_counters: json::list(spec, "/sharedCounters").to_vec(),
         }
     }
 }

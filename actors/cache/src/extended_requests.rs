@@ -8,6 +8,7 @@ use crate::quantity::Resources;
 
 /// One container's request for one extended resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ExtendedRequest {
     pub container: String,
     /// The container's position among the init containers followed by the regular ones.
@@ -20,8 +21,27 @@ pub struct ExtendedRequest {
     pub count: i64,
 }
 
-/// Returns the requests in container order. `total` is the pod's effective requests.
-pub(crate) fn parse(body: &Value, total: &Resources) -> Vec<ExtendedRequest> {
+/// A pod's extended resources, and the ResourceClaim that provides them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PodExtendedResources {
+    /// In container order.
+    pub requests: Vec<ExtendedRequest>,
+    /// `status.extendedResourceClaimStatus.resourceClaimName`
+    pub claim: Option<String>,
+}
+
+impl PodExtendedResources {
+    /// Returns `None` if the pod has neither requests nor a claim. `total` is its effective requests.
+    pub(crate) fn parse(body: &Value, total: &Resources) -> Option<Self> {
+        let requests = parse_requests(body, total);
+        let claim = json::opt_text(body, "/status/extendedResourceClaimStatus/resourceClaimName");
+        (!requests.is_empty() || claim.is_some())
+            .then(|| Self { requests, claim: claim.map(str::to_owned) })
+    }
+}
+
+fn parse_requests(body: &Value, total: &Resources) -> Vec<ExtendedRequest> {
     let mut parsed = Vec::new();
     if !total.iter().any(|it| it.0.contains('/')) {
         return parsed;

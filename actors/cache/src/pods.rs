@@ -72,8 +72,6 @@ pub struct Pod {
     pub container_requests: Vec<ContainerRequests>,
     #[doc(hidden)] // Read it with `pod_level_requests`.
     pub own_requests: Resources,
-    /// `status.extendedResourceClaimStatus`; boxed because few pods have it.
-    pub extended_resource_claim_status: Option<Box<Value>>,
 }
 
 impl Pod {
@@ -114,9 +112,6 @@ impl Pod {
             made_claims: json::list(body, "/status/resourceClaimStatuses").to_vec(),
             container_requests: ContainerRequests::of_spec(&converted["spec"]),
             own_requests: Resources::parse(json::find(body, "/spec/resources/requests")),
-            extended_resource_claim_status: json::find(body, "/status/extendedResourceClaimStatus")
-                .filter(|it| it.is_object())
-                .map(|it| Box::new(it.clone())),
         }
     }
 

@@ -7,7 +7,6 @@ use sha2::{Digest, Sha256};
 
 use crate::devices::{self, DeviceClaim};
 use crate::disks::{self, InlineDisk};
-use crate::extended_requests::{self, ExtendedRequest};
 use crate::json;
 use crate::meta::Labels;
 use crate::nodes::{Taint, image_fingerprint};
@@ -125,7 +124,6 @@ pub struct PodSpec {
     /// The pod's PVCs. They can differ between pods with the same `fingerprint`.
     pub claims: Vec<PodClaim>,
     pub device_claims: Vec<DeviceClaim>,
-    pub extended_requests: Vec<ExtendedRequest>,
     pub disks: Vec<InlineDisk>,
     /// Features that the node must list in `status.declaredFeatures`.
     pub features: Vec<&'static str>,
@@ -153,7 +151,6 @@ impl PodSpec {
             false => Vec::new(),
         };
         let is_host_network = json::is_true(body, "/spec/hostNetwork");
-        let requests: Resources = pod_resources::pod_requests(pod, ResourceSource::SpecAndStatus);
         Self {
             scheduler_name: json::opt_text(body, "/spec/schedulerName")
                 .unwrap_or("default-scheduler")
@@ -177,8 +174,7 @@ impl PodSpec {
                 .map(Toleration::parse)
                 .collect(),
             spread: spread_constraints(labels, body),
-            extended_requests: extended_requests::parse(body, &requests),
-            requests,
+            requests: pod_resources::pod_requests(pod, ResourceSource::SpecAndStatus),
             scored: pod_resources::pod_requests_with_defaults(
                 pod,
                 ResourceSource::SpecAndStatus,

@@ -10,6 +10,7 @@ use crate::meta::{Condition, Meta};
 use crate::table::Projected;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct StorageVersionMigration {
     pub meta: Arc<Meta>,
     pub group: String,

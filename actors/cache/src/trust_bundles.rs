@@ -9,6 +9,7 @@ use crate::meta::Meta;
 use crate::table::Projected;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TrustBundle {
     pub meta: Arc<Meta>,
     /// Empty if the bundle belongs to no signer.

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use kactor_cache::Object;
+use kactor_cache::ClusterCache;
 use kactor_json::{FieldMask, JsonCursor};
 use kactor_protocol::store::Key;
 use serde_json::Value;
@@ -58,7 +58,7 @@ static POD: LazyLock<FieldMask> = LazyLock::new(|| {
 pub(crate) fn parse(key: &Key, body: &[u8]) -> Option<Value> {
     let mask = match (key.group(), key.resource()) {
         ("", "pods") => &POD,
-        _ if Object::has_projection(key) => &WHOLE_OBJECT,
+        _ if ClusterCache::reads_body(key) => &WHOLE_OBJECT,
         _ => &METADATA_ONLY,
     };
     let mut selected = Vec::with_capacity(body.len());
@@ -69,16 +69,21 @@ pub(crate) fn parse(key: &Key, body: &[u8]) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use kactor_cache::fixture::key_of;
-    use kactor_cache::{Meta, Revision};
+    use kactor_cache::{CurrentValue, Revision, Uid};
     use serde_json::json;
 
     use super::*;
 
-    fn project(key: &Key, body: &Value) -> Object {
-        Object::parse(Arc::new(Meta::parse(key.clone(), "u".into(), Revision(1), body)), body)
+    /// Describes a cache that holds only this object, including its side tables.
+    fn project(key: &Key, body: &Value) -> String {
+        let (mut cache, uid) = (ClusterCache::default(), Uid::from("u"));
+        cache.apply(
+            Revision(1),
+            key,
+            Some(CurrentValue { uid: &uid, modified: Revision(1), body }),
+        );
+        format!("{cache:?}")
     }
 
     #[test]

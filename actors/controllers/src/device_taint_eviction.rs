@@ -43,9 +43,13 @@ impl Controller for DeviceTaintEviction {
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let (claims, mut keys) = (cache.resource_claims(), Vec::new());
+        if (change.key.group(), change.key.resource()) == watches::DEVICE_TAINT_RULES {
+            keys.push(change.key.clone());
+            keys.extend(pod_keys_for_rule_change(change, cache));
+        }
         for state in change.states() {
             match state {
-                Object::Pod(pod) if has_claims(pod) => {
+                Object::Pod(pod) if has_claims(pod, cache) => {
                     keys.push(pod.meta.key.clone());
                     for claim in claims.referring_to(pod.meta.namespace(), pod.meta.uid.as_str()) {
                         keys.extend(evicting_rule_keys(claim, cache));
@@ -60,13 +64,6 @@ impl Controller for DeviceTaintEviction {
                         it.allocation_results().iter().any(|it| taints::is_in_pool(it, slice))
                     });
                     keys.extend(in_pool.flat_map(|it| pod_keys(it, cache)));
-                }
-                Object::DeviceTaintRule(rule) => {
-                    keys.push(rule.meta.key.clone());
-                    if taints::is_no_execute(&rule.taint) {
-                        let selected = claims.iter().filter(|it| taints::selects_claim(rule, it));
-                        keys.extend(selected.flat_map(|it| pod_keys(it, cache)));
-                    }
                 }
                 _ => {}
             }
@@ -122,6 +119,21 @@ fn has_no_execute_taint(slice: &ResourceSlice) -> bool {
 
 fn pod_keys(claim: &ResourceClaim, cache: &ClusterCache) -> Vec<Key> {
     taints::reserving_pods(claim, cache).map(|it| it.meta.key.clone()).collect()
+}
+
+/// The pods that a changed rule evicts, or may have evicted before the change.
+fn pod_keys_for_rule_change(change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
+    let spec_version = |it: &Object| (it.meta().uid.clone(), it.meta().generation);
+    let old_spec = change.before.as_ref().map(spec_version);
+    // The cache has only the current spec, so an older one may have selected any device.
+    let is_spec_replaced =
+        old_spec.is_some() && old_spec != change.after.as_ref().map(spec_version);
+    let rule = cache.device_taint_rules().get(&change.key);
+    let evicting = rule.filter(|it| taints::is_no_execute(&it.taint));
+    let claims = cache.resource_claims().iter().filter(|claim| {
+        is_spec_replaced || evicting.is_some_and(|rule| taints::selects_claim(rule, claim))
+    });
+    claims.flat_map(|it| pod_keys(it, cache)).collect()
 }
 
 /// The `NoExecute` rules that select a device of the claim.
@@ -242,6 +254,27 @@ pod/p node=n .spec.resourceClaims=[{{"name":"g","resourceClaimName":"c"}}] <- su
             let plan =
                 testing::plan(&DeviceTaintEviction, &cluster(&rule, &tolerations), 110).to_string();
             assert_eq!(plan.lines().last().unwrap_or_default(), expected, "{rule}");
+        }
+    }
+
+    #[test]
+    fn rule_changes_requeue_the_pods_of_the_old_and_the_new_spec() {
+        let mut fixture = fixture::parse(&cluster("", ""));
+        for (line, is_requeued) in [
+            (Some(rule("2", "NoExecute")), false),
+            (Some(rule("2", "NoExecute")), false),
+            (Some(format!("{} generation=2", rule("1", "NoExecute"))), true),
+            (Some(format!("{} generation=3", rule("1", "None"))), true),
+            (None, true),
+            (Some(rule("1", "NoExecute")), true),
+        ] {
+            let change = match &line {
+                Some(line) => fixture.apply_line(line),
+                None => fixture.delete(&key_of("taintrule/r")),
+            };
+            let keys = testing::affected_keys(&DeviceTaintEviction, &change, fixture.cache());
+            assert!(keys.contains(&key_of("taintrule/r")), "{line:?}");
+            assert_eq!(keys.contains(&key_of("pod/p")), is_requeued, "{line:?}");
         }
     }
 

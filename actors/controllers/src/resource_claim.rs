@@ -33,7 +33,7 @@ impl Controller for ResourceClaimController {
         let mut keys = Vec::new();
         for state in change.states() {
             match state {
-                Object::Pod(pod) if has_claims(pod) => {
+                Object::Pod(pod) if has_claims(pod, cache) => {
                     keys.push(pod.meta.key.clone());
                     // The pod may no longer need its claims.
                     let (claims, uid) = (cache.resource_claims(), &pod.meta.uid);
@@ -76,8 +76,13 @@ impl Controller for ResourceClaimController {
 }
 
 /// Whether the pod uses claims, including the one that the scheduler creates for extended resources.
-pub(crate) fn has_claims(pod: &Pod) -> bool {
-    !pod.spec.device_claims.is_empty() || pod.extended_resource_claim_status.is_some()
+pub(crate) fn has_claims(pod: &Pod, cache: &ClusterCache) -> bool {
+    let (claims, namespace, uid) = (cache.resource_claims(), pod.meta.namespace(), &pod.meta.uid);
+    let is_named_by_claim = || {
+        let reserved = claims.referring_to(namespace, uid.as_str());
+        reserved.chain(claims.owned_by(namespace, uid)).next().is_some()
+    };
+    !pod.spec.device_claims.is_empty() || (!claims.is_empty() && is_named_by_claim())
 }
 
 /// Whether the pod is not running and never will.

@@ -30,14 +30,19 @@ impl Controller for ServingBundlePublisher {
         Watches::Only(&[watches::NAMESPACES, watches::CONFIG_MAPS, watches::TRUST_BUNDLES]);
     type KeyState = NoState;
 
-    fn affected_keys(&self, change: &ObjectChange, _: &ClusterCache) -> Vec<Key> {
+    fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let is_affected = match change.object() {
             Some(Object::Namespace(it)) => it.meta.name() == NAMESPACE,
             // Each step of a CA rotation changes this ConfigMap.
             Some(Object::ConfigMap(it)) => {
                 it.meta.namespace() == NAMESPACE && it.meta.name() == root_ca::NAME
             }
-            Some(Object::TrustBundle(it)) => it.signer == SIGNER,
+            // The signer of a deleted bundle is no longer known.
+            Some(Object::Other(it))
+                if (it.key.group(), it.key.resource()) == watches::TRUST_BUNDLES =>
+            {
+                cache.trust_bundles().get(&it.key).is_none_or(|it| it.signer == SIGNER)
+            }
             _ => false,
         };
         if is_affected { vec![namespace_key(NAMESPACE)] } else { Vec::new() }

@@ -54,14 +54,22 @@ impl Controller for StorageVersionMigrator {
     type KeyState = MigrationProgress;
 
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
-        let (group, resource) = match change.object() {
-            Some(Object::Definition(it)) => (&it.group, &it.names.plural),
+        let migrations = cache.storage_migrations();
+        let (group, resource) = match (change.object(), migrations.get(&change.key)) {
+            (Some(Object::Definition(it)), _) => (&it.group, &it.names.plural),
+            _ if (change.key.group(), change.key.resource()) != watches::STORAGE_MIGRATIONS => {
+                return Vec::new();
+            }
+            _ if change.before.is_none() => return vec![change.key.clone()],
             // The next migration may have waited for this one.
-            Some(Object::StorageVersionMigration(it)) if change.before.is_some() => {
+            (Some(changed), Some(it)) if changed.meta().uid == it.meta.uid => {
                 (&it.group, &it.resource)
             }
-            Some(Object::StorageVersionMigration(it)) => return vec![it.meta.key.clone()],
-            _ => return Vec::new(),
+            // The resource of a deleted migration is no longer known.
+            _ => {
+                let waiting = migrations.iter().filter(|it| !is_finished(it));
+                return waiting.map(|it| it.meta.key.clone()).collect();
+            }
         };
         unfinished(cache, group, resource).map(|it| it.meta.key.clone()).collect()
     }

@@ -202,6 +202,7 @@ impl Scheduler {
             let was_nominated = self.nodes.nominated.node_of(&change.key).is_some();
             let mut hint = self.queueing_hint_for(change);
             self.nodes.apply(change);
+            self.nodes.storage.devices.copy_side_tables(change, cache);
             if change.key.resource() == ALLOCATION_RESOURCE
                 && let Some((node, _)) = self.bind_queues.get_key_value(change.key.name())
             {

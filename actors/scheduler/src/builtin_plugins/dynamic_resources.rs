@@ -173,7 +173,7 @@ fn collect_claims<'a>(
 
 /// Whether a DeviceClass provides one of the pod's extended resources on some nodes.
 pub(crate) fn has_class_resources(pod: &PendingPod, nodes: &NodeInfoCache) -> bool {
-    let mut requests = pod.spec.extended_requests.iter();
+    let mut requests = nodes.storage.devices.extended_requests(&pod.key).iter();
     requests.any(|it| nodes.storage.devices.class_for_resource(&it.resource).is_some())
 }
 
@@ -375,7 +375,9 @@ impl Filter for ConfiguredPlugin {
 impl PreBind for ConfiguredPlugin {
     /// Runs PreBind: allocates the pod's ResourceClaims, reserves them for it, and waits for their binding conditions.
     fn before(&self, pod: &PendingPod, nodes: &NodeInfoCache, node: usize) -> PreBindStatus {
-        if pod.spec.device_claims.is_empty() && pod.spec.extended_requests.is_empty() {
+        if pod.spec.device_claims.is_empty()
+            && nodes.storage.devices.extended_requests(&pod.key).is_empty()
+        {
             return PreBindStatus::Ready;
         }
         let Ok(claims) = collect_claims(pod, nodes) else { return PreBindFailed };

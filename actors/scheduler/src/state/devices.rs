@@ -13,9 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_cache::devices::{DeviceAvailability, DeviceId, POD_CLAIM_NAME};
+use kactor_cache::extended_requests::{ExtendedRequest, PodExtendedResources};
 use kactor_cache::{
-    DeviceClass, DeviceTaintRule, Labels, Object, ObjectChange, ResourceClaim, ResourceSlice,
-    Table, Uid, json,
+    ClusterCache, DeviceClass, DeviceTaintRule, Labels, Object, ObjectChange, ResourceClaim,
+    ResourceSlice, Table, Uid, json, watches,
 };
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
@@ -34,9 +35,11 @@ pub struct DeviceCache {
     claims: Table<ResourceClaim>,
     classes: BTreeMap<Box<str>, Arc<DeviceClass>>,
     slices: BTreeMap<Box<str>, Arc<ResourceSlice>>,
-    taint_rules: BTreeMap<Box<str>, Arc<DeviceTaintRule>>,
-    /// For pending pods, the claim that `status.extendedResourceClaimStatus` names.
-    recorded_claims: BTreeMap<Key, String>,
+    /// The `spec.sharedCounters` of the slices that have any.
+    shared_counters: BTreeMap<Key, Arc<[Value]>>,
+    taint_rules: BTreeMap<Key, Arc<DeviceTaintRule>>,
+    /// For the pending pods that have extended resources.
+    extended_resources: BTreeMap<Key, Arc<PodExtendedResources>>,
     pub(crate) assumed: AssumedAllocations,
     /// The wall time of the current step, because plugins have no clock. `None` if the caller has none either.
     pub(crate) now: Option<Timestamp>,
@@ -111,17 +114,19 @@ impl SliceDevice<'_> {
     }
 }
 
+fn set_entry<V>(map: &mut BTreeMap<Key, V>, key: &Key, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key.clone(), value),
+        None => map.remove(key),
+    };
+}
+
 impl DeviceCache {
     pub fn is_relevant(change: &ObjectChange) -> bool {
         matches!(
             change.object(),
-            Some(
-                Object::ResourceClaim(_)
-                    | Object::DeviceClass(_)
-                    | Object::ResourceSlice(_)
-                    | Object::DeviceTaintRule(_)
-            )
-        )
+            Some(Object::ResourceClaim(_) | Object::DeviceClass(_) | Object::ResourceSlice(_))
+        ) || (change.key.group(), change.key.resource()) == watches::DEVICE_TAINT_RULES
     }
 
     pub fn apply(&mut self, change: &ObjectChange) {
@@ -135,10 +140,6 @@ impl DeviceCache {
             }
             (_, Some(Object::DeviceClass(it))) => drop(self.classes.insert(name, it.clone())),
             (_, Some(Object::ResourceSlice(it))) => drop(self.slices.insert(name, it.clone())),
-            (_, Some(Object::DeviceTaintRule(it))) => {
-                drop(self.taint_rules.insert(name, it.clone()))
-            }
-            (Some(Object::DeviceTaintRule(_)), None) => drop(self.taint_rules.remove(&name)),
             (Some(Object::ResourceClaim(_)), None) => {
                 self.claims.remove(&change.key);
                 self.assumed.remove(&change.key);
@@ -149,20 +150,39 @@ impl DeviceCache {
         }
     }
 
-    /// Tracks the `status.extendedResourceClaimStatus` of pending pods.
-    pub(crate) fn apply_pod_change(&mut self, change: &ObjectChange) {
-        let pod = change.after.as_ref().and_then(Object::as_pod).filter(|it| it.node.is_none());
-        if let Some(status) = pod.and_then(|it| it.extended_resource_claim_status.as_deref()) {
-            let name = json::text(status, "/resourceClaimName").to_owned();
-            self.recorded_claims.insert(change.key.clone(), name);
-        } else {
-            self.recorded_claims.remove(&change.key);
+    /// Copies what the change does not carry from the cache, which may be newer. Call it after `apply`.
+    pub(crate) fn copy_side_tables(&mut self, change: &ObjectChange, cache: &ClusterCache) {
+        let key = &change.key;
+        match (key.group(), key.resource()) {
+            watches::PODS => {
+                let pod = change.after.as_ref().and_then(Object::as_pod);
+                let pending = pod.filter(|it| it.node.is_none());
+                let resources = pending.and_then(|_| cache.extended_resources(key));
+                set_entry(&mut self.extended_resources, key, resources.cloned());
+            }
+            watches::RESOURCE_SLICES => {
+                // A slice and its counters must come from the same revision.
+                match cache.resource_slices().get(key) {
+                    Some(slice) => self.slices.insert(key.name().into(), slice.clone()),
+                    None => self.slices.remove(key.name()),
+                };
+                set_entry(&mut self.shared_counters, key, cache.shared_counters(key).cloned());
+            }
+            watches::DEVICE_TAINT_RULES => {
+                set_entry(&mut self.taint_rules, key, cache.device_taint_rules().get(key).cloned());
+            }
+            _ => {}
         }
+    }
+
+    /// What each container of a pending pod requests of extended resources.
+    pub(crate) fn extended_requests(&self, pod: &Key) -> &[ExtendedRequest] {
+        self.extended_resources.get(pod).map(|it| it.requests.as_slice()).unwrap_or_default()
     }
 
     /// The name of the claim for extended resources in a pending pod's status.
     pub(crate) fn recorded_claim(&self, pod: &Key) -> Option<&str> {
-        self.recorded_claims.get(pod).map(String::as_str)
+        self.extended_resources.get(pod)?.claim.as_deref()
     }
 
     /// The claims whose `status.reservedFor` lists the pod.
@@ -247,7 +267,7 @@ impl DeviceCache {
     pub fn inventory(&self) -> DeviceInventory<'_> {
         let mut inventory = DeviceInventory::default();
         for pool in pools::newest_generations(self.slices.values().map(|it| &**it)) {
-            match pools::validate(&pool) {
+            match pools::validate(&pool, &self.shared_counters) {
                 Ok(counters) => inventory.counters.extend(counters),
                 Err(problem) => {
                     inventory.unusable.extend(pool.iter().map(|it| (*it, problem)));

@@ -72,7 +72,7 @@ impl StorageCache {
         // PreBind also patches pods, and waits until this revision includes its patches.
         self.revision = self.revision.max(change.revision);
         if !Self::is_relevant(change) {
-            return self.devices.apply_pod_change(change);
+            return;
         }
         self.devices.apply(change);
         self.capacities.apply(change);

@@ -39,7 +39,7 @@ impl ExtendedClaim {
         node: usize,
     ) -> Result<Option<Self>, String> {
         let mut by_resource: BTreeMap<(&str, &str), Vec<&ExtendedRequest>> = BTreeMap::new();
-        for it in &pod.spec.extended_requests {
+        for it in nodes.storage.devices.extended_requests(&pod.key) {
             if let Some(class) = nodes.device_class_providing(&it.resource, node) {
                 by_resource.entry((it.resource.as_str(), class.meta.name())).or_default().push(it);
             }

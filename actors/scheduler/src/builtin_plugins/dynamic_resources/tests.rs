@@ -21,7 +21,9 @@ devices/net .spec={"driver":"net.y","allNodes":true,"pool":{"name":"n","generati
 fn build_node_cache(fixture: &ClusterFixture) -> NodeInfoCache {
     let mut nodes = NodeInfoCache::default();
     for object in fixture.cache().objects() {
-        nodes.apply(&ObjectChange::added(object.clone()));
+        let change = ObjectChange::added(object.clone());
+        nodes.apply(&change);
+        nodes.storage.devices.copy_side_tables(&change, fixture.cache());
     }
     nodes
 }

@@ -1,8 +1,9 @@
 //! Resource pools: which ResourceSlices are current, whether they are consistent, and their shared counters.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use kactor_cache::{ResourceSlice, json};
+use kactor_cache::{Key, ResourceSlice, json};
 use kactor_quantity::Quantity;
 use serde_json::Value;
 
@@ -37,13 +38,16 @@ pub(super) fn newest_generations<'a>(
 }
 
 /// Checks the slices of one pool, and returns the pool's counters.
-pub(super) fn validate<'a>(pool: &[&'a ResourceSlice]) -> Result<Counters<'a>, PoolProblem> {
+pub(super) fn validate<'a>(
+    pool: &[&'a ResourceSlice],
+    shared_counters: &'a BTreeMap<Key, Arc<[Value]>>,
+) -> Result<Counters<'a>, PoolProblem> {
     if pool.iter().any(|it| usize::try_from(it.n_slices) != Ok(pool.len())) {
         return Err(PoolProblem::Incomplete);
     }
     let (mut counters, mut set_names) = (Counters::new(), BTreeSet::new());
     for &slice in pool {
-        for set in &slice.shared_counters {
+        for set in shared_counters.get(&slice.meta.key).into_iter().flat_map(|it| it.iter()) {
             let name = json::text(set, "/name");
             if !set_names.insert(name) {
                 return Err(PoolProblem::Invalid);

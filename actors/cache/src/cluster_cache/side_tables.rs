@@ -1,0 +1,174 @@
+//! The cached fields and kinds that do not fit the released scheduler plugin API.
+//!
+//! Plugins build the released projections with literals and match `Object` exhaustively, so neither can grow. An
+//! `ObjectChange` therefore does not carry this data: look it up by the change's key. The cache may be newer than the
+//! change, and no longer has the state before it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kactor_protocol::store::Key;
+use serde_json::Value;
+
+use super::{ClusterCache, Object};
+use crate::device_taint_rules::DeviceTaintRule;
+use crate::extended_requests::PodExtendedResources;
+use crate::meta::Meta;
+use crate::storage_migrations::StorageVersionMigration;
+use crate::table::{Projected, Table};
+use crate::trust_bundles::TrustBundle;
+use crate::{json, watches};
+
+/// One field of a released projection, for the objects in which it is set.
+type FieldTable<V> = Arc<BTreeMap<Key, V>>;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct SideTables {
+    claim_conditions: FieldTable<Arc<[Value]>>,
+    extended_resources: FieldTable<Arc<PodExtendedResources>>,
+    shared_counters: FieldTable<Arc<[Value]>>,
+    device_taint_rules: Arc<Table<DeviceTaintRule>>,
+    storage_migrations: Arc<Table<StorageVersionMigration>>,
+    trust_bundles: Arc<Table<TrustBundle>>,
+}
+
+impl SideTables {
+    /// `current` is the object's projection and its body, or `None` for a deletion.
+    pub(super) fn apply(&mut self, key: &Key, current: Option<(&Object, &Value)>) {
+        match (key.group(), key.resource()) {
+            watches::PODS => {
+                let parsed = current.and_then(|(object, body)| {
+                    PodExtendedResources::parse(body, &object.as_pod()?.spec.requests)
+                });
+                set_field(&mut self.extended_resources, key, parsed.map(Arc::new));
+            }
+            watches::PVCS => {
+                let conditions =
+                    current.and_then(|it| shared(json::list(it.1, "/status/conditions")));
+                set_field(&mut self.claim_conditions, key, conditions);
+            }
+            watches::RESOURCE_SLICES => {
+                let counters =
+                    current.and_then(|it| shared(json::list(it.1, "/spec/sharedCounters")));
+                set_field(&mut self.shared_counters, key, counters);
+            }
+            watches::DEVICE_TAINT_RULES => {
+                set_object(&mut self.device_taint_rules, key, current, DeviceTaintRule::parse);
+            }
+            watches::STORAGE_MIGRATIONS => {
+                set_object(
+                    &mut self.storage_migrations,
+                    key,
+                    current,
+                    StorageVersionMigration::parse,
+                );
+            }
+            watches::TRUST_BUNDLES => {
+                set_object(&mut self.trust_bundles, key, current, TrustBundle::parse);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn shared(list: &[Value]) -> Option<Arc<[Value]>> {
+    (!list.is_empty()).then(|| Arc::from(list))
+}
+
+fn set_field<V: Clone>(table: &mut FieldTable<V>, key: &Key, value: Option<V>) {
+    if let Some(value) = value {
+        Arc::make_mut(table).insert(key.clone(), value);
+    } else if table.contains_key(key) {
+        Arc::make_mut(table).remove(key);
+    }
+}
+
+fn set_object<T: Projected + Clone>(
+    table: &mut Arc<Table<T>>,
+    key: &Key,
+    current: Option<(&Object, &Value)>,
+    parse: fn(Arc<Meta>, &Value) -> T,
+) {
+    let table = Arc::make_mut(table);
+    match current {
+        Some((object, body)) => table.insert(Arc::new(parse(object.meta().clone(), body))),
+        None => table.remove(key),
+    };
+}
+
+impl ClusterCache {
+    /// Whether `apply` reads more than the metadata of the object with this key.
+    pub fn reads_body(key: &Key) -> bool {
+        Object::has_projection(key)
+            || matches!(
+                (key.group(), key.resource()),
+                watches::DEVICE_TAINT_RULES | watches::STORAGE_MIGRATIONS | watches::TRUST_BUNDLES
+            )
+    }
+
+    /// The `status.conditions` of a PVC.
+    pub fn claim_conditions(&self, claim: &Key) -> &[Value] {
+        self.side_tables.claim_conditions.get(claim).map(|it| &**it).unwrap_or_default()
+    }
+
+    /// `None` if the pod has no extended resources.
+    pub fn extended_resources(&self, pod: &Key) -> Option<&Arc<PodExtendedResources>> {
+        self.side_tables.extended_resources.get(pod)
+    }
+
+    /// The `spec.sharedCounters` of a ResourceSlice: the counter sets that the pool's devices consume from.
+    pub fn shared_counters(&self, slice: &Key) -> Option<&Arc<[Value]>> {
+        self.side_tables.shared_counters.get(slice)
+    }
+
+    pub fn device_taint_rules(&self) -> &Table<DeviceTaintRule> {
+        &self.side_tables.device_taint_rules
+    }
+
+    pub fn storage_migrations(&self) -> &Table<StorageVersionMigration> {
+        &self.side_tables.storage_migrations
+    }
+
+    pub fn trust_bundles(&self) -> &Table<TrustBundle> {
+        &self.side_tables.trust_bundles
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{self, key_of};
+
+    fn n_entries(cache: &ClusterCache) -> usize {
+        let tables = &cache.side_tables;
+        tables.claim_conditions.len()
+            + tables.extended_resources.len()
+            + tables.shared_counters.len()
+            + tables.device_taint_rules.len()
+            + tables.trust_bundles.len()
+    }
+
+    #[test]
+    fn entries_exist_only_while_their_object_has_the_data() {
+        let gpu = r#"[{"name":"c","resources":{"requests":{"x.y/gpu":"1"}}}]"#;
+        let gpu = format!(".spec.containers={gpu}");
+        for (name, fields, n_without_fields) in [
+            ("pod/p", gpu.as_str(), 0),
+            ("pod/p", r#".status.extendedResourceClaimStatus={"resourceClaimName":"c"}"#, 0),
+            ("pvc/c", r#".status.conditions=[{"type":"Unused"}]"#, 0),
+            ("devices/s", r#".spec={"sharedCounters":[{"name":"set"}]}"#, 0),
+            ("taintrule/r", "", 1),
+            ("ctb/b", "", 1),
+        ] {
+            let line = format!("{name} {fields}");
+            let mut fixture = fixture::parse(&line);
+            assert_eq!(n_entries(fixture.cache()), 1, "{line}");
+            assert!(ClusterCache::reads_body(&key_of(name)), "{line}");
+            fixture.apply_line(name);
+            assert_eq!(n_entries(fixture.cache()), n_without_fields, "{line}");
+            fixture.apply_line(&line);
+            fixture.delete(&key_of(name));
+            assert_eq!(n_entries(fixture.cache()), 0, "{line}");
+        }
+    }
+}
