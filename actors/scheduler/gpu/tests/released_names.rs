@@ -4,6 +4,9 @@
 
 #![allow(deprecated, unused_imports)]
 
+#[path = "released_names/shapes.rs"]
+mod shapes;
+
 use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
