@@ -4,6 +4,7 @@
 //! Reference: Kubernetes apiserver pkg/admission/config.go.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
 
 use kactor_objects::FieldError;
@@ -72,7 +73,7 @@ pub struct AdmissionControlConfig {
     pub manifest_dirs: BTreeMap<ManifestPlugin, PathBuf>,
 }
 
-type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
 
 impl AdmissionControlConfig {
     /// `read` returns the text of the file that a plugin's `path` names.
@@ -116,7 +117,7 @@ fn parse_entry(
         return None;
     }
     let path = entry.path.child("path");
-    let document = read(&file).and_then(|text| {
+    let document = read(&file).map_err(|it| it.to_string()).and_then(|text| {
         config_file::reject_duplicate_keys(&text)
             .and_then(|()| config_file::parse(&text, API_VERSION, plugin.configuration_kind()))
             .map_err(|it| it.to_string())
@@ -170,7 +171,7 @@ mod tests {
             "hooks.yaml" => Ok(format!(
                 "apiVersion: {API_VERSION}\nkind: WebhookAdmissionConfiguration\nstaticManifestsDir: /b"
             )),
-            _ => Err("no such file".to_owned()),
+            _ => Err(io::Error::other("no such file")),
         };
         AdmissionControlConfig::parse(&text, &read).map_err(|it| it.to_string())
     }

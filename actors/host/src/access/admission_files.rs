@@ -149,11 +149,9 @@ impl ManifestDirectory {
 fn load(file: &Path) -> anyhow::Result<Vec<(ManifestDirectory, StaticManifests)>> {
     let text = text_file::read(file).map_err(|error| anyhow!("{FLAG}: {error}"))?;
     let base = file.parent().unwrap_or(file);
-    let config =
-        AdmissionControlConfig::parse(&text, &|path: &str| text_file::read(&base.join(path)))
-            .map_err(|error| {
-                anyhow!("{FLAG}: {}", YamlSource::new(file, &text).annotate(&error))
-            })?;
+    let read = |path: &str| text_file::read(&base.join(path)).map_err(std::io::Error::other);
+    let config = AdmissionControlConfig::parse(&text, &read)
+        .map_err(|error| anyhow!("{FLAG}: {}", YamlSource::new(file, &text).annotate(&error)))?;
     let open = |(plugin, path): (ManifestPlugin, PathBuf)| {
         ManifestDirectory::open(plugin, path)
             .map_err(|error| anyhow!("{FLAG}: {}: {error:#}", plugin.name()))
