@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kactor_cri::{CriConfig, CriDriver};
 use kactor_drivers::cgroups::Hierarchy;
 use kactor_drivers::suite::{self, BUSYBOX_IMAGE, DriverFixture, find_leftovers};
-use kactor_drivers::{CgroupLimits, Driver, ImageConfig, SandboxSpec, SandboxState};
+use kactor_drivers::{CgroupLimits, Driver, ImageConfig, SandboxSpec};
 use kactor_images::build::tarball_from_files;
 use kactor_images::busybox;
 use kactor_runtime::env::HostRuntime;
@@ -76,7 +76,7 @@ fn cri_driver_passes_driver_suite() {
                 skipped: unsupported_cases(),
             };
             let report = suite::run(&fixture).await;
-            assert_sandbox_is_lost_when_pause_container_dies(&driver).await;
+            suite::assert_sandbox_is_lost_when_pause_container_dies(&driver, kill).await;
             assert_running_pod_can_be_resized(&driver).await;
             driver.remove_image(BUSYBOX_IMAGE).await.unwrap();
             assert!(driver.image(BUSYBOX_IMAGE).await.unwrap().is_none());
@@ -92,23 +92,8 @@ fn cri_driver_passes_driver_suite() {
     assert!(remaining.is_empty(), "purge left {remaining:?}");
 }
 
-/// Checks that a sandbox becomes `Lost` when its pause container dies, and that it can then be removed and recreated
-/// under the same name, with a new network namespace.
-async fn assert_sandbox_is_lost_when_pause_container_dies(driver: &CriDriver) {
-    let spec = SandboxSpec::new("lost-1", "default", "lost");
-    let created = driver.create_sandbox(&spec).await.unwrap();
-    let netns = created.netns.expect("a pod without hostNetwork has a namespace");
-    let pid: i32 = netns.iter().nth(2).unwrap().to_str().unwrap().parse().unwrap();
+fn kill(pid: i32) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
-    let mut events = driver.events();
-    while driver.sandbox(&spec.id).await.unwrap().state == SandboxState::Ready {
-        events.next().await;
-    }
-    driver.remove_sandbox(&spec.id).await.unwrap();
-    let recreated = driver.create_sandbox(&spec).await.unwrap();
-    assert_eq!(recreated.state, SandboxState::Ready);
-    assert!(recreated.netns.expect("the new sandbox has a namespace").exists());
-    driver.remove_sandbox(&spec.id).await.unwrap();
 }
 
 async fn assert_running_pod_can_be_resized(driver: &CriDriver) {

@@ -21,7 +21,7 @@ use crate::driver::Driver;
 use crate::error::DriverError;
 use crate::hollow;
 use crate::spec::{ContainerId, ContainerSpec, SandboxSpec};
-use crate::status::{ContainerState, ContainerStatus};
+use crate::status::{ContainerState, ContainerStatus, SandboxState};
 
 mod isolation;
 mod lifecycle;
@@ -58,6 +58,25 @@ pub fn find_leftovers(text: &str) -> Vec<String> {
         }
     }
     leftovers
+}
+
+/// For runtimes with a pause container: checks that a sandbox becomes `Lost` when that container dies, and that it can
+/// then be removed and recreated under the same name, with a new network namespace. `kill` sends SIGKILL to a process.
+pub async fn assert_sandbox_is_lost_when_pause_container_dies(driver: &dyn Driver, kill: fn(i32)) {
+    let spec = SandboxSpec::new("lost-1", "default", "lost");
+    let created = driver.create_sandbox(&spec).await.expect("the sandbox is created");
+    let netns = created.netns.expect("a pod without hostNetwork has a namespace");
+    let pid = netns.iter().nth(2).and_then(|it| it.to_str()?.parse::<i32>().ok());
+    kill(pid.expect("the namespace is under /proc/PID"));
+    let mut events = driver.events();
+    while driver.sandbox(&spec.id).await.expect("the sandbox exists").state == SandboxState::Ready {
+        events.next().await;
+    }
+    driver.remove_sandbox(&spec.id).await.expect("a lost sandbox is removed");
+    let recreated = driver.create_sandbox(&spec).await.expect("the sandbox is created again");
+    assert_eq!(recreated.state, SandboxState::Ready);
+    assert!(recreated.netns.expect("the new sandbox has a namespace").exists());
+    driver.remove_sandbox(&spec.id).await.expect("the new sandbox is removed");
 }
 
 /// Creates a new driver on the same state.
