@@ -70,6 +70,20 @@ pub(crate) fn set(
     });
 }
 
+/// Like `set`, and records `generation` as the condition's `observedGeneration`.
+pub(crate) fn set_observed(
+    conditions: &mut Vec<Condition>,
+    kind: &str,
+    condition: (&str, &str, &str),
+    generation: i64,
+    now: Timestamp,
+) {
+    set(conditions, kind, condition, now);
+    for it in conditions.iter_mut().filter(|it| it.kind == kind) {
+        it.observed_generation = Some(generation);
+    }
+}
+
 /// The pod's conditions with this one set, including its `observedGeneration`.
 pub(crate) fn with_pod_condition(
     pod: &Pod,
@@ -78,10 +92,7 @@ pub(crate) fn with_pod_condition(
     now: Timestamp,
 ) -> Vec<Condition> {
     let mut conditions = pod.conditions.clone();
-    set(&mut conditions, kind, condition, now);
-    for it in conditions.iter_mut().filter(|it| it.kind == kind) {
-        it.observed_generation = Some(pod.meta.generation);
-    }
+    set_observed(&mut conditions, kind, condition, pod.meta.generation, now);
     conditions
 }
 

@@ -117,20 +117,13 @@ fn finalize(plan: &mut Plan, namespace: &Namespace) {
         );
         return;
     }
+    let mut metadata = owner::metadata_for_update(meta);
+    metadata["creationTimestamp"] = meta.created.to_string().into();
+    metadata["deletionTimestamp"] = json!(meta.deleting.map(|it| it.to_string()));
     let body = json!({
         "apiVersion": "v1",
         "kind": "Namespace",
-        "metadata": {
-            "name": meta.name(),
-            "uid": meta.uid.as_str(),
-            "resourceVersion": meta.revision.to_string(),
-            "labels": meta.labels,
-            "annotations": meta.annotations,
-            "finalizers": meta.finalizers,
-            "ownerReferences": meta.owners.iter().map(owner::to_value).collect::<Vec<_>>(),
-            "creationTimestamp": meta.created.to_string(),
-            "deletionTimestamp": meta.deleting.map(|it| it.to_string()),
-        },
+        "metadata": metadata,
         "spec": {"finalizers": remaining},
         "status": {"phase": "Terminating"},
     });

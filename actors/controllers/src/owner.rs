@@ -23,6 +23,19 @@ pub(crate) fn controller_ref(api_version: &str, kind: &str, owner: &Meta) -> Val
     })
 }
 
+/// The `metadata` of an update, which must repeat the fields that it leaves unchanged.
+pub(crate) fn metadata_for_update(meta: &Meta) -> Value {
+    json!({
+        "name": meta.name(),
+        "uid": meta.uid.as_str(),
+        "resourceVersion": meta.revision.to_string(),
+        "labels": meta.labels,
+        "annotations": meta.annotations,
+        "finalizers": meta.finalizers,
+        "ownerReferences": meta.owners.iter().map(to_value).collect::<Vec<_>>(),
+    })
+}
+
 pub(crate) fn to_value(owner: &OwnerRef) -> Value {
     let mut value = json!({
         "apiVersion": owner.api_version,

@@ -68,16 +68,7 @@ impl Controller for ServingBundlePublisher {
         };
         if current.content != json::fingerprint(pem.as_bytes()) {
             // The controller's role does not allow a patch.
-            let meta = &current.meta;
-            body["metadata"] = json!({
-                "name": meta.name(),
-                "uid": meta.uid.as_str(),
-                "resourceVersion": meta.revision.to_string(),
-                "labels": meta.labels,
-                "annotations": meta.annotations,
-                "finalizers": meta.finalizers,
-                "ownerReferences": meta.owners.iter().map(owner::to_value).collect::<Vec<_>>(),
-            });
+            body["metadata"] = owner::metadata_for_update(&current.meta);
             plan.add(key, PlanOperation::Update { subresource: "", body });
             return plan;
         }

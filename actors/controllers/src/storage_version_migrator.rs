@@ -306,10 +306,8 @@ impl MigrationSync<'_> {
     /// The CRD's status patch that sets `StorageMigrating`.
     fn crd_status(&self, crd: &Definition, condition: (&str, &str, &str)) -> Value {
         let mut all = crd.conditions.clone();
-        conditions::set(&mut all, STORAGE_MIGRATING, condition, self.ctx.now);
-        for it in all.iter_mut().filter(|it| it.kind == STORAGE_MIGRATING) {
-            it.observed_generation = Some(crd.meta.generation);
-        }
+        let (generation, now) = (crd.meta.generation, self.ctx.now);
+        conditions::set_observed(&mut all, STORAGE_MIGRATING, condition, generation, now);
         json!({"conditions": conditions::values(&all)})
     }
 }

@@ -10,7 +10,7 @@ use kactor_protocol::{Timestamp, Uid};
 use serde_json::json;
 
 use super::taints;
-use crate::conditions::{self, DISRUPTION_TARGET, WholeSeconds};
+use crate::conditions::{self, DISRUPTION_TARGET};
 use crate::controller::ReconcileContext;
 use crate::plan::Plan;
 
@@ -95,12 +95,10 @@ pub(super) fn reconcile(
     }
     let mut updated = rule.conditions.clone();
     let status = if reason == "PodsPendingEviction" { "True" } else { "False" };
-    conditions::set(&mut updated, CONDITION, (status, reason, message), ctx.now);
-    for it in updated.iter_mut().filter(|it| it.kind == CONDITION) {
-        // As in Kubernetes, this is the time of the last update.
-        it.last_transition = Some(ctx.now.whole_seconds());
-        it.observed_generation = Some(rule.meta.generation);
-    }
+    // As in Kubernetes, `lastTransitionTime` is the time of the last update.
+    updated.retain(|it| it.kind != CONDITION);
+    let condition = (status, reason, message);
+    conditions::set_observed(&mut updated, CONDITION, condition, rule.meta.generation, ctx.now);
     let mut values = conditions::values(&updated);
     // Generated clients reject a condition that has no `message`, even an empty one.
     for it in values.as_array_mut().into_iter().flatten().filter(|it| it["message"].is_null()) {

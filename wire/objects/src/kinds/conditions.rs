@@ -1,4 +1,4 @@
-//! Validation of standard conditions (`metav1.Condition`).
+//! Reads and validates standard conditions (`metav1.Condition`).
 
 use std::collections::BTreeSet;
 
@@ -11,6 +11,13 @@ use crate::names;
 const STATUSES: &[&str] = &["False", "True", "Unknown"];
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
+
+/// Whether `status.conditions` has a condition of this type with the status `True`.
+pub(crate) fn has_condition(object: &Value, condition_type: &str) -> bool {
+    let mut conditions = json::list(object, "status.conditions").iter();
+    conditions
+        .any(|it| json::text(it, "type") == condition_type && json::text(it, "status") == "True")
+}
 
 /// Validates the `conditions` of `parent`, which is located at `path`.
 pub(super) fn validate(parent: &Value, path: &FieldPath) -> Vec<FieldError> {

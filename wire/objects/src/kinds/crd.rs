@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use kactor_json::{Value, json};
 use kactor_protocol::Timestamp;
 
+pub(crate) use super::conditions::has_condition;
 use crate::descriptor::{
     Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy, UnconditionalUpdate,
 };
@@ -145,12 +146,6 @@ const PRINTER: Printer = Printer {
         vec![json!(meta::name(crd)), created.clone()]
     },
 };
-
-/// Whether the CRD has this condition with status `True`.
-pub fn has_condition(crd: &Value, condition: &str) -> bool {
-    let mut conditions = json::list(crd, "status.conditions").iter();
-    conditions.any(|it| json::text(it, "type") == condition && json::text(it, "status") == "True")
-}
 
 /// Marks a CRD as deleted and adds the cleanup finalizer. Returns false without changing anything for other kinds and
 /// for a CRD that is already terminating; those are deleted like any other object.

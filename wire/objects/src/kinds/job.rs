@@ -4,6 +4,7 @@
 
 use kactor_json::{Value, json};
 
+use super::conditions::has_condition;
 use super::pod_template;
 use crate::descriptor::{
     Kind, SelectableField, Storage, Strategy, Subresource, SubresourceStrategy,
@@ -101,13 +102,6 @@ const PRINTER: Printer = Printer {
         ]
     },
 };
-
-/// Whether the Job has this condition with status `True`.
-fn has_condition(job: &Value, condition: &str) -> bool {
-    json::list(job, "status.conditions")
-        .iter()
-        .any(|it| json::text(it, "type") == condition && json::text(it, "status") == "True")
-}
 
 fn format_status(job: &Value) -> &'static str {
     if has_condition(job, "Complete") {

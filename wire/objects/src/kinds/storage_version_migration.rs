@@ -2,7 +2,7 @@
 
 use kactor_json::{Value, json};
 
-use super::conditions;
+use super::conditions::{self, has_condition};
 use crate::descriptor::{
     Kind, Scope, Storage, Strategy, Subresource, SubresourceStrategy, UnconditionalUpdate,
 };
@@ -62,11 +62,6 @@ const PRINTER: Printer = Printer {
         vec![json!(meta::name(migration)), json!(resource), json!(state)]
     },
 };
-
-fn has_condition(migration: &Value, condition_type: &str) -> bool {
-    let mut conditions = json::list(migration, "status.conditions").iter();
-    conditions.any(|it| it["type"] == condition_type && it["status"] == "True")
-}
 
 fn validate(migration: &Value) -> Vec<FieldError> {
     let path = FieldPath::new("spec.resource");
