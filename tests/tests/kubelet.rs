@@ -5,5 +5,6 @@
 
 pub(crate) mod client;
 mod hollow;
+mod node_settings;
 mod real;
 mod socket;

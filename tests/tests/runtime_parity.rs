@@ -7,7 +7,9 @@
 mod corpus;
 mod images;
 mod kernel;
+mod memory;
 mod node;
+mod provider_tokens;
 mod pulls;
 mod registries;
 mod servers;

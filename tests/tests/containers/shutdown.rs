@@ -10,8 +10,8 @@ use nix::sys::signal::Signal;
 
 use super::{container_cluster_with, pod_manifest, start_idle_pod, wait_pod_field, wait_pod_ready};
 
-const FLAGS: [&str; 4] =
-    ["--shutdown-grace-period", "120s", "--shutdown-grace-period-critical-pods", "60s"];
+const PRIORITY_CLASS: &str =
+    "apiVersion: scheduling.k8s.io/v1\nkind: PriorityClass\nmetadata: {name: high}\nvalue: 1500\n";
 
 /// Gives kactor a fake `systemctl` that prints the file `state`, and a notify socket owned by the test.
 fn fake_systemd(cluster: &mut TestCluster) {
@@ -55,13 +55,26 @@ fn other_processes_with(variable: &str, kactor_pid: u32) -> Vec<String> {
 
 #[test]
 fn pods_terminate_in_order_on_shutdown_but_not_on_kactor_stop() {
-    let Some(mut cluster) = container_cluster_with(&FLAGS, fake_systemd) else { return };
+    let flags = ["--shutdown-grace-period", "120s", "--shutdown-grace-period-critical-pods", "60s"];
+    check_shutdown_order(&flags, "system-node-critical");
+}
+
+#[test]
+fn pods_terminate_in_order_of_configured_priorities() {
+    check_shutdown_order(&["--shutdown-grace-period-by-pod-priority", "1000=60s,10=60s"], "high");
+}
+
+/// Checks that a pod of `last_class` terminates after one without a PriorityClass.
+fn check_shutdown_order(flags: &[&str], last_class: &str) {
+    let Some(mut cluster) = container_cluster_with(flags, fake_systemd) else { return };
     let Some(kubectl) = newest_kubectl(&cluster) else { return };
     let (systemd, out) = (cluster.dir().join("systemd"), cluster.dir().join("out"));
     let notify_socket = UnixDatagram::bind(systemd.join("notify")).unwrap();
     notify_socket.set_nonblocking(true).unwrap();
     fs::create_dir(&out).unwrap();
-    for (name, class) in [("web", ""), ("dns", ", priorityClassName: system-node-critical")] {
+    kubectl.set_up(PRIORITY_CLASS);
+    let last_class = format!(", priorityClassName: {last_class}");
+    for (name, class) in [("web", ""), ("dns", last_class.as_str())] {
         let script = format!(
             "trap 'echo {name} signal >>/out/order; exit 0' TERM; echo up; while :; do sleep 0.1; done"
         );
@@ -79,7 +92,7 @@ fn pods_terminate_in_order_on_shutdown_but_not_on_kactor_stop() {
 
     assert!(cluster.stop_with(Signal::SIGTERM).success(), "{}", cluster.output());
     assert!(!out.join("order").exists(), "stopping kactor does not terminate pods");
-    cluster.spawn_with(&FLAGS);
+    cluster.spawn_with(flags);
     cluster.wait_ready();
     start_idle_pod(&kubectl, "later"); // Once this pod runs, the node has synced all of its pods.
 

@@ -22,6 +22,10 @@ pub struct RuntimeNode {
 impl RuntimeNode {
     /// Starts the cluster and imports busybox. `None` if the test is skipped.
     pub fn start(runtime: NodeRuntime) -> Option<Self> {
+        Self::start_with(runtime, &[])
+    }
+
+    pub fn start_with(runtime: NodeRuntime, flags: &[&str]) -> Option<Self> {
         let is_possible = nix::unistd::geteuid().is_root() && busybox::is_available();
         let Some(binary) = kubectl_binaries().pop().filter(|_| is_possible) else {
             skip("needs root, kubectl and the package busybox-static");
@@ -36,11 +40,11 @@ impl RuntimeNode {
             _ => None,
         };
         let mut cluster = TestCluster::new_stopped(runtime);
-        match &containerd {
-            Some(it) => cluster
-                .spawn_with(&["--cri-endpoint", &format!("unix://{}", it.socket().display())]),
-            None => cluster.spawn(),
-        }
+        let endpoint = containerd
+            .as_ref()
+            .map(|it| format!("--cri-endpoint=unix://{}", it.socket().display()));
+        let flags: Vec<&str> = flags.iter().copied().chain(endpoint.as_deref()).collect();
+        cluster.spawn_with(&flags);
         cluster.wait_ready();
         let kubectl = Kubectl::new(binary, &cluster, &cluster.kubeconfig(), "default");
         let node = Self { kubectl, cluster, _containerd: containerd };

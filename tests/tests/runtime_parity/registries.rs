@@ -18,8 +18,9 @@ use super::node::pod_from;
 use super::pulls::{REGISTRY, push_image, start_registry};
 use crate::kubelet::client::parse_metrics;
 
-const PASSWORD: &str = "s3cret";
-const HTPASSWD: &str = "node:$2b$04$E2uY/3M2UI1odRf3tJbjH.k.j3O8elKQYhJVOmp7sGqHS3VHf6UTq\n";
+pub(super) const PASSWORD: &str = "s3cret";
+pub(super) const HTPASSWD: &str =
+    "node:$2b$04$E2uY/3M2UI1odRf3tJbjH.k.j3O8elKQYhJVOmp7sGqHS3VHf6UTq\n";
 
 /// Creates `NAME.crt` and `NAME.key` as the registry's manual does. The certificate has `CA:TRUE`.
 fn self_signed(dir: &Path, name: &str) {
