@@ -158,8 +158,10 @@ impl PodActor {
                     actor.last_write = Some(WatchPosition { revision, ..position });
                     // An update from before the write is followed by a newer one.
                     let has_adopted = update >= actor.last_write && actor.adopt_foreign_status();
-                    // A readiness gate can name a condition that this write has set.
+                    // A readiness gate can name a condition that this write has set, and the health of devices may
+                    // have changed during the write.
                     let has_same_inputs = pod.spec.readiness_gates.is_empty()
+                        && !device_health::is_reported_for(&pod)
                         && actor.pod().is_some_and(|it| Arc::ptr_eq(&it, &pod))
                         && actor.observed == observed
                         && actor.deps.addresses.get() == host_info.addresses;

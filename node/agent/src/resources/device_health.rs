@@ -24,6 +24,11 @@ pub(crate) fn add_to_status(
     }
 }
 
+/// Whether the pod's status can depend on the health of devices.
+pub(crate) fn is_reported_for(pod: &Pod) -> bool {
+    pod.spec.containers.iter().any(|it| may_have_devices(pod, it))
+}
+
 fn may_have_devices(pod: &Pod, container: &Container) -> bool {
     pod.extended_resource_claim.is_some()
         || !container.resources.claims.is_empty()
