@@ -2,6 +2,9 @@
 
 use kactor_model::node_affinity;
 use kactor_model::pod_resources::{self, ResourceSource};
+use kactor_model::well_known::{
+    POD_CERTIFICATE_FEATURE, RESTART_ALL_FEATURE, TRUST_BUNDLE_FEATURE,
+};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -228,13 +231,23 @@ fn images(body: &Value) -> Vec<u64> {
     containers.map(|it| image_fingerprint(json::text(it, "/image"))).collect()
 }
 
-/// Returns the declared node features that the pod requires, under Kubernetes' default feature gates.
+/// Returns the declared node features that the pod requires. Unlike in Kubernetes, they include two volume
+/// sources: a node of kactor 0.1 rejects them, and would otherwise get each replacement pod too.
 fn features(body: &Value) -> Vec<&'static str> {
     let containers =
         json::list(body, "/spec/initContainers").iter().chain(json::list(body, "/spec/containers"));
     let mut rules = containers.flat_map(|it| json::list(it, "/restartPolicyRules"));
     let restarts_all = rules.any(|it| json::text(it, "/action") == "RestartAllContainers");
-    restarts_all.then_some("RestartAllContainersOnContainerExits").into_iter().collect()
+    let has_source = |kind: &str| {
+        let volumes = json::list(body, "/spec/volumes").iter();
+        volumes.flat_map(|it| json::list(it, "/projected/sources")).any(|it| it[kind].is_object())
+    };
+    let features = [
+        (RESTART_ALL_FEATURE, restarts_all),
+        (TRUST_BUNDLE_FEATURE, has_source("clusterTrustBundle")),
+        (POD_CERTIFICATE_FEATURE, has_source("podCertificate")),
+    ];
+    features.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect()
 }
 
 fn preferred_nodes(body: &Value) -> Vec<NodeTerm> {

@@ -42,13 +42,14 @@ static POD: LazyLock<FieldMask> = LazyLock::new(|| {
         "spec.terminationGracePeriodSeconds",
         "spec.volumes.configMap",
         "spec.volumes.downwardAPI",
-        "spec.volumes.projected",
         "spec.volumes.secret",
         "status.hostIP",
         "status.hostIPs",
         "status.qosClass",
     ]);
+    let projected = FieldMask::only(&["sources.clusterTrustBundle", "sources.podCertificate"]);
     pod.with("spec.containers", container.clone())
+        .with("spec.volumes.projected", projected)
         .with("spec.initContainers", container)
         .with("status.containerStatuses", container_status.clone())
         .with("status.initContainerStatuses", container_status)
@@ -123,7 +124,8 @@ mod tests {
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "a", "labels": {"managedFields": "\"}"}, "managedFields": ["SKIPPED"]},
             "spec": {"containers": containers, "initContainers": containers, "nodeName": "n", "volumes": [
-                {"projected": {"sources": ["SKIPPED"]}},
+                {"projected": {"sources": [{"secret": {"name": "SKIPPED"}}, {"podCertificate": {"signerName": "a/b"}}]}},
+                {"projected": {"sources": [{"clusterTrustBundle": {"name": "b"}}]}},
                 {"name": "e", "ephemeral": {"volumeClaimTemplate": {"spec": {}}}},
             ]},
             "status": {"containerStatuses": statuses, "initContainerStatuses": statuses, "podIP": "10.0.0.1"},

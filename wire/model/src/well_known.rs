@@ -10,6 +10,13 @@ pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub const REGION_LABEL: &str = "topology.kubernetes.io/region";
 pub const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
+// Entries of a node's `status.declaredFeatures`. Each has the name of its feature gate.
+pub const EXTENDED_RESOURCE_FEATURE: &str = "DRAExtendedResource";
+pub const POD_CERTIFICATE_FEATURE: &str = "PodCertificateRequest";
+pub const POD_LEVEL_RESIZE_FEATURE: &str = "InPlacePodLevelResourcesVerticalScaling";
+pub const RESTART_ALL_FEATURE: &str = "RestartAllContainersOnContainerExits";
+pub const TRUST_BUNDLE_FEATURE: &str = "ClusterTrustBundleProjection";
+
 // Taints of nodes.
 pub const NOT_READY_TAINT: &str = "node.kubernetes.io/not-ready";
 pub const UNREACHABLE_TAINT: &str = "node.kubernetes.io/unreachable";

@@ -121,6 +121,20 @@ fn requires_declared_node_features() {
 }
 
 #[test]
+fn certificate_volumes_require_a_node_that_declares_them() {
+    for (source, feature) in [
+        ("clusterTrustBundle", "ClusterTrustBundleProjection"),
+        ("podCertificate", "PodCertificateRequest"),
+    ] {
+        let volumes = serde_json::json!([{"name": "v", "projected": {"sources": [{source: {}}]}}]);
+        let old = format!("pod/p .spec.volumes={volumes} <- subject\nnode/old");
+        assert!(schedule(&old, 7).contains("required features"), "{source}");
+        let new = format!("{old}\nnode/new .status.declaredFeatures=[{feature:?}]");
+        assert_eq!(schedule(&new, 7), "new");
+    }
+}
+
+#[test]
 fn inline_disk_has_one_writer_per_node() {
     let iscsi = |iqn: &str, is_read_only: bool| {
         format!(r#""iscsi":{{"iqn":"{iqn}","readOnly":{is_read_only}}}"#)

@@ -14,7 +14,7 @@ use kactor_drivers::image::Image;
 use kactor_interfaces::{HOST_NETWORK_PROBLEM_CONDITION, ProtectionGap, ProtectionGapKind};
 use kactor_json::{Value, json};
 use kactor_model::quantity::{Format, Quantity};
-use kactor_model::well_known::{ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL};
+use kactor_model::well_known::{self, ARCH_LABEL, HOSTNAME_LABEL, OS_LABEL};
 use kactor_pod::huge_pages;
 use kactor_protocol::node::{LOCAL_PV_ROOT_ANNOTATION, SERVES_DNS_LABEL};
 use kactor_protocol::time::Timestamp;
@@ -23,6 +23,15 @@ use super::node_options::{NodeOptions, NodeTaint};
 
 /// The message of the condition `Ready` until the node has its pod CIDR.
 pub const STARTING_MESSAGE: &str = "the pod network is not set up yet";
+
+/// Schedulers place pods that use these features only on nodes that declare them. The API requires a sorted list.
+const DECLARED_FEATURES: [&str; 5] = [
+    well_known::TRUST_BUNDLE_FEATURE,
+    well_known::EXTENDED_RESOURCE_FEATURE,
+    well_known::POD_LEVEL_RESIZE_FEATURE,
+    well_known::POD_CERTIFICATE_FEATURE,
+    well_known::RESTART_ALL_FEATURE,
+];
 
 /// Host information read at startup. Only the addresses can change at run time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -187,8 +196,7 @@ pub fn status(
         "allocatable": allocatable,
         "conditions": conditions(machine_info, node_state, previous, now),
         "addresses": addresses,
-        // The upstream scheduler places pods that use these features only on nodes that declare them.
-        "declaredFeatures": ["InPlacePodLevelResourcesVerticalScaling", "RestartAllContainersOnContainerExits"],
+        "declaredFeatures": Value::Array(DECLARED_FEATURES.into_iter().map(Value::from).collect()),
         "daemonEndpoints": { "kubeletEndpoint": { "Port": machine_info.kubelet_port } },
         "nodeInfo": {
             "machineID": machine_info.machine_id,
@@ -427,6 +435,11 @@ mod tests {
         assert_eq!(it["metadata"]["labels"]["kubernetes.io/hostname"], "h");
         assert_eq!(condition(&it["status"], "Ready")["status"], "True");
         assert_eq!(condition(&it["status"], "DiskPressure")["reason"], "KubeletHasNoDiskPressure");
+    }
+
+    #[test]
+    fn declared_features_are_sorted() {
+        assert!(DECLARED_FEATURES.is_sorted());
     }
 
     #[test]

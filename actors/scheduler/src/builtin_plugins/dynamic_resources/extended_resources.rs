@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kactor_cache::devices::{CLAIM_FINALIZER, EXTENDED_RESOURCE_CLAIM};
 use kactor_cache::extended_requests::ExtendedRequest;
 use kactor_cache::{Meta, ResourceClaim, json};
+use kactor_model::well_known::EXTENDED_RESOURCE_FEATURE;
 use kactor_protocol::store::Key;
 use kactor_protocol::{Revision, Uid};
 use serde_json::{Value, json};
@@ -17,6 +18,7 @@ use crate::plugin::PendingPod;
 use crate::state::node_cache::NodeInfoCache;
 
 const CANNOT_SCHEDULE: &str = "cannot schedule extended resource claim";
+const NODE_TOO_OLD: &str = "node(s) didn't match Pod's required features";
 /// Leaves room for the suffix in a name of at most 253 characters.
 const POD_NAME_LEN_MAX: usize = 220;
 /// Limits the work for each node. A claim has at most 32 devices, so no usable pod comes close.
@@ -46,6 +48,10 @@ impl ExtendedClaim {
         }
         if by_resource.is_empty() {
             return Ok(None);
+        }
+        // A node of kactor 0.1 would ignore the claim and start the pod without its devices.
+        if !nodes.features[node].iter().any(|it| it == EXTENDED_RESOURCE_FEATURE) {
+            return Err(NODE_TOO_OLD.to_owned());
         }
         if by_resource.values().map(Vec::len).sum::<usize>() > CONTAINER_REQUESTS_MAX {
             return Err(CANNOT_SCHEDULE.to_owned());

@@ -323,6 +323,8 @@ fn init_containers_reuse_the_devices_of_extended_resources() {
     let mut fixture = fixture::parse(&format!(
         "{DEVICES}pod/p .spec.initContainers={init} .spec.containers={main} <- subject"
     ));
+    assert_eq!(allocated_devices(&fixture), "- -", "the node does not declare the feature");
+    fixture.apply_line(r#"node/a .status.declaredFeatures=["DRAExtendedResource"]"#);
     assert_eq!(allocated_devices(&fixture), "small+big -");
     let (nodes, pod) = (build_node_cache(&fixture), pending_pod(&fixture));
     let a = nodes.index_of("a").unwrap();
