@@ -100,6 +100,11 @@ run_test() {
   (cd "$1" && KACTOR_E2E=1 KACTOR_VM=1 "$2" --exact "$3") | tee test-output && grep -q 'ok. 1 passed' test-output
 }
 
+enable_swap() {
+  [ -e /swapfile ] && return
+  dd if=/dev/zero of=/swapfile bs=1M count=128 && chmod 600 /swapfile && mkswap /swapfile && swapon /swapfile
+}
+
 # The VM has no network interface, and a node needs an address and a default route.
 ip link add dummy0 type dummy 2>/dev/null
 ip address add 192.0.2.10/24 dev dummy0
@@ -130,6 +135,7 @@ else
   check "purging the package leaves nothing behind" purge_leaves_nothing
   check "Docker starts" systemctl start docker
   while IFS=$'\t' read -r directory program test; do
+    case $test in runtime_parity::memory::*) check "the VM has swap space" enable_swap </dev/null ;; esac
     check "$test" run_test "$directory" "$program" "$test" </dev/null
   done <tests
   systemctl stop docker.socket docker.service containerd.service

@@ -406,8 +406,11 @@ async fn prepare_container(
         node_memory_bytes: deps.config.memory_bytes,
     };
     let mut spec = container_spec(pod, container, inputs)?;
-    spec.resources.memory_controls =
-        deps.kubelet_config.memory.controls(pod, container, deps.config.node_memory());
+    spec.resources.memory_controls = deps
+        .kubelet_config
+        .memory
+        .controls(pod, container, deps.config.node_memory())
+        .map(Box::new);
     if let Seccomp::Localhost(path) = &mut spec.security.seccomp {
         *path = deps.volumes.find_seccomp_profile(path.clone()).await?;
     }

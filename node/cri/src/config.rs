@@ -208,7 +208,7 @@ pub fn resources(
         // This also applies to a container without a memory limit.
         unified.insert(SWAP_MAX_FILE.to_owned(), "0".to_owned());
     }
-    if let Some(controls) = limits.memory_controls.filter(|_| is_v2) {
+    if let Some(controls) = limits.memory_controls.as_ref().filter(|_| is_v2) {
         let files = controls.files(has_swap_accounting);
         unified.extend(files.into_iter().map(|(file, text)| (file.to_owned(), text)));
     }

@@ -25,7 +25,11 @@ fn merge_limits(limits: &CgroupLimits, before: &CgroupLimits) -> CgroupLimits {
         memory_limit_bytes: limits.memory_limit_bytes.or(before.memory_limit_bytes),
         pids_max: limits.pids_max.or(before.pids_max),
         oom_score_adj: limits.oom_score_adj.or(before.oom_score_adj),
-        memory_controls: limits.memory_controls.or(before.memory_controls),
+        memory_controls: limits
+            .memory_controls
+            .as_ref()
+            .or(before.memory_controls.as_ref())
+            .cloned(),
     }
 }
 

@@ -165,7 +165,7 @@ impl Hierarchy {
         for (file, text) in self.limit_files(path, limits).into_iter().chain(memsw) {
             fs::write(&file, text).map_err(|it| error_with_path(&file, it))?;
         }
-        if let (Hierarchy::V2(root), Some(controls)) = (self, limits.memory_controls) {
+        if let (Hierarchy::V2(root), Some(controls)) = (self, &limits.memory_controls) {
             for (name, text) in controls.files(self.swap_accounting(path).is_some()) {
                 let file = root.join(path.trim_start_matches('/')).join(name);
                 fs::write(&file, text).map_err(|it| error_with_path(&file, it))?;

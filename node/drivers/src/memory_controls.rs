@@ -22,7 +22,7 @@ pub struct MemoryControls {
 
 impl MemoryControls {
     /// Returns the cgroup files with their contents. Defaults are included, so that a resize clears earlier values.
-    pub fn files(self, has_swap_accounting: bool) -> Vec<(&'static str, String)> {
+    pub fn files(&self, has_swap_accounting: bool) -> Vec<(&'static str, String)> {
         let mut files = vec![
             ("memory.min", self.min_bytes.to_string()),
             ("memory.low", self.low_bytes.to_string()),
@@ -60,7 +60,8 @@ mod tests {
             (None, ["2", "3", "4", "5"]),
             (Some(MemoryControls::default()), ["0", "0", "max", "0"]),
         ] {
-            let limits = CgroupLimits { memory_controls: controls, ..CgroupLimits::default() };
+            let limits =
+                CgroupLimits { memory_controls: controls.map(Box::new), ..CgroupLimits::default() };
             Hierarchy::V2(root.path().to_owned()).update("/", &limits).unwrap();
             let actual = ["memory.min", "memory.low", "memory.high", SWAP_MAX_FILE]
                 .map(|it| fs::read_to_string(root.path().join(it)).unwrap());

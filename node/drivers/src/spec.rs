@@ -111,14 +111,14 @@ pub struct CgroupLimits {
     pub pids_max: Option<i64>,
     /// -1000 to 1000. Lowering it requires CAP_SYS_RESOURCE; if that fails, it is skipped with a warning.
     pub oom_score_adj: Option<i32>,
-    /// Set only for containers, and only on a node that enables memory QoS or swap.
+    /// Set only for containers, and only on a node that enables memory QoS or swap. Boxed, because it is rare.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub memory_controls: Option<MemoryControls>,
+    pub memory_controls: Option<Box<MemoryControls>>,
 }
 
 impl CgroupLimits {
     pub fn swap_max_bytes(&self) -> u64 {
-        self.memory_controls.map_or(0, |it| it.swap_max_bytes)
+        self.memory_controls.as_ref().map_or(0, |it| it.swap_max_bytes)
     }
 
     /// The limit on memory plus swap, which is how container runtimes express a swap limit.

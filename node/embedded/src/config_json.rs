@@ -284,7 +284,7 @@ fn resources(input: &RuntimeSpecInput<'_>) -> Value {
     }
     if input.cgroup_mounts.mount_points_dir.is_none() {
         out["unified"][OOM_GROUP_FILE] = json!("1");
-        if let Some(controls) = limits.memory_controls {
+        if let Some(controls) = &limits.memory_controls {
             for (file, text) in controls.files(input.cgroup_mounts.swap.is_some()) {
                 out["unified"][file] = json!(text);
             }

@@ -59,7 +59,7 @@ pub fn render_resource_metrics(sample: &StatsSample) -> String {
     let help = "Current swap limit of the container in bytes";
     let mut family = page.family("container_swap_limit_bytes", MetricType::Gauge, help);
     for (pod, it) in all_containers(sample) {
-        if let Some(controls) = it.limits.memory_controls {
+        if let Some(controls) = &it.limits.memory_controls {
             let bytes = controls.swap_max_bytes as f64;
             family.sample(&borrow_labels(&labels(pod, it)), bytes, Some(it.timestamp));
         }

@@ -161,7 +161,7 @@ fn container(sample: &StatsSample, it: &ContainerSample, disk: Option<&PodDiskUs
     });
     if let Some(used) = it.stats.counters.memory_swap_bytes {
         container["swap"] = json!({ "time": it.timestamp.to_string(), "swapUsageBytes": used });
-        if let Some(controls) = it.limits.memory_controls {
+        if let Some(controls) = &it.limits.memory_controls {
             container["swap"]["swapAvailableBytes"] =
                 json!(controls.swap_max_bytes.saturating_sub(used));
         }

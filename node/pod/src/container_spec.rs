@@ -390,7 +390,7 @@ pub fn resize_method(
         _ => {
             let request = || memory_request_bytes(container);
             desired.memory_limit_bytes != actual.memory_limit_bytes
-                || actual.memory_controls.is_some_and(|it| it.request_bytes != request())
+                || actual.memory_controls.as_ref().is_some_and(|it| it.request_bytes != request())
         }
     };
     let requires_restart = |name: &str| {

@@ -146,7 +146,10 @@ mod tests {
         let plain =
             resized_resources(&before, &before.spec.containers[0], &CgroupLimits::default());
         let plain = plain.unwrap();
-        let managed = CgroupLimits { memory_controls: controls(POLICY, &before), ..plain.clone() };
+        let managed = CgroupLimits {
+            memory_controls: controls(POLICY, &before).map(Box::new),
+            ..plain.clone()
+        };
         for (pod, actual, expected) in
             [(&before, &managed, false), (&after, &managed, true), (&after, &plain, false)]
         {

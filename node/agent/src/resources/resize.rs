@@ -98,11 +98,11 @@ async fn update_container(
     let current = &attempt.spec.resources;
     let mut limits = resized_resources(pod, container, current)?;
     // Values from an earlier policy are cleared, because they would not fit the new size.
-    let cleared = current.memory_controls.map(|_| MemoryControls {
+    let cleared = current.memory_controls.as_ref().map(|_| MemoryControls {
         request_bytes: memory_request_bytes(container),
         ..MemoryControls::default()
     });
-    limits.memory_controls = policy.controls(pod, container, node).or(cleared);
+    limits.memory_controls = policy.controls(pod, container, node).or(cleared).map(Box::new);
     if let Some(limit) = limits.memory_limit_bytes
         && limits.memory_limit_bytes != current.memory_limit_bytes
     {

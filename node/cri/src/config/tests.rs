@@ -307,8 +307,11 @@ fn swap_is_disabled_unless_memory_controls_allow_it() {
     let mut limits = CgroupLimits::default();
     assert_eq!(resources(&limits, features).unified["memory.swap.max"], "0");
     limits.memory_limit_bytes = Some(64);
-    limits.memory_controls =
-        Some(MemoryControls { low_bytes: 32, swap_max_bytes: 8, ..MemoryControls::default() });
+    limits.memory_controls = Some(Box::new(MemoryControls {
+        low_bytes: 32,
+        swap_max_bytes: 8,
+        ..MemoryControls::default()
+    }));
     let it = resources(&limits, features);
     assert_eq!(it.memory_swap_limit_in_bytes, 72);
     let files = ["memory.low", "memory.high", "memory.swap.max"];

@@ -111,7 +111,7 @@ fn reports_swap_of_containers_and_pods() {
     for container in &mut sample.pods[0].containers {
         container.stats.counters.memory_swap_bytes = Some(3);
         container.limits.memory_controls =
-            Some(MemoryControls { swap_max_bytes: 8, ..MemoryControls::default() });
+            Some(Box::new(MemoryControls { swap_max_bytes: 8, ..MemoryControls::default() }));
     }
     let page = render_resource_metrics(&sample);
     for line in [
