@@ -1,4 +1,5 @@
-//! Checks that the settings which shorten the build do not switch off an assertion or a test.
+//! Checks that the settings which shorten the build do not switch off an assertion or a test, and that CI uses
+//! the right compiler.
 
 use std::fs::read_to_string;
 
@@ -46,4 +47,14 @@ fn crates_that_skip_rustdoc_have_no_doctests() {
     };
     let files = affected_files(skips_rustdoc, has_doctest);
     assert!(files.is_empty(), "remove `doctest = false` from the crates of {files:?}");
+}
+
+#[test]
+fn workflow_pins_the_rust_version_of_the_workspace() {
+    let manifest = read_to_string(tidy::root().join("Cargo.toml")).unwrap();
+    let version = manifest.lines().find_map(|it| it.strip_prefix("rust-version = ")).unwrap();
+    let workflow = read_to_string(tidy::root().join(".github/workflows/ci.yml")).unwrap();
+    let image = format!("image: rust:{}.", version.trim_matches('"'));
+    assert!(workflow.contains(&image), "the workflow needs `{image}PATCH`");
+    assert!(workflow.contains("run: .ci/run\n"));
 }
