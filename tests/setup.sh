@@ -77,6 +77,12 @@ install_dependencies() {
   install_program kubectl kubernetes-client
 }
 
+# What .ci/run needs besides the tests. The versions are pinned, because both tools change their configuration formats.
+install_ci_tools() {
+  install_program cargo-deny cargo-deny=0.19.0
+  install_program mdbook mdbook=0.5.2
+}
+
 # Some distributions of kubectl keep several versions side by side; the tests then use the oldest and the newest.
 find_kubectl_versions() {
   local real

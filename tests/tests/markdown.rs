@@ -1,4 +1,4 @@
-//! Checks the Markdown files: links, anchors, line length and the README's table of pages.
+//! Checks the Markdown files: links, anchors, line length, the README's commands, and the lists of pages.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use kactor_tests::tidy;
 
 const COLUMNS_MAX: usize = 120;
+const SITE_SUMMARY: &str = "docs/site/SUMMARY.md";
 
 /// The lines outside fenced code blocks, numbered from 1.
 fn prose_lines(text: &str) -> Vec<(usize, &str)> {
@@ -93,7 +94,55 @@ fn lines_outside_code_blocks_are_not_too_long() {
 fn readme_links_to_every_page() {
     let readme = std::fs::read_to_string(tidy::root().join("README.md")).unwrap();
     let links: Vec<&str> = readme.lines().flat_map(relative_links).collect();
-    for page in tidy::files(&["docs/*.md"]) {
+    for page in tidy::files(&["docs/*.md"]).into_iter().filter(|it| it.path != SITE_SUMMARY) {
         assert!(links.contains(&page.path.as_str()), "README.md does not link to {}", page.path);
     }
+}
+
+#[test]
+fn site_has_every_page() {
+    let summary = tidy::root().join(SITE_SUMMARY);
+    let text = std::fs::read_to_string(&summary).unwrap();
+    let links = text.lines().flat_map(relative_links);
+    let listed: Vec<_> =
+        links.filter_map(|it| summary.with_file_name(it).canonicalize().ok()).collect();
+    for page in tidy::files(&["docs/*.md", ".github/*.md", ":(glob)*.md"]) {
+        let path = tidy::root().join(&page.path).canonicalize().unwrap();
+        assert!(
+            page.path == SITE_SUMMARY || listed.contains(&path),
+            "add {} to {SITE_SUMMARY}",
+            page.path
+        );
+    }
+}
+
+/// Whether a command has a word such as `URL` or `<name>`, which the reader would have to replace.
+fn has_placeholder(command: &str) -> bool {
+    let command = command.split(" #").next().unwrap_or_default();
+    let is_capitals =
+        |word: &str| word.len() > 1 && word.chars().all(|it| it.is_ascii_uppercase() || it == '_');
+    command.contains(['<', '…'])
+        || command.contains("...")
+        || command.split([' ', '/', ':', '-']).any(is_capitals)
+}
+
+#[test]
+fn readme_commands_have_no_placeholders() {
+    for command in ["cargo install --git URL", "kactor why pod/NAME", "git clone <repository>"] {
+        assert!(has_placeholder(command), "{command}");
+    }
+    let readme = std::fs::read_to_string(tidy::root().join("README.md")).unwrap();
+    let mut commands: Vec<&str> = Vec::new();
+    for (index, part) in readme.split("```").enumerate() {
+        if index % 2 == 0 {
+            commands.extend(part.split('`').skip(1).step_by(2).filter(|it| it.contains(' ')));
+        } else if part.starts_with("console") {
+            commands.extend(part.lines().filter(|it| it.starts_with(['#', '$'])));
+        } else if part.starts_with("sh") {
+            commands.extend(part.lines());
+        }
+    }
+    assert!(commands.iter().any(|it| it.contains("cargo install")), "{commands:?}");
+    commands.retain(|it| has_placeholder(it));
+    assert!(commands.is_empty(), "a reader cannot paste these: {commands:?}");
 }
