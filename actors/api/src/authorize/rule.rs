@@ -85,11 +85,12 @@ fn resource_matches(allowed: &[String], resource: &str, subresource: Option<&str
             return true;
         }
         match (it.split_once('/'), subresource) {
-            (None, None) => it == resource,
+            // A signer name or a token audience is checked as a resource, and may contain a slash.
+            (_, None) => it == resource,
             (Some((name, sub)), Some(requested)) => {
                 (name == "*" || name == resource) && sub == requested
             }
-            _ => false,
+            (None, Some(_)) => false,
         }
     })
 }
@@ -147,6 +148,16 @@ mod tests {
             (named, request("get", "secrets", ""), false),
         ] {
             assert_eq!(rule.allows(&attributes), expected, "{rule} {attributes:?}");
+        }
+    }
+
+    #[test]
+    fn resource_with_a_slash_matches_only_itself() {
+        for (allowed, expected) in
+            [("a.io/mesh", true), ("a.io", false), ("a.io/*", false), ("*/mesh", false)]
+        {
+            let is_allowed = resource_matches(&[allowed.to_owned()], "a.io/mesh", None);
+            assert_eq!(is_allowed, expected, "{allowed}");
         }
     }
 
