@@ -23,6 +23,19 @@ use super::{
 };
 use crate::control_hosts::{run_cluster_command, wait_node_schedulable};
 
+/// Lets every node ask a signer that its pods do not mount.
+const OTHER_SIGNER_GRANT: &str = "apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: other}
+rules: [{verbs: [request-podcertificate-signer], apiGroups: [certificates.k8s.io], resources: [example.com/other]}]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {name: other}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: other}
+subjects: [{apiGroup: rbac.authorization.k8s.io, kind: Group, name: 'system:nodes'}]
+";
+
 /// A pod with one projected volume for each list of sources, mounted at `/v0`, `/v1` and so on.
 fn pod_with(name: &str, volumes: &[Value]) -> String {
     let (mut mounts, mut specs) = (Vec::new(), Vec::new());
@@ -286,6 +299,14 @@ fn pod_on_worker_waits_for_its_signer() {
         let error = kubectl.fails_with_stdin(&create, &changed.to_string());
         assert!(error.contains(expected), "{field}: {error}");
     }
+    kubectl.set_up(OTHER_SIGNER_GRANT);
+    let mut other = request;
+    other["metadata"] = json!({"name": "other"});
+    other["spec"]["signerName"] = json!("example.com/other");
+    wait_until("the role allows the other signer", || {
+        let output = kubectl.run_with_stdin(&create, &other.to_string());
+        if output.code == 0 { Ok(()) } else { Err(output.stderr) }
+    });
     wait_pod_ready(&kubectl, "late");
     assert_eq!(requests_of(&kubectl, "denied").len(), 1, "a denial is final");
 }

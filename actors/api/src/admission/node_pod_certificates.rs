@@ -7,8 +7,13 @@ use kactor_objects::status::Status;
 use kactor_objects::{json, meta};
 use kactor_protocol::store::Key;
 
-use super::certificate_approval::is_authorized_for_signer;
+use super::certificate_approval::GROUP;
 use super::plugin::AdmissionContext;
+use crate::authorize::attributes::Attributes;
+use crate::request::Resource;
+
+/// The verb that allows a signer that the pod does not mount. The resource is the signer's name, not `signers`.
+const VERB: &str = "request-podcertificate-signer";
 
 /// `new` is `None` for a deletion.
 pub(super) fn check(
@@ -61,8 +66,10 @@ pub(super) fn check(
     let signer = json::text(spec, "signerName");
     let volumes = json::list(&pod, "spec.volumes").iter();
     let mut sources = volumes.flat_map(|it| json::list(it, "projected.sources"));
+    let resource = Resource::new(GROUP, "v1", signer).in_namespace(namespace);
+    let attributes = Attributes::new(&admission.request.caller.user, VERB, &resource);
     if sources.any(|it| json::text(it, "podCertificate.signerName") == signer)
-        || is_authorized_for_signer(admission, "request-podcertificate-signer", signer)
+        || admission.permissions.authorize(&admission.deps.authorizer, &attributes).is_allowed()
     {
         return Ok(());
     }
