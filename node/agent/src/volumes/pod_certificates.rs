@@ -26,6 +26,8 @@ use crate::volumes::VolumeContext;
 use crate::volumes::error::CertificateError;
 
 mod requests;
+#[cfg(test)]
+mod tests;
 
 /// Bounds the processor time that one pod can spend on keys.
 const CERTIFICATES_PER_POD_MAX: usize = 32;
