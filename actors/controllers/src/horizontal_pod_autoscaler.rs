@@ -155,10 +155,9 @@ impl<'a> HpaSync<'a> {
         self.set_condition(ABLE_TO_SCALE, "True", ("SucceededGetScale", message));
         let current_replicas = json::int(scale, "/spec/replicas").unwrap_or(0);
         state.history.record_initial(current_replicas, ctx.now);
-        let was_scaled_to_zero =
-            Condition::find(&self.conditions, SCALED_TO_ZERO).is_some_and(Condition::is_true);
-        if was_scaled_to_zero && current_replicas > 0 {
-            self.set_scaled_to_zero(false);
+        let was_scaled_to_zero = self.was_scaled_to_zero(current_replicas);
+        if was_scaled_to_zero {
+            self.set_scaled_to_zero(current_replicas == 0);
         }
         let recommendation = match self.enforce_limits(current_replicas, was_scaled_to_zero) {
             Some(recommendation) => recommendation,
@@ -194,6 +193,15 @@ impl<'a> HpaSync<'a> {
         }
         state.rescale = Some(self.rescale(key, scale, current_replicas, recommendation));
         SyncProgress::Pending
+    }
+
+    /// Whether an empty target is the HPA's doing. A leader that runs kactor 0.1 scales to zero without the condition,
+    /// and writes conditions without a generation. It never pauses an HPA whose minimum is zero.
+    fn was_scaled_to_zero(&self, current_replicas: i64) -> bool {
+        let is_from_old_leader = Condition::find(&self.conditions, SCALING_ACTIVE)
+            .is_some_and(|it| it.observed_generation.is_none() && it.reason != "ScalingDisabled");
+        (is_from_old_leader && self.hpa.min_replicas == 0 && current_replicas == 0)
+            || Condition::find(&self.conditions, SCALED_TO_ZERO).is_some_and(Condition::is_true)
     }
 
     /// Handles the cases that need no metrics: a paused target, or a count outside the min and max.

@@ -216,6 +216,22 @@ fn scales_from_zero_after_a_change_of_leader() {
 }
 
 #[test]
+fn takes_over_a_target_that_an_old_leader_scaled_to_zero() {
+    for (status, reason, expected) in
+        [("True", "ValidMetricFound", 3), ("False", "ScalingDisabled", 0)]
+    {
+        let mut harness = scaled_to_zero(EXTERNAL_METRIC);
+        let conditions = json!([{"type": "ScalingActive", "status": status, "reason": reason}]);
+        harness.merge("hpa/web", &json!({"status": {"conditions": conditions}}));
+        for usage in [0, 25] {
+            (harness.state, harness.usage) = (HpaState::default(), usage);
+            harness.sync();
+        }
+        assert_eq!(harness.replicas(), expected, "{reason}");
+    }
+}
+
+#[test]
 fn raised_minimum_scales_from_zero() {
     let mut harness = scaled_to_zero(EXTERNAL_METRIC);
     harness.merge("hpa/web", &json!({"spec": {"minReplicas": 2}}));
