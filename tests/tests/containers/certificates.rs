@@ -62,7 +62,8 @@ fn bundle_name(suffix: &str) -> String {
 }
 
 fn create_all(kubectl: &Kubectl, objects: &[Value]) {
-    kubectl.set_up(&objects.iter().map(|it| format!("{it}\n---\n")).collect::<Vec<_>>().concat());
+    // kubectl takes input that starts with a brace for JSON, which has no separators.
+    kubectl.set_up(&objects.iter().map(|it| format!("---\n{it}\n")).collect::<Vec<_>>().concat());
 }
 
 fn by_name(suffix: &str, path: &str, optional: bool) -> Value {
