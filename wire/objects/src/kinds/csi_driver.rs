@@ -39,13 +39,19 @@ const STRATEGY: Strategy = Strategy {
         for field in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
             json::default_if_empty(spec, field, false);
         }
+        json::default_if_empty(spec, "preventPodSchedulingIfMissing", false);
         json::default_if_missing(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
         if json::list(spec, "volumeLifecycleModes").is_empty() {
             json::set(spec, "volumeLifecycleModes", json!(["Persistent"]));
         }
     },
     prepare_update: |new, old| {
-        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
+        // Earlier releases did not store this default, and adding it is no change.
+        let mut stored = json::get(old, "spec").clone();
+        json::default_if_empty(&mut stored, "preventPodSchedulingIfMissing", false);
+        let spec = json::get(new, "spec");
+        let is_changed = spec != json::get(old, "spec") && *spec != stored;
+        preparation::bump_generation(new, old, is_changed);
     },
     validate,
     validate_update: |new, old| {
@@ -68,7 +74,6 @@ const STRATEGY: Strategy = Strategy {
         }
         vec![TOKENS_IN_ATTRIBUTES_WARNING.to_owned()]
     },
-    disabled_fields: &["spec.preventPodSchedulingIfMissing"],
     unconditional_update: UnconditionalUpdate::Reject,
     ..Strategy::DEFAULT
 };

@@ -18,6 +18,7 @@ use crate::preparation;
 pub mod default;
 mod image_reference;
 mod label_keys;
+mod pod_level_defaults;
 pub mod print;
 pub(crate) mod ratcheted_defaults;
 mod resize;
@@ -99,6 +100,7 @@ pub const STRATEGY: Strategy = Strategy {
     prepare_create,
     prepare_update: |new, old| {
         json::copy(new, old, "status");
+        pod_level_defaults::keep_if_omitted(new, old);
         preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
     },
     validate: validate::validate_pod,
@@ -142,7 +144,7 @@ fn prepare_create(pod: &mut Value) {
     meta::set_generation(pod, 1);
     label_keys::merge_into_selectors(pod);
     validate::annotations::copy_apparmor_to_fields(pod);
-    default::default_huge_page_limits(json::entry_mut(pod, "spec"));
+    pod_level_defaults::apply(json::entry_mut(pod, "spec"));
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(pod)});
     if !json::list(pod, "spec.schedulingGates").is_empty() {
         status["conditions"] = json!([{

@@ -36,12 +36,15 @@ const STRATEGY: Strategy = Strategy {
     prepare_create: |stateful_set| {
         json::set(stateful_set, "status", json!({"replicas": 0, "availableReplicas": 0}));
         meta::set_generation(stateful_set, 1);
-        drop_default_max_unavailable(stateful_set, &Value::Null);
     },
     prepare_update: |new, old| {
         json::copy(new, old, "status");
-        drop_default_max_unavailable(new, old);
-        preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
+        // Earlier releases did not store this default, and adding it is no change.
+        let mut stored = json::get(old, "spec").clone();
+        default_max_unavailable(&mut stored);
+        let spec = json::get(new, "spec");
+        let is_changed = spec != json::get(old, "spec") && *spec != stored;
+        preparation::bump_generation(new, old, is_changed);
     },
     validate,
     validate_create,
@@ -78,12 +81,11 @@ const PRINTER: Printer = Printer {
     },
 };
 
-/// Kubernetes 1.36 drops `maxUnavailable` unless the stored object has it, because its feature gate is off. kactor
-/// implements the field, so it drops only the value that has no effect. `old` is null for a create.
-fn drop_default_max_unavailable(new: &mut Value, old: &Value) {
-    const PATH: &str = "spec.updateStrategy.rollingUpdate.maxUnavailable";
-    if json::integer(new, PATH) == Some(1) && json::get(old, PATH).is_null() {
-        json::remove(new, PATH);
+fn default_max_unavailable(spec: &mut Value) {
+    if json::text(spec, "updateStrategy.type") == ROLLING_UPDATE
+        && let Some(it) = json::find_mut(spec, "updateStrategy.rollingUpdate")
+    {
+        json::default_if_missing(it, "maxUnavailable", 1);
     }
 }
 
@@ -100,6 +102,7 @@ fn apply_defaults(stateful_set: &mut Value) {
     {
         json::default_if_empty(it, "partition", 0);
     }
+    default_max_unavailable(json::entry_mut(stateful_set, "spec"));
     for field in ["whenDeleted", "whenScaled"] {
         let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
         json::default_if_empty(stateful_set, &path, "Retain");

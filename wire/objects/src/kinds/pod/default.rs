@@ -2,8 +2,6 @@
 //! only to pods.
 
 use kactor_json::{Map, Value, json};
-use kactor_model::pod_resources::aggregate_containers;
-use kactor_model::resource_list;
 
 use crate::json;
 use crate::kinds::persistent_volume_claim;
@@ -29,7 +27,6 @@ pub(super) fn default_pod(pod: &mut Value) {
             default_requests_from_limits(container);
         }
     }
-    default_pod_level_requests(spec_value);
     if json::get(spec_value, "enableServiceLinks").is_null() {
         json::set(spec_value, "enableServiceLinks", true);
     }
@@ -223,54 +220,6 @@ fn default_downward_api_items(source: &mut Value) {
         }
     }
 }
-
-/// A new pod with pod-level resources gets the huge page limits of its containers, unless it requests huge pages
-/// itself.
-pub(super) fn default_huge_page_limits(spec: &mut Value) {
-    if ["resources.limits", "resources.requests"]
-        .iter()
-        .all(|it| json::is_empty(json::get(spec, it)))
-    {
-        return;
-    }
-    for (name, amount) in aggregate_containers(spec, "resources.limits") {
-        if name.starts_with("hugepages-")
-            && json::get(spec, "resources.requests").get(&name).is_none()
-        {
-            let limits = json::ensure_object(json::entry_mut(spec, "resources.limits"));
-            limits.get_or_insert(&name, Value::from(amount.to_string()));
-        }
-    }
-    default_pod_level_requests(spec);
-}
-
-/// Defaults the requests of a pod with pod-level limits to its containers' requests, or else to its limits.
-fn default_pod_level_requests(spec: &mut Value) {
-    if json::is_empty(json::get(spec, "resources.limits")) {
-        return;
-    }
-    let mut missing = resource_list::parse(json::get(spec, "resources.limits"));
-    missing.retain(|name, _| {
-        POD_LEVEL_RESOURCES.contains(&name.as_str()) || name.starts_with("hugepages-")
-    });
-    let container_requests = aggregate_containers(spec, "resources.requests");
-    missing.extend(
-        container_requests
-            .into_iter()
-            .filter(|(name, _)| POD_LEVEL_RESOURCES.contains(&name.as_str())),
-    );
-    let requests = json::ensure_object(json::entry_mut(spec, "resources.requests"));
-    for (name, amount) in missing {
-        requests.get_or_insert(&name, Value::from(amount.to_string()));
-    }
-    if requests.is_empty() {
-        json::remove(spec, "resources.requests");
-    }
-}
-
-/// The pod-level resources whose requests default to the containers' requests. Huge page requests default only to the
-/// pod-level limits.
-const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// Defaults a missing request to the limit. Only for pods; templates stay as written.
 fn default_requests_from_limits(container: &mut Value) {

@@ -2,7 +2,7 @@
 
 use kactor_json::Value;
 
-use super::{qos_class, reset_all_except};
+use super::{pod_level_defaults, qos_class, reset_all_except};
 use crate::admission::MIRROR_POD;
 use crate::field_error::{self, FieldError, FieldPath};
 use crate::json;
@@ -16,6 +16,7 @@ const CONTAINER_LISTS: [&str; 2] = ["containers", "initContainers"];
 pub(super) fn prepare(new: &mut Value, old: &Value) {
     let requested = json::get(new, "spec").clone();
     reset_all_except(new, old, &["spec.resources"]);
+    pod_level_defaults::keep_if_omitted(new, old);
     let spec = json::entry_mut(new, "spec");
     for list in CONTAINER_LISTS {
         if validate_same_containers(&requested, spec, list).is_some() {
@@ -27,6 +28,7 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
             json::copy(container, requested, "resizePolicy");
         }
     }
+    pod_level_defaults::apply(spec);
     preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
 }
 
@@ -79,9 +81,6 @@ fn validate_same_containers(new: &Value, old: &Value, list: &str) -> Option<Fiel
 
 fn validate_pod_level(new: &Value, old: &Value, spec: &FieldPath) -> Vec<FieldError> {
     let path = spec.child("resources");
-    if new.is_null() && !json::is_empty(old) {
-        return vec![FieldError::forbidden(path, "pod-level resources cannot be removed")];
-    }
     let mut errors = validate_not_removed(new, old, "pod-level resource", &path);
     if immutable_resources(new) != immutable_resources(old) {
         let detail = "only cpu and memory resources are mutable at pod-level";

@@ -58,21 +58,6 @@ fn defaults_minimal_pod() {
 }
 
 #[test]
-fn pod_level_requests_default_to_container_requests_or_limits() {
-    for (pod_level, container_requests, expected) in [
-        (json!({"limits": {"cpu": "2"}}), json!({}), json!({"cpu": "2"})),
-        (json!({"limits": {"cpu": "2"}}), json!({"cpu": "500m"}), json!({"cpu": "500m"})),
-        (json!({"requests": {"cpu": "1"}}), json!({"cpu": "500m"}), json!({"cpu": "1"})),
-        (json!({}), json!({"cpu": "500m"}), Value::Null),
-    ] {
-        let mut pod = minimal_pod();
-        pod["spec"]["resources"] = pod_level.clone();
-        pod["spec"]["containers"][0]["resources"]["requests"] = container_requests;
-        assert_eq!(defaulted(pod)["spec"]["resources"]["requests"], expected, "{pod_level}");
-    }
-}
-
-#[test]
 fn ephemeral_volume_gets_pvc_defaults() {
     let spec = json!({"resources": {"requests": {"storage": "1024Mi"}}});
     let volume = json!({"name": "v", "ephemeral": {"volumeClaimTemplate": {"spec": spec}}});
@@ -117,7 +102,7 @@ fn resize_changes_only_cpu_and_memory() {
 }
 
 #[test]
-fn container_resize_does_not_change_pod_level_resources() {
+fn container_resize_completes_pod_level_requests() {
     let mut old = minimal_pod();
     old["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
     let old = defaulted(old);
@@ -126,6 +111,7 @@ fn container_resize_does_not_change_pod_level_resources() {
     let mut new = defaulted(new);
     (RESIZE.prepare)(&mut new, &old);
     assert_eq!(format_errors(&(RESIZE.validate)(&new, &old)), "", "only a default differs");
+    assert_eq!(new["spec"]["resources"]["requests"], json!({"cpu": "100m", "memory": "1Gi"}));
 }
 
 #[test]

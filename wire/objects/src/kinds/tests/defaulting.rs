@@ -48,7 +48,7 @@ fn applies_defaults() {
             "statefulsets",
             json!({}),
             "/spec/updateStrategy/rollingUpdate",
-            Some(json!({"partition": 0})),
+            Some(json!({"maxUnavailable": 1, "partition": 0})),
         ),
     ] {
         assert_eq!(
@@ -68,6 +68,32 @@ fn update_does_not_add_defaults_missing_from_older_release() {
 }
 
 #[test]
+fn new_default_does_not_increment_generation() {
+    for (resource, path, default) in [
+        ("statefulsets", "spec.updateStrategy.rollingUpdate.maxUnavailable", json!(1)),
+        ("csidrivers", "spec.preventPodSchedulingIfMissing", json!(false)),
+    ] {
+        let mut old = prepare_for_create(resource, json!({}));
+        old["metadata"]["generation"] = json!(3);
+        assert_eq!(crate::json::remove(&mut old, path).as_ref(), Some(&default), "{resource}");
+        let mut new = old.clone();
+        writes::prepare_update(kind(resource), &mut new, &old).expect("prepared");
+        assert_eq!(crate::json::get(&new, path), &default, "{resource}");
+        assert_eq!(new["metadata"]["generation"], 3, "{resource}");
+    }
+}
+
+#[test]
+fn update_keeps_omitted_pod_level_resources() {
+    let limited = pod(json!({}), json!({"resources": {"limits": {"cpu": "1"}}}));
+    let old = prepare_for_create("pods", limited);
+    let mut new = old.clone();
+    crate::json::remove(&mut new, "spec.resources");
+    writes::prepare_update(kind("pods"), &mut new, &old).expect("prepared");
+    assert_eq!(new["spec"], old["spec"]);
+}
+
+#[test]
 fn drops_feature_gated_fields_unless_kactor_supports_them() {
     let with_scheduling_group = pod(json!({}), json!({"schedulingGroup": {"podGroupName": "g"}}));
     let bundle = with_volume(
@@ -76,10 +102,7 @@ fn drops_feature_gated_fields_unless_kactor_supports_them() {
     let cross_namespace_source = json!({"spec": {"dataSourceRef": {"apiGroup": "a.example", "kind": "K", "name": "n", "namespace": "other"}}});
     let signal = pod(json!({"lifecycle": {"stopSignal": "SIGINT"}}), json!({}));
     let parallel = json!({"spec": {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 2}}}});
-    let mut one_at_a_time = parallel.clone();
-    one_at_a_time["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = json!(1);
     for (resource, object, pointer, is_kept) in [
-        ("statefulsets", one_at_a_time, "/spec/updateStrategy/rollingUpdate/maxUnavailable", false),
         ("pods", with_scheduling_group.clone(), "/spec/schedulingGroup", false),
         (
             "deployments",

@@ -252,7 +252,8 @@ fn validates_pod_level_resize() {
         crate::writes::prepare_subresource(kind, "resize", &mut new, &old).expect("prepared");
         let errors =
             super::format_errors(&crate::writes::check_subresource(kind, "resize", &new, &old));
-        assert!(!errors.is_empty() || new["spec"]["resources"] == resources, "{new}");
+        let expected = if resources.is_null() { sized("2", "4") } else { resources };
+        assert!(!errors.is_empty() || new["spec"]["resources"] == expected, "{new}");
         errors
     };
     assert_errors([
@@ -260,6 +261,6 @@ fn validates_pod_level_resize() {
         (resize(sized("500m", "4")), "spec.resources.requests[cpu]: Invalid value"),
         (resize(sized("4", "4")), "spec: Invalid value"),
         (resize(json!({"requests": amounts("2")})), "spec.resources.limits: Forbidden"),
-        (resize(Value::Null), "spec.resources: Forbidden"),
+        (resize(Value::Null), ""),
     ]);
 }
