@@ -81,6 +81,13 @@ pub fn encode(object: &Value) -> Result<Bytes, EncodeError> {
     encode_text(Bytes::from(object.to_string()))
 }
 
+/// Encodes one object without an envelope, like the `Marshal` method of its Go type.
+pub fn encode_message(object: &Value) -> Result<Bytes, EncodeError> {
+    let body = encode(object)?;
+    let envelope = ProtobufEnvelope::parse(&body).map_err(|_| EncodeError::type_mismatch())?;
+    Ok(body.slice_ref(envelope.raw))
+}
+
 /// Encodes one object from JSON that the API wrote.
 pub fn encode_text(json: Bytes) -> Result<Bytes, EncodeError> {
     let (mut index, json_len) = (JsonIndex::default(), json.len());

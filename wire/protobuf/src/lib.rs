@@ -18,7 +18,9 @@ mod wire;
 pub use decode::ProtobufError;
 pub use descriptors::supports;
 pub use encode::EncodeError;
-pub use envelope::{DecodedBody, ListWriter, decode, encode, encode_text, encode_watch_frame};
+pub use envelope::{
+    DecodedBody, ListWriter, decode, encode, encode_message, encode_text, encode_watch_frame,
+};
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
