@@ -363,3 +363,15 @@ async fn webhooks_see_and_may_remove_resource_version_of_create() {
     assert_eq!(received_version(&mutating), "7");
     assert_eq!(received_version(&validating), Value::Null);
 }
+
+#[tokio::test]
+async fn webhooks_never_receive_reviews() {
+    let fixture = ApiFixture::new().await;
+    let rules = json!({"rules": [rule(&["*"], "*", "*")]});
+    let mutating = configure_webhook(&fixture, ("mutating", "a"), rules.clone(), allow).await;
+    let validating = configure_webhook(&fixture, ("validating", "b"), rules, allow).await;
+    fixture.create("selfsubjectreviews", json!({})).await.unwrap();
+    assert_eq!((n_received(&mutating), n_received(&validating)), (0, 0));
+    fixture.create("configmaps", json!({"metadata": {"name": "c"}})).await.unwrap();
+    assert_eq!((n_received(&mutating), n_received(&validating)), (1, 1));
+}
