@@ -17,7 +17,7 @@ use crate::meta::Meta;
 use crate::storage_migrations::StorageVersionMigration;
 use crate::table::{Projected, Table};
 use crate::trust_bundles::TrustBundle;
-use crate::{json, watches};
+use crate::{json, quantity, watches};
 
 /// One field of a released projection, for the objects in which it is set.
 type FieldTable<V> = Arc<BTreeMap<Key, V>>;
@@ -27,6 +27,9 @@ pub(super) struct SideTables {
     claim_conditions: FieldTable<Arc<[Value]>>,
     extended_resources: FieldTable<Arc<PodExtendedResources>>,
     shared_counters: FieldTable<Arc<[Value]>>,
+    required_drivers: FieldTable<bool>,
+    installed_drivers: FieldTable<Arc<[String]>>,
+    total_capacities: FieldTable<i64>,
     device_taint_rules: Arc<Table<DeviceTaintRule>>,
     storage_migrations: Arc<Table<StorageVersionMigration>>,
     trust_bundles: Arc<Table<TrustBundle>>,
@@ -52,6 +55,19 @@ impl SideTables {
                     current.and_then(|it| shared(json::list(it.1, "/spec/sharedCounters")));
                 set_field(&mut self.shared_counters, key, counters);
             }
+            watches::CSI_DRIVERS => {
+                let is_required = current
+                    .is_some_and(|it| json::is_true(it.1, "/spec/preventPodSchedulingIfMissing"));
+                set_field(&mut self.required_drivers, key, is_required.then_some(true));
+            }
+            watches::CSI_NODES => {
+                let names = current.and_then(|it| driver_names(it.1));
+                set_field(&mut self.installed_drivers, key, names);
+            }
+            watches::CSI_STORAGE_CAPACITIES => {
+                let bytes = current.and_then(|it| total_capacity(it.1));
+                set_field(&mut self.total_capacities, key, bytes);
+            }
             watches::DEVICE_TAINT_RULES => {
                 set_object(&mut self.device_taint_rules, key, current, DeviceTaintRule::parse);
             }
@@ -73,6 +89,17 @@ impl SideTables {
 
 fn shared(list: &[Value]) -> Option<Arc<[Value]>> {
     (!list.is_empty()).then(|| Arc::from(list))
+}
+
+fn driver_names(csi_node: &Value) -> Option<Arc<[String]>> {
+    let drivers = json::list(csi_node, "/spec/drivers");
+    let names = drivers.iter().map(|it| json::text(it, "/name").to_owned());
+    (!drivers.is_empty()).then(|| names.collect())
+}
+
+fn total_capacity(capacity: &Value) -> Option<i64> {
+    json::find(capacity, "/maximumVolumeSize")?;
+    quantity::parse(json::find(capacity, "/capacity")?.as_str()?, 1)
 }
 
 fn set_field<V: Clone>(table: &mut FieldTable<V>, key: &Key, value: Option<V>) {
@@ -121,6 +148,21 @@ impl ClusterCache {
         self.side_tables.shared_counters.get(slice)
     }
 
+    /// The `spec.preventPodSchedulingIfMissing` of a CSIDriver.
+    pub fn is_driver_required(&self, driver: &Key) -> bool {
+        self.side_tables.required_drivers.contains_key(driver)
+    }
+
+    /// The names of a CSINode's drivers; `None` if it has none.
+    pub fn installed_drivers(&self, csi_node: &Key) -> Option<&Arc<[String]>> {
+        self.side_tables.installed_drivers.get(csi_node)
+    }
+
+    /// The `capacity` of a CSIStorageCapacity in bytes, if its projection holds `maximumVolumeSize` instead.
+    pub fn total_capacity(&self, capacity: &Key) -> Option<i64> {
+        self.side_tables.total_capacities.get(capacity).copied()
+    }
+
     pub fn device_taint_rules(&self) -> &Table<DeviceTaintRule> {
         &self.side_tables.device_taint_rules
     }
@@ -144,6 +186,9 @@ mod tests {
         tables.claim_conditions.len()
             + tables.extended_resources.len()
             + tables.shared_counters.len()
+            + tables.required_drivers.len()
+            + tables.installed_drivers.len()
+            + tables.total_capacities.len()
             + tables.device_taint_rules.len()
             + tables.trust_bundles.len()
     }
@@ -157,6 +202,9 @@ mod tests {
             ("pod/p", r#".status.extendedResourceClaimStatus={"resourceClaimName":"c"}"#, 0),
             ("pvc/c", r#".status.conditions=[{"type":"Unused"}]"#, 0),
             ("devices/s", r#".spec={"sharedCounters":[{"name":"set"}]}"#, 0),
+            ("csidriver/x.io", ".spec.preventPodSchedulingIfMissing=true", 0),
+            ("csinode/a", "volume-limit=x.io:1", 0),
+            ("capacity/k", "size=9Gi .maximumVolumeSize=1Gi", 0),
             ("taintrule/r", "", 1),
             ("ctb/b", "", 1),
         ] {
