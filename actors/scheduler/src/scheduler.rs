@@ -202,7 +202,11 @@ impl Scheduler {
             let was_nominated = self.nodes.nominated.node_of(&change.key).is_some();
             let mut hint = self.queueing_hint_for(change);
             self.nodes.apply(change);
-            self.nodes.storage.devices.copy_side_tables(change, cache);
+            let was_driver_required = self.nodes.storage.requires_driver_of(&change.key);
+            self.nodes.storage.copy_side_tables(change, cache);
+            if was_driver_required && !self.nodes.storage.requires_driver_of(&change.key) {
+                hint = Some(QueueingHint::StorageChanged);
+            }
             if change.key.resource() == ALLOCATION_RESOURCE
                 && let Some((node, _)) = self.bind_queues.get_key_value(change.key.name())
             {

@@ -1,7 +1,7 @@
 //! The NodeResourcesFit plugin (scoring strategies are in `scoring.rs`) and the NodeResourcesBalancedAllocation plugin.
 //! `PerClassFilter` and `PerClassScore` results can be reused for all nodes of an equivalence class.
 
-mod scoring;
+pub(super) mod scoring;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

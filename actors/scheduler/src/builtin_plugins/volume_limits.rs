@@ -1,4 +1,5 @@
-//! The NodeVolumeLimits plugin: enforces each CSI driver's limit of volumes per node.
+//! The NodeVolumeLimits plugin: enforces each CSI driver's limit of volumes per node, and its
+//! `preventPodSchedulingIfMissing`.
 //!
 //! Follows Kubernetes' framework/plugins/nodevolumelimits. An unbound PVC counts as one volume of its class's
 //! provisioner.
@@ -65,6 +66,13 @@ impl Filter for NodeVolumeLimits {
             return PreFilterResult::Skip;
         }
         PerNodeFilter(Box::new(move |node| {
+            let is_missing =
+                |driver: &&str| nodes.storage.is_driver_missing(driver, nodes.name(node));
+            if let Some(driver) = requested.keys().copied().find(is_missing) {
+                return Verdict::rejected(format!(
+                    "{driver} CSI driver is not installed on the node"
+                ));
+            }
             let Some(limits) = nodes.storage.limits(nodes.name(node)) else { return Verdict::Fits };
             if !requested.keys().any(|it| limits.contains_key(*it)) {
                 return Verdict::Fits;

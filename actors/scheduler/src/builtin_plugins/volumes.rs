@@ -3,6 +3,8 @@
 //! They follow Kubernetes' framework/plugins/{volumebinding,volumerestrictions,volumezone}, including the messages. A
 //! `WaitForFirstConsumer` PVC is annotated with the selected node, and the pod is bound once the PVC has its volume.
 
+mod capacity_score;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,10 +17,12 @@ use kactor_protocol::store::Key;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::builtin_plugins::resources::scoring::{ShapePoint, parse_shape};
 use crate::plugin::arguments::{self, ConfigFieldError};
 use crate::plugin::{
     Filter, PendingPod, PerNodeFilter, Plugin, PreBind, PreBindFailed, PreBindPatch,
-    PreBindPending, PreBindStatus, PreFilterResult, QueueingHint, RejectAllNodes, Verdict,
+    PreBindPending, PreBindStatus, PreFilterResult, QueueingHint, RejectAllNodes, SCORE_MAX, Score,
+    Verdict,
 };
 use crate::state::node_cache::NodeInfoCache;
 
@@ -156,11 +160,19 @@ fn is_in_zone(node: &Labels, volume: &Labels, label: (&str, &str)) -> bool {
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct VolumeBinding {
     bind_timeout_seconds: u32,
+    shape: Vec<ShapePoint>,
+    /// The validated `shape`, as (utilization percent, score). The default prefers the most free capacity.
+    #[serde(skip)]
+    points: Vec<(i64, i64)>,
 }
 
 impl Default for VolumeBinding {
     fn default() -> Self {
-        Self { bind_timeout_seconds: 600 }
+        Self {
+            bind_timeout_seconds: 600,
+            shape: Vec::new(),
+            points: vec![(0, SCORE_MAX), (100, 0)],
+        }
     }
 }
 
@@ -170,7 +182,15 @@ impl Plugin for VolumeBinding {
     }
 
     fn configured(&self, args: &Value) -> Result<Arc<dyn Plugin>, ConfigFieldError> {
-        Ok(Arc::new(arguments::read::<Self>(args)?))
+        let mut plugin = arguments::read::<Self>(args)?;
+        if !plugin.shape.is_empty() {
+            plugin.points = parse_shape(&plugin.shape).map_err(|it| it.within("shape"))?;
+        }
+        Ok(Arc::new(plugin))
+    }
+
+    fn score(&self) -> Option<&dyn Score> {
+        Some(self)
     }
 
     fn filter(&self) -> Option<&dyn Filter> {

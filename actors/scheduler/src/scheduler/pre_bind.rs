@@ -338,6 +338,18 @@ mod tests {
     }
 
     #[test]
+    fn retries_pod_when_driver_is_installed_or_no_longer_required() {
+        for change in ["csinode/b volume-limit=x.io:1", "csidriver/x.io"] {
+            let mut harness = Harness::new(
+                "sc/s provisioner=x.io wait-for-consumer\ncsidriver/x.io .spec.preventPodSchedulingIfMissing=true",
+            );
+            assert_eq!(harness.step().outcomes.len(), 1);
+            harness.apply_line(change);
+            assert_eq!(harness.step().pre_binds.len(), 1, "{change}");
+        }
+    }
+
+    #[test]
     fn keeps_node_when_own_volume_uses_last_capacity() {
         let mut harness =
             Harness::new(&format!("{WITH_CAPACITY_TRACKING}\ncapacity/k class=s node=b size=1Gi"));

@@ -13,7 +13,9 @@ use super::*;
 fn build_node_cache(fixture: &fixture::ClusterFixture) -> NodeInfoCache {
     let mut nodes = NodeInfoCache::default();
     for object in fixture.cache().objects() {
-        nodes.apply(&ObjectChange::added(object.clone()));
+        let change = ObjectChange::added(object.clone());
+        nodes.apply(&change);
+        nodes.storage.copy_side_tables(&change, fixture.cache());
     }
     nodes
 }
@@ -321,6 +323,45 @@ fn provisioning_respects_csi_storage_capacity() {
              sc/s provisioner=x.io wait-for-consumer\ncsidriver/x.io storage-capacity\n{storage}"
         );
         assert_eq!(schedule(&cluster, 7), expected, "{storage}");
+    }
+}
+
+#[test]
+fn prefers_node_with_more_free_storage() {
+    let pools =
+        |a: &str, b: &str| format!("capacity/k class=s node=a {a}\ncapacity/l class=s node=b {b}");
+    let volumes = |a: &str, b: &str| {
+        format!("pv/v class=s phase=Available node=a {a}\npv/w class=s phase=Available node=b {b}")
+    };
+    for (storage, expected) in [
+        (pools("size=9Gi", "size=3Gi"), "a"),
+        (pools("size=3Gi", "size=9Gi"), "b"),
+        (pools("size=9Gi .maximumVolumeSize=2Gi", "size=3Gi"), "a"),
+        (volumes("size=9Gi", "size=3Gi"), "a"),
+        (volumes("size=3Gi", "size=9Gi"), "b"),
+    ] {
+        let cluster = format!(
+            "pod/p claim=c <- subject\nnode/a\nnode/b\npvc/c class=s size=2Gi\n\
+             sc/s provisioner=x.io wait-for-consumer\ncsidriver/x.io storage-capacity\n{storage}"
+        );
+        assert_eq!(schedule(&cluster, 7), expected, "{storage}");
+    }
+}
+
+#[test]
+fn required_csi_driver_must_be_installed() {
+    let missing = "0/1 nodes are available: 1 x.io CSI driver is not installed on the node.";
+    for (is_required, csi_node, expected) in [
+        (false, "", "a"),
+        (true, "", missing),
+        (true, "csinode/a volume-limit=y.io:1", missing),
+        (true, r#"csinode/a .spec.drivers=[{"name":"x.io"}]"#, "a"),
+    ] {
+        let cluster = format!(
+            "pod/p claim=c <- subject\nnode/a\npvc/c bound=v\npv/v csi=x.io^1\n\
+             csidriver/x.io .spec.preventPodSchedulingIfMissing={is_required}\n{csi_node}"
+        );
+        assert_eq!(schedule(&cluster, 7), expected, "{cluster}");
     }
 }
 

@@ -4,12 +4,12 @@
 
 mod capacities;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_cache::{
-    CsiNode, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim, StorageClass,
-    VolumeAttachment,
+    ClusterCache, CsiNode, Object, ObjectChange, PersistentVolume, PersistentVolumeClaim,
+    StorageClass, VolumeAttachment, watches,
 };
 use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
@@ -24,6 +24,10 @@ pub struct StorageCache {
     classes: BTreeMap<Box<str>, Arc<StorageClass>>,
     /// CSINodes by name, for their volume limits.
     csi_nodes: BTreeMap<Box<str>, Arc<CsiNode>>,
+    /// The drivers with `preventPodSchedulingIfMissing`.
+    required_drivers: BTreeSet<Box<str>>,
+    /// The drivers of each CSINode, by node name.
+    installed_drivers: BTreeMap<Box<str>, Arc<[String]>>,
     /// VolumeAttachments by node name.
     attachments: BTreeMap<Box<str>, BTreeMap<Key, Arc<VolumeAttachment>>>,
     /// PVs chosen for a PVC whose `claimRef` is not in the cache yet: PV name → PVC.
@@ -120,6 +124,44 @@ impl StorageCache {
             }
             _ => {}
         }
+    }
+
+    /// Copies the changed object's data that a change does not carry. Call it after `apply`.
+    pub(crate) fn copy_side_tables(&mut self, change: &ObjectChange, cache: &ClusterCache) {
+        self.devices.copy_side_tables(change, cache);
+        let key = &change.key;
+        match (key.group(), key.resource()) {
+            watches::CSI_DRIVERS => {
+                self.required_drivers.remove(key.name());
+                if cache.is_driver_required(key) {
+                    self.required_drivers.insert(key.name().into());
+                }
+            }
+            watches::CSI_NODES => {
+                self.installed_drivers.remove(key.name());
+                if let Some(drivers) = cache.installed_drivers(key) {
+                    self.installed_drivers.insert(key.name().into(), drivers.clone());
+                }
+            }
+            watches::CSI_STORAGE_CAPACITIES => {
+                self.capacities.set_total(key, cache.total_capacity(key));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether this is the key of a CSIDriver with `preventPodSchedulingIfMissing`.
+    pub(crate) fn requires_driver_of(&self, key: &Key) -> bool {
+        !self.required_drivers.is_empty()
+            && (key.group(), key.resource()) == watches::CSI_DRIVERS
+            && self.required_drivers.contains(key.name())
+    }
+
+    /// Whether the driver must be installed on a node that uses its volumes, and this node lacks it.
+    pub(crate) fn is_driver_missing(&self, driver: &str, node: &str) -> bool {
+        let installed = self.installed_drivers.get(node);
+        self.required_drivers.contains(driver)
+            && !installed.is_some_and(|names| names.iter().any(|it| it == driver))
     }
 
     /// The revision of the last applied change.

@@ -49,9 +49,9 @@ struct RequestedToCapacityRatioArgs {
     shape: Vec<ShapePoint>,
 }
 
-#[derive(Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct ShapePoint {
+pub(crate) struct ShapePoint {
     utilization: i64,
     score: i64,
 }
@@ -150,7 +150,7 @@ pub(super) fn is_scalar(resource: &str) -> bool {
         || resource.starts_with("attachable-volumes-")
 }
 
-fn parse_shape(shape: &[ShapePoint]) -> Result<Vec<(i64, i64)>, ConfigFieldError> {
+pub(crate) fn parse_shape(shape: &[ShapePoint]) -> Result<Vec<(i64, i64)>, ConfigFieldError> {
     if shape.is_empty() {
         return Err(ConfigFieldError::new("", "at least one point must be specified"));
     }
@@ -171,7 +171,7 @@ fn parse_shape(shape: &[ShapePoint]) -> Result<Vec<(i64, i64)>, ConfigFieldError
 }
 
 /// Interpolates linearly. The score is constant before the first point and after the last.
-fn interpolate(points: &[(i64, i64)], utilization: i64) -> i64 {
+pub(crate) fn interpolate(points: &[(i64, i64)], utilization: i64) -> i64 {
     let next = points.partition_point(|it| it.0 < utilization);
     match (next.checked_sub(1).map(|it| points[it]), points.get(next)) {
         (Some(a), Some(b)) => a.1 + (b.1 - a.1) * (utilization - a.0) / (b.0 - a.0),

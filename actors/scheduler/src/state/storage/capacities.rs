@@ -17,6 +17,8 @@ pub struct CapacityIndex {
     /// The drivers with `storageCapacity: true`.
     drivers: BTreeSet<Box<str>>,
     by_bucket: BTreeMap<u64, BTreeMap<Key, Arc<StorageCapacity>>>,
+    /// `capacity` in bytes, for the objects that also have `maximumVolumeSize`.
+    totals: BTreeMap<Key, i64>,
 }
 
 impl CapacityIndex {
@@ -54,12 +56,45 @@ impl CapacityIndex {
         class: &StorageClass,
         node: &Labels,
     ) -> bool {
-        if claim.requested.is_empty() || !self.drivers.contains(class.provisioner.as_str()) {
-            return true;
+        !self.is_tracked(claim, class) || self.sufficient(claim, class, node).next().is_some()
+    }
+
+    /// The free bytes of the largest pool that can hold the PVC on a node with these labels. `None` if there is none,
+    /// or if the driver reports no capacity.
+    pub(crate) fn free_bytes(
+        &self,
+        claim: &PersistentVolumeClaim,
+        class: &StorageClass,
+        node: &Labels,
+    ) -> Option<i64> {
+        if !self.is_tracked(claim, class) {
+            return None;
         }
+        let pools = self.sufficient(claim, class, node);
+        pools.filter_map(|it| self.totals.get(&it.meta.key).copied().or(it.volume_bytes_max)).max()
+    }
+
+    pub(super) fn set_total(&mut self, key: &Key, bytes: Option<i64>) {
+        match bytes {
+            Some(bytes) => self.totals.insert(key.clone(), bytes),
+            None => self.totals.remove(key),
+        };
+    }
+
+    fn is_tracked(&self, claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
+        !claim.requested.is_empty() && self.drivers.contains(class.provisioner.as_str())
+    }
+
+    fn sufficient<'a>(
+        &'a self,
+        claim: &'a PersistentVolumeClaim,
+        class: &'a StorageClass,
+        node: &'a Labels,
+    ) -> impl Iterator<Item = &'a Arc<StorageCapacity>> {
         let class = class.meta.name();
-        let buckets = node.iter().map(Some).chain([None]).map(|it| bucket(class, it));
-        buckets.filter_map(|it| self.by_bucket.get(&it)).flat_map(BTreeMap::values).any(|it| {
+        let buckets = node.iter().map(Some).chain([None]).map(move |it| bucket(class, it));
+        let candidates = buckets.filter_map(move |it| self.by_bucket.get(&it));
+        candidates.flat_map(BTreeMap::values).filter(move |it| {
             it.class == class
                 && it.volume_bytes_max.is_some_and(|max_bytes| claim.requested_bytes <= max_bytes)
                 && it.topology.matches(node)
