@@ -53,6 +53,7 @@ mod pending_admission;
 mod pod_entry;
 mod pod_object;
 pub(crate) mod pod_resources;
+pub(crate) mod pods_api;
 mod problem_conditions;
 mod rejection;
 mod resource_allocation;
@@ -88,6 +89,7 @@ pub struct AgentActor {
     pending_admission: pending_admission::PendingAdmission,
     /// Every pod on this node, by UID. The kubelet API lists these.
     pod_objects: BTreeMap<String, PodObject>,
+    pod_watchers: pods_api::PodWatchers,
     /// The restore epoch of the last batch of the pod watch. It increases when the cluster is restored from a snapshot.
     restore_epoch: u64,
     watches: BTreeMap<NodeWatchKind, NodeWatchState>,
@@ -150,6 +152,7 @@ impl AgentActor {
             waiting_for_name: BTreeMap::new(),
             pending_admission: pending_admission::PendingAdmission::default(),
             pod_objects: BTreeMap::new(),
+            pod_watchers: pods_api::PodWatchers::default(),
             restore_epoch: 0,
             watches: BTreeMap::new(),
             registered: false,
@@ -599,6 +602,7 @@ impl AgentActor {
         }
         if watch_kind == NodeWatchKind::Pods {
             self.reconcile_cpusets(ctx);
+            self.pod_watchers.wake();
         }
         if affects_this_node {
             self.report_node_status(ctx);

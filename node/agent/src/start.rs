@@ -23,6 +23,7 @@ use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::{ActorRef, ActorStartError, ActorSystem, ChildSpec, watch};
 
 use crate::agent_actor::pod_resources::serve_pod_resources;
+use crate::agent_actor::pods_api::serve_pods_api;
 use crate::agent_actor::{AgentActor, network_client};
 use crate::dependencies::AgentDependencies;
 use crate::hollow::HollowBackends;
@@ -191,6 +192,9 @@ pub fn start_node(system: &ActorSystem, setup: NodeSetup) -> Result<NodeActors, 
     let agent = {
         let name = actor_name(AGENT, name_suffix.as_deref());
         serve_pod_resources(system, &name, &deps);
+        if let Some(devices) = &deps.devices {
+            serve_pods_api(system, &name, &devices.kubelet_dir);
+        }
         let actor_system = system.clone();
         let child = ChildSpec::new(name.clone(), Executor::Node)
             .with_mailbox_capacity(AGENT_MAILBOX_CAPACITY);

@@ -53,6 +53,8 @@ impl Default for PluginTimeouts {
 pub struct NodeDevices {
     pub device_plugins: Arc<DevicePluginManager>,
     pub claims: Arc<DraManager>,
+    /// The equivalent of `/var/lib/kubelet`.
+    pub kubelet_dir: PathBuf,
     /// The directory of the PodResources API socket.
     pod_resources_dir: PathBuf,
 }
@@ -78,6 +80,11 @@ impl NodeDevices {
             &state_dir.join("claims.json"),
             timeouts,
         )?;
-        Ok(Self { device_plugins, claims, pod_resources_dir: root.join(pod_resources::DIRECTORY) })
+        Ok(Self {
+            device_plugins,
+            claims,
+            kubelet_dir: root.to_owned(),
+            pod_resources_dir: root.join(pod_resources::DIRECTORY),
+        })
     }
 }

@@ -48,6 +48,16 @@ impl GrpcStreamSender {
     pub fn send(&self, message: &impl Message) -> bool {
         self.0.try_send(encode_frame(message)).is_ok()
     }
+
+    /// Waits until the client has room for the message, and sends it. Returns `false` if the client is gone.
+    pub async fn send_when_ready(&self, message: &impl Message) -> bool {
+        self.0.send(encode_frame(message)).await.is_ok()
+    }
+
+    /// Waits until the client is gone.
+    pub async fn closed(&self) {
+        self.0.closed().await;
+    }
 }
 
 impl GrpcResponse {
@@ -72,6 +82,11 @@ impl GrpcResponse {
     pub fn streaming() -> (GrpcStreamSender, Self) {
         let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         (GrpcStreamSender(sender), Self { messages, status: (GrpcCode::OK, String::new()) })
+    }
+
+    /// Sets the status that follows the last message.
+    pub fn with_status(self, status: (GrpcCode, String)) -> Self {
+        Self { status, ..self }
     }
 
     pub fn unimplemented(method: &str) -> Self {

@@ -254,5 +254,6 @@ fn machine_info(name: &str, runtime_version: &str) -> MachineInfo {
         serves_dns: false,
         eviction_memory_bytes: None,
         huge_pages: Default::default(),
+        is_in_user_namespace: false,
     }
 }

@@ -349,6 +349,7 @@ fn machine_info(name: &str) -> MachineInfo {
         serves_dns: false,
         eviction_memory_bytes: None,
         huge_pages: Default::default(),
+        is_in_user_namespace: false,
     }
 }
 

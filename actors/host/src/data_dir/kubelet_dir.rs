@@ -13,9 +13,10 @@ use super::{DataDir, stored_file};
 /// Where plugins look for the kubelet by default.
 pub const DEFAULT_DIR: &str = "/var/lib/kubelet";
 /// The subdirectories that a node creates.
-const SUBDIRECTORIES: [&str; 5] =
-    ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
-const SOCKETS: [&str; 2] = ["device-plugins/kubelet.sock", "pod-resources/kubelet.sock"];
+const SUBDIRECTORIES: [&str; 6] =
+    ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods", "pods-api"];
+const SOCKETS: [&str; 3] =
+    ["device-plugins/kubelet.sock", "pod-resources/kubelet.sock", "pods-api/pods-api.sock"];
 
 /// The saved value of `--kubelet-dir`, for `down`, which has no such flag. If the file is missing, the default applies.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kactor_protocol::Revision;
 
+#[derive(Clone)]
 pub(super) struct PodObject {
     /// On a control host this is the store's own text, which has `managedFields` and no `resourceVersion`.
     pub json: Bytes,

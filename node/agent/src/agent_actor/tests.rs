@@ -25,6 +25,7 @@ mod memory;
 mod node_shutdown;
 mod node_status;
 mod pending_admission;
+mod pods_api;
 mod policy_watch;
 mod problem_conditions;
 mod restart_all;

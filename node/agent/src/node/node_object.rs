@@ -59,6 +59,8 @@ pub struct MachineInfo {
     pub eviction_memory_bytes: Option<u64>,
     /// Preallocated huge pages in bytes, by page size such as `2Mi`.
     pub huge_pages: BTreeMap<String, u64>,
+    /// Whether kactor itself runs in a user namespace, as it does in a rootless container.
+    pub is_in_user_namespace: bool,
 }
 
 /// The parts of the node status that change at run time.
@@ -209,6 +211,7 @@ pub fn status(
             "kubeProxyVersion": "",
             "operatingSystem": "linux",
             "architecture": machine_info.architecture,
+            "runningInUserNamespace": machine_info.is_in_user_namespace,
         },
     });
     if machine_info.swap_bytes > 0 {
