@@ -47,7 +47,7 @@ struct KindCacheState {
     mirror: MirrorWatch,
     /// The CRDs by name.
     crds: BTreeMap<String, Arc<CachedCrd>>,
-    /// Kinds that are served only while no CRD or APIService provides their group.
+    /// See `add_fallback_kinds`.
     fallback_kinds: Vec<Arc<Kind>>,
     api_services: ApiServiceCache,
     /// The APIServices that the snapshot was built with.
@@ -92,7 +92,13 @@ impl KindSnapshot {
                 self.crds.iter().flat_map(|it| it.kinds()).collect();
             let needed = self.fallback_kinds.iter().filter(|it| {
                 let is_defined = custom_kinds.iter().any(|other| other.group == it.group);
-                !is_defined && self.aggregated.in_group(it.group).next().is_none()
+                let is_preferred = |version: &str| {
+                    let kinds = self.fallback_kinds.iter().filter(|other| other.group == it.group);
+                    let mut preferred = kinds.take_while(|other| other.version != it.version);
+                    preferred.any(|other| other.version == version)
+                };
+                !is_defined
+                    && self.aggregated.in_group(it.group).all(|api| is_preferred(&api.version))
             });
             let local = custom_kinds.iter().copied();
             let local = local.filter(|it| self.aggregated.find(it.group, it.version).is_none());
@@ -133,7 +139,8 @@ impl KindCache {
         }
     }
 
-    /// Adds kinds that are served until a CRD or an APIService provides their group.
+    /// Adds kinds that are served until a CRD or an APIService provides their group. `kinds` has the preferred version
+    /// first. A version stays while all APIServices are for preferred ones, since it then hides none of them.
     pub fn add_fallback_kinds(&self, kinds: Vec<Arc<Kind>>) {
         let mut inner = self.inner.lock();
         inner.fallback_kinds.extend(kinds);

@@ -35,7 +35,7 @@ const PAGE_LEN: usize = 500;
 const BASE_KIND: Kind =
     Kind { group: "metrics.k8s.io", verbs: &[Verb::Get, Verb::List], ..Kind::DEFAULT };
 
-/// The kinds of the group. The two versions have the same fields.
+/// The kinds of the group, with the preferred version first. The two versions have the same fields.
 pub(crate) fn metrics_kinds() -> Vec<Arc<Kind>> {
     let nodes = Kind { kind: "NodeMetrics", resource: "nodes", scope: Scope::Cluster, ..BASE_KIND };
     let pods = Kind { kind: "PodMetrics", resource: "pods", ..BASE_KIND };

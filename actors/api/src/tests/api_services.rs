@@ -62,6 +62,25 @@ async fn bootstrap_creates_api_services_and_auth_config_map() {
 }
 
 #[tokio::test]
+async fn metrics_server_with_only_v1_leaves_v1beta1_for_autoscalers() {
+    let fixture = ApiFixture::new().await;
+    let fixture = fixture.with_options(ApiOptions {
+        metrics_source: Some(Arc::new(SingleNodeMetrics)),
+        ..ApiOptions::default()
+    });
+    fixture.api.bootstrap(fixture.deadline()).await.unwrap();
+    let service = json!({"metadata": {"name": "v1.metrics.k8s.io"}, "spec": {
+        "group": "metrics.k8s.io", "version": "v1",
+        "groupPriorityMinimum": 100, "versionPriority": 100,
+        "service": {"namespace": "kube-system", "name": "metrics-server"}, "insecureSkipTLSVerify": true,
+    }});
+    send(&fixture, api_services(), Operation::Create, Some(service)).await;
+    assert!(fixture.api.kinds().by_resource("metrics.k8s.io", "v1", "nodes").is_none());
+    let nodes = Resource::new("metrics.k8s.io", "v1beta1", "nodes");
+    assert_eq!(send(&fixture, nodes, Operation::List, None).await["kind"], "NodeMetricsList");
+}
+
+#[tokio::test]
 async fn aggregated_metrics_server_replaces_built_in_metrics() {
     let fixture = ApiFixture::new().await;
     let fixture = fixture.with_options(ApiOptions {
