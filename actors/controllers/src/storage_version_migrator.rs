@@ -14,8 +14,8 @@ use kactor_cache::{
     ClusterCache, Condition, Definition, Meta, Object, ObjectChange, definitions, json,
 };
 use kactor_objects::registry::{Verb, registry};
-use kactor_protocol::Revision;
 use kactor_protocol::store::Key;
+use kactor_protocol::{Revision, Timestamp};
 use serde_json::{Value, json};
 
 use crate::conditions;
@@ -56,6 +56,9 @@ impl Controller for StorageVersionMigrator {
     fn affected_keys(&self, change: &ObjectChange, cache: &ClusterCache) -> Vec<Key> {
         let migrations = cache.storage_migrations();
         let (group, resource) = match (change.object(), migrations.get(&change.key)) {
+            (Some(Object::Definition(it)), _) if is_abandoned(it, cache) => {
+                return vec![change.key.clone()];
+            }
             (Some(Object::Definition(it)), _) => (&it.group, &it.names.plural),
             _ if (change.key.group(), change.key.resource()) != watches::STORAGE_MIGRATIONS => {
                 return Vec::new();
@@ -68,13 +71,25 @@ impl Controller for StorageVersionMigrator {
             // The resource of a deleted migration is no longer known.
             _ => {
                 let waiting = migrations.iter().filter(|it| !is_finished(it));
-                return waiting.map(|it| it.meta.key.clone()).collect();
+                let abandoned = cache.definitions().iter().filter(|it| is_abandoned(it, cache));
+                let metas = waiting.map(|it| &it.meta).chain(abandoned.map(|it| &it.meta));
+                return metas.map(|it| it.key.clone()).collect();
             }
         };
         unfinished(cache, group, resource).map(|it| it.meta.key.clone()).collect()
     }
 
     fn reconcile(&self, ctx: &ReconcileContext<'_>, progress: &mut MigrationProgress) -> Plan {
+        if (ctx.key.group(), ctx.key.resource()) == watches::CRDS {
+            let mut plan = Plan::new();
+            let crd = ctx.cache.definitions().get(ctx.key);
+            if let Some(crd) = crd.filter(|it| is_abandoned(it, ctx.cache)) {
+                let canceled =
+                    ("False", "MigrationCanceled", "The migration was deleted before it finished");
+                plan.patch_status_if_unchanged(&crd.meta, crd_status(crd, canceled, ctx.now));
+            }
+            return plan;
+        }
         let migration = ctx.cache.storage_migrations().get(ctx.key);
         let Some(migration) = migration.filter(|it| !is_finished(it)) else { return Plan::new() };
         let crd_key = definitions::key_of(&migration.group, &migration.resource);
@@ -94,6 +109,12 @@ impl Controller for StorageVersionMigrator {
 
 fn is_finished(migration: &StorageVersionMigration) -> bool {
     !migration.is(RUNNING) && (migration.is(SUCCEEDED) || migration.is(FAILED))
+}
+
+/// Whether the CRD is marked as migrating, but no migration is left to remove the mark.
+fn is_abandoned(crd: &Definition, cache: &ClusterCache) -> bool {
+    migrating_generation(crd).is_some()
+        && unfinished(cache, &crd.group, &crd.names.plural).next().is_none()
 }
 
 fn unfinished<'a>(
@@ -126,11 +147,14 @@ impl MigrationSync<'_> {
         if !self.check_resource() {
             return;
         }
+        let message = format!("Migration {} is running", migration.meta.name());
+        // The mark of a deleted migration is replaced, because its removal may already be on its way.
         if let Some(crd) = self.crd
-            && migrating_generation(crd) != Some(crd.meta.generation)
+            && (migrating_generation(crd) != Some(crd.meta.generation)
+                || Condition::find(&crd.conditions, STORAGE_MIGRATING)
+                    .is_some_and(|it| it.message != message))
         {
-            let message = format!("Migration {} is running", migration.meta.name());
-            let status = self.crd_status(crd, ("True", "MigrationRunning", &message));
+            let status = crd_status(crd, ("True", "MigrationRunning", &message), self.ctx.now);
             self.plan.patch_status_if_unchanged(&crd.meta, status);
             return;
         }
@@ -236,7 +260,7 @@ impl MigrationSync<'_> {
             Some(crd) if has_succeeded => self.finish_crd(crd),
             Some(crd) => {
                 let failed = ("False", "MigrationFailed", "The migration has failed");
-                let status = self.crd_status(crd, failed);
+                let status = crd_status(crd, failed, self.ctx.now);
                 self.plan.patch_status_if_unchanged(&crd.meta, status);
             }
             None => {
@@ -258,7 +282,7 @@ impl MigrationSync<'_> {
         if migrating_generation(crd) != Some(crd.meta.generation) {
             let message = "The migration has succeeded but the stored versions have not been updated \
                  due to a generation mismatch";
-            let status = self.crd_status(crd, ("False", "MigrationSucceeded", message));
+            let status = crd_status(crd, ("False", "MigrationSucceeded", message), self.ctx.now);
             self.plan.patch_status_if_unchanged(&crd.meta, status);
             return;
         }
@@ -289,7 +313,7 @@ impl MigrationSync<'_> {
             return self.plan.requeue_at(ctx.now.plus(RECHECK_INTERVAL));
         }
         let message = "The migration has succeeded and the stored versions have been updated";
-        let mut status = self.crd_status(crd, ("False", "MigrationSucceeded", message));
+        let mut status = crd_status(crd, ("False", "MigrationSucceeded", message), self.ctx.now);
         status["storedVersions"] = json!([storage]);
         self.plan.patch_status_if_unchanged(&crd.meta, status);
     }
@@ -302,14 +326,13 @@ impl MigrationSync<'_> {
         }
         json!({"conditions": conditions::values(&all)})
     }
+}
 
-    /// The CRD's status patch that sets `StorageMigrating`.
-    fn crd_status(&self, crd: &Definition, condition: (&str, &str, &str)) -> Value {
-        let mut all = crd.conditions.clone();
-        let (generation, now) = (crd.meta.generation, self.ctx.now);
-        conditions::set_observed(&mut all, STORAGE_MIGRATING, condition, generation, now);
-        json!({"conditions": conditions::values(&all)})
-    }
+/// The CRD's status patch that sets `StorageMigrating`.
+fn crd_status(crd: &Definition, condition: (&str, &str, &str), now: Timestamp) -> Value {
+    let mut all = crd.conditions.clone();
+    conditions::set_observed(&mut all, STORAGE_MIGRATING, condition, crd.meta.generation, now);
+    json!({"conditions": conditions::values(&all)})
 }
 
 /// If the CRD is marked as migrating, its generation at that time.

@@ -3,7 +3,6 @@
 use super::*;
 use crate::plan::{Observations, PlannedRequestOutcome};
 use crate::testing::{FakeCluster, failed_outcome};
-use kactor_protocol::Timestamp;
 
 const GROUP: &str = "example.com";
 
@@ -59,11 +58,15 @@ impl Harness {
     }
 
     fn reconcile(&mut self, name: &str, n_times: usize) {
+        self.reconcile_key(&migration_key(name), n_times);
+    }
+
+    fn reconcile_key(&mut self, key: &Key, n_times: usize) {
         for _ in 0..n_times {
-            let (key, observations) = (migration_key(name), std::mem::take(&mut self.observations));
+            let observations = std::mem::take(&mut self.observations);
             let ctx = ReconcileContext {
                 cache: self.fake.fixture.cache(),
-                key: &key,
+                key,
                 observations: &observations,
                 now: Timestamp::from_seconds(self.fake.now),
             };
@@ -138,6 +141,19 @@ fn changed_crd_keeps_its_stored_versions() {
     harness.reconcile("m", 10);
     assert_eq!(harness.state("m"), "Succeeded");
     assert_eq!(harness.crd_state(), "MigrationSucceeded v1,v2");
+}
+
+#[test]
+fn deleted_migration_unmarks_the_crd_and_keeps_its_stored_versions() {
+    let mut harness = Harness::new(1);
+    harness.reconcile("m", 2);
+    harness.reconcile_key(&crd_key(), 1);
+    assert_eq!(harness.crd_state(), "MigrationRunning v1,v2");
+    let change = harness.fake.fixture.delete(&migration_key("m"));
+    let keys = StorageVersionMigrator.affected_keys(&change, harness.fake.fixture.cache());
+    assert_eq!(keys, [crd_key()]);
+    harness.reconcile_key(&crd_key(), 1);
+    assert_eq!(harness.crd_state(), "MigrationCanceled v1,v2");
 }
 
 #[test]
