@@ -48,11 +48,13 @@ impl HostStatus {
         self.problems.clone().unwrap_or_else(|| self.summary.iter().map(from_summary).collect())
     }
 
-    /// Whether a node is expected to become Ready in a moment. The problems come from a cache or from the leader, so
-    /// they may still name a node that has started.
+    /// Whether this host's node is expected to become Ready in a moment. The problems come from a cache or from the
+    /// leader, so they may still name the node after it has started.
     pub fn expects_node_start(&self) -> bool {
+        let prefix = format!("node {} ", self.host.node);
+        let mut messages = self.problems.iter().flatten().map(|it| &it.message);
         let is_listed =
-            self.problems.iter().flatten().any(|it| it.message.ends_with(STARTING_MESSAGE));
+            messages.any(|it| it.starts_with(&prefix) && it.ends_with(STARTING_MESSAGE));
         self.uptime_seconds < NODE_START_SECONDS_MAX && (self.is_node_starting || is_listed)
     }
 
@@ -289,9 +291,12 @@ mod tests {
                 let message = format!("node n1 is NotReady: {it}");
                 vec![Problem { kind: ProblemKind::NodeCondition, message }]
             });
-            let status =
+            let mut status =
                 HostStatus { uptime_seconds, is_node_starting, problems, ..Default::default() };
-            assert_eq!(status.expects_node_start(), expected, "{status:?}");
+            for (node, expected) in [("n1", expected), ("n", expected && is_node_starting)] {
+                status.host.node = node.to_owned();
+                assert_eq!(status.expects_node_start(), expected, "{status:?}");
+            }
         }
     }
 }
