@@ -2,7 +2,8 @@
 //!
 //! After a restart the learner has applied only its last checkpoint. Without this file it would take the later entries
 //! in its journal for uncommitted ones, and let the voter overwrite them. Every remedy replaces the whole store, so the
-//! file is never removed.
+//! file is never removed. That includes a voter that seems to have its correct disk back: a wrong guess would cost the
+//! last copy of the entries, while a rebuild costs only a transfer.
 
 use std::path::{Path, PathBuf};
 
@@ -65,6 +66,6 @@ pub(crate) fn describe_rollback(learner: &str) -> String {
     format!(
         "the only voter's disk was rolled back: it lacks entries that {learner} has applied. To keep the data of \
          {learner}, run `kactor down && kactor recover --keep-this-cluster` there; to keep the voter's, use \
-         `--rebuild-store` instead"
+         `--rebuild-store` instead. If the voter has its correct disk back, `--rebuild-store` also clears this report"
     )
 }
