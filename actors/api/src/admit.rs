@@ -6,6 +6,7 @@
 //! the client had sent it. Cluster IPs, node ports and quota are allocated later, in `write/`, after the last await.
 
 use kactor_json::Value;
+use kactor_objects::kinds::pod::default_pod_level_resources;
 use kactor_objects::registry::{Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_objects::writes::{self, CreateContext};
@@ -58,6 +59,11 @@ impl WriteContext<'_> {
         let mut output = AdmissionOutput::default();
         let attributes = self.admission_attributes(operation.operation());
         self.run_mutating_webhooks(&attributes, object, operation, &mut output).await?;
+        if (self.kind.group, self.kind.resource) == ("", "pods")
+            && (old.is_none() || self.subresource.is_some_and(|it| it.name == "resize"))
+        {
+            default_pod_level_resources(object, old);
+        }
         stage::begin_next().await;
         owners::drop_duplicates(object, DedupStage::Admitted, &mut output);
         writes::reject_if_invalid(self.kind, object, &self.field_errors(object, old))?;

@@ -375,3 +375,20 @@ async fn webhooks_never_receive_reviews() {
     fixture.create("configmaps", json!({"metadata": {"name": "c"}})).await.unwrap();
     assert_eq!((n_received(&mutating), n_received(&validating)), (1, 1));
 }
+
+#[tokio::test]
+async fn pod_level_defaults_include_injected_containers() {
+    let fixture = ApiFixture::new().await;
+    let rules = json!({"rules": [rule(&["CREATE"], "", "pods")]});
+    configure_webhook(&fixture, ("mutating", "a"), rules, |_| {
+        let sidecar = json!({"name": "proxy", "image": "i", "resources": {"limits": {"cpu": "2"}}});
+        patch_response(&json!([{"op": "add", "path": "/spec/containers/-", "value": sidecar}]))
+    })
+    .await;
+    let mut sent = pod("p");
+    sent["spec"]["resources"] = json!({"requests": {"memory": "1Gi"}});
+    sent["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1"}});
+    let created = fixture.create("pods", sent).await.unwrap();
+    let expected = json!({"requests": {"cpu": "3", "memory": "1Gi"}, "limits": {"cpu": "3"}});
+    assert_eq!(created["spec"]["resources"], expected);
+}

@@ -144,7 +144,6 @@ fn prepare_create(pod: &mut Value) {
     meta::set_generation(pod, 1);
     label_keys::merge_into_selectors(pod);
     validate::annotations::copy_apparmor_to_fields(pod);
-    pod_level_defaults::apply(json::entry_mut(pod, "spec"));
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(pod)});
     if !json::list(pod, "spec.schedulingGates").is_empty() {
         status["conditions"] = json!([{
@@ -157,6 +156,21 @@ fn prepare_create(pod: &mut Value) {
         }]);
     }
     json::set(pod, "status", status);
+}
+
+/// Completes the pod-level resources of a new pod, or of a resized one with its `old` version. Call it after mutating
+/// admission, which can add containers and resources.
+pub fn default_pod_level_resources(pod: &mut Value, old: Option<&Value>) {
+    if json::get(pod, "spec.resources").is_null() {
+        return;
+    }
+    pod_level_defaults::apply(json::entry_mut(pod, "spec"));
+    if let Some(old) = old {
+        preparation::bump_generation(pod, old, json::get(pod, "spec") != json::get(old, "spec"));
+    } else {
+        let class = qos_class(pod);
+        json::set(pod, "status.qosClass", class);
+    }
 }
 
 /// The grace period for deleting a pod: the requested value, or else the spec's. It is 0 if the pod is unscheduled or

@@ -28,7 +28,6 @@ pub(super) fn prepare(new: &mut Value, old: &Value) {
             json::copy(container, requested, "resizePolicy");
         }
     }
-    pod_level_defaults::apply(spec);
     preparation::bump_generation(new, old, json::get(new, "spec") != json::get(old, "spec"));
 }
 

@@ -110,6 +110,7 @@ fn container_resize_completes_pod_level_requests() {
     new["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "100m"}});
     let mut new = defaulted(new);
     (RESIZE.prepare)(&mut new, &old);
+    default_pod_level_resources(&mut new, Some(&old));
     assert_eq!(format_errors(&(RESIZE.validate)(&new, &old)), "", "only a default differs");
     assert_eq!(new["spec"]["resources"]["requests"], json!({"cpu": "100m", "memory": "1Gi"}));
 }
