@@ -161,7 +161,7 @@ fn prepare_create(pod: &mut Value) {
 /// Completes the pod-level resources of a new pod, or of a resized one with its `old` version. Call it after mutating
 /// admission, which can add containers and resources.
 pub fn default_pod_level_resources(pod: &mut Value, old: Option<&Value>) {
-    if json::get(pod, "spec.resources").is_null() {
+    if json::get(pod, "spec.resources").is_null() || old.is_some_and(defaults_change_qos_class) {
         return;
     }
     pod_level_defaults::apply(json::entry_mut(pod, "spec"));
@@ -171,6 +171,14 @@ pub fn default_pod_level_resources(pod: &mut Value, old: Option<&Value>) {
         let class = qos_class(pod);
         json::set(pod, "status.qosClass", class);
     }
+}
+
+/// kactor 0.1 stored pods with fewer defaults. A resize may not change the QoS class, so if it added the missing ones to
+/// such a pod, the pod could never be resized.
+fn defaults_change_qos_class(stored: &Value) -> bool {
+    let mut defaulted = stored.clone();
+    pod_level_defaults::apply(json::entry_mut(&mut defaulted, "spec"));
+    qos_class(&defaulted) != qos_class(stored)
 }
 
 /// The grace period for deleting a pod: the requested value, or else the spec's. It is 0 if the pod is unscheduled or

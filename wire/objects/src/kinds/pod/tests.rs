@@ -102,6 +102,21 @@ fn resize_changes_only_cpu_and_memory() {
 }
 
 #[test]
+fn pod_stored_without_pod_level_limits_can_be_resized() {
+    let sized = |cpu: &str| {
+        let (mut pod, amounts) = (minimal_pod(), json!({"cpu": cpu, "memory": "1Gi"}));
+        pod["spec"]["resources"] = json!({"requests": amounts});
+        pod["spec"]["containers"][0]["resources"] = json!({"limits": amounts});
+        defaulted(pod)
+    };
+    let (old, mut new) = (sized("1"), sized("2"));
+    (RESIZE.prepare)(&mut new, &old);
+    default_pod_level_resources(&mut new, Some(&old));
+    assert_eq!(format_errors(&(RESIZE.validate)(&new, &old)), "");
+    assert_eq!(new["spec"]["resources"]["requests"]["cpu"], "2");
+}
+
+#[test]
 fn container_resize_completes_pod_level_requests() {
     let mut old = minimal_pod();
     old["spec"]["resources"] = json!({"limits": {"memory": "1Gi"}});
