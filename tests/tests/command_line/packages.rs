@@ -184,6 +184,8 @@ fn install_reports_why_kactor_failed_to_start() {
     // After the user fixes the flags, systemd must not refuse the start because of the earlier failures.
     let unit = fs::read_to_string(root.path("usr/lib/systemd/system/kactor.service")).unwrap();
     assert!(unit.contains("\nStartLimitIntervalSec=0\n"), "{unit}");
+    // A host that `kactor down` stops while it is still starting must stay down, so that it can be recovered.
+    assert!(unit.contains("\nRestartPreventExitStatus=0 SIGTERM\n"), "{unit}");
 }
 
 #[test]
