@@ -366,7 +366,7 @@ impl WatchStream {
     /// Returns the next event, or `None` if the stream ended or failed.
     ///
     /// # Panics
-    /// If none arrives within [`RESPONSE_TIMEOUT`], or a line is not JSON.
+    /// If none arrives within `RESPONSE_TIMEOUT`, or a line is not JSON.
     pub async fn next(&mut self) -> Option<Value> {
         let line = self.line().await?;
         Some(serde_json::from_slice(&line).expect("a watch's line is JSON"))
@@ -375,7 +375,7 @@ impl WatchStream {
     /// Returns the next line without parsing it, so that a benchmark measures the server and not its own parser.
     ///
     /// # Panics
-    /// If none arrives within [`RESPONSE_TIMEOUT`].
+    /// If none arrives within `RESPONSE_TIMEOUT`.
     pub async fn line(&mut self) -> Option<Vec<u8>> {
         self.read_event(|buffer| Some(buffer.iter().position(|it| *it == b'\n')? + 1)).await
     }

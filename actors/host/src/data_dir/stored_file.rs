@@ -106,7 +106,7 @@ pub fn write<T: Serialize>(path: &Path, content: &T) -> anyhow::Result<()> {
     write_private(path, &encode(content)?)
 }
 
-/// Like [`write`], for any bytes.
+/// Like [`write()`], for any bytes.
 pub fn write_private(path: &Path, content: &[u8]) -> anyhow::Result<()> {
     durable::replace(path, content, FileAccess::Owner)
         .with_context(|| format!("failed to write {}", path.display()))

@@ -21,7 +21,7 @@ const DOCKER_HUB_API_HOST: &str = "registry-1.docker.io";
 /// Builds a TLS configuration. It is called for each pull, so that renewed certificates need no restart.
 pub type LoadTlsConfig = Arc<dyn Fn() -> io::Result<rustls::ClientConfig> + Send + Sync>;
 
-/// A node's registry settings. Keys are the results of [`canonical_host`].
+/// A node's registry settings. Keys are the results of `canonical_host`.
 #[derive(Clone, Default)]
 pub struct RegistryHosts {
     pub mirrors: BTreeMap<String, Mirror>,
