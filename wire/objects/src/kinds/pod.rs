@@ -173,7 +173,7 @@ pub fn default_pod_level_resources(pod: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// kactor 0.1 stored pods with fewer defaults. A resize may not change the QoS class, so if it added the missing ones to
+/// kactor 0.1 stored pods with fewer defaults. A resize may not change the QoS class, so if it added the rest to
 /// such a pod, the pod could never be resized.
 fn defaults_change_qos_class(stored: &Value) -> bool {
     let mut defaulted = stored.clone();
