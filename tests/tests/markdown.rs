@@ -1,4 +1,4 @@
-//! Checks the Markdown files: links, anchors, line length, the README's commands, and the lists of pages.
+//! Checks the Markdown files: links, anchors, line length, commit hashes, the README's commands and the page lists.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::path::Path;
 use kactor_tests::tidy;
 
 const COLUMNS_MAX: usize = 120;
+const FORMATS_PAGE: &str = "docs/compatibility.md";
 const SITE_SUMMARY: &str = "docs/site/SUMMARY.md";
 
 /// The lines outside fenced code blocks, numbered from 1.
@@ -145,4 +146,65 @@ fn readme_commands_have_no_placeholders() {
     assert!(commands.iter().any(|it| it.contains("cargo install")), "{commands:?}");
     commands.retain(|it| has_placeholder(it));
     assert!(commands.is_empty(), "a reader cannot paste these: {commands:?}");
+}
+
+/// Hyphens are part of a word, so that the suffix of a pod's name is not taken for a hash.
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    line.split(|it: char| !it.is_ascii_alphanumeric() && it != '-')
+}
+
+/// Numbers and words that consist only of hex letters do not count.
+fn looks_like_commit(word: &str) -> bool {
+    (7..=40).contains(&word.len())
+        && word != "ed25519"
+        && word.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+        && word.bytes().any(|it| it.is_ascii_digit())
+        && word.bytes().any(|it| it.is_ascii_lowercase())
+}
+
+/// The numbers of the lines that name a commit. Sample output has other hex IDs, so only `known` commits count there.
+fn lines_with_commits(text: &str, known: &BTreeSet<&str>) -> BTreeSet<usize> {
+    let mut numbers = BTreeSet::new();
+    for (index, line) in text.lines().enumerate() {
+        if words(line).any(|it| known.contains(it)) {
+            numbers.insert(index + 1);
+        }
+    }
+    for (number, line) in prose_lines(text) {
+        if words(line).any(looks_like_commit) {
+            numbers.insert(number);
+        }
+    }
+    numbers
+}
+
+#[test]
+fn commit_hashes_are_detected() {
+    let text = "since `0a1b2c3d/`\nin 1234567.\nweb-78f8b9fdf, ed25519, defaced, 2000000\n\
+                ```\nuid 304ac79c\ngit show 1234567\n```\n";
+    let numbers = lines_with_commits(text, &BTreeSet::from(["1234567"]));
+    assert_eq!(Vec::from_iter(numbers), [1, 2, 6]);
+}
+
+#[test]
+fn only_the_table_of_stored_formats_names_commits() {
+    let page = std::fs::read_to_string(tidy::root().join(FORMATS_PAGE)).unwrap();
+    let (_, rest) = page.split_once("\n## Stored formats\n").unwrap();
+    let section = rest.split_once("\n## ").map_or(rest, |it| it.0);
+    let known: BTreeSet<&str> = section
+        .lines()
+        .filter_map(|it| it.strip_suffix(" |")?.rsplit_once("| "))
+        .map(|(_, last_cell)| last_cell)
+        .filter(|it| it.len() >= 7 && it.bytes().all(|byte| byte.is_ascii_hexdigit()))
+        .collect();
+    assert!(!known.is_empty(), "the last column of the table has no commits");
+    let mut found = Vec::new();
+    for file in tidy::files(&["*.md"]) {
+        let text =
+            if file.path == FORMATS_PAGE { file.text.replace(section, "") } else { file.text };
+        for number in lines_with_commits(&text, &known) {
+            found.push(format!("{}:{number}", file.path));
+        }
+    }
+    assert!(found.is_empty(), "name a version instead of a commit:\n{}", found.join("\n"));
 }
