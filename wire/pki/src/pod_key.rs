@@ -153,6 +153,15 @@ mod tests {
     }
 
     #[test]
+    fn ed25519_key_is_pkcs8_version_1_and_matches_its_request() {
+        let key = PodKey::generate(PodKeyType::Ed25519).unwrap();
+        let pkcs8 = pem::parse(&key.private_pem).unwrap().into_contents();
+        assert_eq!((pkcs8.len(), &pkcs8[..5]), (48, [0x30, 46, 0x02, 1, 0].as_slice()));
+        let pair = KeyPair::try_from(pkcs8.as_slice()).unwrap();
+        assert!(key.stub_request.windows(32).any(|it| it == pair.public_key_raw()));
+    }
+
+    #[test]
     fn encodes_der_lengths() {
         for (len, header) in [
             (0, vec![0x30, 0]),
