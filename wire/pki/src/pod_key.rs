@@ -14,6 +14,7 @@ const DER_BIT_STRING: u8 = 0x03;
 const DER_SEQUENCE: u8 = 0x30;
 /// The start of a CertificationRequestInfo: version 0 and an empty subject.
 const VERSION_AND_SUBJECT: &[u8] = &[0x02, 0x01, 0x00, 0x30, 0x00];
+const PKCS8_VERSION_1: &[u8] = &[0x02, 0x01, 0x00];
 const NO_ATTRIBUTES: &[u8] = &[0xa0, 0x00];
 /// The AlgorithmIdentifier of ecdsa-with-SHA512.
 const ECDSA_WITH_SHA512: &[u8] =
@@ -88,7 +89,7 @@ impl PodKey {
             PodKeyType::EcdsaP256 => with_ring(&rcgen::PKCS_ECDSA_P256_SHA256),
             PodKeyType::EcdsaP384 => with_ring(&rcgen::PKCS_ECDSA_P384_SHA384),
             PodKeyType::EcdsaP521 => Self::generate_p521(),
-            PodKeyType::Ed25519 => with_ring(&rcgen::PKCS_ED25519),
+            PodKeyType::Ed25519 => Self::generate_ed25519(),
         };
         key.ok_or(PodKeyError { key_type })
     }
@@ -103,6 +104,16 @@ impl PodKey {
     fn generate_rsa(bits: usize) -> Option<Self> {
         let pkcs8 = rsa::RsaPrivateKey::new(&mut OsRng, bits).ok()?.to_pkcs8_der().ok()?;
         Self::from_key_pair(&KeyPair::try_from(pkcs8.as_bytes()).ok()?)
+    }
+
+    /// ring writes version 2 of PKCS#8, which OpenSSL 3.0 cannot read, so this converts the key to version 1.
+    fn generate_ed25519() -> Option<Self> {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).ok()?;
+        let version_2 = key.serialize_der();
+        // The algorithm and the private key, which are between the version and the public key.
+        let pkcs8 = der(DER_SEQUENCE, &[PKCS8_VERSION_1, version_2.get(5..48)?]);
+        let stub_request = Self::from_key_pair(&key)?.stub_request;
+        Some(Self { private_pem: encode_block("PRIVATE KEY", &pkcs8), stub_request })
     }
 
     fn generate_p521() -> Option<Self> {
