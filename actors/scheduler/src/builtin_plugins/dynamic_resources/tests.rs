@@ -94,6 +94,8 @@ fn allocates_matching_devices() {
         (cel("device.capacity['x.y'].memory.compareTo(quantity('20Gi')) > 0"), "big -"),
         (cel("device.attributes['x.y'].version.isGreaterThan(semver('1.9.9'))"), "big -"),
         (cel("'z' in device.attributes['net.y']"), "- -"),
+        (cel("!has(device.attributes['unknown.y'].z)"), "small -"),
+        (cel("!('net.y' in device.attributes) && 'x.y' in device.capacity"), "small -"),
         (alternatives, "small+port -"),
     ] {
         assert_eq!(allocated_devices(&cluster_with_claim(&requests, "")), expected, "{requests}");
