@@ -248,7 +248,8 @@ impl DeviceCache {
         self.assumed.remove(claim);
     }
 
-    /// All attribute and capacity domains. In CEL expressions, each domain has a map, even if it is empty.
+    /// All attribute and capacity domains. The allocator does not need them; this function remains for released
+    /// plugins.
     pub fn domains(&self) -> BTreeSet<&str> {
         let mut domains = BTreeSet::new();
         for slice in self.slices.values() {

@@ -218,7 +218,7 @@ fn is_in<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
             }
             Ok(Value::Bool(false))
         }
-        Value::Map(map) => Ok(Value::Bool(map.get(&args[0])?.is_some())),
+        Value::Map(map) => Ok(Value::Bool(map.contains(&args[0])?)),
         _ => Err(EvaluateError::no_overload()),
     }
 }

@@ -44,7 +44,7 @@ fn is_bounded(value: &Value<'_>, remaining: &mut usize, remaining_depth: usize) 
         Value::List(ListValue::Owned(it)) => {
             it.iter().all(|it| is_bounded(it, remaining, child_depth))
         }
-        Value::Map(MapValue::Owned(it)) => {
+        Value::Map(MapValue::Owned(it) | MapValue::EmptyByDefault(it)) => {
             it.values().all(|it| is_bounded(it, remaining, child_depth))
         }
         Value::Optional(Some(it)) => is_bounded(it, remaining, child_depth),
@@ -96,7 +96,7 @@ impl JsonWriter {
                 self.charge_entries(entries)?;
                 Json::Object((*entries).clone())
             }
-            Value::Map(MapValue::Owned(entries)) => {
+            Value::Map(MapValue::Owned(entries) | MapValue::EmptyByDefault(entries)) => {
                 let mut object = kactor_json::Map::new();
                 for (key, value) in entries.iter() {
                     let key = key_to_string(key);

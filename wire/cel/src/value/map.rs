@@ -13,6 +13,8 @@ pub enum MapValue<'a> {
     /// The type is that of the map, not of its values.
     Json(&'a kactor_json::Map, &'a Type),
     Owned(Arc<BTreeMap<MapKey, Value<'a>>>),
+    /// Looking up a missing name gives an empty map, but the name is not `in` this map.
+    EmptyByDefault(Arc<BTreeMap<MapKey, Value<'a>>>),
 }
 
 /// A map key. Numerically equal numbers are the same key.
@@ -93,7 +95,7 @@ impl<'a> MapValue<'a> {
     pub fn len(&self) -> usize {
         match self {
             MapValue::Json(it, _) => it.len(),
-            MapValue::Owned(it) => it.len(),
+            MapValue::Owned(it) | MapValue::EmptyByDefault(it) => it.len(),
         }
     }
 
@@ -114,14 +116,26 @@ impl<'a> MapValue<'a> {
                 _ => Ok(None),
             },
             MapValue::Owned(entries) => Ok(entries.get(&MapKey::String(Arc::from(name))).cloned()),
+            MapValue::EmptyByDefault(entries) => {
+                let value = entries.get(&MapKey::String(Arc::from(name))).cloned();
+                Ok(Some(value.unwrap_or_else(|| Value::map(BTreeMap::new()))))
+            }
         }
+    }
+
+    pub(crate) fn contains(&self, key: &Value<'_>) -> Result<bool, EvaluateError> {
+        let value = match self {
+            MapValue::EmptyByDefault(entries) => MapValue::Owned(entries.clone()).get(key)?,
+            _ => self.get(key)?,
+        };
+        Ok(value.is_some())
     }
 
     pub(crate) fn get(&self, key: &Value<'_>) -> Result<Option<Value<'a>>, EvaluateError> {
         match (self, key) {
             (_, Value::String(name)) => self.field(name.as_str()),
             (MapValue::Json(..), _) => Ok(None),
-            (MapValue::Owned(entries), _) => {
+            (MapValue::Owned(entries) | MapValue::EmptyByDefault(entries), _) => {
                 let key = MapKey::from_value(key).ok_or_else(EvaluateError::no_overload)?;
                 Ok(entries.get(&key).cloned())
             }
@@ -134,7 +148,9 @@ impl<'a> MapValue<'a> {
                 let entries: &'a kactor_json::Map = entries;
                 entries.keys().map(|it| Value::String(StringValue::Json(it))).collect()
             }
-            MapValue::Owned(entries) => entries.keys().map(MapKey::value).collect(),
+            MapValue::Owned(entries) | MapValue::EmptyByDefault(entries) => {
+                entries.keys().map(MapKey::value).collect()
+            }
         }
     }
 
@@ -148,6 +164,7 @@ impl<'a> MapValue<'a> {
                 let ty: &'a Type = ty.field(name.as_str()).unwrap_or(&crate::declaration::DYN);
                 entries.get(name.as_str()).map(|it| Value::from_json(it, ty)).transpose()
             }
+            (MapValue::EmptyByDefault(entries), _) => MapValue::Owned(entries.clone()).get(key),
             _ => self.get(key),
         }
     }

@@ -21,7 +21,7 @@ fn count_below(value: &Value<'_>, remaining: &mut u64) {
         Value::Map(MapValue::Json(entries, _)) => {
             entries.values().for_each(|it| count_json(it, remaining))
         }
-        Value::Map(MapValue::Owned(entries)) => {
+        Value::Map(MapValue::Owned(entries) | MapValue::EmptyByDefault(entries)) => {
             entries.values().for_each(|it| count(it, remaining))
         }
         Value::Optional(Some(it)) => count_below(it, remaining),

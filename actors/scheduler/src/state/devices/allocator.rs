@@ -61,8 +61,6 @@ pub struct DeviceAllocator<'a> {
     usage: DeviceUsage,
     free_counters: Counters<'a>,
     taint_rules: Vec<&'a DeviceTaintRule>,
-    /// The domain prefixes of all device attribute and capacity names.
-    domains: BTreeSet<&'a str>,
     cost_left: Cell<u64>,
     steps_left: Cell<u32>,
 }
@@ -103,7 +101,6 @@ impl<'a> DeviceAllocator<'a> {
             usage,
             free_counters,
             taint_rules: devices.taint_rules.values().map(|it| &**it).collect(),
-            domains: devices.domains(),
             cost_left: Cell::new(CEL_COST_MAX),
             steps_left: Cell::new(POD_STEPS_MAX),
         })
@@ -204,7 +201,7 @@ impl<'a> DeviceAllocator<'a> {
             let (id, rules) = (&device.id, self.taint_rules.iter().copied());
             let rules = rules.filter(|it| it.selects(&id.driver, &id.pool, &id.name));
             let rule_taints = rules.map(|it| &it.taint).collect();
-            let cel = matching::to_cel(&device, &self.domains);
+            let cel = matching::to_cel(&device, &BTreeSet::new());
             devices.push(NodeDevice { device, cel, rule_taints });
         }
         devices

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kactor_cache::{devices, json};
-use kactor_cel::value::MapKey;
+use kactor_cel::value::{MapKey, MapValue};
 use kactor_cel::{Bindings, CelEnv, CostBudget, Program, Type, Value as Cel};
 use serde_json::Value;
 
@@ -57,7 +57,8 @@ fn text(it: &str) -> Arc<str> {
     Arc::from(it)
 }
 
-/// Builds the `device` variable of CEL expressions.
+/// Builds the `device` variable of CEL expressions. Any domain can be looked up, so `domains` may be empty: it only
+/// adds keys.
 pub fn to_cel(device: &SliceDevice<'_>, domains: &BTreeSet<&str>) -> Cel<'static> {
     let by_domain = |field: &str, value: fn(&Value) -> Option<Cel<'static>>| {
         let mut values_by_domain: BTreeMap<&str, BTreeMap<MapKey, Cel<'static>>> =
@@ -75,7 +76,7 @@ pub fn to_cel(device: &SliceDevice<'_>, domains: &BTreeSet<&str>) -> Cel<'static
         let values_by_domain = values_by_domain
             .into_iter()
             .map(|(domain, it)| (MapKey::String(text(domain)), Cel::map(it)));
-        Cel::map(values_by_domain.collect())
+        Cel::Map(MapValue::EmptyByDefault(Arc::new(values_by_domain.collect())))
     };
     let is_shared = json::is_true(device.device, "/allowMultipleAllocations");
     let fields = [
