@@ -220,6 +220,30 @@ fn allocated_on_b(requests: &[Value], lines: &str) -> String {
 }
 
 #[test]
+fn search_limits_count_comparisons_and_candidates() {
+    let slice = |n_devices: usize| {
+        let device =
+            |it: usize| json!({"name": format!("d{it}"), "attributes": {"rack": {"int": 1}}});
+        slice_on_b("many", 1, json!({"devices": (0..n_devices).map(device).collect::<Value>()}))
+    };
+    let names: Vec<String> = (0..32).map(|it| format!("r{it}")).collect();
+    let constraint = json!({"matchAttribute": "x.y/rack", "requests": names});
+    let alternative = json!({"name": "s", "deviceClassName": "gpu"});
+    for (n_devices, n_alternatives, n_constraints, fits) in
+        [(32, 8, 1, true), (32, 1, 64, false), (1000, 1, 0, true), (1000, 8, 0, false)]
+    {
+        let alternatives = vec![&alternative; n_alternatives];
+        let request = |name: &String| json!({"name": name, "firstAvailable": alternatives});
+        let requests: Value = names.iter().map(request).collect();
+        let constraints = json!(vec![&constraint; n_constraints]);
+        // The constraints follow the requests in the claim's `devices`.
+        let fields = format!("{requests},\"constraints\":{constraints}");
+        let actual = allocated_devices(&cluster_with_claim(&fields, &slice(n_devices)));
+        assert_eq!(actual != "- -", fits, "{n_devices} {n_alternatives} {n_constraints}");
+    }
+}
+
+#[test]
 fn shares_never_exceed_capacity() {
     let policy = json!({"default": "2", "validRange": {"min": "2", "step": "2"}});
     let device = json!({"name": "s", "allowMultipleAllocations": true,
