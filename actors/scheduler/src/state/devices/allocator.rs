@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::capacity::{self, DeviceUsage};
 use super::matching::{self, DeviceSelectors};
 use super::pools::{self, Counters, PoolProblem};
-use super::search::{AllocationSearch, Candidate, Choice, DEVICES_PER_CLAIM_MAX};
+use super::search::{AllocationSearch, Candidate, Choice, DEVICES_PER_CLAIM_MAX, constraint_size};
 use super::{DeviceCache, DeviceInventory, SliceDevice, allocation_result};
 
 /// Maximum number of search steps for one pod on one node.
@@ -22,8 +22,12 @@ const NODE_STEPS_MAX: u32 = 20_000;
 /// Once a pod has used `POD_STEPS_MAX` steps, each further node gets only `NODE_STEPS_MIN`.
 const POD_STEPS_MAX: u32 = 2_000_000;
 const NODE_STEPS_MIN: u32 = 500;
+/// Like the limits on steps, for the number of times that a device is checked against a request.
+const NODE_CHECKS_MAX: usize = 200_000;
+const POD_CHECKS_MAX: usize = 500_000;
+const NODE_CHECKS_MIN: usize = 5_000;
 /// Total CEL cost limit for one pod across all nodes, because evaluation blocks the scheduler.
-const CEL_COST_MAX: u64 = 100_000_000;
+const CEL_COST_MAX: u64 = 20_000_000;
 
 /// One way to satisfy a request: `exactly`, or an entry of `firstAvailable`.
 #[derive(Debug)]
@@ -62,6 +66,7 @@ pub struct DeviceAllocator<'a> {
     free_counters: Counters<'a>,
     taint_rules: Vec<&'a DeviceTaintRule>,
     cost_left: Cell<u64>,
+    checks_left: Cell<usize>,
     steps_left: Cell<u32>,
 }
 
@@ -102,6 +107,7 @@ impl<'a> DeviceAllocator<'a> {
             free_counters,
             taint_rules: devices.taint_rules.values().map(|it| &**it).collect(),
             cost_left: Cell::new(CEL_COST_MAX),
+            checks_left: Cell::new(POD_CHECKS_MAX),
             steps_left: Cell::new(POD_STEPS_MAX),
         })
     }
@@ -139,6 +145,13 @@ impl<'a> DeviceAllocator<'a> {
         let devices = self.devices_on(node, labels);
         let unusable = self.inventory.unusable_on(node, labels);
         let own_requests: &'s [DeviceRequest<'s>] = &self.requests;
+        let n_alternatives: usize =
+            own_requests.iter().chain(more_requests).map(|it| it.alternatives.len()).sum();
+        let n_checks = n_alternatives.saturating_mul(devices.len());
+        if n_checks > self.checks_left.get().clamp(NODE_CHECKS_MIN, NODE_CHECKS_MAX) {
+            return Ok(None);
+        }
+        self.checks_left.set(self.checks_left.get().saturating_sub(n_checks));
         let mut requests = Vec::new();
         for request in own_requests.iter().chain(more_requests) {
             let mut choices = Vec::new();
@@ -165,6 +178,7 @@ impl<'a> DeviceAllocator<'a> {
         let n_steps = self.steps_left.get().clamp(NODE_STEPS_MIN, NODE_STEPS_MAX);
         let mut search = AllocationSearch {
             claims,
+            constraint_sizes: claims.iter().copied().map(constraint_size).collect(),
             requests: &requests,
             free_counters: &self.free_counters,
             used_counters: Counters::new(),

@@ -13,6 +13,8 @@ use super::pools::{CounterId, Counters};
 pub(super) const DEVICES_PER_CLAIM_MAX: usize = 32;
 /// Limits the depth of the recursion. A shared device can satisfy any number of claims.
 const DEVICES_PER_POD_MAX: usize = 512;
+/// Trying a candidate costs one step, and one more for this many comparisons with the devices chosen so far.
+const COMPARISONS_PER_STEP: usize = 128;
 
 /// A device that matches a request.
 #[derive(Debug)]
@@ -40,6 +42,8 @@ pub(super) struct Choice<'s> {
 
 pub(super) struct AllocationSearch<'s> {
     pub claims: &'s [&'s ResourceClaim],
+    /// The `constraint_size` of each claim.
+    pub constraint_sizes: Vec<usize>,
     /// The choices of each request, in order of preference.
     pub requests: &'s [Vec<Choice<'s>>],
     /// What the existing allocations leave of each counter.
@@ -73,7 +77,12 @@ impl<'s> AllocationSearch<'s> {
                 return false;
             }
             self.steps_left -= 1;
-            if !(self.has_room_for(candidate) && self.meets_constraints(candidate)) {
+            self.charge_comparisons(1 + candidate.shares.len() * usize::from(candidate.is_shared));
+            if !self.has_room_for(candidate) {
+                continue;
+            }
+            self.charge_comparisons(self.constraint_sizes[candidate.claim_index]);
+            if !self.meets_constraints(candidate) {
                 continue;
             }
             self.update_counters(candidate, Quantity::plus);
@@ -85,6 +94,13 @@ impl<'s> AllocationSearch<'s> {
             self.update_counters(candidate, Quantity::minus);
         }
         false
+    }
+
+    /// Charges for comparing a candidate with each chosen device, and for reading the candidate itself.
+    fn charge_comparisons(&mut self, n_per_device: usize) {
+        let n_steps = (self.chosen.len() + 1) * n_per_device / COMPARISONS_PER_STEP;
+        self.steps_left =
+            self.steps_left.saturating_sub(u32::try_from(n_steps).unwrap_or(u32::MAX));
     }
 
     /// The counters that choosing the candidate consumes. A shared device consumes them only once.
@@ -151,6 +167,12 @@ impl<'s> AllocationSearch<'s> {
             })
         })
     }
+}
+
+/// The most comparisons that the claim's constraints need for one pair of devices.
+pub(super) fn constraint_size(claim: &ResourceClaim) -> usize {
+    let constraints = json::list(claim.device_spec(), "/constraints").iter();
+    constraints.map(|it| 4 + json::list(it, "/requests").len()).sum()
 }
 
 /// Whether the `requests` of a constraint or configuration include the request. An empty list includes all.
