@@ -230,7 +230,7 @@ fn search_limits_count_comparisons_and_candidates() {
     let constraint = json!({"matchAttribute": "x.y/rack", "requests": names});
     let alternative = json!({"name": "s", "deviceClassName": "gpu"});
     for (n_devices, n_alternatives, n_constraints, fits) in
-        [(32, 8, 1, true), (32, 1, 64, false), (1000, 1, 0, true), (1000, 8, 0, false)]
+        [(32, 8, 1, true), (32, 1, 160, false), (1000, 1, 0, true), (1000, 8, 0, false)]
     {
         let alternatives = vec![&alternative; n_alternatives];
         let request = |name: &String| json!({"name": name, "firstAvailable": alternatives});
