@@ -6,7 +6,6 @@
 //! the client had sent it. Cluster IPs, node ports and quota are allocated later, in `write/`, after the last await.
 
 use kactor_json::Value;
-use kactor_objects::kinds::pod::default_pod_level_resources;
 use kactor_objects::registry::{Subresource, SubresourceAccess};
 use kactor_objects::status::Status;
 use kactor_objects::writes::{self, CreateContext};
@@ -14,6 +13,7 @@ use kactor_objects::{FieldError, json, meta};
 
 use crate::admission_output::AdmissionOutput;
 use crate::authorize::escalation;
+use crate::kind_rules::KindRules;
 use crate::request::DryRun;
 use crate::stage;
 use crate::user_info::to_user_info;
@@ -59,11 +59,8 @@ impl WriteContext<'_> {
         let mut output = AdmissionOutput::default();
         let attributes = self.admission_attributes(operation.operation());
         self.run_mutating_webhooks(&attributes, object, operation, &mut output).await?;
-        if (self.kind.group, self.kind.resource) == ("", "pods")
-            && (old.is_none() || self.subresource.is_some_and(|it| it.name == "resize"))
-        {
-            default_pod_level_resources(object, old);
-        }
+        let subresource = self.subresource.map(|it| it.name);
+        (KindRules::of(self.kind).default_after_admission)(object, old, subresource);
         stage::begin_next().await;
         owners::drop_duplicates(object, DedupStage::Admitted, &mut output);
         writes::reject_if_invalid(self.kind, object, &self.field_errors(object, old))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kactor_json::Value;
 use kactor_objects::json;
-use kactor_objects::kinds::crd;
+use kactor_objects::kinds::{crd, pod};
 use kactor_objects::registry::Kind;
 use kactor_protocol::time::Timestamp;
 
@@ -16,6 +16,8 @@ const JOB_WARNING: &str = "child pods are preserved by default when jobs are del
 pub(crate) struct KindRules {
     /// How long an object is kept after its last write.
     pub ttl: Option<Duration>,
+    /// Sets the defaults that depend on what mutating admission has done. It gets the old object and the subresource.
+    pub default_after_admission: fn(&mut Value, Option<&Value>, Option<&str>),
     /// Whether a deletion returns the object instead of a `Status`. Typed clients can decode nothing else.
     pub returns_deleted_object: bool,
     /// Whether a deletion without a propagation policy orphans the dependents. This is true for kinds that predate the
@@ -34,6 +36,7 @@ pub(crate) struct KindRules {
 
 const DEFAULT: KindRules = KindRules {
     ttl: None,
+    default_after_admission: |_, _, _| {},
     returns_deleted_object: false,
     orphans_by_default: false,
     default_propagation_warning: "",
@@ -63,8 +66,17 @@ impl KindRules {
             ("apiextensions.k8s.io", "customresourcedefinitions") => {
                 Self { begin_deletion: crd::start_deletion, ..DEFAULT }
             }
+            ("", "pods") => Self {
+                default_after_admission: |object, old, subresource| {
+                    if old.is_none() || subresource == Some("resize") {
+                        pod::default_pod_level_resources(object, old);
+                    }
+                },
+                returns_deleted_object: true,
+                ..DEFAULT
+            },
             ("", "persistentvolumeclaims" | "persistentvolumes")
-            | ("", "pods" | "podtemplates" | "resourcequotas" | "serviceaccounts" | "services")
+            | ("", "podtemplates" | "resourcequotas" | "serviceaccounts" | "services")
             | ("resource.k8s.io", "deviceclasses" | "devicetaintrules" | "resourceslices")
             | ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates")
             | ("storage.k8s.io", "csidrivers" | "csinodes" | "storageclasses")
