@@ -64,8 +64,15 @@ pub async fn bootstrap(api: &Api, endpoints: &ApiEndpoints) {
             Ok(true) => return,
             Ok(false) => delay = BOOTSTRAP_RETRY_DELAY,
             Err(status) => {
+                let previous = delay;
                 delay = (delay * 2).min(BOOTSTRAP_RETRY_DELAY_MAX);
-                tracing::info!(%status, "failed to write the cluster's bootstrap objects; will retry");
+                let message = "failed to write the cluster's bootstrap objects; will retry";
+                // A lasting cause, such as an admission rule, needs the operator. Warn once, when the backoff peaks.
+                if delay == BOOTSTRAP_RETRY_DELAY_MAX && previous < delay {
+                    tracing::warn!(%status, "{message}");
+                } else {
+                    tracing::info!(%status, "{message}");
+                }
             }
         }
         tokio::select! {
