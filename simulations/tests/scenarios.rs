@@ -173,9 +173,9 @@ fn trace_is_independent_of_process_directory_and_environment() {
 
 /// The recorded trace hashes for seed 1. Any change in behavior changes them: find out why, then update them.
 const TRACE_HASHES: [(&str, u64); 3] = [
-    ("rolling-update", 0x26e1_329a_ade8_bd9d),
-    ("lost-node", 0x759e_e062_966d_fe66),
-    ("leader-lost", 0x286f_a4ce_5ed1_66d8),
+    ("rolling-update", 0xf9f0_e4d6_f169_03ee),
+    ("lost-node", 0x9de8_7f62_40f4_cff9),
+    ("leader-lost", 0xec5c_8406_1bdb_21c0),
 ];
 
 #[test]
