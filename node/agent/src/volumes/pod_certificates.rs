@@ -7,8 +7,6 @@
 //!
 //! Upstream: pkg/kubelet/podcertificate.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kactor_json::Value;
@@ -17,17 +15,19 @@ use kactor_pki::pem_certificates;
 use kactor_pki::pod_key::{PodKey, PodKeyType};
 use kactor_pod::spec::Pod;
 use kactor_protocol::ErrorChain;
-use kactor_protocol::time::Timestamp;
 use kactor_volumes::certificate_sources::{CertificateFiles, PodCertificateSource};
 use kactor_volumes::volume_spec::Volume;
-use tokio::sync::Mutex as AsyncMutex;
 
 use crate::volumes::VolumeContext;
 use crate::volumes::error::CertificateError;
 
 mod requests;
+mod state;
 #[cfg(test)]
 mod tests;
+
+pub use state::PodCertificates;
+use state::{CertificateState, Credential};
 
 /// Bounds the processor time that one pod can spend on keys.
 const CERTIFICATES_PER_POD_MAX: usize = 32;
@@ -39,58 +39,11 @@ const OVERDUE_AFTER: Duration = Duration::from_secs(600);
 /// More than the longest key and chain.
 const FILE_BYTES_MAX: usize = 128 * 1024;
 
-/// By volume name and index of the source.
-type PodState = BTreeMap<(String, usize), CertificateState>;
-
-/// The certificates of a node's pods. Nothing in it implements `Debug`, so that no key can reach a log.
-#[derive(Default)]
-pub struct PodCertificates {
-    /// By pod UID.
-    pods: parking_lot::Mutex<BTreeMap<String, Arc<AsyncMutex<PodState>>>>,
-    /// Held while an RSA key is generated, so that these occupy at most one thread.
-    rsa_generation: Arc<AsyncMutex<()>>,
-}
-
-impl PodCertificates {
-    /// Drops the keys of a pod that has ended.
-    pub fn remove_pod(&self, uid: &str) {
-        self.pods.lock().remove(uid);
-    }
-}
-
 /// A `podCertificate` source and its place in the pod.
 pub(super) struct CertificateProjection<'a> {
     pub volume: &'a Volume,
     pub index: usize,
     pub source: &'a PodCertificateSource,
-}
-
-#[derive(Default)]
-struct CertificateState {
-    current: Option<Credential>,
-    /// The key of the next certificate. It outlives a request that fails or is deleted, because it may be expensive.
-    next_key: Option<PodKey>,
-    /// The name of the request that the signer has not answered.
-    request: Option<String>,
-    /// The signer's denial or failure. As in the kubelet, it is final.
-    refusal: Option<String>,
-}
-
-struct Credential {
-    key: String,
-    chain: String,
-    refresh_at: Timestamp,
-    not_after: Timestamp,
-    has_reported_overdue: bool,
-    has_reported_expiry: bool,
-}
-
-impl Credential {
-    fn new(key: String, chain: String, refresh_at: Timestamp) -> Option<Self> {
-        let not_after = pem_certificates::blocks(&chain).first()?.parse_certificate()?.not_after;
-        let (has_reported_overdue, has_reported_expiry) = (false, false);
-        Some(Self { key, chain, refresh_at, not_after, has_reported_overdue, has_reported_expiry })
-    }
 }
 
 /// Advances each certificate, and returns its files or why it has none.

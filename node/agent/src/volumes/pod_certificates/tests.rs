@@ -1,8 +1,11 @@
 //! Tests of renewal against an API that comes and goes.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use kactor_interfaces::{ControlPlaneClient, NoResponseError};
 use kactor_protocol::node::{ApiReply, ApiVerb, CallApi};
+use kactor_protocol::time::Timestamp;
 use kactor_runtime::env::HostRuntime;
 use parking_lot::Mutex;
 
