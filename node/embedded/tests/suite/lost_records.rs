@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use kactor_drivers::{Driver, SandboxSpec, SandboxState};
+use futures::future::join_all;
+use kactor_drivers::{CgroupLimits, Driver, SandboxSpec, SandboxState};
 use kactor_embedded::protocol::ShimConfig;
 
 use crate::node::with_node;
@@ -47,5 +48,21 @@ fn limits_that_cannot_be_recorded_are_taken_back() {
         let read = |tree: &str| fs::read_to_string(format!("{tree}/{file}"));
         let limit = read("/sys/fs/cgroup/pids").or_else(|_| read("/sys/fs/cgroup")).unwrap();
         assert_eq!(limit.trim(), "100");
+    });
+}
+
+#[test]
+fn concurrent_resizes_never_damage_the_record() {
+    with_node("concurrent-limits", async |node| {
+        let id = &node.create_pod("limits").await;
+        for _ in 0..5 {
+            // The records differ in length, so a mixture of two is invalid.
+            let resizes = [100, 1_000, 10_000, 100_000].map(|pids_max| async move {
+                let limits = CgroupLimits { pids_max: Some(pids_max), ..CgroupLimits::default() };
+                node.driver.resize_sandbox(id, &limits).await.unwrap();
+                node.driver.sandbox(id).await.unwrap().state
+            });
+            assert_eq!(join_all(resizes).await, [SandboxState::Ready; 4]);
+        }
     });
 }
