@@ -124,6 +124,8 @@ struct EmbeddedDriverInner {
     image_mount_lock: Mutex<()>,
     /// Held while a user namespace ID range is allocated to a pod.
     id_range_lock: Mutex<()>,
+    /// Held while a pod's limits and its record are changed.
+    resize_lock: Mutex<()>,
     unsaved_exits: unsaved_exits::UnsavedExits,
     image_uses: ImageUses,
 }
@@ -184,6 +186,7 @@ impl EmbeddedDriver {
                 events: DriverEventPublisher::default(),
                 image_mount_lock: Mutex::default(),
                 id_range_lock: Mutex::default(),
+                resize_lock: Mutex::default(),
                 unsaved_exits: Default::default(),
                 image_uses: ImageUses::default(),
             }),

@@ -13,12 +13,18 @@ impl EmbeddedDriverInner {
         id: &SandboxId,
         limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
+        // A pod's containers are resized concurrently, and each of them resizes the pod. Two writers would share the
+        // record's temporary file, so one could empty what the other has just published, and the pod would look lost.
+        let _guard = self.resize_lock.lock();
         let file = self.layout.pod(id).sandbox_json();
         let record: Option<SandboxRecord> = records::read(&file)?;
         let mut record = record.ok_or_else(|| DriverError::SandboxNotFound(id.clone()))?;
         let io_error = |it| DriverError::io(format!("changing the limits of pod {id}"), it);
         let cgroup = self.cgroup(&record.spec);
         self.hierarchy.update(&cgroup, limits).map_err(io_error)?;
+        if record.spec.resources == *limits {
+            return Ok(()); // Spares the other resizes from waiting for a sync.
+        }
         let previous = std::mem::replace(&mut record.spec.resources, limits.clone());
         write_record(&file, &record)
             .inspect_err(|_| self.restore_limits(&cgroup, &previous))
