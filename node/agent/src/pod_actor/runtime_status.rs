@@ -38,6 +38,17 @@ pub async fn read_runtime_status(
         Err(DriverError::SandboxNotFound(_)) => None,
         Err(error) => return Err(error),
     };
+    // A sandbox that is being removed may look lost too.
+    if matches!(observed.sandbox, ObservedSandbox::Ready { .. })
+        && !observed.actions_in_flight.contains(&ActionTarget::Sandbox)
+        && sandbox.as_ref().is_some_and(|it| it.state == SandboxState::Lost)
+    {
+        tracing::warn!(
+            namespace = %pod.metadata.namespace,
+            pod = %pod.metadata.name,
+            "the pod's sandbox has died or has a damaged record; stopping its containers"
+        );
+    }
     let (mut addresses, mut attach_error, mut reattach_error) = (None, None, None);
     if let Some(it) = sandbox.as_ref().filter(|it| needs_network_attach(pod, observed, it)) {
         let is_unused = observed.sandbox == ObservedSandbox::Absent && it.containers.is_empty();
