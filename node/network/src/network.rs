@@ -139,6 +139,8 @@ pub struct NodeNetwork {
     ipam: Mutex<Option<PodIpam>>,
     /// Serializes changes to leases and links, so that an older state never overwrites the file.
     attach_lock: tokio::sync::Mutex<()>,
+    /// Held until a write of the leases has finished. A canceled caller releases `attach_lock` before that.
+    ipam_write_lock: Arc<tokio::sync::Mutex<()>>,
     dns_server: DnsServer,
     /// Set if another process serves DNS instead of `dns_server`.
     zone_feed: OnceLock<Arc<ZoneFeed>>,
@@ -211,6 +213,7 @@ impl NodeNetwork {
             cache,
             ipam: Mutex::new(None),
             attach_lock: tokio::sync::Mutex::new(()),
+            ipam_write_lock: Arc::default(),
             dns_server,
             zone_feed: OnceLock::new(),
             has_listed_nodes: AtomicBool::new(false),
@@ -302,9 +305,13 @@ impl NodeNetwork {
 
     /// Persists the current leases, on the blocking executor.
     async fn save_ipam(&self) -> Result<(), NodeNetworkError> {
+        let guard = self.ipam_write_lock.clone().lock_owned().await;
         let Some(text) = self.ipam().as_ref().map(PodIpam::to_json) else { return Ok(()) };
         let (disk, path) = (self.env.disk.clone(), self.ipam_path());
-        let work = async move { atomic_file::write(&*disk, &path, &text).await };
+        let work = async move {
+            let _guard = guard;
+            atomic_file::write(&*disk, &path, &text).await
+        };
         let written = self.run_blocking(work).await?;
         written
             .map_err(|source| NodeNetworkError::IpamFileAccess { path: self.ipam_path(), source })
