@@ -124,7 +124,7 @@ struct EmbeddedDriverInner {
     image_mount_lock: Mutex<()>,
     /// Held while a user namespace ID range is allocated to a pod.
     id_range_lock: Mutex<()>,
-    /// Held while a pod's limits and its record are changed.
+    /// Held while the limits and the record of a pod or container are changed.
     resize_lock: Mutex<()>,
     unsaved_exits: unsaved_exits::UnsavedExits,
     image_uses: ImageUses,

@@ -55,6 +55,8 @@ impl EmbeddedDriverInner {
         id: &ContainerId,
         limits: &CgroupLimits,
     ) -> Result<(), DriverError> {
+        // The blocking work of a canceled resize may still be writing this record.
+        let _guard = self.resize_lock.lock();
         let pod = self.layout.pod(&id.sandbox);
         let sandbox: Option<SandboxRecord> = records::read(&pod.sandbox_json())?;
         let sandbox = sandbox.ok_or_else(|| DriverError::SandboxNotFound(id.sandbox.clone()))?;
