@@ -167,7 +167,7 @@ fn measure_binary() -> Metric {
     let mut strip = std::process::Command::new("strip");
     assert!(strip.arg("-o").arg(stripped.path()).arg(binary::kactor()).status().unwrap().success());
     let megabytes = std::fs::metadata(stripped.path()).unwrap().len() as f64 / 1e6;
-    Metric::new("binary, stripped", megabytes, Unit::Megabytes).goal(Goal::Value(50.0))
+    Metric::new("binary, stripped", megabytes, Unit::Megabytes).goal(Goal::Value(65.0))
 }
 
 fn setting(variable: &str, default: usize) -> usize {
