@@ -122,8 +122,9 @@ pub(super) fn rewrite_target(text: &str) -> Parsed<String> {
 }
 
 pub(super) fn url(text: &str) -> Parsed<String> {
-    let expected =
-        ExpectedFormat("an http or https URL whose variables are among those in docs/ingress.md");
+    let expected = ExpectedFormat(
+        "an http or https URL whose variables are among those in docs/ingress-nginx.md",
+    );
     url_template::sample(text).map(|_| text.to_owned()).ok_or(expected)
 }
 

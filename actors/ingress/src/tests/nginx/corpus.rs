@@ -7,7 +7,7 @@ use crate::tests::harness::request;
 
 pub struct Case {
     pub request: String,
-    /// For a deliberate difference from nginx (see docs/ingress.md): text that kactor's result must contain.
+    /// For a deliberate difference from nginx (see docs/ingress-nginx.md): text that kactor's result must contain.
     pub difference: Option<&'static str>,
 }
 
