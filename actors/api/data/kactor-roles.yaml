@@ -99,6 +99,9 @@ items:
     - httproutes
     - grpcroutes
     - tlsroutes
+    - tcproutes
+    - udproutes
+    - listenersets
     - backendtlspolicies
     - referencegrants
     verbs:
@@ -111,6 +114,9 @@ items:
     - httproutes/status
     - grpcroutes/status
     - tlsroutes/status
+    - tcproutes/status
+    - udproutes/status
+    - listenersets/status
     - backendtlspolicies/status
     verbs:
     - patch
