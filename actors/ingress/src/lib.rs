@@ -23,6 +23,7 @@ mod object_data;
 mod passwords;
 mod port_conflicts;
 mod proxy;
+mod proxy_error;
 mod request_body;
 mod request_line;
 mod requests;

@@ -25,9 +25,10 @@ use self::basic_auth::PasswordVerifier;
 use self::forward::Forwarder;
 use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
-use self::response::{ProxyResponse, empty_response, status_response};
+use self::response::{ProxyResponse, no_content_response, status_response};
 use crate::client::ClientConnection;
 use crate::config::ProxyConfig;
+use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::request_line::Replacements;
 use crate::tls::IngressTlsError;
@@ -150,7 +151,7 @@ impl IngressProxy {
     async fn respond(
         self: Arc<Self>,
         config: Arc<ActiveConfig>,
-        mut request: Result<Box<ProxyRequest>, StatusCode>,
+        mut request: Result<Box<ProxyRequest>, ProxyError>,
         body: Incoming,
         client: Arc<ClientConnection>,
         is_http1: bool,
@@ -189,8 +190,8 @@ impl IngressProxy {
                 }
                 response
             }
-            (Ok(_), None) => status_response(StatusCode::NOT_FOUND),
-            (Err(status), _) => status_response(*status),
+            (Ok(_), None) => status_response(ProxyError::NOT_FOUND),
+            (Err(error), _) => status_response(error.clone()),
         };
         if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {
             if upload.is_none_or(|it| it.is_complete.load(Ordering::Relaxed)) {
@@ -200,6 +201,7 @@ impl IngressProxy {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
         }
+        record.failure = response.body_mut().failure.take();
         record.status = response.status().as_u16();
         record.set_busy(false);
         response.body_mut().record = Some(record);
@@ -213,14 +215,14 @@ impl IngressProxy {
         body: Incoming,
         record: &mut RequestRecord,
         cookies: &mut Vec<HeaderValue>,
-    ) -> Result<ProxyResponse, StatusCode> {
+    ) -> Result<ProxyResponse, ProxyError> {
         let (route, upstreams) = (&active.route, &shard.upstreams);
         let addresses = &route.local_addresses;
         if !addresses.is_empty() && !addresses.contains(&request.client.local_address) {
-            return Err(StatusCode::NOT_FOUND);
+            return Err(ProxyError::NOT_FOUND);
         }
         if let Some(status) = route.fixed_status {
-            return Err(status);
+            return Err(ProxyError::with_status(status, FailureCause::RouteNotServed));
         }
         if let Some(redirect) = redirects::to_https(route, request) {
             return Ok(redirect);
@@ -236,7 +238,7 @@ impl IngressProxy {
             .as_ref()
             .is_some_and(|it| cors::is_preflight(it, &request.method, &request.headers))
         {
-            return Ok(empty_response(StatusCode::NO_CONTENT));
+            return Ok(no_content_response());
         }
         if access::has_authentication(&route.policies) {
             let authenticator =

@@ -7,12 +7,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::StatusCode;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kactor_runtime::env::{BoxFuture, Clock};
 use tokio::sync::mpsc;
 
 use crate::client::SharedTime;
+use crate::proxy_error::ProxyError;
 
 /// A mirrored request is aborted if it falls behind by this many chunks, so that it never slows the client down.
 const MIRROR_CHUNKS_MAX: usize = 16;
@@ -30,11 +30,11 @@ pub(crate) enum RequestBodyError {
 }
 
 impl RequestBodyError {
-    pub fn status(&self) -> StatusCode {
+    pub fn status(&self) -> ProxyError {
         match self {
-            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Self::Read(_) | Self::MirrorIncomplete => StatusCode::BAD_REQUEST,
+            Self::TooLarge => ProxyError::PAYLOAD_TOO_LARGE,
+            Self::Timeout => ProxyError::REQUEST_TIMEOUT,
+            Self::Read(_) | Self::MirrorIncomplete => ProxyError::BAD_REQUEST,
         }
     }
 }
@@ -45,7 +45,7 @@ pub(crate) struct Upload {
     pub last_chunk: SharedTime,
     pub is_complete: AtomicBool,
     /// The response for a request whose body failed.
-    pub failure: OnceLock<StatusCode>,
+    pub failure: OnceLock<ProxyError>,
 }
 
 pub(crate) struct UploadLimits {

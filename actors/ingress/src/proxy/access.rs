@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
+use http::HeaderValue;
 use http::header::AUTHORIZATION;
-use http::{HeaderValue, StatusCode};
 
 use super::active_config::{ActiveConfig, ActiveRoute};
 use super::basic_auth::{PasswordVerifier, challenge};
@@ -13,13 +13,14 @@ use super::external_auth::AuthCheck;
 use super::headers::{cgi_name, remove_where};
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, status_response};
+use crate::proxy_error::ProxyError;
 use crate::route_table::{ClientValidationMode, Entrypoint, Policies, is_in_networks};
 use crate::upstreams::Upstreams;
 
 pub(super) fn check_certificate(
     active: &ActiveRoute,
     request: &mut ProxyRequest,
-) -> Result<(), StatusCode> {
+) -> Result<(), ProxyError> {
     let Some((validator, validation)) =
         active.validator.as_ref().zip(active.route.client_validation.as_ref())
     else {
@@ -33,15 +34,15 @@ pub(super) fn check_certificate(
             validation.mode != ClientValidationMode::Required && policies.client_subject.is_none();
         return match request.client.entrypoint {
             // The handshake was for another host. This status makes a browser open a new connection.
-            Entrypoint::Https => Err(StatusCode::MISDIRECTED_REQUEST),
+            Entrypoint::Https => Err(ProxyError::MISDIRECTED_REQUEST),
             Entrypoint::Http if is_optional => Ok(()),
-            Entrypoint::Http => Err(StatusCode::FORBIDDEN),
+            Entrypoint::Http => Err(ProxyError::FORBIDDEN),
         };
     };
     if let Some(pattern) = &policies.client_subject
         && !identity.valid_subject().is_some_and(|it| pattern.matches(it))
     {
-        return Err(StatusCode::FORBIDDEN);
+        return Err(ProxyError::FORBIDDEN);
     }
     identity.describe(&mut request.headers, policies.passes_client_certificate);
     Ok(())
@@ -52,13 +53,13 @@ pub(super) fn has_authentication(policies: &Policies) -> bool {
 }
 
 /// Rejects a client whose source address is denied regardless of authentication.
-pub(super) fn check_source(policies: &Policies, request: &ProxyRequest) -> Result<(), StatusCode> {
+pub(super) fn check_source(policies: &Policies, request: &ProxyRequest) -> Result<(), ProxyError> {
     let address = request.origin.address;
     let is_allowed = policies.allowed_sources.as_ref().is_none_or(|it| is_in_networks(address, it))
         || (policies.satisfies_any && has_authentication(policies));
     match is_allowed && !is_in_networks(address, &policies.denied_sources) {
         true => Ok(()),
-        false => Err(StatusCode::FORBIDDEN),
+        false => Err(ProxyError::FORBIDDEN),
     }
 }
 

@@ -5,6 +5,8 @@
 //! that connection as it was being reused, so the request is retried on a new connection to the same endpoint.
 
 use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
@@ -13,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::uri::{PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version};
 use hyper::body::Body;
 use kactor_protocol::ErrorChain;
 
@@ -21,6 +23,7 @@ use super::active_config::ENDPOINTS_TRIED_MAX;
 use super::balancer::Destination;
 use super::request::is_safe_path;
 use super::response::AttemptTimer;
+use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::{RequestBody, Upload};
 use crate::route_table::{BackendProtocol, Route, Timeouts};
 use crate::upstreams::{
@@ -40,7 +43,7 @@ pub(super) struct OutboundHead {
 }
 
 impl OutboundHead {
-    pub fn apply_filters(&mut self, route: &Route) -> Result<(), StatusCode> {
+    pub fn apply_filters(&mut self, route: &Route) -> Result<(), ProxyError> {
         if let Some(rewrite) = &route.rewritten_path {
             let mut target = route.rewrite_path(self.target.path(), rewrite);
             if let Some(query) = self.target.query() {
@@ -48,7 +51,7 @@ impl OutboundHead {
             }
             // A capture group can produce a dot segment: `/files(.*)` captures `../secret` from `/files../secret`.
             let target = PathAndQuery::try_from(target).ok().filter(|it| is_safe_path(it.path()));
-            (self.target, self.raw_target) = (target.ok_or(StatusCode::BAD_REQUEST)?, None);
+            (self.target, self.raw_target) = (target.ok_or(ProxyError::BAD_REQUEST)?, None);
         }
         if let Some(host) = &route.rewritten_host {
             self.host = host.clone();
@@ -100,6 +103,23 @@ fn copy_for_retry(request: &Request<RequestBody>) -> Option<Box<Request<RequestB
     Some(copy)
 }
 
+fn connect_failure(address: SocketAddr, error: &io::Error) -> ProxyError {
+    // rustls reports its errors as invalid data, and a backend that hangs up in the handshake as an early end.
+    let cause = match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => FailureCause::BackendTls,
+        _ => FailureCause::ConnectFailed,
+    };
+    ProxyError::failed(cause, format_args!("{address}: {}", ErrorChain(error)))
+}
+
+fn response_failure(address: SocketAddr, error: &hyper::Error) -> ProxyError {
+    let cause = match error.is_parse() {
+        true => FailureCause::InvalidResponse,
+        false => FailureCause::BackendClosed,
+    };
+    ProxyError::failed(cause, format_args!("{address}: {}", ErrorChain(error)))
+}
+
 pub(super) struct Attempts<'a> {
     pub upstreams: &'a Arc<Upstreams>,
     pub destination: Destination<'a>,
@@ -138,10 +158,10 @@ impl<'a> Attempts<'a> {
         &self,
         mut head: Box<OutboundHead>,
         body: RequestBody,
-    ) -> Result<BackendResponse, StatusCode> {
+    ) -> Result<BackendResponse, ProxyError> {
         let Destination { backend, state, .. } = self.destination;
         if backend.endpoints.is_empty() {
-            return Err(backend.empty_status);
+            return Err(ProxyError::with_status(backend.empty_status, FailureCause::NoEndpoints));
         }
         backend.request_headers.apply(&mut head.headers);
         // HTTP/2 has no upgrade mechanism.
@@ -152,7 +172,7 @@ impl<'a> Attempts<'a> {
             raw_target.as_deref().map_or(ConnectionChoice::Pooled, ConnectionChoice::RawTarget);
         let mut request = head
             .into_request(protocol, state.tls.is_some(), body)
-            .ok_or(StatusCode::BAD_REQUEST)?;
+            .ok_or(ProxyError::BAD_REQUEST)?;
         let (mut index, mut n_failed) = (self.destination.first_endpoint(), 0);
         loop {
             let (address, tls) = (backend.endpoints[index], state.tls.as_deref());
@@ -162,11 +182,11 @@ impl<'a> Attempts<'a> {
             let mut sent = pin!(self.upstreams.send(endpoint, choice, request));
             let result = poll_fn(|context| match sent.as_mut().poll(context) {
                 Poll::Ready(result) => Poll::Ready(Ok(result)),
-                Poll::Pending => {
-                    timer.poll_expired(context).map(|()| Err(StatusCode::GATEWAY_TIMEOUT))
-                }
+                Poll::Pending => timer
+                    .poll_expired(context)
+                    .map(|()| Err(ProxyError::failed(FailureCause::BackendTimeout, address))),
             });
-            match result.await? {
+            let failure = match result.await? {
                 Ok(response) => {
                     timer.note_progress();
                     return Ok(BackendResponse { response, endpoint: index, timer });
@@ -174,21 +194,25 @@ impl<'a> Attempts<'a> {
                 Err(UpstreamError::Unsent(unsent, error)) => {
                     tracing::debug!(%address, error = %ErrorChain(&error), "failed to connect to backend");
                     request = unsent;
+                    connect_failure(address, &error)
                 }
                 Err(UpstreamError::Lost { error, was_reused }) => {
                     tracing::debug!(%address, error = %ErrorChain(&error), "backend did not respond");
-                    let client_failure = self.upload.and_then(|it| it.failure.get().copied());
+                    let client_failure = self.upload.and_then(|it| it.failure.get().cloned());
                     let copy = copy.filter(|_| !error.is_parse());
-                    request = copy.ok_or(client_failure.unwrap_or(StatusCode::BAD_GATEWAY))?;
+                    let failure = response_failure(address, &error);
+                    let Some(copy) = copy else { return Err(client_failure.unwrap_or(failure)) };
+                    request = copy;
                     if was_reused {
                         choice = ConnectionChoice::New;
                         continue;
                     }
+                    failure
                 }
-            }
+            };
             n_failed += 1;
             if n_failed >= backend.endpoints.len().min(ENDPOINTS_TRIED_MAX) {
-                return Err(StatusCode::BAD_GATEWAY);
+                return Err(failure);
             }
             index = (index + 1) % backend.endpoints.len();
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue};
 use kactor_runtime::env::Env;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 
 use super::response::{ProxyResponse, status_response};
 use crate::passwords::PasswordHash;
+use crate::proxy_error::ProxyError;
 use crate::route_table::BasicAuth;
 
 const CACHE_ENTRIES_MAX: usize = 1024;
@@ -41,7 +42,7 @@ impl PasswordVerifier {
         &self,
         auth: &BasicAuth,
         headers: &HeaderMap,
-    ) -> Result<bool, StatusCode> {
+    ) -> Result<bool, ProxyError> {
         let Some((user, password)) = credentials(headers) else { return Ok(false) };
         let Some(hash) = auth.users.get(&user).cloned() else { return Ok(false) };
         let parts = [digest(&SHA256, hash.as_bytes()), digest(&SHA256, &password)];
@@ -49,7 +50,7 @@ impl PasswordVerifier {
         if self.accepted.lock().contains(&key) {
             return Ok(true);
         }
-        let _waiting = self.waiting.try_acquire().map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
+        let _waiting = self.waiting.try_acquire().map_err(|_| ProxyError::TOO_MANY_REQUESTS)?;
         let running = self.running.clone().acquire_owned().await;
         // A browser sends many requests at once, and one of them may have been verified meanwhile.
         if self.accepted.lock().contains(&key) {
@@ -83,7 +84,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
 pub(super) fn challenge(auth: &BasicAuth) -> ProxyResponse {
     let realm = auth.realm.replace('\\', "\\\\").replace('"', "\\\"");
     let value = HeaderValue::try_from(format!("Basic realm=\"{realm}\""));
-    let mut response = status_response(StatusCode::UNAUTHORIZED);
+    let mut response = status_response(ProxyError::UNAUTHORIZED);
     response
         .headers_mut()
         .insert(WWW_AUTHENTICATE, value.unwrap_or(HeaderValue::from_static("Basic realm=\"\"")));

@@ -18,6 +18,7 @@ use super::balancer::Destination;
 use super::request::{ProxyRequest, is_safe_path, target_of};
 use super::response::{ProxyResponse, redirect_response, status_response};
 use crate::config::ServiceAddresses;
+use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::RequestBody;
 use crate::route_table::{
     Backend, BackendProtocol, Entrypoint, ExternalAuth, Route, RouteRequest, is_allowed_backend,
@@ -44,7 +45,9 @@ enum AuthError {
         "the auth-url points to this ingress proxy, but matches no route that the client may access"
     )]
     NoRoute,
-    #[error("the request failed or was answered with {0}")]
+    #[error("{0}")]
+    Request(ProxyError),
+    #[error("it answered with {0}")]
     Status(StatusCode),
 }
 
@@ -66,7 +69,7 @@ impl AuthCheck<'_> {
     ) -> Option<ProxyResponse> {
         let failure = |error: AuthError| {
             tracing::debug!(route = self.source, error = %ErrorChain(&error), "request to the auth-url server failed");
-            Some(status_response(StatusCode::INTERNAL_SERVER_ERROR))
+            Some(status_response(ProxyError::failed(FailureCause::AuthServer, error)))
         };
         let (auth_response, body) = match self.send_subrequest(request).await {
             Ok(auth_response) => auth_response.response.into_parts(),
@@ -90,7 +93,8 @@ impl AuthCheck<'_> {
                     .map_or_else(status_response, |it| redirect_response(StatusCode::FOUND, &it)),
             ),
             (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _) => {
-                let mut response = status_response(status);
+                let mut response =
+                    status_response(ProxyError::with_status(status, FailureCause::AuthServer));
                 let challenges = auth_response.headers.get_all(WWW_AUTHENTICATE).iter();
                 response.headers_mut().extend(challenges.map(|it| (WWW_AUTHENTICATE, it.clone())));
                 Some(response)
@@ -113,7 +117,7 @@ impl AuthCheck<'_> {
             None => self.route_locally(request, &url, &mut head).ok_or(AuthError::NoRoute)?,
         };
         let attempts = Attempts::with_timeout(self.upstreams, destination, TIMEOUT);
-        attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Status)
+        attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Request)
     }
 
     fn head(&self, request: &ProxyRequest, url: &Uri) -> Option<OutboundHead> {

@@ -21,6 +21,7 @@ use super::record::RequestRecord;
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, ResponseBody};
 use crate::client::ClientConnection;
+use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::{RequestBody, Upload, UploadLimits};
 use crate::route_table::{BackendProtocol, Entrypoint, spread};
 use crate::upstreams::{UpstreamBody, Upstreams};
@@ -46,13 +47,13 @@ impl Forwarder<'_> {
         request: &mut ProxyRequest,
         incoming: Incoming,
         record: &mut RequestRecord,
-    ) -> Result<ProxyResponse, StatusCode> {
+    ) -> Result<ProxyResponse, ProxyError> {
         let route = &self.active.route;
         let destination = self
             .active
             .balancer
             .choose(route, &request.headers)
-            .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
+            .ok_or_else(|| ProxyError::failed(FailureCause::NoBackend, ""))?;
         let mut body = match self.upload {
             Some(upload) => {
                 Box::pin(self.prepare_body(request, destination, incoming, upload)).await?
@@ -76,7 +77,12 @@ impl Forwarder<'_> {
         let BackendResponse { mut response, endpoint, timer } = attempts.send(head, body).await?;
         record.endpoint = Some(destination.backend.endpoints[endpoint]);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let upgraded_client = upgraded_client.ok_or(StatusCode::BAD_GATEWAY)?;
+            let upgraded_client = upgraded_client.ok_or_else(|| {
+                ProxyError::failed(
+                    FailureCause::InvalidResponse,
+                    "status 101 without an upgrade request",
+                )
+            })?;
             Box::pin(self.tunnel(request.client.clone(), upgraded_client, &mut response)).await?;
         } else {
             headers::clean_response(response.headers_mut());
@@ -103,7 +109,7 @@ impl Forwarder<'_> {
         destination: Destination<'_>,
         incoming: Incoming,
         upload: &Arc<Upload>,
-    ) -> Result<RequestBody, StatusCode> {
+    ) -> Result<RequestBody, ProxyError> {
         // A gRPC stream may be idle or last for days, so it has no idle timeout and no default size limit. gRPC
         // requires an HTTP/2 backend.
         let is_grpc = destination.backend.protocol == BackendProtocol::Http2
@@ -121,7 +127,7 @@ impl Forwarder<'_> {
         };
         let length = incoming.size_hint().exact();
         if length.is_some_and(|it| it > limits.bytes_max) {
-            return Err(StatusCode::PAYLOAD_TOO_LARGE);
+            return Err(ProxyError::PAYLOAD_TOO_LARGE);
         }
         let body =
             RequestBody::streaming(incoming, limits, upload.clone(), request.client.clock.clone());
@@ -173,10 +179,13 @@ impl Forwarder<'_> {
         client: Arc<ClientConnection>,
         upgraded_client: OnUpgrade,
         response: &mut Response<UpstreamBody>,
-    ) -> Result<(), StatusCode> {
+    ) -> Result<(), ProxyError> {
         let upgrade = hyper::upgrade::on(&mut *response);
-        let backend =
-            response.body_mut().upgrade(upgrade).await.map_err(|_| StatusCode::BAD_GATEWAY)?;
+        let backend = response
+            .body_mut()
+            .upgrade(upgrade)
+            .await
+            .map_err(|it| ProxyError::failed(FailureCause::InvalidResponse, it))?;
         let headers = response.headers_mut();
         let protocol = headers.get(UPGRADE).cloned();
         headers::clean_response(headers);

@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
 use parking_lot::Mutex;
 
+use crate::proxy_error::ProxyError;
 use crate::route_table::{RateLimit, client_key, is_in_networks};
 
 /// Maximum clients that one limiter tracks. Further clients are limited together, under `OVERFLOW_KEY`.
@@ -56,7 +56,7 @@ impl RateLimiter {
         self: &Arc<Self>,
         client: IpAddr,
         now: Duration,
-    ) -> Result<Option<ConcurrencyPermit>, StatusCode> {
+    ) -> Result<Option<ConcurrencyPermit>, ProxyError> {
         if is_in_networks(client, &self.limit.exempt_sources) {
             return Ok(None);
         }
@@ -73,7 +73,7 @@ impl RateLimiter {
         }
         let usage = clients.usage.entry(key).or_default();
         if self.limit.concurrent_requests.is_some_and(|it| usage.n_active >= it) {
-            return Err(StatusCode::TOO_MANY_REQUESTS);
+            return Err(ProxyError::TOO_MANY_REQUESTS);
         }
         let rates = [(self.limit.per_second, 1), (self.limit.per_minute, 60)];
         let mut restored_at = usage.restored_at;
@@ -81,7 +81,7 @@ impl RateLimiter {
             let period = Duration::from_secs(seconds);
             let Some(interval) = rate.and_then(|it| period.checked_div(it)) else { continue };
             if *restored_at > now + period * self.limit.burst_multiplier {
-                return Err(StatusCode::TOO_MANY_REQUESTS);
+                return Err(ProxyError::TOO_MANY_REQUESTS);
             }
             *restored_at = now.max(*restored_at) + interval;
         }

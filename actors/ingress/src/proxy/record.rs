@@ -13,6 +13,7 @@ use super::metrics::RouteMetrics;
 use super::rate_limit::ConcurrencyPermit;
 use super::request::{ProxyRequest, target_of};
 use crate::client::ClientConnection;
+use crate::proxy_error::Failure;
 
 pub(super) static REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// nginx's code for a client that went away before the response.
@@ -49,6 +50,7 @@ pub(super) struct RequestRecord {
     pub permit: Option<ConcurrencyPermit>,
     pub endpoint: Option<SocketAddr>,
     pub status: u16,
+    pub failure: Option<Box<Failure>>,
     pub response_bytes: u64,
 }
 
@@ -64,6 +66,7 @@ impl RequestRecord {
             permit: None,
             endpoint: None,
             status: CLIENT_CLOSED,
+            failure: None,
             response_bytes: 0,
         }
     }

@@ -5,6 +5,7 @@ use http::{StatusCode, Uri};
 
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, redirect_response};
+use crate::proxy_error::ProxyError;
 use crate::route_table::{ACME_PATH, Entrypoint, Redirect, Route};
 
 pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyResponse> {
@@ -23,7 +24,7 @@ pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyRes
 pub(super) fn of_route(
     route: &Route,
     request: &ProxyRequest,
-) -> Result<Option<ProxyResponse>, StatusCode> {
+) -> Result<Option<ProxyResponse>, ProxyError> {
     let scheme = request.origin.entrypoint.scheme();
     let (code, location) = if let Some(redirect) = &route.redirect {
         (redirect.code, location(route, redirect, (scheme, &request.authority, &request.uri)))

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use http::header::HOST;
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http::{HeaderMap, HeaderValue, Method, Uri};
 use hyper::upgrade::OnUpgrade;
 
 use super::forwarded::{self, Origin};
 use super::headers;
 use crate::client::ClientConnection;
 use crate::config::ProxySettings;
+use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_line::Replacements;
 use crate::route_table::{RouteRequest, canonical_path, has_dot_segments};
 use crate::url_template::{self, Variables};
@@ -39,19 +40,19 @@ impl ProxyRequest {
         replacements: &Replacements,
         client: &Arc<ClientConnection>,
         settings: &ProxySettings,
-    ) -> Result<Box<Self>, StatusCode> {
+    ) -> Result<Box<Self>, ProxyError> {
         if head.method == Method::CONNECT {
-            return Err(StatusCode::METHOD_NOT_ALLOWED);
+            return Err(ProxyError::METHOD_NOT_ALLOWED);
         }
-        let (authority, host_header) = authority(&head).ok_or(StatusCode::BAD_REQUEST)?;
+        let (authority, host_header) = authority(&head).ok_or(ProxyError::BAD_REQUEST)?;
         let mut raw_target = None;
         if let Some(parsed) = head.uri.path_and_query().filter(|_| !replacements.is_empty()) {
             let (target, raw) =
-                replacements.restore(parsed.as_str()).ok_or(StatusCode::BAD_REQUEST)?;
+                replacements.restore(parsed.as_str()).ok_or(ProxyError::BAD_REQUEST)?;
             (head.uri, raw_target) = (target.into(), raw);
         }
         if !is_safe_path(head.uri.path()) {
-            return Err(StatusCode::BAD_REQUEST);
+            return Err(ProxyError::BAD_REQUEST);
         }
         let upgrade = headers::requested_upgrade(&head.headers).zip(head.extensions.remove());
         let origin = Origin::new(&head.headers, client, &settings.trusted_proxies);
@@ -96,7 +97,7 @@ impl ProxyRequest {
         }
     }
 
-    pub fn expand(&self, template: &str) -> Result<String, StatusCode> {
+    pub fn expand(&self, template: &str) -> Result<String, ProxyError> {
         let (host, target) = (self.host(), self.target());
         let variables = Variables {
             scheme: self.origin.entrypoint.scheme(),
@@ -106,7 +107,9 @@ impl ProxyRequest {
             target: target.as_str(),
             client: self.origin.address,
         };
-        url_template::expand(template, &variables).ok_or(StatusCode::INTERNAL_SERVER_ERROR)
+        url_template::expand(template, &variables).ok_or_else(|| {
+            ProxyError::failed(FailureCause::InvalidTemplate, "it has an unknown variable")
+        })
     }
 }
 

@@ -12,6 +12,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use kactor_runtime::env::{BoxFuture, Clock};
 
 use super::record::RequestRecord;
+use crate::proxy_error::{Failure, FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::upstreams::UpstreamBody;
 
@@ -100,15 +101,17 @@ pub(crate) struct ResponseBody {
     content: Content,
     /// The request's access log and metrics data, which is recorded when the body is dropped.
     pub(super) record: Option<Box<RequestRecord>>,
+    /// The cause, if the proxy generated this response as a 5xx. Whatever replaces the response must keep it.
+    pub(super) failure: Option<Box<Failure>>,
 }
 
 impl ResponseBody {
     pub(super) fn fixed(bytes: Bytes) -> Self {
-        Self { content: Content::Fixed(bytes), record: None }
+        Self { content: Content::Fixed(bytes), record: None, failure: None }
     }
 
     pub(super) fn from_backend(body: UpstreamBody, timer: AttemptTimer) -> Self {
-        Self { content: Content::Backend(body, timer), record: None }
+        Self { content: Content::Backend(body, timer), record: None, failure: None }
     }
 }
 
@@ -164,15 +167,18 @@ impl Body for ResponseBody {
     }
 }
 
-pub(super) fn empty_response(code: StatusCode) -> ProxyResponse {
+pub(super) fn no_content_response() -> ProxyResponse {
     let mut response = Response::new(ResponseBody::fixed(Bytes::new()));
-    *response.status_mut() = code;
+    *response.status_mut() = StatusCode::NO_CONTENT;
     response
 }
 
-pub(super) fn status_response(code: StatusCode) -> ProxyResponse {
+pub(super) fn status_response(error: ProxyError) -> ProxyResponse {
+    let code = error.status();
     let text = format!("{} {}\n", code.as_u16(), code.canonical_reason().unwrap_or_default());
-    let mut response = empty_response(code).map(|_| ResponseBody::fixed(text.into()));
+    let mut response = Response::new(ResponseBody::fixed(text.into()));
+    *response.status_mut() = code;
+    response.body_mut().failure = error.into_failure();
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, plain);
     response
@@ -180,9 +186,10 @@ pub(super) fn status_response(code: StatusCode) -> ProxyResponse {
 
 pub(super) fn redirect_response(code: StatusCode, location: &str) -> ProxyResponse {
     let Ok(location) = HeaderValue::from_str(location) else {
-        return status_response(StatusCode::BAD_REQUEST);
+        return status_response(ProxyError::BAD_REQUEST);
     };
-    let mut response = status_response(code);
+    let mut response =
+        status_response(ProxyError::with_status(code, FailureCause::InvalidTemplate));
     response.headers_mut().insert(LOCATION, location);
     response
 }
