@@ -19,6 +19,7 @@ mod gateway_api;
 mod gateway_services;
 mod listener;
 mod listeners;
+mod listening_sockets;
 mod object_data;
 mod passwords;
 mod port_conflicts;
@@ -48,6 +49,7 @@ pub use listener::ProxyListener;
 pub use listeners::{
     INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, ListenerStatus, ProxyHandle,
 };
+pub use listening_sockets::{BindErrors, ListenAddress, ListeningSockets};
 pub use proxy::IngressProxy;
 pub use route_table::{Entrypoint, Route};
 pub use routes::{IngressPorts, ReferencedData};

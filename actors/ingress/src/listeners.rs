@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,10 +17,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::ProxyConfig;
 use crate::listener::ProxyListener;
+use crate::listening_sockets::{ListenAddress, ListeningSockets};
 use crate::proxy::IngressProxy;
 use crate::route_table::Entrypoint;
 use crate::routes::IngressPorts;
-use crate::sockets;
 
 /// The version of the serialized form of `IngressSpec`. New fields with defaults need no new version.
 pub const INGRESS_SPEC_FORMAT: u32 = 1;
@@ -39,6 +40,13 @@ pub struct IngressListen {
 pub struct IngressSpec {
     pub listen: IngressListen,
     pub proxy: ProxyConfig,
+}
+
+impl IngressSpec {
+    /// Every socket that the proxy needs. The proxy cannot open any other, because it has no privileges.
+    pub fn sockets(&self) -> BTreeSet<ListenAddress> {
+        listen_addresses(self).into_iter().map(|(_, it)| ListenAddress::Tcp(it)).collect()
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,18 +78,20 @@ struct ServerState {
     spec: Option<Arc<IngressSpec>>,
     /// Exists while there is a spec, so that a host without Ingresses spends no memory on it.
     proxy: Option<Arc<IngressProxy>>,
-    open: BTreeMap<(Entrypoint, SocketAddr), OpenListener>,
-    /// Sockets from another process, kept until the next `apply`.
-    adopted: Vec<TcpListener>,
+    open: BTreeMap<(Entrypoint, SocketAddr), ProxyListener>,
+    /// `None` until `set_sockets` is called, in which case the server binds `own_sockets`.
+    given_sockets: Option<ListeningSockets>,
+    own_sockets: ListeningSockets,
     status: ListenerStatus,
     /// The host is shutting down, so no listener may be opened.
     is_shutting_down: bool,
 }
 
-struct OpenListener {
-    listener: ProxyListener,
-    /// A second descriptor of the listener's socket, for `export_sockets`.
-    socket: TcpListener,
+impl ServerState {
+    /// Returns a descriptor of one of `IngressSpec::sockets`, or the reason why it is not bound.
+    fn socket(&self, address: ListenAddress) -> io::Result<OwnedFd> {
+        self.given_sockets.as_ref().unwrap_or(&self.own_sockets).get(address)
+    }
 }
 
 impl IngressServer {
@@ -119,7 +129,6 @@ impl IngressServer {
             state.spec = spec;
         }
         self.sync_listeners(&mut state);
-        state.adopted.clear();
     }
 
     /// Retries the listeners that failed to open.
@@ -130,8 +139,11 @@ impl IngressServer {
     fn sync_listeners(&self, state: &mut ServerState) {
         let spec = state.spec.clone().filter(|_| !state.is_shutting_down);
         let desired = spec.as_deref().map(listen_addresses).unwrap_or_default();
+        if state.given_sockets.is_none() {
+            state.own_sockets.bind(&spec.as_deref().map(IngressSpec::sockets).unwrap_or_default());
+        }
         let unused = state.open.extract_if(.., |key, _| !desired.contains(key));
-        for listener in unused.map(|(_, it)| it.listener) {
+        for listener in unused.map(|(_, it)| it) {
             self.env.spawn(Executor::Http(0), async move { listener.drain(CLOSE_GRACE).await });
         }
         let mut status = ListenerStatus::default();
@@ -173,27 +185,27 @@ impl IngressServer {
                 state.proxy.insert(proxy).clone()
             }
         };
-        let socket = match state.adopted.iter().position(|it| it.local_addr().ok() == Some(address))
-        {
-            Some(index) => state.adopted.swap_remove(index),
-            None => sockets::listen(address)?,
-        };
-        let listener = ProxyListener::serve(&self.env, socket.try_clone()?, entrypoint, &proxy)?;
+        let socket = TcpListener::from(state.socket(ListenAddress::Tcp(address))?);
+        let listener = ProxyListener::serve(&self.env, socket, entrypoint, &proxy)?;
         tracing::info!(address = %listener.address(), "ingress is listening");
-        state.open.insert((entrypoint, address), OpenListener { listener, socket });
+        state.open.insert((entrypoint, address), listener);
         Ok(())
+    }
+
+    /// Replaces the sockets that the next `apply` may use. From now on, this server binds none itself.
+    pub fn set_sockets(&self, sockets: ListeningSockets) {
+        self.state().given_sockets = Some(sockets);
     }
 
     /// Makes the next `apply` use these sockets instead of binding their addresses.
     pub fn adopt_sockets(&self, sockets: Vec<TcpListener>) {
-        self.state().adopted = sockets;
+        let sockets = sockets.into_iter().map(OwnedFd::from).collect();
+        self.state().own_sockets = ListeningSockets::new(sockets, Vec::new());
     }
 
-    /// Returns the listening sockets, for a process that takes over. This server keeps accepting from them.
+    /// Returns the sockets that this server has bound or adopted. It keeps accepting from them.
     pub fn export_sockets(&self) -> io::Result<Vec<TcpListener>> {
-        let state = self.state();
-        let sockets = state.open.values().map(|it| &it.socket).chain(&state.adopted);
-        sockets.map(TcpListener::try_clone).collect()
+        Ok(self.state().own_sockets.export()?.into_iter().map(TcpListener::from).collect())
     }
 
     /// Stops accepting permanently. Idle connections are closed after `linger`, and all others after `linger + grace`.
@@ -201,8 +213,8 @@ impl IngressServer {
         let listeners: Vec<ProxyListener> = {
             let mut state = self.state();
             state.is_shutting_down = true;
-            state.adopted.clear();
-            std::mem::take(&mut state.open).into_values().map(|it| it.listener).collect()
+            (state.given_sockets, state.own_sockets) = Default::default();
+            std::mem::take(&mut state.open).into_values().collect()
         };
         join_all(listeners.iter().map(|it| it.linger(linger))).await;
         join_all(listeners.iter().map(|it| it.drain(grace))).await;

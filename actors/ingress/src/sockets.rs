@@ -1,15 +1,12 @@
-//! This host's addresses, listening sockets, and the socket options of every proxy connection: `TCP_NODELAY` and keepalive.
+//! This host's addresses, and the socket options of every proxy connection: `TCP_NODELAY` and keepalive.
 //!
 //! A tunnel or a response can be idle for hours, so only TCP keepalive can detect a dead peer.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::os::fd::{AsFd, AsRawFd};
+use std::net::IpAddr;
+use std::os::fd::AsFd;
 
-use nix::sys::socket::{
-    self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, getsockopt, setsockopt,
-    sockopt,
-};
+use nix::sys::socket::{SockaddrStorage, getsockopt, setsockopt, sockopt};
 
 const PROBE_AFTER_SECONDS: u32 = 60;
 const PROBE_EVERY_SECONDS: u32 = 15;
@@ -23,19 +20,6 @@ pub fn local_addresses() -> BTreeSet<IpAddr> {
         None => it.as_sockaddr_in6().map(|it| IpAddr::from(it.ip())),
     };
     addresses.filter_map(ip).collect()
-}
-
-/// An IPv6 socket accepts only IPv6, so that IPv4 clients keep their plain addresses.
-pub(crate) fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let fd = socket::socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-    setsockopt(&fd, sockopt::ReuseAddr, &true)?;
-    if address.is_ipv6() {
-        setsockopt(&fd, sockopt::Ipv6V6Only, &true)?;
-    }
-    socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
-    socket::listen(&fd, Backlog::MAXCONN)?;
-    Ok(fd.into())
 }
 
 pub(crate) fn configure(socket: &impl AsFd) -> std::io::Result<()> {
