@@ -10,8 +10,13 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+pub use self::snapshot::ConfigSnapshot;
+pub use self::update::{ConfigUpdate, UpdateMismatch};
 use crate::encoding;
 use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route, is_in_networks};
+
+pub(crate) mod snapshot;
+pub(crate) mod update;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -23,6 +23,7 @@ use kactor_runtime::env::Env;
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::gateway_services;
 use crate::listeners::{IngressListen, IngressSpec, ListenerStatus, ProxyHandle};
+use crate::problems::IngressProblems;
 use crate::requests;
 use crate::route_table::Entrypoint;
 use crate::routes::{self, ReferencedData, Routing, RoutingInputs, RoutingObjects, WATCHED};
@@ -58,6 +59,7 @@ pub struct IngressConfig {
     /// The names of all control hosts.
     pub control_hosts: Arc<dyn Fn() -> BTreeSet<String> + Send + Sync>,
     pub proxy: Arc<dyn ProxyHandle>,
+    pub problems: IngressProblems,
 }
 
 pub(crate) struct IngressController {
@@ -200,7 +202,7 @@ impl IngressController {
                 else {
                     return false;
                 };
-                !spec.proxy.settings.service_addresses.contains(&(address, 0).into())
+                !spec.proxy.settings().service_addresses.contains(&(address, 0).into())
             }
             _ => self.routing.data_keys.contains(&changed.key),
         }
@@ -253,7 +255,7 @@ impl IngressController {
         let is_needed = !self.routing.served.is_empty();
         let (listen, proxy) =
             (self.config.listen.clone(), std::mem::take(&mut self.routing.config));
-        self.spec = is_needed.then(|| Arc::new(IngressSpec { listen, proxy }));
+        self.spec = is_needed.then(|| Arc::new(IngressSpec { listen, proxy: proxy.into() }));
         for (node, report) in self.workers.reports() {
             let is_needed = is_needed && report.ports.is_some();
             let build = || self.build(&all_open, &report.local_addresses).config;

@@ -23,6 +23,7 @@ mod listening_sockets;
 mod object_data;
 mod passwords;
 mod port_conflicts;
+mod problems;
 mod proxy;
 mod proxy_error;
 mod request_body;
@@ -42,14 +43,16 @@ mod workers;
 mod write_batcher;
 mod writes;
 
-pub use config::{ProxyConfig, ProxySettings};
+pub use config::{ConfigSnapshot, ConfigUpdate, ProxyConfig, ProxySettings, UpdateMismatch};
 pub use controller::IngressConfig;
 pub use controller_actor::start;
 pub use listener::ProxyListener;
 pub use listeners::{
-    INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, ListenerStatus, ProxyHandle,
+    INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, IngressUpdate, ListenerStatus,
+    ProxyHandle,
 };
 pub use listening_sockets::{BindErrors, ListenAddress, ListeningSockets};
+pub use problems::IngressProblems;
 pub use proxy::IngressProxy;
 pub use route_table::{Entrypoint, Route};
 pub use routes::{IngressPorts, ReferencedData};

@@ -15,7 +15,7 @@ use kactor_runtime::env::{BoxFuture, Env, Executor};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::config::ProxyConfig;
+use crate::config::{ConfigSnapshot, ConfigUpdate, UpdateMismatch};
 use crate::listener::ProxyListener;
 use crate::listening_sockets::{ListenAddress, ListeningSockets};
 use crate::proxy::IngressProxy;
@@ -39,7 +39,28 @@ pub struct IngressListen {
 #[serde(deny_unknown_fields)]
 pub struct IngressSpec {
     pub listen: IngressListen,
-    pub proxy: ProxyConfig,
+    pub proxy: ConfigSnapshot,
+}
+
+/// Turns one `IngressSpec` into the next. Its size depends only on what has changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct IngressUpdate {
+    listen: IngressListen,
+    proxy: ConfigUpdate,
+}
+
+impl IngressUpdate {
+    /// `old` is the last spec that the receiver got, or `None` if that is unknown.
+    pub fn between(old: Option<&IngressSpec>, new: &IngressSpec) -> Self {
+        let proxy = ConfigUpdate::between(old.map(|it| &it.proxy), &new.proxy);
+        Self { listen: new.listen.clone(), proxy }
+    }
+
+    /// The result shares its unchanged routes with `old`, so the proxy does not compile them again.
+    pub fn apply(self, old: Option<&IngressSpec>) -> Result<IngressSpec, UpdateMismatch> {
+        Ok(IngressSpec { listen: self.listen, proxy: self.proxy.apply(old.map(|it| &it.proxy))? })
+    }
 }
 
 impl IngressSpec {
@@ -122,7 +143,7 @@ impl IngressServer {
         let mut state = self.state();
         if state.spec != spec {
             match (&spec, &state.proxy) {
-                (Some(spec), Some(proxy)) => proxy.set_config(spec.proxy.clone()),
+                (Some(spec), Some(proxy)) => proxy.set_snapshot(&spec.proxy),
                 (Some(_), None) => {}
                 (None, _) => state.proxy = None,
             }
@@ -181,7 +202,7 @@ impl IngressServer {
             Some(proxy) => proxy,
             None => {
                 let proxy = IngressProxy::new(&self.env).map_err(io::Error::other)?;
-                proxy.set_config(spec.proxy.clone());
+                proxy.set_snapshot(&spec.proxy);
                 state.proxy.insert(proxy).clone()
             }
         };
@@ -262,7 +283,7 @@ mod tests {
         let [http, https] = sockets.each_ref().map(|it| it.local_addr().unwrap());
         let ports = IngressPorts { http: http.port(), https: https.port() };
         let listen = IngressListen { addresses: vec![http.ip()], ports };
-        let spec = Some(Arc::new(IngressSpec { listen, proxy: ProxyConfig::default() }));
+        let spec = Some(Arc::new(IngressSpec { listen, proxy: ConfigSnapshot::default() }));
 
         let old = IngressServer::new(runtime.env());
         old.apply(spec.clone());

@@ -27,7 +27,7 @@ use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
 use self::response::{ProxyResponse, no_content_response, status_response};
 use crate::client::ClientConnection;
-use crate::config::ProxyConfig;
+use crate::config::{ConfigSnapshot, ProxyConfig};
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::request_line::Replacements;
@@ -119,6 +119,10 @@ impl IngressProxy {
         // Free the old configuration only after releasing the shard locks, so that requests do not wait for that.
         let replace = |it: &Shard| std::mem::replace(&mut *it.config.lock(), config.clone());
         drop(self.shards.iter().map(replace).collect::<Vec<_>>());
+    }
+
+    pub fn set_snapshot(&self, snapshot: &ConfigSnapshot) {
+        self.set_config(snapshot.to_config());
     }
 
     pub(crate) fn config(&self) -> Arc<ActiveConfig> {

@@ -60,6 +60,7 @@ pub(super) struct ControlAdminBackend {
     pub snapshots: Option<Arc<SnapshotScheduler>>,
     pub config: HostSummary,
     pub manifest_problems: ManifestProblems,
+    pub ingress_problems: kactor_ingress::IngressProblems,
     pub admission_files: AdmissionFiles,
     pub pki: SharedPki,
     pub ready: Arc<AtomicBool>,

@@ -74,6 +74,7 @@ impl ControlAdminBackend {
         self.push_node_problems(&mut problems, cluster.hosts);
         let quarantined = quarantine::describe_stored(&self.system.env().quarantine, &self.store);
         problems.push(ProblemKind::Quarantined, quarantined);
+        problems.push(ProblemKind::Ingress, self.ingress_problems.list());
         problems.push(ProblemKind::Keys, self.key_proof.problem());
         let undecryptable =
             super::key_rotation::undecryptable_secrets(&self.api, &self.undecryptable);

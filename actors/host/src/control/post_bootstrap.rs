@@ -37,6 +37,7 @@ pub(super) struct PostBootstrap {
     pub api: Api,
     pub config: HostConfig,
     pub manifest_problems: ManifestProblems,
+    pub ingress_problems: kactor_ingress::IngressProblems,
     pub admission_files: AdmissionFiles,
     pub addresses: Vec<IpAddr>,
     pub pod_cidr: CidrRange,
@@ -168,6 +169,7 @@ impl PostBootstrap {
             peer_addresses: other_addresses,
             control_hosts,
             proxy: self.dataplane.proxy(),
+            problems: self.ingress_problems.clone(),
         }))
     }
 

@@ -130,14 +130,14 @@ mod tests {
     fn ingress_format_1_is_read() {
         let text = include_str!("../../../../tests/data/formats/dataplane-ingress-1.json");
         let spec: IngressSpec = try_decode(text).unwrap();
-        assert_eq!((spec.listen.ports.https, spec.proxy.routes.len()), (443, 2));
+        assert_eq!((spec.listen.ports.https, spec.proxy.to_config().routes.len()), (443, 2));
         assert_eq!(try_decode::<IngressSpec>(encode(&spec).get()).unwrap(), spec);
         assert!(
             !encode(&spec).get().contains("dedicated"),
             "an older kactor would reject the field"
         );
         let text = include_str!("../../../../tests/data/formats/dataplane-ingress-1-gateways.json");
-        let proxy = try_decode::<IngressSpec>(text).unwrap().proxy;
+        let proxy = try_decode::<IngressSpec>(text).unwrap().proxy.to_config();
         assert_eq!(proxy.dedicated_gateways[0].routes.len(), 1);
         assert_eq!(proxy.settings.connections_per_client_max, Some(100));
     }

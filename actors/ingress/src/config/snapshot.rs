@@ -1,0 +1,106 @@
+//! `ConfigSnapshot`: a `ProxyConfig` whose routes and certificates are shared with its other versions.
+//!
+//! An item that did not change keeps its `Arc`, so two versions are compared without looking at the items.
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ProxyConfig, ProxySettings};
+use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route};
+
+pub(crate) type SharedRoute = Arc<(Entrypoint, Route)>;
+pub(crate) type SharedCertificate = Arc<(String, KeyPair)>;
+
+/// It is serialized as a `ProxyConfig`, and the items keep their positions in a round trip.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "ProxyConfig", into = "ProxyConfig")]
+pub struct ConfigSnapshot {
+    /// Everything that is not in `sets`.
+    pub base: Arc<ProxyConfig>,
+    /// The items for the shared addresses, followed by those of each of `base.dedicated_gateways`.
+    pub(crate) sets: Vec<ItemSet>,
+}
+
+/// The parts of a configuration that grow with the number of objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ItemSet {
+    pub routes: Vec<SharedRoute>,
+    /// Sorted by host name.
+    pub certificates: Vec<SharedCertificate>,
+    pub passthrough: Vec<Arc<PassthroughRoute>>,
+}
+
+impl ItemSet {
+    fn take_from(
+        routes: &mut Vec<(Entrypoint, Route)>,
+        certificates: &mut BTreeMap<String, KeyPair>,
+        passthrough: &mut Vec<PassthroughRoute>,
+    ) -> Self {
+        Self {
+            routes: take(routes).into_iter().map(Arc::new).collect(),
+            certificates: take(certificates).into_iter().map(Arc::new).collect(),
+            passthrough: take(passthrough).into_iter().map(Arc::new).collect(),
+        }
+    }
+
+    fn move_into(
+        self,
+        routes: &mut Vec<(Entrypoint, Route)>,
+        certificates: &mut BTreeMap<String, KeyPair>,
+        passthrough: &mut Vec<PassthroughRoute>,
+    ) {
+        routes.extend(self.routes.into_iter().map(Arc::unwrap_or_clone));
+        certificates.extend(self.certificates.into_iter().map(Arc::unwrap_or_clone));
+        passthrough.extend(self.passthrough.into_iter().map(Arc::unwrap_or_clone));
+    }
+}
+
+impl ConfigSnapshot {
+    pub fn settings(&self) -> &ProxySettings {
+        &self.base.settings
+    }
+
+    /// Copies everything, so it is too slow to call for each change.
+    pub fn to_config(&self) -> ProxyConfig {
+        self.clone().into()
+    }
+}
+
+impl Default for ConfigSnapshot {
+    fn default() -> Self {
+        ProxyConfig::default().into()
+    }
+}
+
+impl From<ProxyConfig> for ConfigSnapshot {
+    fn from(mut config: ProxyConfig) -> Self {
+        let it = &mut config;
+        let mut sets =
+            vec![ItemSet::take_from(&mut it.routes, &mut it.certificates, &mut it.passthrough)];
+        for it in &mut config.dedicated_gateways {
+            sets.push(ItemSet::take_from(
+                &mut it.routes,
+                &mut it.certificates,
+                &mut it.passthrough,
+            ));
+        }
+        Self { base: Arc::new(config), sets }
+    }
+}
+
+impl From<ConfigSnapshot> for ProxyConfig {
+    fn from(snapshot: ConfigSnapshot) -> Self {
+        let (mut config, mut sets) =
+            (Arc::unwrap_or_clone(snapshot.base), snapshot.sets.into_iter());
+        if let Some(set) = sets.next() {
+            set.move_into(&mut config.routes, &mut config.certificates, &mut config.passthrough);
+        }
+        for (set, it) in sets.zip(&mut config.dedicated_gateways) {
+            set.move_into(&mut it.routes, &mut it.certificates, &mut it.passthrough);
+        }
+        config
+    }
+}
