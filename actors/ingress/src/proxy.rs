@@ -22,6 +22,7 @@ use self::access::RouteAuthenticator;
 pub(crate) use self::active_config::{ActiveConfig, TlsDecision};
 use self::active_config::{ActiveRoute, Compiler};
 use self::basic_auth::PasswordVerifier;
+use self::error_pages::ErrorPageRequest;
 use self::forward::Forwarder;
 use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
@@ -40,7 +41,9 @@ mod active_config;
 mod attempts;
 mod balancer;
 mod basic_auth;
+mod consistent_hash;
 mod cors;
+mod error_pages;
 mod external_auth;
 mod forward;
 mod forwarded;
@@ -183,9 +186,14 @@ impl IngressProxy {
                 let routed =
                     RoutedRequest { shard, config: &config, active, upload: upload.as_ref() };
                 let mut cookies = Vec::new();
+                let pages = route.policies.error_pages.as_deref();
+                let error_page = pages.map(|it| ErrorPageRequest::prepare(it, request));
                 let response =
                     self.serve_route(routed, request, body, &mut record, &mut cookies).await;
                 let mut response = response.unwrap_or_else(status_response);
+                if let Some(page) = error_page {
+                    response = Box::pin(page.intercept(response, &shard.upstreams)).await;
+                }
                 for cookie in cookies {
                     response.headers_mut().append(SET_COOKIE, cookie);
                 }

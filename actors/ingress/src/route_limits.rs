@@ -93,6 +93,7 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
 pub(crate) fn route_bytes(route: &Route) -> usize {
     let auth = route.policies.external_auth.iter().filter_map(|it| it.service.as_ref());
     let backends = route.backends.iter().chain(route.mirrors.iter().map(|it| &it.backend));
+    let backends = backends.chain(route.policies.error_pages.iter().map(|it| &it.backend));
     let endpoints: usize = backends.chain(auth).map(|it| encoded_bytes(&it.endpoints)).sum();
     encoded_bytes(route).saturating_sub(endpoints)
 }

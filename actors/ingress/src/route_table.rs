@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::backend::*;
 pub use self::filters::*;
+pub use self::hash_key::HashKeyPart;
 pub use self::hosts::HostMap;
 pub use self::matches::*;
 pub use self::paths::*;
@@ -24,8 +25,10 @@ use crate::encoding;
 
 mod backend;
 mod filters;
+mod hash_key;
 mod hosts;
 mod matches;
+mod path_encoding;
 mod paths;
 mod policies;
 
@@ -169,15 +172,19 @@ impl Route {
             (PathRewrite::Full(replacement) | PathRewrite::Prefix(replacement), _) => {
                 replacement.clone()
             }
-            (PathRewrite::Captures(template), matched) => {
-                let captures = match matched {
-                    PathMatch::Regex(pattern) => pattern.captures(&canonical),
-                    _ => None,
-                };
-                expand_captures(template, |index| Some(captures.as_ref()?.get(index)?.as_str()))
-            }
+            (PathRewrite::Captures(template), _) => self.insert_captures(path, template),
         };
         if rewritten.starts_with('/') { rewritten } else { format!("/{rewritten}") }
+    }
+
+    /// Replaces `$1` to `$9` with the groups that the route's pattern captures from the path.
+    pub fn insert_captures(&self, path: &str, template: &str) -> String {
+        let canonical = canonical_path(path).unwrap_or_default();
+        let captures = match &self.path {
+            PathMatch::Regex(pattern) => pattern.captures(&canonical),
+            _ => None,
+        };
+        expand_captures(template, |index| Some(captures.as_ref()?.get(index)?.as_str()))
     }
 
     fn rank(&self) -> impl Ord + use<> {

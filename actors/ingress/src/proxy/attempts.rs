@@ -25,7 +25,7 @@ use super::request::is_safe_path;
 use super::response::AttemptTimer;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::{RequestBody, Upload};
-use crate::route_table::{BackendProtocol, Route, Timeouts};
+use crate::route_table::{BackendProtocol, PathRewrite, Route, Timeouts};
 use crate::upstreams::{
     ConnectionChoice, UpstreamBody, UpstreamEndpoint, UpstreamError, Upstreams,
 };
@@ -44,9 +44,14 @@ pub(super) struct OutboundHead {
 
 impl OutboundHead {
     pub fn apply_filters(&mut self, route: &Route) -> Result<(), ProxyError> {
+        route.request_headers.apply(&mut self.headers);
         if let Some(rewrite) = &route.rewritten_path {
+            self.expand_forwarded_prefix(route, rewrite);
             let mut target = route.rewrite_path(self.target.path(), rewrite);
-            if let Some(query) = self.target.query() {
+            // As in nginx, a final question mark drops the client's query.
+            if matches!(rewrite, PathRewrite::Captures(it) if it.ends_with('?')) {
+                target.pop();
+            } else if let Some(query) = self.target.query() {
                 target = format!("{target}{}{query}", if target.contains('?') { '&' } else { '?' });
             }
             // A capture group can produce a dot segment: `/files(.*)` captures `../secret` from `/files../secret`.
@@ -56,8 +61,20 @@ impl OutboundHead {
         if let Some(host) = &route.rewritten_host {
             self.host = host.clone();
         }
-        route.request_headers.apply(&mut self.headers);
         Ok(())
+    }
+
+    /// The annotation `x-forwarded-prefix` may use the capture groups of a rewrite.
+    fn expand_forwarded_prefix(&mut self, route: &Route, rewrite: &PathRewrite) {
+        let mut set = route.request_headers.set.iter();
+        if matches!(rewrite, PathRewrite::Captures(_))
+            && let Some((name, value)) = set.rfind(|it| it.0 == "x-forwarded-prefix")
+            && let Some(template) = value.to_str().ok().filter(|it| it.contains('$'))
+            && let Ok(value) =
+                HeaderValue::try_from(route.insert_captures(self.target.path(), template))
+        {
+            self.headers.insert(name, value);
+        }
     }
 
     fn into_request(

@@ -16,10 +16,10 @@ use tokio::sync::Semaphore;
 use super::active_config::{ActiveConfig, ActiveRoute};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
 use super::balancer::{BackendState, Destination, RoundRobinCounter};
-use super::headers;
 use super::record::RequestRecord;
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, ResponseBody};
+use super::{consistent_hash, headers};
 use crate::client::ClientConnection;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::{RequestBody, Upload, UploadLimits};
@@ -49,11 +49,15 @@ impl Forwarder<'_> {
         record: &mut RequestRecord,
     ) -> Result<ProxyResponse, ProxyError> {
         let route = &self.active.route;
-        let destination = self
+        let mut destination = self
             .active
             .balancer
             .choose(route, &request.headers)
             .ok_or_else(|| ProxyError::failed(FailureCause::NoBackend, ""))?;
+        if !route.policies.hash_key.is_empty() {
+            let (key, endpoints) = (&route.policies.hash_key, &destination.backend.endpoints);
+            destination.pinned = consistent_hash::choose_endpoint(key, request, endpoints);
+        }
         let mut body = match self.upload {
             Some(upload) => {
                 Box::pin(self.prepare_body(request, destination, incoming, upload)).await?

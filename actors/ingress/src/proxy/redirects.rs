@@ -33,11 +33,23 @@ pub(super) fn of_route(
     {
         (StatusCode::FOUND, format!("{scheme}://{}{root}", request.authority))
     } else if let Some(redirect) = &route.policies.url_redirect {
-        (redirect.code, request.expand(&redirect.url)?)
+        (redirect.code, expand_url(route, &redirect.url, request)?)
     } else {
         return Ok(None);
     };
     Ok(Some(redirect_response(code, &location)))
+}
+
+/// Replaces variables and capture groups. The values of neither are expanded again.
+fn expand_url(route: &Route, template: &str, request: &ProxyRequest) -> Result<String, ProxyError> {
+    let is_group = |it: &[u8]| matches!(it, [b'$', b'1'..=b'9']);
+    let (mut url, mut rest) = (String::new(), template);
+    while let Some(start) = rest.as_bytes().windows(2).position(is_group) {
+        url += &request.expand(&rest[..start])?;
+        url += &route.insert_captures(request.uri.path(), &rest[start..start + 2]);
+        rest = &rest[start + 2..];
+    }
+    Ok(url + &request.expand(rest)?)
 }
 
 /// Builds the `Location` of a redirect. Parts that the redirect does not set come from the request.

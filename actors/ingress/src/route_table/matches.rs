@@ -6,7 +6,12 @@ use std::fmt;
 use regex::{Captures, Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
+use super::path_encoding::EncodedPath;
 use crate::encoding::Encode;
+
+/// Starts the pattern of a path that ranks as a location of ingress-nginx: among those of equal length, the last in
+/// alphabetical order wins. The pattern ignores case anyway, so older versions accept the marker and match alike.
+pub const LOCATION_MARKER: &str = "(?i)";
 
 /// Maximum memory of one compiled regular expression, and of its match cache.
 const PATTERN_BYTES_MAX: usize = 256 * 1024;
@@ -177,10 +182,13 @@ impl From<Pattern> for (String, PatternScope) {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "EncodedPath", into = "EncodedPath")]
 pub enum PathMatch {
     Exact(String),
     /// Matches whole path segments: `/a` is not a prefix of `/ab`. Stored without trailing slashes.
     Prefix(String),
+    /// Matches any path that starts with this canonical path: `/a` is a prefix of `/ab`.
+    StringPrefix(String),
     Regex(Pattern),
 }
 
@@ -191,8 +199,18 @@ impl PathMatch {
 
     pub fn as_str(&self) -> &str {
         match self {
-            Self::Exact(it) | Self::Prefix(it) => it,
-            Self::Regex(it) => it.as_str(),
+            Self::Exact(it) | Self::Prefix(it) | Self::StringPrefix(it) => it,
+            Self::Regex(it) => self.location().unwrap_or(it.as_str()),
+        }
+    }
+
+    /// Returns the path after `LOCATION_MARKER`, if there is one.
+    fn location(&self) -> Option<&str> {
+        match self {
+            Self::Regex(it) if it.scope == PatternScope::StartIgnoringCase => {
+                it.as_str().strip_prefix(LOCATION_MARKER)
+            }
+            _ => None,
         }
     }
 
@@ -200,13 +218,15 @@ impl PathMatch {
         match self {
             Self::Exact(exact) => path == exact,
             Self::Prefix(prefix) => strip_path_prefix(path, prefix).is_some(),
+            Self::StringPrefix(prefix) => path.starts_with(prefix.as_str()),
             Self::Regex(pattern) => pattern.matches(path),
         }
     }
 
     /// Exact matches come first, then longer prefixes and patterns.
-    pub(super) fn rank(&self) -> (bool, Reverse<usize>) {
-        (!matches!(self, Self::Exact(_)), Reverse(self.as_str().len()))
+    pub(super) fn rank(&self) -> (bool, Reverse<usize>, Option<Reverse<String>>) {
+        let location = self.location().map(|it| Reverse(it.to_owned()));
+        (!matches!(self, Self::Exact(_)), Reverse(self.as_str().len()), location)
     }
 }
 

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::backend::Backend;
+use super::hash_key::HashKeyPart;
 use super::matches::{Pattern, ValueMatch};
 use crate::encoding;
 
@@ -41,6 +42,11 @@ pub struct Policies {
     /// The subject of the client's certificate must match.
     pub client_subject: Option<Pattern>,
     pub has_access_log: Option<bool>,
+    /// If not empty, requests that agree in these parts go to the same endpoint.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hash_key: Vec<HashKeyPart>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_pages: Option<Box<ErrorPages>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +85,19 @@ pub struct ExternalAuth {
     /// The headers of the service's response that are copied into the request.
     #[serde(with = "encoding")]
     pub response_headers: Vec<HeaderName>,
+}
+
+/// A backend that provides the responses for errors.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ErrorPages {
+    /// Responses with these statuses are replaced.
+    #[serde(with = "encoding")]
+    pub codes: Vec<StatusCode>,
+    /// Its request headers name the Ingress and its Service.
+    pub backend: Backend,
+    /// The route's Service has no endpoints, so the route has those of `backend` instead.
+    pub replaces_backend: bool,
 }
 
 /// Limits for each client address.
