@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 
 use self::access::RouteAuthenticator;
 pub(crate) use self::active_config::{ActiveConfig, TlsDecision};
-use self::active_config::{ActiveRoute, Compiler};
+use self::active_config::{ActiveRoute, Compiler, GlobalConfig};
 use self::basic_auth::PasswordVerifier;
 use self::error_pages::ErrorPageRequest;
 use self::forward::Forwarder;
@@ -90,7 +90,7 @@ pub struct IngressProxy {
 /// A request whose route is known.
 struct RoutedRequest<'a> {
     shard: &'a Shard,
-    config: &'a ActiveConfig,
+    config: &'a GlobalConfig,
     active: &'a ActiveRoute,
     upload: Option<&'a Arc<Upload>>,
 }
@@ -99,7 +99,7 @@ impl IngressProxy {
     /// Creates a proxy without routes.
     pub fn new(env: &Env) -> Result<Arc<Self>, IngressTlsError> {
         let mut compiler = Compiler::new()?;
-        let config = Arc::new(compiler.compile(ProxyConfig::default(), 0));
+        let config = Arc::new(compiler.compile(&ConfigSnapshot::default(), 0));
         let shard = |index| Shard {
             config: Mutex::new(config.clone()),
             upstreams: Upstreams::new(env, Executor::Http(index)),
@@ -116,16 +116,18 @@ impl IngressProxy {
     }
 
     /// Replaces the configuration, effective from the next request and the next TLS handshake.
-    pub fn set_config(&self, config: ProxyConfig) {
+    pub fn set_snapshot(&self, config: &ConfigSnapshot) {
         let mut compiler = self.compiler.lock();
         let config = Arc::new(compiler.compile(config, self.env.random_u64() >> 32));
         // Free the old configuration only after releasing the shard locks, so that requests do not wait for that.
         let replace = |it: &Shard| std::mem::replace(&mut *it.config.lock(), config.clone());
         drop(self.shards.iter().map(replace).collect::<Vec<_>>());
+        compiler.drop_unused();
     }
 
-    pub fn set_snapshot(&self, snapshot: &ConfigSnapshot) {
-        self.set_config(snapshot.to_config());
+    /// Like `set_snapshot`, but compiles every route.
+    pub fn set_config(&self, config: ProxyConfig) {
+        self.set_snapshot(&config.into());
     }
 
     pub(crate) fn config(&self) -> Arc<ActiveConfig> {
@@ -138,7 +140,8 @@ impl IngressProxy {
 
     /// Renders the proxy's metrics in the Prometheus text format. All names start with `kactor_ingress_`.
     pub fn metrics_page(&self) -> String {
-        metrics::render(&self.config().metrics)
+        let routes = self.compiler.lock().metrics();
+        metrics::render(&routes)
     }
 
     /// Serves one request. Errors become error responses.
@@ -176,15 +179,22 @@ impl IngressProxy {
                 .unwrap_or(config.settings.has_access_log)
                 .then(|| AccessLogEntry::new(request));
         }
-        let mut response = match (&mut request, active) {
+        // A request that waits for its backend must hold only its own route.
+        let active = active.cloned();
+        drop(config);
+        let mut response = match (&mut request, active.as_deref()) {
             (Ok(request), Some(active)) => {
                 let route = &active.route;
                 let cors = route
                     .cors
                     .as_ref()
                     .map(|it| cors::response_headers(it, &request.method, &request.headers));
-                let routed =
-                    RoutedRequest { shard, config: &config, active, upload: upload.as_ref() };
+                let routed = RoutedRequest {
+                    shard,
+                    config: &active.config,
+                    active,
+                    upload: upload.as_ref(),
+                };
                 let mut cookies = Vec::new();
                 let pages = route.policies.error_pages.as_deref();
                 let error_page = pages.map(|it| ErrorPageRequest::prepare(it, request));

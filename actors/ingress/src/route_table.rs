@@ -6,6 +6,7 @@
 //!
 //! Precedence within a host follows the Gateway API's HTTPRouteRule.matches; Ingress has the same rules for paths.
 
+use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,15 +16,19 @@ use kactor_protocol::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::backend::*;
+#[cfg(test)]
+pub(crate) use self::expression::N_COMPILED;
+use self::expression::STEPS_MAX;
 pub use self::filters::*;
 pub use self::hash_key::HashKeyPart;
-pub use self::hosts::HostMap;
+pub use self::hosts::{HostGroup, HostMap};
 pub use self::matches::*;
 pub use self::paths::*;
 pub use self::policies::*;
 use crate::encoding;
 
 mod backend;
+mod expression;
 mod filters;
 mod hash_key;
 mod hosts;
@@ -138,16 +143,32 @@ impl Route {
         }
     }
 
-    fn matches(&self, request: &RouteRequest<'_>, canonical_path: &str) -> bool {
+    /// Adds the work of the route's expressions to `steps`, and skips those that would exceed the limit.
+    fn matches(
+        &self,
+        request: &RouteRequest<'_>,
+        canonical_path: &str,
+        steps: &Cell<usize>,
+    ) -> bool {
+        let may_try = |pattern: Option<&Pattern>, text: &[u8]| {
+            pattern.is_none_or(|it| {
+                let needed = str::from_utf8(text).map_or(0, |text| it.steps(text));
+                steps.set(steps.get().saturating_add(needed));
+                steps.get() <= STEPS_MAX
+            })
+        };
+        let accepts =
+            |value: &ValueMatch, text: &[u8]| may_try(value.pattern(), text) && value.matches(text);
         let has_header = |(name, value): &(HeaderName, ValueMatch)| {
-            request.headers.get(name).is_some_and(|it| value.matches(it.as_bytes()))
+            request.headers.get(name).is_some_and(|it| accepts(value, it.as_bytes()))
         };
         let has_parameter = |(name, value): &(String, ValueMatch)| {
             let query = request.uri.query().unwrap_or_default().as_bytes();
             let first = form_urlencoded::parse(query).find(|it| it.0 == name.as_str());
-            first.is_some_and(|it| value.matches(it.1.as_bytes()))
+            first.is_some_and(|it| accepts(value, it.1.as_bytes()))
         };
-        self.path.matches(canonical_path)
+        may_try(self.path.pattern(), canonical_path.as_bytes())
+            && self.path.matches(canonical_path)
             && self.method.as_ref().is_none_or(|it| it == request.method)
             && self.headers.iter().all(has_header)
             && self.query.iter().all(has_parameter)
@@ -184,7 +205,7 @@ impl Route {
             PathMatch::Regex(pattern) => pattern.captures(&canonical),
             _ => None,
         };
-        expand_captures(template, |index| Some(captures.as_ref()?.get(index)?.as_str()))
+        expand_captures(template, |index| captures.as_ref()?.get(index))
     }
 
     fn rank(&self) -> impl Ord + use<> {
@@ -224,26 +245,38 @@ impl AsRef<Route> for Route {
 }
 
 /// `T` is a route plus any state that the caller attaches to it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct RouteTable<T = Route> {
     http: HostMap<T>,
     https: HostMap<T>,
 }
 
-impl<T: AsRef<Route>> RouteTable<T> {
+impl<T: AsRef<Route> + Clone> RouteTable<T> {
     /// Among routes of equal rank, the earlier one wins.
     pub fn new(routes: impl IntoIterator<Item = (Entrypoint, T)>) -> Self {
-        let mut routes: Vec<_> = routes.into_iter().collect();
-        routes.sort_by_cached_key(|it| it.1.as_ref().rank()); // The sort is stable.
         let mut table = Self { http: HostMap::default(), https: HostMap::default() };
+        table.replace_hosts(&BTreeSet::new(), routes.into_iter().collect());
+        table
+    }
+
+    /// Removes the routes of `hosts`, and adds `routes`, whose hosts must have no other routes.
+    pub fn replace_hosts(
+        &mut self,
+        hosts: &BTreeSet<HostGroup<'_>>,
+        mut routes: Vec<(Entrypoint, T)>,
+    ) {
+        for &host in hosts {
+            self.http.remove(host);
+            self.https.remove(host);
+        }
+        routes.sort_by_cached_key(|it| it.1.as_ref().rank()); // The sort is stable.
         for (entrypoint, route) in routes {
             let hosts = match entrypoint {
-                Entrypoint::Http => &mut table.http,
-                Entrypoint::Https => &mut table.https,
+                Entrypoint::Http => &mut self.http,
+                Entrypoint::Https => &mut self.https,
             };
             hosts.push(route.as_ref().host.clone(), route);
         }
-        table
     }
 
     pub fn hosts(&self, entrypoint: Entrypoint) -> &HostMap<T> {
@@ -253,16 +286,19 @@ impl<T: AsRef<Route>> RouteTable<T> {
         }
     }
 
+    /// A request for which the expressions would take too long gets no route, because a skipped one may be its guard.
     pub fn find(&self, request: &RouteRequest<'_>) -> Option<&T> {
         let path = canonical_path(request.uri.path())?;
         let hosts = self.hosts(request.entrypoint);
-        let matches = |it: &&T| it.as_ref().matches(request, &path);
+        let steps = Cell::new(0);
+        let matches = |it: &&T| it.as_ref().matches(request, &path, &steps);
         let (specificity, mut routes) = hosts.lookup(request.host);
-        routes.find(matches).or_else(|| {
+        let found = routes.find(matches).or_else(|| {
             let has_fallback = |it: &&T| it.as_ref().has_host_fallback;
             hosts.lookup(request.host).1.all(|it| has_fallback(&it)).then_some(())?;
             hosts.less_specific(request.host, specificity).filter(has_fallback).find(matches)
-        })
+        });
+        found.filter(|_| steps.get() <= STEPS_MAX)
     }
 }
 

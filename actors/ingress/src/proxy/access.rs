@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::HeaderValue;
 use http::header::AUTHORIZATION;
 
-use super::active_config::{ActiveConfig, ActiveRoute};
+use super::active_config::{ActiveRoute, GlobalConfig};
 use super::basic_auth::{PasswordVerifier, challenge};
 use super::external_auth::AuthCheck;
 use super::headers::{cgi_name, remove_where};
@@ -64,7 +64,7 @@ pub(super) fn check_source(policies: &Policies, request: &ProxyRequest) -> Resul
 }
 
 pub(super) struct RouteAuthenticator<'a> {
-    pub config: &'a ActiveConfig,
+    pub config: &'a GlobalConfig,
     pub upstreams: &'a Arc<Upstreams>,
     pub passwords: &'a PasswordVerifier,
 }

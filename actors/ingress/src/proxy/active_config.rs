@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::ops::Deref;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::Shared;
@@ -11,10 +12,11 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::env::BoxFuture;
 use parking_lot::Mutex;
 
+use self::sets::CompiledSet;
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::metrics::{RouteLabels, RouteMetrics};
 use super::rate_limit::RateLimiter;
-use crate::config::{DedicatedGateway, ProxyConfig, ProxySettings};
+use crate::config::{ConfigSnapshot, ProxySettings};
 use crate::route_table::{
     Backend, BackendProtocol, BackendTls, BackendTrust, ClientValidation, Entrypoint, ExternalAuth,
     HostMap, KeyPair, PassthroughRoute, PathMatch, RateLimit, Route, RouteTable, canonical_path,
@@ -26,11 +28,14 @@ use crate::tls::{
 };
 use crate::url_template::{self, HostSource};
 
+mod sets;
+
 /// Maximum number of endpoints to which one request or connection tries to connect.
 pub(super) const ENDPOINTS_TRIED_MAX: usize = 3;
 
 pub(super) struct ActiveRoute {
     pub route: Route,
+    pub config: Arc<GlobalConfig>,
     pub balancer: Balancer,
     /// For each mirror, the counter that selects its share of the requests, and its backend.
     pub mirrors: Vec<(RoundRobinCounter, BackendState)>,
@@ -40,7 +45,7 @@ pub(super) struct ActiveRoute {
     pub metrics: Arc<RouteMetrics>,
 }
 
-impl AsRef<Route> for ActiveRoute {
+impl AsRef<Route> for Arc<ActiveRoute> {
     fn as_ref(&self) -> &Route {
         &self.route
     }
@@ -60,25 +65,46 @@ pub(super) enum AuthAddresses {
 }
 
 struct ActivePassthrough {
-    route: PassthroughRoute,
+    route: Arc<PassthroughRoute>,
     counter: RoundRobinCounter,
     backend_counters: Vec<RoundRobinCounter>,
 }
 
 pub(crate) struct ActiveConfig {
-    pub settings: ProxySettings,
-    pub(super) shared: RouteSet,
+    global: Arc<GlobalConfig>,
+    pub(super) shared: Arc<RouteSet>,
     /// The Gateways that have their own addresses.
     dedicated: BTreeMap<IpAddr, Arc<RouteSet>>,
+}
+
+impl Deref for ActiveConfig {
+    type Target = GlobalConfig;
+
+    fn deref(&self) -> &GlobalConfig {
+        &self.global
+    }
+}
+
+/// What a request needs apart from its route. It holds no routes, so a long request does not keep old ones in memory.
+#[derive(Clone)]
+pub(crate) struct GlobalConfig {
+    pub settings: ProxySettings,
     /// For requests that match no route.
     pub(super) unrouted: Arc<RouteMetrics>,
-    pub(super) metrics: Vec<Arc<RouteMetrics>>,
+    current_routes: Arc<Mutex<Weak<RouteSet>>>,
+}
+
+impl GlobalConfig {
+    /// Returns the latest routes of the shared addresses. Do not keep them while waiting.
+    pub(super) fn current_routes(&self) -> Option<Arc<RouteSet>> {
+        self.current_routes.lock().upgrade()
+    }
 }
 
 /// The routes and TLS configuration for one destination IP address.
 pub(crate) struct RouteSet {
-    pub(super) table: RouteTable<ActiveRoute>,
-    passthrough: HostMap<ActivePassthrough>,
+    pub(super) table: RouteTable<Arc<ActiveRoute>>,
+    passthrough: Arc<HostMap<Arc<ActivePassthrough>>>,
     server: TlsServer,
 }
 
@@ -107,7 +133,7 @@ pub(crate) enum TlsDecision<'a> {
 impl ActiveConfig {
     /// Returns the routes for a client that connected to this address.
     pub fn routes_at(&self, destination: IpAddr) -> &RouteSet {
-        self.dedicated.get(&destination).map_or(&self.shared, Arc::as_ref)
+        self.dedicated.get(&destination).unwrap_or(&self.shared)
     }
 }
 
@@ -116,7 +142,7 @@ impl RouteSet {
     pub fn decide_tls(&self, name: &str, local_address: IpAddr) -> TlsDecision<'_> {
         let routes = || self.table.hosts(Entrypoint::Https).lookup(name);
         let (specificity, mut candidates) = self.passthrough.lookup(name);
-        let outranks_routes = |it: &&ActivePassthrough| match routes() {
+        let outranks_routes = |it: &&Arc<ActivePassthrough>| match routes() {
             (other, mut routes) if other == specificity => {
                 routes.all(|other| it.route.created <= other.route.created)
             }
@@ -148,139 +174,131 @@ impl RouteSet {
     }
 }
 
-/// Values that survive a change of the configuration for as long as some route uses them.
-struct ReloadCache<K, V> {
-    previous: BTreeMap<K, V>,
-    current: BTreeMap<K, V>,
-}
+/// Values that survive a change of the configuration for as long as some route or request uses them.
+struct ReloadCache<K, V>(BTreeMap<K, Arc<V>>);
 
 impl<K, V> Default for ReloadCache<K, V> {
     fn default() -> Self {
-        Self { previous: BTreeMap::new(), current: BTreeMap::new() }
+        Self(BTreeMap::new())
     }
 }
 
-impl<K: Ord + Clone, V: Clone> ReloadCache<K, V> {
-    fn try_get<E>(&mut self, key: &K, create: impl FnOnce(&K) -> Result<V, E>) -> Result<V, E> {
-        if let Some(value) = self.current.get(key) {
+impl<K: Ord + Clone, V> ReloadCache<K, V> {
+    fn try_get<E>(
+        &mut self,
+        key: &K,
+        create: impl FnOnce(&K) -> Result<Arc<V>, E>,
+    ) -> Result<Arc<V>, E> {
+        if let Some(value) = self.0.get(key) {
             return Ok(value.clone());
         }
-        let value = self.previous.remove(key).map_or_else(|| create(key), Ok)?;
-        self.current.insert(key.clone(), value.clone());
+        let value = create(key)?;
+        self.0.insert(key.clone(), value.clone());
         Ok(value)
     }
 
-    fn get(&mut self, key: &K, create: impl FnOnce(&K) -> V) -> V {
+    fn get(&mut self, key: &K, create: impl FnOnce(&K) -> Arc<V>) -> Arc<V> {
         let Ok(value) = self.try_get(key, |it| Ok::<_, std::convert::Infallible>(create(it)));
         value
     }
 
     fn drop_unused(&mut self) {
-        self.previous = std::mem::take(&mut self.current);
+        self.0.retain(|_, it| Arc::strong_count(it) > 1);
     }
 }
 
-/// Compiles configurations. Parsed TLS keys, metrics, rate limiters and TLS sessions are reused across reloads.
+/// Compiles configurations. Only the routes that have changed are compiled, unless the settings change. Parsed TLS
+/// keys, metrics, rate limiters and TLS sessions are reused even then.
 pub(super) struct Compiler {
     shared_server: TlsServer,
-    gateway_servers: ReloadCache<String, TlsServer>,
+    global: Arc<GlobalConfig>,
+    /// The previous configuration, by `TlsServer::gateway`.
+    sets: BTreeMap<String, CompiledSet>,
     /// The initial value of every round-robin counter. It is random, so that frequent changes do not favor the first
     /// endpoint.
     seed: u64,
     n_connectors: u64,
     certificates: ReloadCache<KeyPair, ServerCertificate>,
     /// Keyed by `TlsServer::gateway` too, because a validator presents that server's certificates.
-    validators: ReloadCache<(String, ClientValidation), Arc<ClientValidator>>,
-    connectors: ReloadCache<BackendTls, Arc<BackendConnector>>,
+    validators: ReloadCache<(String, ClientValidation), ClientValidator>,
+    connectors: ReloadCache<BackendTls, BackendConnector>,
     /// All routes of one object share a limiter.
-    limiters: ReloadCache<(String, RateLimit), Arc<RateLimiter>>,
-    metrics: ReloadCache<RouteLabels, Arc<RouteMetrics>>,
+    limiters: ReloadCache<(String, RateLimit), RateLimiter>,
+    metrics: ReloadCache<RouteLabels, RouteMetrics>,
 }
 
 impl Compiler {
     pub fn new() -> Result<Self, IngressTlsError> {
+        let mut metrics = ReloadCache::default();
+        let unrouted = metrics.get(&RouteLabels::default(), RouteMetrics::new);
         Ok(Self {
             shared_server: TlsServer::new("", CertificateResolver::new()?)?,
-            gateway_servers: ReloadCache::default(),
+            global: Arc::new(GlobalConfig {
+                settings: ProxySettings::default(),
+                unrouted,
+                current_routes: Arc::default(),
+            }),
+            sets: BTreeMap::new(),
             seed: 0,
             n_connectors: 0,
             certificates: ReloadCache::default(),
             validators: ReloadCache::default(),
             connectors: ReloadCache::default(),
             limiters: ReloadCache::default(),
-            metrics: ReloadCache::default(),
+            metrics,
         })
     }
 
     /// Certificates take effect immediately, before the result is installed, because their resolvers are shared.
-    pub fn compile(&mut self, config: ProxyConfig, seed: u64) -> ActiveConfig {
+    pub fn compile(&mut self, config: &ConfigSnapshot, seed: u64) -> ActiveConfig {
         self.seed = seed;
-        let ProxyConfig { settings, routes, certificates, passthrough, dedicated_gateways } =
-            config;
-        let shared =
-            self.compile_set(self.shared_server.clone(), routes, certificates, passthrough);
+        if self.global.settings != *config.settings() {
+            let settings = config.settings().clone();
+            self.global = Arc::new(GlobalConfig { settings, ..GlobalConfig::clone(&self.global) });
+        }
+        let mut previous = std::mem::take(&mut self.sets);
+        let old =
+            previous.remove("").unwrap_or_else(|| CompiledSet::empty(self.shared_server.clone()));
+        let compiled = self.compile_set(old, &config.sets[0]);
+        let shared = compiled.set.clone();
+        *self.global.current_routes.lock() = Arc::downgrade(&shared);
+        self.sets.insert(String::new(), compiled);
         let mut dedicated = BTreeMap::new();
-        for gateway in dedicated_gateways {
-            let DedicatedGateway { name, addresses, routes, certificates, passthrough } = gateway;
-            let create = |it: &String| TlsServer::new(it, self.shared_server.resolver.empty_copy());
-            match self.gateway_servers.try_get(&name, create) {
-                Ok(server) => {
-                    let set = Arc::new(self.compile_set(server, routes, certificates, passthrough));
-                    dedicated.extend(addresses.into_iter().map(|it| (it, set.clone())));
+        for (gateway, items) in config.base.dedicated_gateways.iter().zip(&config.sets[1..]) {
+            let name = &gateway.name;
+            let create = || {
+                // These hold the resolver of a deleted Gateway of the same name.
+                self.validators.0.retain(|key, _| key.0 != *name);
+                TlsServer::new(name, self.shared_server.resolver.empty_copy())
+                    .map(CompiledSet::empty)
+            };
+            match previous.remove(name).map_or_else(create, Ok) {
+                Ok(old) => {
+                    let compiled = self.compile_set(old, items);
+                    dedicated
+                        .extend(gateway.addresses.iter().map(|it| (*it, compiled.set.clone())));
+                    self.sets.insert(name.clone(), compiled);
                 }
                 Err(error) => {
                     tracing::warn!(gateway = name, error = %ErrorChain(&error), "failed to configure TLS; the Gateway is not served");
                 }
             }
         }
-        let unrouted = self.metrics.get(&RouteLabels::default(), RouteMetrics::new);
-        let metrics = self.metrics.current.values().cloned().collect();
-        self.gateway_servers.drop_unused();
+        ActiveConfig { global: self.global.clone(), shared, dedicated }
+    }
+
+    /// Call this once the previous configuration has been dropped.
+    pub fn drop_unused(&mut self) {
         self.certificates.drop_unused();
         self.validators.drop_unused();
         self.connectors.drop_unused();
         self.limiters.drop_unused();
         self.metrics.drop_unused();
-        ActiveConfig { settings, shared, dedicated, unrouted, metrics }
     }
 
-    fn compile_set(
-        &mut self,
-        server: TlsServer,
-        routes: Vec<(Entrypoint, Route)>,
-        certificates: BTreeMap<String, KeyPair>,
-        passthrough: Vec<PassthroughRoute>,
-    ) -> RouteSet {
-        let seed = self.seed;
-        let parse =
-            |it: &KeyPair| ServerCertificate::from_pem(it.chain.as_bytes(), it.key.as_bytes());
-        let certificates = certificates.into_iter().filter_map(|(host, pair)| {
-            let certificate = self.certificates.try_get(&pair, parse).inspect_err(|error| {
-                tracing::warn!(?host, error = %ErrorChain(error), "ignoring an invalid ingress certificate");
-            });
-            Some((host, certificate.ok()?))
-        });
-        server.resolver.set(certificates.collect());
-        let table = RouteTable::new(
-            routes
-                .into_iter()
-                .map(|(entrypoint, it)| (entrypoint, self.compile_route(it, &server))),
-        );
-        let (mut passthrough, mut routes) = (HostMap::default(), passthrough);
-        routes.sort_by_key(|it| it.created);
-        for route in routes {
-            let backend_counters =
-                route.backends.iter().map(|_| RoundRobinCounter::starting_at(seed)).collect();
-            passthrough.push(
-                route.host.clone(),
-                ActivePassthrough {
-                    route,
-                    counter: RoundRobinCounter::starting_at(seed),
-                    backend_counters,
-                },
-            );
-        }
-        RouteSet { table, passthrough, server }
+    pub fn metrics(&mut self) -> Vec<Arc<RouteMetrics>> {
+        self.metrics.drop_unused();
+        self.metrics.0.values().cloned().collect()
     }
 
     fn compile_route(&mut self, mut route: Route, server: &TlsServer) -> ActiveRoute {
@@ -301,6 +319,7 @@ impl Compiler {
         };
         let mut active = ActiveRoute {
             route,
+            config: self.global.clone(),
             balancer,
             mirrors: Vec::new(),
             auth_server: None,

@@ -12,7 +12,7 @@ use http::header::{CONTENT_LENGTH, SET_COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode, Uri};
 use kactor_protocol::ErrorChain;
 
-use super::active_config::{ActiveConfig, AuthAddresses, AuthServerState};
+use super::active_config::{ActiveRoute, AuthAddresses, AuthServerState, GlobalConfig};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
 use super::balancer::Destination;
 use super::request::{ProxyRequest, is_safe_path, target_of};
@@ -52,7 +52,7 @@ enum AuthError {
 }
 
 pub(super) struct AuthCheck<'a> {
-    pub config: &'a ActiveConfig,
+    pub config: &'a GlobalConfig,
     pub upstreams: &'a Arc<Upstreams>,
     pub source: &'a str,
     pub auth: &'a ExternalAuth,
@@ -112,9 +112,13 @@ impl AuthCheck<'_> {
             // The client chooses the host, so DNS could lead to a server that the client controls.
             _ => None,
         };
+        let local;
         let destination = match self.auth.service.as_ref().or(resolved.as_ref()) {
             Some(backend) => Destination::new(backend, &self.server.backend),
-            None => self.route_locally(request, &url, &mut head).ok_or(AuthError::NoRoute)?,
+            None => {
+                local = self.route_locally(request, &url, &mut head).ok_or(AuthError::NoRoute)?;
+                local.balancer.choose(&local.route, &head.headers).ok_or(AuthError::NoRoute)?
+            }
         };
         let attempts = Attempts::with_timeout(self.upstreams, destination, TIMEOUT);
         attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Request)
@@ -176,13 +180,13 @@ impl AuthCheck<'_> {
         }
     }
 
-    /// Finds the backend to which this ingress would send the request, and applies that route's filters.
+    /// Finds the route that this ingress would use for the request, and applies its filters.
     fn route_locally(
         &self,
         request: &ProxyRequest,
         url: &Uri,
         head: &mut OutboundHead,
-    ) -> Option<Destination<'_>> {
+    ) -> Option<Arc<ActiveRoute>> {
         let entrypoint =
             Entrypoint::ALL.into_iter().find(|it| Some(it.scheme()) == url.scheme_str())?;
         let host = url.host()?.trim_end_matches('.').to_ascii_lowercase();
@@ -193,14 +197,10 @@ impl AuthCheck<'_> {
             uri: url,
             headers: &head.headers,
         };
-        let active = self
-            .config
-            .shared
-            .table
-            .find(&routed)
-            .filter(|it| is_accessible(&it.route, request))?;
+        let routes = self.config.current_routes()?;
+        let active = routes.table.find(&routed).filter(|it| is_accessible(&it.route, request))?;
         head.apply_filters(&active.route).ok()?;
-        active.balancer.choose(&active.route, &head.headers)
+        Some(active.clone())
     }
 }
 

@@ -13,7 +13,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
 
-use super::active_config::{ActiveConfig, ActiveRoute};
+use super::active_config::{ActiveRoute, GlobalConfig};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
 use super::balancer::{BackendState, Destination, RoundRobinCounter};
 use super::record::RequestRecord;
@@ -32,7 +32,7 @@ const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct Forwarder<'a> {
-    pub config: &'a ActiveConfig,
+    pub config: &'a GlobalConfig,
     pub active: &'a ActiveRoute,
     pub upstreams: &'a Arc<Upstreams>,
     pub mirror_permits: &'a Arc<Semaphore>,

@@ -1,41 +1,74 @@
 //! Groups routes by the hosts that they match. A host belongs to exactly one group: the most specific one that exists.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::matches::HostMatch;
 
-#[derive(Debug)]
+/// Identifies a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum HostGroup<'a> {
+    Any,
+    Wildcard(&'a str),
+    Exact(&'a str),
+}
+
+impl<'a> HostGroup<'a> {
+    pub fn of(host: &'a HostMatch) -> Self {
+        match host {
+            HostMatch::Any => Self::Any,
+            HostMatch::SingleLabel(suffix) | HostMatch::MultiLabel(suffix) => {
+                Self::Wildcard(suffix)
+            }
+            HostMatch::Exact(host) => Self::Exact(host),
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
 struct Entry<T> {
     is_single_label: bool,
     item: T,
 }
 
-#[derive(Debug)]
+/// A clone shares the groups.
+#[derive(Debug, Clone)]
 pub struct HostMap<T> {
-    exact: BTreeMap<String, Vec<Entry<T>>>,
+    exact: BTreeMap<Arc<str>, Arc<Vec<Entry<T>>>>,
     /// Keyed by the suffix after the `*`.
-    wildcard: BTreeMap<String, Vec<Entry<T>>>,
-    any: Vec<Entry<T>>,
+    wildcard: BTreeMap<Arc<str>, Arc<Vec<Entry<T>>>>,
+    any: Arc<Vec<Entry<T>>>,
 }
 
 impl<T> Default for HostMap<T> {
     fn default() -> Self {
-        Self { exact: BTreeMap::new(), wildcard: BTreeMap::new(), any: Vec::new() }
+        Self { exact: BTreeMap::new(), wildcard: BTreeMap::new(), any: Arc::default() }
     }
 }
 
 impl<T> HostMap<T> {
     /// Appends the item to the group of its host.
-    pub fn push(&mut self, host: HostMatch, item: T) {
+    pub fn push(&mut self, host: HostMatch, item: T)
+    where
+        T: Clone,
+    {
         let is_single_label = matches!(host, HostMatch::SingleLabel(_));
         let group = match host {
             HostMatch::Any => &mut self.any,
             HostMatch::SingleLabel(suffix) | HostMatch::MultiLabel(suffix) => {
-                self.wildcard.entry(suffix).or_default()
+                self.wildcard.entry(suffix.into()).or_default()
             }
-            HostMatch::Exact(host) => self.exact.entry(host).or_default(),
+            HostMatch::Exact(host) => self.exact.entry(host.into()).or_default(),
         };
-        group.push(Entry { is_single_label, item });
+        Arc::make_mut(group).push(Entry { is_single_label, item });
+    }
+
+    pub fn remove(&mut self, group: HostGroup<'_>) {
+        match group {
+            HostGroup::Any => self.any = Arc::default(),
+            HostGroup::Wildcard(suffix) => drop(self.wildcard.remove(suffix)),
+            HostGroup::Exact(host) => drop(self.exact.remove(host)),
+        }
     }
 
     /// Returns the host's group, and the number of the host's characters that the group matches literally.
@@ -65,6 +98,6 @@ impl<T> HostMap<T> {
             .filter(move |it| it.len() < specificity)
             .filter_map(|it| self.wildcard.get(it));
         let groups = wildcard.chain((specificity > 0).then_some(&self.any));
-        groups.flatten().filter(|it| !it.is_single_label).map(|it| &it.item)
+        groups.flat_map(|it| it.iter()).filter(|it| !it.is_single_label).map(|it| &it.item)
     }
 }

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 use std::fmt;
+use std::sync::Arc;
 
-use regex::{Captures, Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
+use super::expression::{Captures, Expression};
 use super::path_encoding::EncodedPath;
 use crate::encoding::Encode;
 
@@ -13,9 +14,7 @@ use crate::encoding::Encode;
 /// alphabetical order wins. The pattern ignores case anyway, so older versions accept the marker and match alike.
 pub const LOCATION_MARKER: &str = "(?i)";
 
-/// Maximum memory of one compiled regular expression, and of its match cache.
-const PATTERN_BYTES_MAX: usize = 256 * 1024;
-/// Keeps a pattern's literal prefix within `PATTERN_BYTES_MAX`.
+/// Older proxies compile the literal prefix of a pattern, within a size limit.
 const LITERAL_CHARS_MAX: usize = 128;
 
 /// One of the two ports on which the ingress accepts clients.
@@ -58,7 +57,7 @@ impl fmt::Display for HostMatch {
 }
 
 /// The part of a text that a pattern must match.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PatternScope {
     /// The whole text, as in the Gateway API.
     Whole,
@@ -76,35 +75,51 @@ pub enum PatternScope {
 pub struct Pattern {
     text: String,
     scope: PatternScope,
-    regex: Regex,
+    matcher: Matcher,
+}
+
+#[derive(Debug, Clone)]
+enum Matcher {
+    Expression(Arc<Expression>),
+    /// For `PatternScope::LiteralStart`, which refused routes use, and which therefore must cost no compilation.
+    Start(String),
 }
 
 impl Pattern {
     pub fn new(text: &str, scope: PatternScope) -> Result<Self, regex::Error> {
-        let compile = |text: &str| {
-            let mut builder = RegexBuilder::new(text);
-            builder.size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX);
-            let ignores_case =
-                matches!(scope, PatternScope::StartIgnoringCase | PatternScope::LiteralStart);
-            builder.case_insensitive(ignores_case).build()
-        };
-        // Unicode classes such as `\w` would exceed the size limit, and paths are ASCII.
-        let ascii = text.replace(r"\w", "[[:word:]]").replace(r"\d", "[[:digit:]]");
-        let source = match scope {
-            PatternScope::LiteralStart => regex::escape(&literal_start(text)),
-            _ if text.contains(r"\\") => text.to_owned(),
-            _ => ascii,
-        };
-        // The text must be valid alone, or `a)|(b` would escape from the anchors.
-        let unanchored = compile(&source)?;
-        let regex = match scope {
-            PatternScope::Whole => compile(&format!("^(?:{source})$"))?,
-            PatternScope::StartIgnoringCase | PatternScope::LiteralStart => {
-                compile(&format!("^(?:{source})"))?
-            }
-            PatternScope::Anywhere => unanchored,
-        };
-        Ok(Self { text: text.to_owned(), scope, regex })
+        if scope == PatternScope::LiteralStart {
+            return Ok(Self::covering(text));
+        }
+        let matcher = Matcher::Expression(Expression::get(text, scope)?);
+        Ok(Self { text: text.to_owned(), scope, matcher })
+    }
+
+    /// Returns a pattern that matches at least everything that the expression could match, even if it is invalid.
+    pub fn covering(expression: &str) -> Self {
+        let matcher = Matcher::Start(literal_start(expression));
+        Self { text: expression.to_owned(), scope: PatternScope::LiteralStart, matcher }
+    }
+
+    /// Returns what the pattern would count toward the limits, in bytes, without keeping it in memory.
+    pub fn cost(text: &str, scope: PatternScope) -> usize {
+        Expression::cost(text, scope)
+    }
+
+    fn expression(&self) -> Option<&Expression> {
+        match &self.matcher {
+            Matcher::Expression(it) => Some(it),
+            Matcher::Start(_) => None,
+        }
+    }
+
+    /// The memory of the compiled form.
+    pub fn bytes(&self) -> usize {
+        self.expression().map_or(0, Expression::bytes)
+    }
+
+    /// An upper bound for the work of `matches`.
+    pub(super) fn steps(&self, text: &str) -> usize {
+        self.expression().map_or(0, |it| it.steps(text))
     }
 
     pub fn as_str(&self) -> &str {
@@ -112,11 +127,16 @@ impl Pattern {
     }
 
     pub fn matches(&self, text: &str) -> bool {
-        self.regex.is_match(text)
+        match &self.matcher {
+            Matcher::Expression(it) => it.matches(text),
+            Matcher::Start(start) => {
+                text.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start))
+            }
+        }
     }
 
     pub fn captures<'a>(&self, text: &'a str) -> Option<Captures<'a>> {
-        self.regex.captures(text)
+        self.expression()?.captures(text)
     }
 }
 
@@ -214,6 +234,13 @@ impl PathMatch {
         }
     }
 
+    pub fn pattern(&self) -> Option<&Pattern> {
+        match self {
+            Self::Regex(pattern) => Some(pattern),
+            _ => None,
+        }
+    }
+
     pub(super) fn matches(&self, path: &str) -> bool {
         match self {
             Self::Exact(exact) => path == exact,
@@ -243,6 +270,13 @@ pub enum ValueMatch {
 }
 
 impl ValueMatch {
+    pub fn pattern(&self) -> Option<&Pattern> {
+        match self {
+            Self::Regex(pattern) => Some(pattern),
+            Self::Exact(_) => None,
+        }
+    }
+
     pub fn matches(&self, value: &[u8]) -> bool {
         match self {
             Self::Exact(exact) => exact.as_bytes() == value,
