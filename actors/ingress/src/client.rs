@@ -19,10 +19,12 @@ pub(crate) struct ClientConnection {
     /// The peer's address, or the one in its PROXY protocol header.
     pub address: IpAddr,
     pub address_text: HeaderValue,
-    /// The address of this host that the client connected to.
-    pub local_address: IpAddr,
     pub local_port: u16,
-    /// The address that the client used, before DNAT on this host translated it to `local_address`.
+    /// Set if the client connected to a Gateway's port other than the HTTP and HTTPS ports.
+    pub gateway_port: Option<u16>,
+    /// The SNI name in lowercase, or empty.
+    pub server_name: String,
+    /// The address that the client used, before any DNAT on this host.
     pub destination: IpAddr,
     pub entrypoint: Entrypoint,
     /// The index of the HTTP executor that serves the connection.

@@ -10,11 +10,13 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use self::gateways::GatewayConfig;
 pub use self::snapshot::ConfigSnapshot;
 pub use self::update::{ConfigUpdate, UpdateMismatch};
 use crate::encoding;
 use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route, is_in_networks};
 
+pub(crate) mod gateways;
 pub(crate) mod snapshot;
 pub(crate) mod update;
 
@@ -30,9 +32,13 @@ pub struct ProxyConfig {
     /// Left out if it is empty, so that an older proxy accepts the configuration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dedicated_gateways: Vec<DedicatedGateway>,
+    #[serde(skip_serializing_if = "GatewayConfig::is_empty")]
+    pub gateways: GatewayConfig,
 }
 
 /// A Gateway with its own load balancer addresses. Connections to these addresses see only its routes and certificates.
+///
+/// An entry without addresses is a set of routes and certificates that `GatewayConfig` refers to by name.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DedicatedGateway {

@@ -79,6 +79,24 @@ impl ProxyListener {
         entrypoint: Entrypoint,
         proxy: &Arc<IngressProxy>,
     ) -> io::Result<Self> {
+        Self::start(env, socket, Some(entrypoint), proxy)
+    }
+
+    /// Serves a port of Gateways. The configuration says which protocol it has at each address.
+    pub(crate) fn serve_gateway_port(
+        env: &Env,
+        socket: StdListener,
+        proxy: &Arc<IngressProxy>,
+    ) -> io::Result<Self> {
+        Self::start(env, socket, None, proxy)
+    }
+
+    fn start(
+        env: &Env,
+        socket: StdListener,
+        entrypoint: Option<Entrypoint>,
+        proxy: &Arc<IngressProxy>,
+    ) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let address = socket.local_addr()?;
         let (draining, drained) = watch::channel(DrainState::Serving);
@@ -127,7 +145,7 @@ impl ProxyListener {
 
 struct AcceptLoop {
     env: Env,
-    entrypoint: Entrypoint,
+    entrypoint: Option<Entrypoint>,
     port: u16,
     proxy: Arc<IngressProxy>,
     connections: Arc<Semaphore>,
@@ -224,17 +242,20 @@ impl AcceptLoop {
                 stream,
                 unread,
                 address,
-                local_address,
+                entrypoint,
+                gateway_port,
+                server_name,
                 destination,
                 identity,
             } => {
                 let client = Arc::new(ClientConnection {
                     address,
                     address_text: address_text(address),
-                    local_address,
-                    local_port: self.port,
+                    local_port: gateway_port.unwrap_or(self.port),
+                    gateway_port,
+                    server_name,
                     destination,
-                    entrypoint: self.entrypoint,
+                    entrypoint,
                     executor,
                     identity,
                     clock: self.env.clock.clone(),

@@ -15,12 +15,17 @@ use kactor_runtime::env::{BoxFuture, Env, Executor};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use self::gateway_listeners::GatewayListeners;
+use crate::config::gateways::TransportPort;
 use crate::config::{ConfigSnapshot, ConfigUpdate, UpdateMismatch};
 use crate::listener::ProxyListener;
 use crate::listening_sockets::{ListenAddress, ListeningSockets};
 use crate::proxy::IngressProxy;
 use crate::route_table::Entrypoint;
 use crate::routes::IngressPorts;
+
+mod gateway_listeners;
+mod udp_relay;
 
 /// The version of the serialized form of `IngressSpec`. New fields with defaults need no new version.
 pub const INGRESS_SPEC_FORMAT: u32 = 1;
@@ -66,7 +71,13 @@ impl IngressUpdate {
 impl IngressSpec {
     /// Every socket that the proxy needs. The proxy cannot open any other, because it has no privileges.
     pub fn sockets(&self) -> BTreeSet<ListenAddress> {
-        listen_addresses(self).into_iter().map(|(_, it)| ListenAddress::Tcp(it)).collect()
+        let own = listen_addresses(self).into_iter().map(|(_, it)| ListenAddress::Tcp(it));
+        own.chain(self.gateway_sockets()).collect()
+    }
+
+    fn gateway_sockets(&self) -> BTreeSet<ListenAddress> {
+        let IngressListen { addresses, ports } = &self.listen;
+        gateway_listeners::sockets(&self.proxy.base.gateways, addresses, [ports.http, ports.https])
     }
 }
 
@@ -76,6 +87,9 @@ pub struct ListenerStatus {
     pub open: BTreeSet<Entrypoint>,
     /// The host's failures, with their causes. Each message continues a sentence that starts with the host's name.
     pub errors: Vec<String>,
+    /// The ports of Gateways that could not be opened, each with its cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failed_ports: Vec<(TransportPort, String)>,
 }
 
 /// Controls a host's proxy, in this process or in another one.
@@ -100,6 +114,7 @@ struct ServerState {
     /// Exists while there is a spec, so that a host without Ingresses spends no memory on it.
     proxy: Option<Arc<IngressProxy>>,
     open: BTreeMap<(Entrypoint, SocketAddr), ProxyListener>,
+    gateway_listeners: GatewayListeners,
     /// `None` until `set_sockets` is called, in which case the server binds `own_sockets`.
     given_sockets: Option<ListeningSockets>,
     own_sockets: ListeningSockets,
@@ -167,6 +182,8 @@ impl IngressServer {
         for listener in unused.map(|(_, it)| it) {
             self.env.spawn(Executor::Http(0), async move { listener.drain(CLOSE_GRACE).await });
         }
+        let gateway_sockets = spec.as_deref().map(IngressSpec::gateway_sockets).unwrap_or_default();
+        state.gateway_listeners.retain(&self.env, &gateway_sockets, CLOSE_GRACE);
         let mut status = ListenerStatus::default();
         let Some(spec) = spec else {
             state.status = status;
@@ -185,6 +202,12 @@ impl IngressServer {
                     entrypoint.scheme()
                 )),
             }
+        }
+        if let Some(proxy) = state.proxy.clone() {
+            let mut listeners = std::mem::take(&mut state.gateway_listeners);
+            status.failed_ports =
+                listeners.open(&self.env, &proxy, &gateway_sockets, &|it| state.socket(it));
+            state.gateway_listeners = listeners;
         }
         state.status = status;
     }
@@ -235,7 +258,8 @@ impl IngressServer {
             let mut state = self.state();
             state.is_shutting_down = true;
             (state.given_sockets, state.own_sockets) = Default::default();
-            std::mem::take(&mut state.open).into_values().collect()
+            let own = std::mem::take(&mut state.open).into_values();
+            own.chain(state.gateway_listeners.take_all()).collect()
         };
         join_all(listeners.iter().map(|it| it.linger(linger))).await;
         join_all(listeners.iter().map(|it| it.drain(grace))).await;
@@ -291,7 +315,10 @@ mod tests {
         assert!(old.status().errors[0].contains("--ingress-http-port"), "{:?}", old.status());
         old.adopt_sockets(sockets.into());
         old.apply(spec.clone());
-        assert_eq!(old.status(), ListenerStatus { open: Entrypoint::ALL.into(), errors: vec![] });
+        assert_eq!(
+            old.status(),
+            ListenerStatus { open: Entrypoint::ALL.into(), ..Default::default() }
+        );
         let (unused, kept) = (TcpStream::connect(http).unwrap(), TcpStream::connect(http).unwrap());
         assert!(!request(&kept).contains("connection: close"));
 

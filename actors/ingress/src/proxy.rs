@@ -24,6 +24,7 @@ use self::active_config::{ActiveRoute, Compiler, GlobalConfig};
 use self::basic_auth::PasswordVerifier;
 use self::error_pages::ErrorPageRequest;
 use self::forward::Forwarder;
+pub(crate) use self::gateway_ports::PortTarget;
 use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
 use self::response::{ProxyResponse, no_content_response, status_response};
@@ -47,6 +48,7 @@ mod error_pages;
 mod external_auth;
 mod forward;
 mod forwarded;
+mod gateway_ports;
 mod headers;
 mod metrics;
 mod rate_limit;
@@ -168,8 +170,17 @@ impl IngressProxy {
     ) -> Result<ProxyResponse, Infallible> {
         let shard = &self.shards[usize::from(client.executor)];
         let upload = (!body.is_end_stream()).then(Arc::<Upload>::default);
-        let table = &config.routes_at(client.destination).table;
-        let active = request.as_ref().ok().and_then(|it| table.find(&it.for_routing(&it.host())));
+        let routes = config.routes_for(&client);
+        let mut active = request.as_ref().ok().zip(routes).and_then(|(request, routes)| {
+            routes.table.find_at(&request.for_routing(&request.host()), client.destination)
+        });
+        // Ingresses have no listeners, so their hosts may share a connection with any other.
+        if !client.server_name.is_empty()
+            && active.is_none_or(|it| it.route.has_host_fallback)
+            && request.as_ref().is_ok_and(|it| config.is_misdirected(&client, &it.host()))
+        {
+            (request, active) = (Err(ProxyError::MISDIRECTED_REQUEST), None);
+        }
         let metrics = active.map_or(&config.unrouted, |it| &it.metrics);
         let mut record = Box::new(RequestRecord::start(client.clone(), metrics.clone()));
         if let Ok(request) = &mut request {
@@ -239,10 +250,6 @@ impl IngressProxy {
         cookies: &mut Vec<HeaderValue>,
     ) -> Result<ProxyResponse, ProxyError> {
         let (route, upstreams) = (&active.route, &shard.upstreams);
-        let addresses = &route.local_addresses;
-        if !addresses.is_empty() && !addresses.contains(&request.client.local_address) {
-            return Err(ProxyError::NOT_FOUND);
-        }
         if let Some(status) = route.fixed_status {
             return Err(ProxyError::with_status(status, FailureCause::RouteNotServed));
         }

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use kactor_runtime::env::{BoxFuture, Clock};
-use tokio::sync::mpsc;
+use kactor_runtime::env::{BoxFuture, Clock, Env, Executor};
 
+use self::mirror::{MirrorBody, MirroredBody};
 use crate::client::SharedTime;
 use crate::proxy_error::ProxyError;
 
-/// A mirrored request is aborted if it falls behind by this many chunks, so that it never slows the client down.
-const MIRROR_CHUNKS_MAX: usize = 16;
+mod mirror;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestBodyError {
@@ -25,8 +24,8 @@ pub(crate) enum RequestBodyError {
     Timeout,
     #[error("failed to read the request body")]
     Read(#[source] hyper::Error),
-    #[error("the mirrored request body is incomplete")]
-    MirrorIncomplete,
+    #[error("the request body is incomplete")]
+    Incomplete,
 }
 
 impl RequestBodyError {
@@ -34,7 +33,7 @@ impl RequestBodyError {
         match self {
             Self::TooLarge => ProxyError::PAYLOAD_TOO_LARGE,
             Self::Timeout => ProxyError::REQUEST_TIMEOUT,
-            Self::Read(_) | Self::MirrorIncomplete => ProxyError::BAD_REQUEST,
+            Self::Read(_) | Self::Incomplete => ProxyError::BAD_REQUEST,
         }
     }
 }
@@ -51,6 +50,7 @@ pub(crate) struct Upload {
 pub(crate) struct UploadLimits {
     pub bytes_max: u64,
     pub pause_max: Option<Duration>,
+    pub is_http2: bool,
 }
 
 pub(crate) struct StreamingBody {
@@ -60,14 +60,14 @@ pub(crate) struct StreamingBody {
     upload: Arc<Upload>,
     clock: Arc<dyn Clock>,
     pause: Option<BoxFuture<()>>,
-    /// `None` in a channel marks the regular end of the body.
-    mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
 }
 
 pub(crate) enum RequestBody {
     Buffered(Bytes),
     Streaming(Box<StreamingBody>),
-    Mirrored(mpsc::Receiver<Option<Bytes>>),
+    /// A streaming body that is copied to mirrors.
+    Mirrored(Box<MirroredBody>),
+    Mirror(MirrorBody),
 }
 
 impl RequestBody {
@@ -81,9 +81,7 @@ impl RequestBody {
         upload: Arc<Upload>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let mirrors = Vec::new();
-        let body =
-            StreamingBody { incoming, limits, n_bytes: 0, upload, clock, pause: None, mirrors };
+        let body = StreamingBody { incoming, limits, n_bytes: 0, upload, clock, pause: None };
         Self::Streaming(Box::new(body))
     }
 
@@ -96,11 +94,15 @@ impl RequestBody {
     }
 
     /// Returns a body that gets the same bytes as this one.
-    pub fn mirror(&mut self) -> Option<Self> {
-        let Self::Streaming(body) = self else { return self.try_clone() };
-        let (sender, receiver) = mpsc::channel(MIRROR_CHUNKS_MAX);
-        body.mirrors.push(sender);
-        Some(Self::Mirrored(receiver))
+    pub fn mirror(&mut self, env: &Env, executor: Executor) -> Option<Self> {
+        if matches!(self, Self::Streaming(_)) {
+            let source = std::mem::replace(self, Self::empty());
+            *self = Self::Mirrored(Box::new(MirroredBody::new(source, env, executor)));
+        }
+        match self {
+            Self::Mirrored(body) => Some(Self::Mirror(body.add_mirror())),
+            _ => self.try_clone(),
+        }
     }
 }
 
@@ -120,18 +122,20 @@ impl StreamingBody {
         self.pause = None;
         self.upload.last_chunk.set(self.clock.monotonic());
         let frame = frame.transpose().map_err(RequestBodyError::Read)?;
+        // hyper reports a stream that was reset with NO_ERROR as the regular end of the body.
+        if frame.is_none() && self.limits.is_http2 && !self.incoming.is_end_stream() {
+            return Poll::Ready(Some(Err(RequestBodyError::Incomplete)));
+        }
         let data = frame.as_ref().and_then(Frame::data_ref);
         if let Some(data) = data {
             self.n_bytes += data.len() as u64;
             if self.n_bytes > self.limits.bytes_max {
                 return Poll::Ready(Some(Err(RequestBodyError::TooLarge)));
             }
-            self.mirrors.retain(|it| it.try_send(Some(data.clone())).is_ok());
         }
         // hyper does not poll again after trailers or after the last byte of a known length.
         if data.is_none() || self.incoming.is_end_stream() {
             self.upload.is_complete.store(true, Ordering::Relaxed);
-            self.mirrors.drain(..).for_each(|it| drop(it.try_send(None)));
         }
         Poll::Ready(frame.map(Ok))
     }
@@ -152,10 +156,8 @@ impl Body for RequestBody {
                 }
                 frame
             }
-            Self::Mirrored(receiver) => match ready!(receiver.poll_recv(context)) {
-                Some(data) => data.map(|it| Ok(Frame::data(it))),
-                None => Some(Err(RequestBodyError::MirrorIncomplete)),
-            },
+            Self::Mirrored(body) => ready!(Pin::new(&mut **body).poll_frame(context)),
+            Self::Mirror(body) => ready!(body.poll_next(context)),
         })
     }
 
@@ -163,7 +165,8 @@ impl Body for RequestBody {
         match self {
             Self::Buffered(bytes) => bytes.is_empty(),
             Self::Streaming(body) => body.incoming.is_end_stream(),
-            Self::Mirrored(_) => false,
+            Self::Mirrored(body) => body.is_end_stream(),
+            Self::Mirror(_) => false,
         }
     }
 
@@ -171,7 +174,8 @@ impl Body for RequestBody {
         match self {
             Self::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(body) => body.incoming.size_hint(),
-            Self::Mirrored(_) => SizeHint::default(),
+            Self::Mirrored(body) => body.size_hint(),
+            Self::Mirror(_) => SizeHint::default(),
         }
     }
 }

@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use kactor_protocol::Timestamp;
@@ -54,7 +54,7 @@ pub struct PassthroughRoute {
     pub source: String,
     pub created: Timestamp,
     pub host: HostMatch,
-    /// If not empty, a connection to any other local IP address is closed.
+    /// If not empty, the route only applies to clients that connected to one of these addresses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_addresses: BTreeSet<IpAddr>,
     /// Only weights and endpoints apply. The connection is closed if the chosen backend has no endpoints.
@@ -73,7 +73,7 @@ pub struct Route {
     /// set this. The Gateway API requires it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_host_fallback: bool,
-    /// If not empty, a request to any other local IP address gets a 404.
+    /// If not empty, the route only applies to clients that connected to one of these addresses.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub local_addresses: BTreeSet<IpAddr>,
     pub path: PathMatch,
@@ -141,6 +141,10 @@ impl Route {
             policies: Policies::default(),
             backends: Vec::new(),
         }
+    }
+
+    pub fn is_served_at(&self, address: IpAddr) -> bool {
+        self.local_addresses.is_empty() || self.local_addresses.contains(&address)
     }
 
     /// Adds the work of the route's expressions to `steps`, and skips those that would exceed the limit.
@@ -286,12 +290,21 @@ impl<T: AsRef<Route> + Clone> RouteTable<T> {
         }
     }
 
-    /// A request for which the expressions would take too long gets no route, because a skipped one may be its guard.
+    /// Skips the routes that are limited to some addresses.
     pub fn find(&self, request: &RouteRequest<'_>) -> Option<&T> {
+        self.find_at(request, Ipv4Addr::UNSPECIFIED.into())
+    }
+
+    /// `address` is the one that the client connected to.
+    ///
+    /// A request for which the expressions would take too long gets no route, because a skipped one may be its guard.
+    pub fn find_at(&self, request: &RouteRequest<'_>, address: IpAddr) -> Option<&T> {
         let path = canonical_path(request.uri.path())?;
         let hosts = self.hosts(request.entrypoint);
         let steps = Cell::new(0);
-        let matches = |it: &&T| it.as_ref().matches(request, &path, &steps);
+        let matches = |it: &&T| {
+            it.as_ref().is_served_at(address) && it.as_ref().matches(request, &path, &steps)
+        };
         let (specificity, mut routes) = hosts.lookup(request.host);
         let found = routes.find(matches).or_else(|| {
             let has_fallback = |it: &&T| it.as_ref().has_host_fallback;

@@ -3,7 +3,7 @@
 //! A tunnel or a response can be idle for hours, so only TCP keepalive can detect a dead peer.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 
 use nix::sys::socket::{SockaddrStorage, getsockopt, setsockopt, sockopt};
@@ -32,13 +32,15 @@ pub(crate) fn configure(socket: &impl AsFd) -> std::io::Result<()> {
 }
 
 /// Returns the address that the peer connected to, if this host's connection tracking knows the connection.
-pub(crate) fn original_destination(socket: &impl AsFd, local: IpAddr) -> Option<IpAddr> {
+pub(crate) fn original_destination(socket: &impl AsFd, local: IpAddr) -> Option<SocketAddr> {
     Some(match local {
         IpAddr::V4(_) => {
-            getsockopt(socket, sockopt::OriginalDst).ok()?.sin_addr.s_addr.to_ne_bytes().into()
+            let it = getsockopt(socket, sockopt::OriginalDst).ok()?;
+            SocketAddr::from((it.sin_addr.s_addr.to_ne_bytes(), u16::from_be(it.sin_port)))
         }
         IpAddr::V6(_) => {
-            getsockopt(socket, sockopt::Ip6tOriginalDst).ok()?.sin6_addr.s6_addr.into()
+            let it = getsockopt(socket, sockopt::Ip6tOriginalDst).ok()?;
+            SocketAddr::from((it.sin6_addr.s6_addr, u16::from_be(it.sin6_port)))
         }
     })
 }

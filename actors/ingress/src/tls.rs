@@ -159,6 +159,16 @@ pub fn default_server_config(
     server_config(certificates, Arc::new(NoClientAuth))
 }
 
+/// Returns a copy of the configuration that presents other certificates.
+pub(crate) fn with_certificates(
+    config: &TlsConfig,
+    certificates: &Arc<CertificateResolver>,
+) -> TlsConfig {
+    let mut config = ServerConfig::clone(config);
+    config.cert_resolver = certificates.clone();
+    Arc::new(config)
+}
+
 fn server_config(
     certificates: &Arc<CertificateResolver>,
     verifier: Arc<dyn ClientCertVerifier>,

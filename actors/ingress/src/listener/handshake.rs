@@ -1,7 +1,7 @@
 //! Sets up a new connection: reads the PROXY protocol header, then terminates TLS or passes it through.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +14,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 
 use crate::client_limiter::{ClientLimiter, ClientSlot};
-use crate::proxy::{ActiveConfig, TlsDecision};
+use crate::config::gateways::TransportPort;
+use crate::proxy::{ActiveConfig, PortTarget, TlsDecision};
 use crate::route_table::{BackendProtocol, Entrypoint, is_in_networks};
 use crate::sockets;
 use crate::tls::TlsClientIdentity;
@@ -29,7 +30,9 @@ pub(super) enum EstablishedConnection {
         stream: Box<dyn Stream>,
         unread: Bytes,
         address: IpAddr,
-        local_address: IpAddr,
+        entrypoint: Entrypoint,
+        gateway_port: Option<u16>,
+        server_name: String,
         destination: IpAddr,
         identity: Option<TlsClientIdentity>,
     },
@@ -39,12 +42,13 @@ pub(super) enum EstablishedConnection {
     },
 }
 
+/// `entrypoint` is `None` for the socket of a Gateway's own port.
 pub(super) async fn establish(
     env: &Env,
     batcher: &WriteBatcher,
     config: &ActiveConfig,
     clients: &ClientLimiter,
-    entrypoint: Entrypoint,
+    entrypoint: Option<Entrypoint>,
     mut stream: TcpStream,
     mut address: IpAddr,
 ) -> io::Result<(EstablishedConnection, ClientSlot)> {
@@ -62,29 +66,53 @@ async fn negotiate(
     env: &Env,
     batcher: &WriteBatcher,
     config: &ActiveConfig,
-    entrypoint: Entrypoint,
+    entrypoint: Option<Entrypoint>,
     (mut stream, mut buffer): (TcpStream, Vec<u8>),
     address: IpAddr,
 ) -> io::Result<EstablishedConnection> {
-    let local_address = stream.local_addr()?.ip().to_canonical();
-    let destination =
-        sockets::original_destination(&stream, local_address).unwrap_or(local_address);
+    let local = stream.local_addr()?;
+    let original = sockets::original_destination(&stream, local.ip()).unwrap_or(local);
+    let destination = original.ip().to_canonical();
+    let is_dedicated = config.is_dedicated(destination);
+    let port = if is_dedicated { original.port() } else { local.port() };
+    let target = config.port_target(destination, TransportPort::Tcp(port));
+    let (entrypoint, routes, gateway_port) =
+        match (target.filter(|_| is_dedicated || entrypoint.is_none()), entrypoint) {
+            (Some(PortTarget::Routes(entrypoint, routes)), _) => {
+                (*entrypoint, &**routes, Some(port))
+            }
+            (Some(PortTarget::Backends(backends)), _) => {
+                return forward(env, batcher, (stream, buffer), backends.choose()).await;
+            }
+            (None, Some(entrypoint)) if [local.port(), 80, 443].contains(&port) => {
+                (entrypoint, config.routes_at(destination), None)
+            }
+            (None, _) => return Err(io::Error::other("no Gateway serves this address and port")),
+        };
     if entrypoint == Entrypoint::Http {
         return Ok(EstablishedConnection::Http {
             stream: Box::new(batcher.wrap(stream)),
             unread: buffer.into(),
             address,
-            local_address,
+            entrypoint,
+            gateway_port,
+            server_name: String::new(),
             destination,
             identity: None,
         });
     }
     let hello = read_client_hello(&mut stream, &mut buffer).await?;
-    let name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
-    match config.routes_at(destination).decide_tls(name.trim_end_matches('.'), local_address) {
+    let mut name = hello.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+    name.truncate(name.trim_end_matches('.').len());
+    match routes.decide_tls(&name, destination) {
         TlsDecision::Terminate(tls, validator) => {
+            let limited = match gateway_port {
+                None => config.with_limited_certificates(tls, destination, &name),
+                Some(_) => None,
+            };
+            let tls = limited.unwrap_or_else(|| tls.clone());
             let stream = batcher.wrap(stream);
-            let stream = StartHandshake::from_parts(hello, stream).into_stream(tls.clone()).await?;
+            let stream = StartHandshake::from_parts(hello, stream).into_stream(tls).await?;
             let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
             let now = UnixTime::since_unix_epoch(Duration::from_millis(env.wall().0));
             let identity = validator.map(|it| it.identify(chain, now));
@@ -92,31 +120,43 @@ async fn negotiate(
                 stream: Box::new(stream),
                 unread: Bytes::new(),
                 address,
-                local_address,
+                entrypoint,
+                gateway_port,
+                server_name: name,
                 destination,
                 identity,
             })
         }
         TlsDecision::Passthrough(addresses) => {
-            let mut error = io::Error::other("the TLS passthrough backend has no endpoints");
-            for address in addresses {
-                let endpoint = UpstreamEndpoint {
-                    address,
-                    protocol: BackendProtocol::Http1,
-                    tls: None,
-                    connect_timeout: None,
-                };
-                match connect(env, batcher, endpoint).await {
-                    Ok(mut backend) => {
-                        backend.write_all(&buffer).await?;
-                        return Ok(EstablishedConnection::Passthrough { client: stream, backend });
-                    }
-                    Err(cause) => error = cause,
-                }
-            }
-            Err(error)
+            forward(env, batcher, (stream, buffer), addresses).await
         }
     }
+}
+
+/// Connects to the first endpoint that accepts, and sends it the bytes that were already read from the client.
+async fn forward(
+    env: &Env,
+    batcher: &WriteBatcher,
+    (stream, buffer): (TcpStream, Vec<u8>),
+    addresses: Vec<SocketAddr>,
+) -> io::Result<EstablishedConnection> {
+    let mut error = io::Error::other("the backend has no endpoints");
+    for address in addresses {
+        let endpoint = UpstreamEndpoint {
+            address,
+            protocol: BackendProtocol::Http1,
+            tls: None,
+            connect_timeout: None,
+        };
+        match connect(env, batcher, endpoint).await {
+            Ok(mut backend) => {
+                backend.write_all(&buffer).await?;
+                return Ok(EstablishedConnection::Passthrough { client: stream, backend });
+            }
+            Err(cause) => error = cause,
+        }
+    }
+    Err(error)
 }
 
 async fn read_more(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<()> {

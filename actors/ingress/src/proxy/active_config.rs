@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use self::sets::CompiledSet;
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
+use super::gateway_ports::ActiveGateways;
 use super::metrics::{RouteLabels, RouteMetrics};
 use super::rate_limit::RateLimiter;
 use crate::config::{ConfigSnapshot, ProxySettings};
@@ -75,6 +76,7 @@ pub(crate) struct ActiveConfig {
     pub(super) shared: Arc<RouteSet>,
     /// The Gateways that have their own addresses.
     dedicated: BTreeMap<IpAddr, Arc<RouteSet>>,
+    pub(super) gateways: ActiveGateways,
 }
 
 impl Deref for ActiveConfig {
@@ -135,24 +137,36 @@ impl ActiveConfig {
     pub fn routes_at(&self, destination: IpAddr) -> &RouteSet {
         self.dedicated.get(&destination).unwrap_or(&self.shared)
     }
+
+    /// Whether the address belongs to one Gateway.
+    pub fn is_dedicated(&self, address: IpAddr) -> bool {
+        self.dedicated.contains_key(&address)
+    }
 }
 
 impl RouteSet {
+    pub(super) fn certificates(&self) -> &Arc<CertificateResolver> {
+        &self.server.resolver
+    }
+
     /// Decides what to do with a TLS connection for this server name.
-    pub fn decide_tls(&self, name: &str, local_address: IpAddr) -> TlsDecision<'_> {
-        let routes = || self.table.hosts(Entrypoint::Https).lookup(name);
-        let (specificity, mut candidates) = self.passthrough.lookup(name);
-        let outranks_routes = |it: &&Arc<ActivePassthrough>| match routes() {
-            (other, mut routes) if other == specificity => {
-                routes.all(|other| it.route.created <= other.route.created)
-            }
-            (other, _) => other < specificity,
+    pub fn decide_tls(&self, name: &str, destination: IpAddr) -> TlsDecision<'_> {
+        let routes = || {
+            let (specificity, routes) = self.table.hosts(Entrypoint::Https).lookup(name);
+            (specificity, routes.filter(move |it| it.route.is_served_at(destination)))
         };
-        if let Some(it) = candidates.next().filter(outranks_routes) {
-            let addresses = &it.route.local_addresses;
-            let is_served = addresses.is_empty() || addresses.contains(&local_address);
-            let index = choose_by_weight(&it.route.backends, it.counter.next());
-            let Some(index) = index.filter(|_| is_served) else {
+        let (specificity, mut candidates) = self.passthrough.lookup(name);
+        let is_served = |it: &&Arc<ActivePassthrough>| {
+            it.route.local_addresses.is_empty() || it.route.local_addresses.contains(&destination)
+        };
+        let outranks_routes = |it: &&Arc<ActivePassthrough>| match routes() {
+            (other, _) if other < specificity => true,
+            (other, mut routes) => {
+                routes.all(|route| other == specificity && it.route.created <= route.route.created)
+            }
+        };
+        if let Some(it) = candidates.find(is_served).filter(outranks_routes) {
+            let Some(index) = choose_by_weight(&it.route.backends, it.counter.next()) else {
                 return TlsDecision::Passthrough(Vec::new());
             };
             let endpoints = &it.route.backends[index].endpoints;
@@ -263,7 +277,7 @@ impl Compiler {
         let shared = compiled.set.clone();
         *self.global.current_routes.lock() = Arc::downgrade(&shared);
         self.sets.insert(String::new(), compiled);
-        let mut dedicated = BTreeMap::new();
+        let (mut dedicated, mut named_sets) = (BTreeMap::new(), BTreeMap::new());
         for (gateway, items) in config.base.dedicated_gateways.iter().zip(&config.sets[1..]) {
             let name = &gateway.name;
             let create = || {
@@ -277,6 +291,9 @@ impl Compiler {
                     let compiled = self.compile_set(old, items);
                     dedicated
                         .extend(gateway.addresses.iter().map(|it| (*it, compiled.set.clone())));
+                    if gateway.addresses.is_empty() {
+                        named_sets.insert(name.clone(), compiled.set.clone());
+                    }
                     self.sets.insert(name.clone(), compiled);
                 }
                 Err(error) => {
@@ -284,7 +301,8 @@ impl Compiler {
                 }
             }
         }
-        ActiveConfig { global: self.global.clone(), shared, dedicated }
+        let gateways = ActiveGateways::new(&config.base.gateways, named_sets, seed);
+        ActiveConfig { global: self.global.clone(), shared, dedicated, gateways }
     }
 
     /// Call this once the previous configuration has been dropped.

@@ -30,6 +30,7 @@ const BODY_BYTES_MAX: u64 = 1 << 30;
 /// The body of an idempotent request is buffered up to this size, so that the request can be repeated.
 const BUFFERED_BYTES_MAX: u64 = 64 * 1024;
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
+const MIRROR_UPLOAD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 pub(super) struct Forwarder<'a> {
     pub config: &'a GlobalConfig,
@@ -128,6 +129,7 @@ impl Forwarder<'_> {
         let limits = UploadLimits {
             bytes_max: bytes_max.unwrap_or(u64::MAX),
             pause_max: (!is_grpc).then_some(request.client.timeout),
+            is_http2: request.is_http2,
         };
         let length = incoming.size_hint().exact();
         if length.is_some_and(|it| it > limits.bytes_max) {
@@ -152,19 +154,28 @@ impl Forwarder<'_> {
                 continue;
             }
             let Ok(permit) = self.mirror_permits.clone().try_acquire_owned() else { return };
-            let Some(body) = body.mirror() else { return };
+            let Some(body) = body.mirror(&self.upstreams.env, self.upstreams.executor) else {
+                return;
+            };
             let (upstreams, backend, head) =
                 (self.upstreams.clone(), mirror.backend.clone(), Box::new(head.clone()));
             // The task outlives this configuration, so it gets its own state, which starts at the mirror's round-robin
             // position.
             let counter = RoundRobinCounter::starting_at(state.counter.next());
             let state = BackendState { counter, tls: state.tls.clone(), cookie_values: Vec::new() };
+            let upload = self.upload.cloned();
             self.upstreams.env.spawn(self.upstreams.executor, async move {
-                let attempts = Attempts::with_timeout(
+                let mut attempts = Attempts::with_timeout(
                     &upstreams,
                     Destination::new(&backend, &state),
                     MIRROR_TIMEOUT,
                 );
+                if upload.is_some() {
+                    // The time that the client takes to send the body does not count against the mirror.
+                    attempts.timeouts.request = Some(MIRROR_UPLOAD_TIMEOUT);
+                    attempts.timeouts.idle = Some(MIRROR_TIMEOUT);
+                    attempts.upload = upload.as_ref();
+                }
                 if let Ok(reply) = attempts.send(head, body).await {
                     select(
                         Box::pin(reply.response.into_body().discard()),

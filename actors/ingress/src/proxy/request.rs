@@ -22,6 +22,7 @@ use crate::url_template::{self, Variables};
 pub(super) struct ProxyRequest {
     pub client: Arc<ClientConnection>,
     pub origin: Origin,
+    pub is_http2: bool,
     pub method: Method,
     pub uri: Uri,
     /// The target as the client sent it, if `uri` had to escape it.
@@ -63,6 +64,7 @@ impl ProxyRequest {
         Ok(Box::new(Self {
             client,
             origin,
+            is_http2: head.version == http::Version::HTTP_2,
             method,
             uri,
             raw_target,

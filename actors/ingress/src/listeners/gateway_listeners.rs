@@ -1,0 +1,95 @@
+//! The listeners for the ports that Gateways use besides the proxy's HTTP and HTTPS ports.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kactor_protocol::ErrorChain;
+use kactor_runtime::env::{Env, Executor};
+
+use super::udp_relay::UdpRelay;
+use crate::config::gateways::{GatewayConfig, TransportPort};
+use crate::listener::ProxyListener;
+use crate::listening_sockets::ListenAddress;
+use crate::proxy::IngressProxy;
+
+/// Returns the sockets for the Gateways' ports on each of the addresses. `own_ports` are the HTTP and HTTPS ports of
+/// this host, which may differ from those of the host that built the configuration.
+pub(super) fn sockets(
+    config: &GatewayConfig,
+    addresses: &[IpAddr],
+    own_ports: [u16; 2],
+) -> BTreeSet<ListenAddress> {
+    let mut sockets = BTreeSet::new();
+    for port in config.host_ports() {
+        let addresses = addresses.iter().map(|it| SocketAddr::new(*it, port.number()));
+        match port {
+            TransportPort::Tcp(number) if own_ports.contains(&number) => {}
+            TransportPort::Tcp(_) => sockets.extend(addresses.map(ListenAddress::Tcp)),
+            TransportPort::Udp(_) => sockets.extend(addresses.map(ListenAddress::Udp)),
+        }
+    }
+    sockets
+}
+
+#[derive(Default)]
+pub(super) struct GatewayListeners {
+    tcp: BTreeMap<ListenAddress, ProxyListener>,
+    udp: BTreeMap<ListenAddress, UdpRelay>,
+}
+
+impl GatewayListeners {
+    /// Closes the listeners that are not in `desired`. Their connections have `grace` to finish.
+    pub fn retain(&mut self, env: &Env, desired: &BTreeSet<ListenAddress>, grace: Duration) {
+        self.udp.retain(|it, _| desired.contains(it));
+        for (_, listener) in self.tcp.extract_if(.., |it, _| !desired.contains(it)) {
+            env.spawn(Executor::Http(0), async move { listener.drain(grace).await });
+        }
+    }
+
+    /// Opens the missing listeners. Returns the ports that failed, each with its cause.
+    pub fn open(
+        &mut self,
+        env: &Env,
+        proxy: &Arc<IngressProxy>,
+        desired: &BTreeSet<ListenAddress>,
+        socket: &dyn Fn(ListenAddress) -> io::Result<OwnedFd>,
+    ) -> Vec<(TransportPort, String)> {
+        let mut failures = Vec::new();
+        for &address in desired {
+            if self.tcp.contains_key(&address) || self.udp.contains_key(&address) {
+                continue;
+            }
+            let (port, opened) = match address {
+                ListenAddress::Tcp(it) => {
+                    let listener = socket(address)
+                        .and_then(|it| ProxyListener::serve_gateway_port(env, it.into(), proxy));
+                    let opened = listener.map(|it| self.tcp.extend([(address, it)]));
+                    (TransportPort::Tcp(it.port()), opened)
+                }
+                ListenAddress::Udp(it) => {
+                    let relay =
+                        socket(address).and_then(|it| UdpRelay::serve(env, it.into(), proxy));
+                    let opened = relay.map(|it| self.udp.extend([(address, it)]));
+                    (TransportPort::Udp(it.port()), opened)
+                }
+            };
+            match opened {
+                Ok(()) => tracing::info!(?address, "ingress is listening"),
+                // The kernel has no IPv6.
+                Err(error) if error.raw_os_error() == Some(nix::libc::EAFNOSUPPORT) => {}
+                Err(error) => failures.push((port, ErrorChain(&error).to_string())),
+            }
+        }
+        failures
+    }
+
+    /// Stops relaying datagrams, and returns the TCP listeners, which the caller must drain.
+    pub fn take_all(&mut self) -> Vec<ProxyListener> {
+        self.udp.clear();
+        std::mem::take(&mut self.tcp).into_values().collect()
+    }
+}

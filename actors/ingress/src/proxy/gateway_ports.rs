@@ -1,0 +1,150 @@
+//! Selects what serves a connection or a datagram by the address and port that the client used, and detects requests
+//! that arrive on a TLS connection for another listener.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use super::active_config::{ActiveConfig, ENDPOINTS_TRIED_MAX, RouteSet};
+use super::balancer::RoundRobinCounter;
+use crate::client::ClientConnection;
+use crate::config::gateways::{
+    AddressScope, GatewayConfig, HttpsListener, PortAction, TransportPort,
+};
+use crate::route_table::{Backend, Entrypoint, choose_by_weight};
+use crate::tls::{self, TlsConfig};
+
+/// A `GatewayConfig` compiled for serving.
+pub(super) struct ActiveGateways {
+    ports: BTreeMap<TransportPort, Vec<(AddressScope, PortTarget)>>,
+    /// By hostname, without the `*` of a wildcard. The older Gateway comes first.
+    https_listeners: BTreeMap<String, Vec<HttpsListener>>,
+    /// The route sets that have no addresses, by name.
+    sets: BTreeMap<String, Arc<RouteSet>>,
+}
+
+pub(crate) enum PortTarget {
+    Routes(Entrypoint, Arc<RouteSet>),
+    Backends(WeightedBackends),
+}
+
+pub(crate) struct WeightedBackends {
+    backends: Vec<Backend>,
+    counter: RoundRobinCounter,
+    backend_counters: Vec<RoundRobinCounter>,
+}
+
+impl WeightedBackends {
+    /// Returns the endpoints to try for a new connection. A backend without endpoints keeps its share, which is refused.
+    pub fn choose(&self) -> Vec<SocketAddr> {
+        let Some(index) = choose_by_weight(&self.backends, self.counter.next()) else {
+            return Vec::new();
+        };
+        let endpoints = &self.backends[index].endpoints;
+        let first = self.backend_counters[index].next().checked_rem(endpoints.len() as u64);
+        let rotated = endpoints.iter().cycle().skip(first.unwrap_or(0) as usize);
+        rotated.take(endpoints.len().min(ENDPOINTS_TRIED_MAX)).copied().collect()
+    }
+
+    pub fn has_endpoint(&self, endpoint: SocketAddr) -> bool {
+        self.backends.iter().any(|it| it.endpoints.binary_search(&endpoint).is_ok())
+    }
+}
+
+impl ActiveGateways {
+    pub fn new(config: &GatewayConfig, sets: BTreeMap<String, Arc<RouteSet>>, seed: u64) -> Self {
+        let mut ports: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for port in &config.ports {
+            let target = match &port.action {
+                PortAction::Route { entrypoint, route_set } => {
+                    let Some(set) = sets.get(route_set) else { continue };
+                    PortTarget::Routes(*entrypoint, set.clone())
+                }
+                PortAction::Forward(backends) => {
+                    let counter = || RoundRobinCounter::starting_at(seed);
+                    PortTarget::Backends(WeightedBackends {
+                        backends: backends.clone(),
+                        counter: counter(),
+                        backend_counters: backends.iter().map(|_| counter()).collect(),
+                    })
+                }
+            };
+            ports.entry(port.port).or_default().push((port.scope.clone(), target));
+        }
+        let mut https_listeners: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for listener in &config.https_listeners {
+            let key = listener.hostname.trim_start_matches('*').to_owned();
+            https_listeners.entry(key).or_default().push(listener.clone());
+        }
+        Self { ports, https_listeners, sets }
+    }
+}
+
+impl ActiveConfig {
+    pub fn port_target(&self, address: IpAddr, port: TransportPort) -> Option<&PortTarget> {
+        let mut targets = self.gateways.ports.get(&port)?.iter();
+        targets.find(|it| it.0.contains(address, self.is_dedicated(address))).map(|it| &it.1)
+    }
+
+    pub fn n_udp_ports(&self) -> usize {
+        self.gateways.ports.range(TransportPort::Udp(0)..).count()
+    }
+
+    /// Returns `None` if the client's port is no longer served.
+    pub(super) fn routes_for(&self, client: &ClientConnection) -> Option<&RouteSet> {
+        let Some(port) = client.gateway_port else {
+            return Some(self.routes_at(client.destination));
+        };
+        match self.port_target(client.destination, TransportPort::Tcp(port))? {
+            PortTarget::Routes(_, set) => Some(set),
+            PortTarget::Backends(_) => None,
+        }
+    }
+
+    /// Returns the most specific listener for the name at this address and port.
+    fn https_listener(
+        &self,
+        (address, port): (IpAddr, Option<u16>),
+        name: &str,
+    ) -> Option<&HttpsListener> {
+        let suffixes = name.match_indices('.').map(|(dot, _)| &name[dot..]);
+        let keys = [name].into_iter().chain(suffixes).chain([""]);
+        let mut listeners = keys.filter_map(|it| self.gateways.https_listeners.get(it)).flatten();
+        listeners
+            .find(|it| it.port == port && it.scope.contains(address, self.is_dedicated(address)))
+    }
+
+    /// Whether `host` belongs to another listener than the one that the TLS handshake selected. A client without SNI
+    /// selected none, and would get the same answer on a new connection.
+    pub(super) fn is_misdirected(&self, client: &ClientConnection, host: &str) -> bool {
+        let hostname = |name: &str| {
+            let listener = self.https_listener((client.destination, client.gateway_port), name);
+            listener.map(|it| it.hostname.as_str())
+        };
+        let server_name = client.server_name.as_str();
+        !server_name.is_empty()
+            && server_name != host
+            && hostname(host).is_some_and(|it| Some(it) != hostname(server_name))
+    }
+
+    /// Returns `tls` with the certificates of a Gateway that is limited to some of the shared addresses, if such a
+    /// Gateway serves the name at this address.
+    pub fn with_limited_certificates(
+        &self,
+        tls: &TlsConfig,
+        address: IpAddr,
+        name: &str,
+    ) -> Option<TlsConfig> {
+        let listener = self.https_listener((address, None), name)?;
+        let set = self.gateways.sets.get(listener.certificate_set.as_ref()?)?;
+        // The certificate follows the routes, so that a listener cannot replace the certificate of somebody else's host.
+        let routes = self.shared.table.hosts(Entrypoint::Https).lookup(name).1;
+        let oldest =
+            routes.filter(|it| it.route.is_served_at(address)).min_by_key(|it| it.route.created);
+        let is_own = match oldest {
+            Some(it) => !it.route.local_addresses.is_empty(),
+            None => !self.shared.certificates().has_certificate(name),
+        };
+        is_own.then(|| tls::with_certificates(tls, set.certificates()))
+    }
+}
