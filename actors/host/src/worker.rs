@@ -180,7 +180,14 @@ impl WorkerHost {
         let started = startup::start_node(&node, session.clone(), routes, node_dependencies)
             .context("failed to start the node")?;
         let ingress_listen = dataplane::ingress_listen(config);
-        let poller = IngressPoller::new(env, session.clone(), dataplane.proxy(), ingress_listen);
+        let ingress_problems = kactor_ingress::IngressProblems::default();
+        let poller = IngressPoller::new(
+            env,
+            session.clone(),
+            dataplane.proxy(),
+            ingress_listen,
+            ingress_problems.clone(),
+        );
         env.spawn(Executor::Node, poller.run());
         let for_metrics = dataplane.clone();
         started.kubelet.set_host_metrics(Box::new(move || {
@@ -206,6 +213,7 @@ impl WorkerHost {
             session: session.clone(),
             api_proxy: proxy.clone(),
             dataplane: dataplane.clone(),
+            ingress_problems,
             runtime,
             files: FileMonitor::start(env, &config.dir),
         };

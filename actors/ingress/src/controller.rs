@@ -144,6 +144,7 @@ impl IngressController {
                 self.report_problems();
             }
         }
+        self.config.problems.set("workers", self.workers.problems());
     }
 
     pub(crate) fn mark_all_stale(&mut self) {
@@ -258,7 +259,7 @@ impl IngressController {
         self.spec = is_needed.then(|| Arc::new(IngressSpec { listen, proxy: proxy.into() }));
         for (node, report) in self.workers.reports() {
             let is_needed = is_needed && report.ports.is_some();
-            let build = || self.build(&all_open, &report.local_addresses).config;
+            let build = || self.build(&all_open, &report.local_addresses).config.into();
             self.workers.publish(&node, is_needed.then(build));
         }
         self.listeners = self.config.proxy.sync(self.spec.clone()).await;

@@ -59,7 +59,11 @@ pub use routes::{IngressPorts, ReferencedData};
 pub use sockets::local_addresses;
 pub use tls::IngressTlsError;
 pub use withdrawal::withdraw_address;
-pub use workers::{IngressWorkers, WORKER_POLL_TIMEOUT, WorkerPoll, WorkerReply, WorkerReport};
+pub use workers::{
+    IngressWorkers, TransferError, TransferProgress, UpdateChunk, UpdateReceiver,
+    WORKER_CONFIG_ERROR, WORKER_LAG_MAX, WORKER_POLL_TIMEOUT, WorkerPoll, WorkerReply,
+    WorkerReport,
+};
 
 #[cfg(test)]
 mod tests;

@@ -17,9 +17,13 @@ use kactor_runtime::watch;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use crate::config::ProxyConfig;
+use self::transfer::UpdateSender;
+pub use self::transfer::{TransferError, TransferProgress, UpdateChunk, UpdateReceiver};
+use crate::config::ConfigSnapshot;
 use crate::listeners::ListenerStatus;
 use crate::routes::IngressPorts;
+
+mod transfer;
 
 /// A worker whose Node has this label serves Ingresses. The label's value is ignored.
 pub const INGRESS_NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
@@ -27,6 +31,10 @@ pub const INGRESS_NODE_LABEL: &str = "node-role.kubernetes.io/ingress";
 pub const WORKER_POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// A worker that has not polled for this long has stopped, or uses another control host.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(15);
+/// A worker that stays at an old version for this long is a problem.
+pub const WORKER_LAG_MAX: Duration = Duration::from_secs(30);
+/// Starts the entry of `ListenerStatus::errors` with which a worker of any version says that it cannot follow.
+pub const WORKER_CONFIG_ERROR: &str = "cannot load the current ingress configuration";
 const ERRORS_MAX: usize = 8;
 const ERROR_CHARS_MAX: usize = 500;
 
@@ -37,6 +45,9 @@ pub struct WorkerPoll {
     /// The version of the configuration that the worker has, or 0.
     pub version: u64,
     pub report: WorkerReport,
+    /// Set by a worker that understands `WorkerReply::Update`. An older control host ignores it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<TransferProgress>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +60,7 @@ pub struct WorkerReport {
     pub listeners: ListenerStatus,
 }
 
-/// The reply to a `WorkerPoll`. `C` is a `ProxyConfig` or its JSON.
+/// The reply to a `WorkerPoll`. `C` is a `ConfigSnapshot` or its JSON.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum WorkerReply<C> {
@@ -61,14 +72,21 @@ pub enum WorkerReply<C> {
         version: u64,
         proxy: Option<C>,
     },
+    Update(UpdateChunk),
 }
 
+#[derive(Default)]
 struct WorkerEntry {
     report: WorkerReport,
     polled_at: Duration,
     /// Random, so that versions from different control hosts differ. It is 0 until a configuration is published.
     version: u64,
-    proxy: Option<Arc<ProxyConfig>>,
+    proxy: Option<ConfigSnapshot>,
+    /// The version in the last poll.
+    reported_version: u64,
+    /// Since when the worker has been at `reported_version` although there is a newer one.
+    behind_since: Option<Duration>,
+    updates: UpdateSender,
 }
 
 /// The workers that poll this control host.
@@ -101,8 +119,8 @@ impl IngressWorkers {
 
     /// Replies as soon as the worker's configuration differs from the one that it has. The caller must have
     /// authenticated `node`.
-    pub async fn poll(&self, node: &str, poll: WorkerPoll) -> WorkerReply<Arc<ProxyConfig>> {
-        let WorkerPoll { version, mut report } = poll;
+    pub async fn poll(&self, node: &str, poll: WorkerPoll) -> WorkerReply<ConfigSnapshot> {
+        let WorkerPoll { version, mut report, transfer } = poll;
         // A cache that is still loading would deny every worker.
         if self.cache.snapshot().nodes().iter().next().is_none() {
             self.env.sleep(WORKER_POLL_TIMEOUT).await;
@@ -114,7 +132,11 @@ impl IngressWorkers {
         let errors = report.listeners.errors.iter().take(ERRORS_MAX);
         report.listeners.errors =
             errors.map(|it| it.chars().take(ERROR_CHARS_MAX).collect()).collect();
-        self.record(node, report);
+        self.record(node, version, report);
+        let resume = |it: &mut WorkerEntry| it.updates.resume(version, transfer?);
+        if let Some(chunk) = self.with_entry(node, resume) {
+            return WorkerReply::Update(chunk);
+        }
         let mut entries = self.entries.subscribe();
         let changed = async {
             let is_newer = |it: &WorkerEntry| it.version != 0 && it.version != version;
@@ -131,18 +153,42 @@ impl IngressWorkers {
             () = self.env.sleep(WORKER_POLL_TIMEOUT) => WorkerReply::Unchanged,
         };
         // The label may have been removed during the wait.
-        if self.is_allowed(node) { reply } else { WorkerReply::Denied }
+        if !self.is_allowed(node) {
+            return WorkerReply::Denied;
+        }
+        match reply {
+            WorkerReply::Config { version, proxy: Some(proxy) } if transfer.is_some() => {
+                let chunk = self.with_entry(node, |it| it.updates.start(version, proxy));
+                chunk.map_or(WorkerReply::Unchanged, WorkerReply::Update)
+            }
+            reply => reply,
+        }
     }
 
-    fn record(&self, node: &str, report: WorkerReport) {
+    fn with_entry(
+        &self,
+        node: &str,
+        next_chunk: impl FnOnce(&mut WorkerEntry) -> Option<UpdateChunk>,
+    ) -> Option<UpdateChunk> {
+        let mut chunk = None;
+        self.entries.send_if_modified(|entries| {
+            chunk = entries.get_mut(node).and_then(next_chunk);
+            false
+        });
+        chunk
+    }
+
+    fn record(&self, node: &str, version: u64, report: WorkerReport) {
         let polled_at = self.env.monotonic();
         self.entries.send_if_modified(|entries| {
-            let previous = entries.remove(node);
-            if previous.as_ref().is_none_or(|it| it.report != report) {
+            if entries.get(node).is_none_or(|it| it.report != report) {
                 self.report_changed.notify_one();
             }
-            let (version, proxy) = previous.map_or((0, None), |it| (it.version, it.proxy));
-            entries.insert(node.to_owned(), WorkerEntry { report, polled_at, version, proxy });
+            let entry = entries.entry(node.to_owned()).or_default();
+            let since = entry.behind_since.filter(|_| entry.reported_version == version);
+            let is_behind = entry.version != 0 && entry.version != version;
+            entry.behind_since = is_behind.then(|| since.unwrap_or(polled_at));
+            (entry.report, entry.polled_at, entry.reported_version) = (report, polled_at, version);
             false
         });
     }
@@ -162,12 +208,30 @@ impl IngressWorkers {
         self.entries.borrow().iter().map(|(node, it)| (node.clone(), it.report.clone())).collect()
     }
 
-    pub(crate) fn publish(&self, node: &str, proxy: Option<ProxyConfig>) {
+    /// Returns a message for each worker that serves outdated rules.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let now = self.env.monotonic();
+        let problem = |(node, entry): (&String, &WorkerEntry)| {
+            let errors = &entry.report.listeners.errors;
+            let error = errors.iter().find(|it| it.starts_with(WORKER_CONFIG_ERROR));
+            let is_late = entry.behind_since.is_some_and(|it| now >= it + WORKER_LAG_MAX);
+            let late = is_late.then_some("does not receive the current ingress configuration");
+            let cause = error.map(|it| it.replace(char::is_control, " "));
+            let cause = cause.as_deref().or(late)?;
+            Some(format!(
+                "worker {node} serves outdated ingress rules, access rules included: it {cause}; run `kactor status` \
+                 there, or remove its label {INGRESS_NODE_LABEL}"
+            ))
+        };
+        self.entries.borrow().iter().filter_map(problem).collect()
+    }
+
+    pub(crate) fn publish(&self, node: &str, proxy: Option<ConfigSnapshot>) {
         self.entries.send_if_modified(|entries| {
             let Some(entry) = entries.get_mut(node) else { return false };
-            let is_changed = entry.version == 0 || entry.proxy.as_deref() != proxy.as_ref();
+            let is_changed = entry.version == 0 || entry.proxy != proxy;
             if is_changed {
-                (entry.version, entry.proxy) = (self.env.random_u64().max(1), proxy.map(Arc::new));
+                (entry.version, entry.proxy) = (self.env.random_u64().max(1), proxy);
             }
             is_changed
         });
@@ -184,7 +248,7 @@ mod tests {
         let parsed: WorkerPoll = serde_json::from_str(poll).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), poll);
         let replies = r#"["denied","unchanged",{"config":{"version":7,"proxy":null}}]"#;
-        let parsed: Vec<WorkerReply<ProxyConfig>> = serde_json::from_str(replies).unwrap();
+        let parsed: Vec<WorkerReply<ConfigSnapshot>> = serde_json::from_str(replies).unwrap();
         assert_eq!(serde_json::to_string(&parsed).unwrap(), replies);
     }
 }

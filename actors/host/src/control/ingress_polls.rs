@@ -1,10 +1,8 @@
 //! Handles the requests with which worker nodes poll for their ingress configuration. The requests arrive over each
 //! node's connection to this control host.
 
-use std::sync::Arc;
-
 use kactor_api::Status;
-use kactor_ingress::{IngressWorkers, ProxyConfig, WorkerPoll, WorkerReply};
+use kactor_ingress::{ConfigSnapshot, IngressWorkers, WorkerPoll, WorkerReply};
 use kactor_protocol::node::{ApiReply, CallApi};
 use kactor_sessions::call::to_api_reply;
 use kactor_sessions::internal_calls::InternalCallFn;
@@ -14,7 +12,7 @@ use crate::admin_api::INGRESS_POLL_RESOURCE;
 
 /// Far larger than any valid poll.
 const POLL_BYTES_MAX: usize = 256 << 10;
-/// A message between hosts has at most 8 MiB.
+/// A message between hosts has at most 8 MiB. Only the reply to an older worker, which takes no chunks, can be larger.
 const REPLY_BYTES_MAX: usize = 7 << 20;
 
 /// `workers` is `None` if this host's ingress controller is disabled.
@@ -48,7 +46,7 @@ async fn handle_poll(
     if store.leadership().current().leader.is_none() {
         return Err(Status::internal("no leader is known"));
     }
-    let reply: WorkerReply<Arc<ProxyConfig>> = match workers {
+    let reply: WorkerReply<ConfigSnapshot> = match workers {
         Some(workers) => workers.poll(node, poll).await,
         None => WorkerReply::Denied,
     };
@@ -57,7 +55,8 @@ async fn handle_poll(
         return Err(Status::new(
             kactor_api::StatusReason::RequestEntityTooLarge,
             format!(
-                "the configuration has {} bytes, over the limit of {REPLY_BYTES_MAX}",
+                "the configuration has {} bytes, over the limit of {REPLY_BYTES_MAX} of that kactor version; \
+                 upgrade the worker",
                 body.len()
             ),
         ));

@@ -52,6 +52,7 @@ pub struct WorkerAdminHandler {
     pub session: Arc<RemoteSessionClient>,
     pub api_proxy: Arc<ApiProxy>,
     pub dataplane: Dataplane,
+    pub ingress_problems: kactor_ingress::IngressProblems,
     pub runtime: Arc<dyn Driver>,
     pub files: FileMonitor,
 }
@@ -147,6 +148,7 @@ impl WorkerAdminHandler {
         }
         problems.push(ProblemKind::DamagedFile, self.files.problems());
         problems.push(ProblemKind::Dataplane, self.dataplane.problem());
+        problems.push(ProblemKind::Ingress, self.ingress_problems.list());
         let counts = self.api_proxy.stats();
         let worker = WorkerStatus {
             role: WorkerTag::Worker,

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use kactor_agent::ports::ControlPlaneClient;
 use kactor_ingress::{
-    IngressListen, IngressSpec, ListenerStatus, ProxyHandle, WORKER_POLL_TIMEOUT, WorkerPoll,
+    IngressListen, IngressProblems, IngressSpec, ListenerStatus, ProxyHandle, TransferError,
+    UpdateReceiver, WORKER_CONFIG_ERROR, WORKER_LAG_MAX, WORKER_POLL_TIMEOUT, WorkerPoll,
     WorkerReply, WorkerReport,
 };
 use kactor_json::Value;
@@ -40,6 +41,10 @@ pub(super) struct IngressPoller {
     applied: Option<AppliedConfig>,
     /// Why the latest configuration was not applied.
     config_error: Option<String>,
+    updates: UpdateReceiver,
+    /// When a control host last answered a poll.
+    answered_at: Duration,
+    problems: IngressProblems,
 }
 
 struct AppliedConfig {
@@ -53,8 +58,19 @@ impl IngressPoller {
         session: Arc<dyn ControlPlaneClient>,
         proxy: Arc<dyn ProxyHandle>,
         listen: Option<IngressListen>,
+        problems: IngressProblems,
     ) -> Self {
-        Self { env: env.clone(), session, proxy, listen, applied: None, config_error: None }
+        Self {
+            env: env.clone(),
+            session,
+            proxy,
+            listen,
+            applied: None,
+            config_error: None,
+            updates: UpdateReceiver::default(),
+            answered_at: env.monotonic(),
+            problems,
+        }
     }
 
     pub async fn run(mut self) {
@@ -67,8 +83,19 @@ impl IngressPoller {
             };
             let delay = reply.map_or(RETRY_DELAY, |it| self.handle_reply(&it));
             self.sync_proxy().await;
+            self.problems.set("worker", self.problem());
             self.env.sleep(delay).await;
         }
+    }
+
+    fn problem(&self) -> Option<String> {
+        let is_cut_off = self.env.monotonic() >= self.answered_at + WORKER_LAG_MAX
+            && !self.proxy.last_status().open.is_empty();
+        let silence = is_cut_off.then_some("gets no ingress configuration from a control host");
+        let cause = self.config_error.as_deref().or(silence)?;
+        Some(format!(
+            "this worker may serve outdated ingress rules, access rules included: it {cause}"
+        ))
     }
 
     async fn sync_proxy(&self) -> Option<ListenerStatus> {
@@ -93,7 +120,11 @@ impl IngressPoller {
                 .collect(),
             listeners,
         };
-        let poll = WorkerPoll { version: self.applied.as_ref().map_or(0, |it| it.version), report };
+        let poll = WorkerPoll {
+            version: self.applied.as_ref().map_or(0, |it| it.version),
+            report,
+            transfer: Some(self.updates.progress()),
+        };
         let target = ApiTarget {
             group: INTERNAL_GROUP.to_owned(),
             version: "v1".to_owned(),
@@ -109,7 +140,7 @@ impl IngressPoller {
     /// Returns the delay until the next poll.
     fn handle_reply(&mut self, reply: &ApiReply) -> Duration {
         match reply.code {
-            200 => {}
+            200 => self.answered_at = self.env.monotonic(),
             403 | 404 => return UNSUPPORTED_DELAY,
             413 => {
                 let status: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
@@ -119,19 +150,31 @@ impl IngressPoller {
             _ => return RETRY_DELAY,
         }
         self.apply(&reply.body).unwrap_or_else(|error| {
-            self.set_config_error(&format!("{error}; upgrade kactor on this host"));
+            self.set_config_error(&error.to_string());
             DENIED_DELAY
         })
     }
 
-    fn apply(&mut self, body: &[u8]) -> serde_json::Result<Duration> {
+    fn apply(&mut self, body: &[u8]) -> Result<Duration, TransferError> {
         let (version, proxy, delay) =
             match serde_json::from_slice::<WorkerReply<Box<RawValue>>>(body)? {
                 WorkerReply::Unchanged => return Ok(POLL_DELAY),
                 WorkerReply::Denied => (0, None, DENIED_DELAY),
-                WorkerReply::Config { version, proxy } => (version, proxy, POLL_DELAY),
+                WorkerReply::Config { version, proxy } => {
+                    let proxy = proxy.map(|it| serde_json::from_slice(it.get().as_bytes()));
+                    (version, proxy.transpose()?, POLL_DELAY)
+                }
+                WorkerReply::Update(chunk) => {
+                    let current = self.applied.as_ref();
+                    let current =
+                        current.and_then(|it| Some((it.version, &it.spec.as_ref()?.proxy)));
+                    match self.updates.receive(&chunk, current)? {
+                        Some((version, proxy)) => (version, Some(proxy), POLL_DELAY),
+                        None => return Ok(Duration::ZERO),
+                    }
+                }
             };
-        let proxy = proxy.map(|it| serde_json::from_slice(it.get().as_bytes())).transpose()?;
+        self.updates = UpdateReceiver::default();
         let spec = self.listen.clone().zip(proxy);
         let spec = spec.map(|(listen, proxy)| Arc::new(IngressSpec { listen, proxy }));
         (self.applied, self.config_error) = (Some(AppliedConfig { version, spec }), None);
@@ -139,7 +182,7 @@ impl IngressPoller {
     }
 
     fn set_config_error(&mut self, cause: &str) {
-        let message = format!("cannot load the current ingress configuration: {cause}");
+        let message = format!("{WORKER_CONFIG_ERROR}: {cause}");
         if self.config_error.as_ref() != Some(&message) {
             tracing::warn!("this worker {message}");
         }
