@@ -79,6 +79,10 @@ pub struct UiSessionClient {
 }
 
 impl UiSessionClient {
+    pub fn now(&self) -> kactor_protocol::Timestamp {
+        self.api_server.env.wall()
+    }
+
     /// Returns the response's status code and JSON body.
     pub async fn get(&self, path: &str) -> Result<(u16, Value), Status> {
         let request = Request::get(path)

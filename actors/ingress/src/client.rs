@@ -11,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::client_limiter::ClientSlot;
+use crate::failure_log::FailureLog;
 use crate::request_line::RequestLineScanner;
 use crate::route_table::Entrypoint;
 use crate::tls::TlsClientIdentity;
@@ -27,6 +28,8 @@ pub(crate) struct ClientConnection {
     /// The address that the client used, before any DNAT on this host.
     pub destination: IpAddr,
     pub entrypoint: Entrypoint,
+    /// The PROXY protocol header names port 443, so a load balancer may have terminated TLS.
+    pub is_https_at_balancer: bool,
     /// The index of the HTTP executor that serves the connection.
     pub executor: u8,
     /// Set if the TLS handshake asked for a client certificate.
@@ -41,7 +44,8 @@ pub(crate) struct ClientConnection {
     /// This connection's share of the listener's limit. Tunnels hold it too, because they outlive their HTTP
     /// connection.
     pub _permit: OwnedSemaphorePermit,
-    pub _slot: ClientSlot,
+    pub slot: ClientSlot,
+    pub failures: Arc<FailureLog>,
 }
 
 impl ClientConnection {

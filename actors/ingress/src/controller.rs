@@ -21,6 +21,7 @@ use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
 use crate::addresses::{NodeAddresses, StatusAddresses};
+use crate::failure_events::FailureEvents;
 use crate::gateway_services;
 use crate::listeners::{IngressListen, IngressSpec, ListenerStatus, ProxyHandle};
 use crate::problems::IngressProblems;
@@ -72,6 +73,7 @@ pub(crate) struct IngressController {
     load_deadline: Option<Duration>,
     workers: IngressWorkers,
     events: EventWriter,
+    failure_events: FailureEvents,
     objects: RoutingObjects,
     /// The entries of `WATCHED` that changed since they were last listed.
     stale: BTreeSet<(&'static str, &'static str)>,
@@ -99,6 +101,7 @@ impl IngressController {
             load_deadline: None,
             workers,
             events,
+            failure_events: FailureEvents::default(),
             objects: RoutingObjects::with_adopted_classes(config.adopted_classes.clone()),
             stale: WATCHED.iter().copied().collect(),
             data: BTreeMap::new(),
@@ -145,6 +148,16 @@ impl IngressController {
             }
         }
         self.config.problems.set("workers", self.workers.problems());
+        self.report_failures();
+    }
+
+    /// Reports the causes of the 5xx responses of this host and its workers.
+    fn report_failures(&mut self) {
+        let mut hosts = self.workers.failures();
+        let own = self.config.proxy.last_status().failures;
+        hosts.insert(self.config.system.host().as_str().to_owned(), own);
+        let (cache, sink) = (self.config.cache.snapshot(), requests::event_sink(&self.config.api));
+        self.failure_events.report(&self.env, &cache, sink, &hosts);
     }
 
     pub(crate) fn mark_all_stale(&mut self) {
@@ -262,7 +275,7 @@ impl IngressController {
             let build = || self.build(&all_open, &report.local_addresses).config.into();
             self.workers.publish(&node, is_needed.then(build));
         }
-        self.listeners = self.config.proxy.sync(self.spec.clone()).await;
+        self.listeners = self.config.proxy.sync(self.spec.clone()).await.without_failures();
         if is_needed && self.listeners.open != all_open {
             self.routing = self.build(&self.listeners.open, &local_addresses);
         }
@@ -270,7 +283,8 @@ impl IngressController {
 
     /// Whether this host's listeners have changed since the last reconcile.
     async fn have_listeners_changed(&self) -> bool {
-        self.is_loaded && self.config.proxy.sync(self.spec.clone()).await != self.listeners
+        self.is_loaded
+            && self.config.proxy.sync(self.spec.clone()).await.without_failures() != self.listeners
     }
 
     async fn read_data(&mut self) {

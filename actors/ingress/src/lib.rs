@@ -15,6 +15,9 @@ mod config;
 mod controller;
 mod controller_actor;
 mod encoding;
+mod failure_events;
+mod failure_log;
+mod fairness;
 mod gateway_api;
 mod gateway_services;
 mod listener;
@@ -46,6 +49,7 @@ mod writes;
 pub use config::{ConfigSnapshot, ConfigUpdate, ProxyConfig, ProxySettings, UpdateMismatch};
 pub use controller::IngressConfig;
 pub use controller_actor::start;
+pub use failure_log::RouteFailure;
 pub use listener::ProxyListener;
 pub use listeners::{
     INGRESS_SPEC_FORMAT, IngressListen, IngressServer, IngressSpec, IngressUpdate, ListenerStatus,

@@ -38,8 +38,10 @@ mod client_stream;
 mod handshake;
 
 /// Maximum connections per listener. Further clients wait in the kernel's accept queue.
-const CONNECTIONS_MAX: usize = 10_000;
+pub(crate) const CONNECTIONS_MAX: usize = 10_000;
 const STREAMS_PER_CONNECTION_MAX: u32 = 250;
+/// How much of a response is queued for an HTTP/2 client that does not read.
+const STREAM_BUFFER_BYTES_MAX: usize = 64 * 1024;
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -223,7 +225,7 @@ impl AcceptLoop {
             stream,
             peer.ip().to_canonical(),
         ));
-        let (established, slot) =
+        let (established, slot, is_https_at_balancer) =
             match select(established, self.env.sleep(HANDSHAKE_TIMEOUT.min(timeout))).await {
                 Either::Left((Ok(established), _)) => established,
                 Either::Left((Err(error), _)) => {
@@ -256,6 +258,7 @@ impl AcceptLoop {
                     server_name,
                     destination,
                     entrypoint,
+                    is_https_at_balancer,
                     executor,
                     identity,
                     clock: self.env.clock.clone(),
@@ -264,7 +267,8 @@ impl AcceptLoop {
                     scanner: Default::default(),
                     is_closing: self.is_closing.clone(),
                     _permit: permit,
-                    _slot: slot,
+                    slot,
+                    failures: self.proxy.failures.clone(),
                 });
                 client.activity.last.set(self.env.monotonic());
                 self.serve_http(ClientStream::new(stream, unread, client.clone()), &client).await;
@@ -349,6 +353,7 @@ fn http_builder(executor: HyperExecutor) -> auto::Builder<HyperExecutor> {
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .max_send_buf_size(STREAM_BUFFER_BYTES_MAX)
         .max_header_list_size(HEADER_BYTES_MAX as u32)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT);

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use self::gateway_listeners::GatewayListeners;
 use crate::config::gateways::TransportPort;
 use crate::config::{ConfigSnapshot, ConfigUpdate, UpdateMismatch};
+use crate::failure_log::RouteFailure;
 use crate::listener::ProxyListener;
 use crate::listening_sockets::{ListenAddress, ListeningSockets};
 use crate::proxy::IngressProxy;
@@ -90,6 +91,15 @@ pub struct ListenerStatus {
     /// The ports of Gateways that could not be opened, each with its cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed_ports: Vec<(TransportPort, String)>,
+    /// The causes of the 5xx responses that still occur. They change often, and must not cause a reconcile.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<RouteFailure>,
+}
+
+impl ListenerStatus {
+    pub(crate) fn without_failures(self) -> Self {
+        Self { failures: Vec::new(), ..self }
+    }
 }
 
 /// Controls a host's proxy, in this process or in another one.
@@ -144,7 +154,9 @@ impl IngressServer {
     }
 
     pub fn status(&self) -> ListenerStatus {
-        self.state().status.clone()
+        let state = self.state();
+        let failures = state.proxy.as_ref().map(|it| it.current_failures()).unwrap_or_default();
+        ListenerStatus { failures, ..state.status.clone() }
     }
 
     /// The proxy's metrics in the Prometheus text format.

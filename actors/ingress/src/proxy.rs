@@ -25,11 +25,16 @@ use self::basic_auth::PasswordVerifier;
 use self::error_pages::ErrorPageRequest;
 use self::forward::Forwarder;
 pub(crate) use self::gateway_ports::PortTarget;
+#[cfg(test)]
+pub(crate) use self::metrics::RouteLabels;
+pub(crate) use self::metrics::RouteMetrics;
 use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
-use self::response::{ProxyResponse, no_content_response, status_response};
+use self::response::{ProxyResponse, health_response, no_content_response, status_response};
 use crate::client::ClientConnection;
 use crate::config::{ConfigSnapshot, ProxyConfig};
+use crate::failure_log::{FailureLog, RouteFailure};
+use crate::fairness::SlotPool;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::request_line::Replacements;
@@ -50,6 +55,7 @@ mod forward;
 mod forwarded;
 mod gateway_ports;
 mod headers;
+mod health;
 mod metrics;
 mod rate_limit;
 mod record;
@@ -59,6 +65,9 @@ mod response;
 
 /// Maximum mirrored requests in flight. Further requests are not mirrored.
 const MIRRORED_MAX: usize = 256;
+/// Divided between namespaces. It equals a listener's limit on clients, so that the slow or long requests of one
+/// namespace cannot hold all of those.
+const BACKEND_CONNECTIONS_MAX: usize = 10_000;
 
 /// The state shared by the connections of one executor thread. While serving requests, threads contend only for
 /// per-route locks.
@@ -86,6 +95,7 @@ pub struct IngressProxy {
     compiler: Mutex<Compiler>,
     shards: Vec<Shard>,
     passwords: PasswordVerifier,
+    pub(crate) failures: Arc<FailureLog>,
     mirror_permits: Arc<Semaphore>,
 }
 
@@ -102,9 +112,10 @@ impl IngressProxy {
     pub fn new(env: &Env) -> Result<Arc<Self>, IngressTlsError> {
         let mut compiler = Compiler::new()?;
         let config = Arc::new(compiler.compile(&ConfigSnapshot::default(), 0));
+        let connections = SlotPool::new(BACKEND_CONNECTIONS_MAX);
         let shard = |index| Shard {
             config: Mutex::new(config.clone()),
-            upstreams: Upstreams::new(env, Executor::Http(index)),
+            upstreams: Upstreams::new(env, Executor::Http(index), &connections),
             id_prefix: env.random_u64(),
             id_counter: AtomicU64::new(env.random_u64()),
         };
@@ -113,6 +124,7 @@ impl IngressProxy {
             compiler: Mutex::new(compiler),
             shards: (0..env.http_executors.max(1)).map(shard).collect(),
             passwords: PasswordVerifier::new(env),
+            failures: Arc::default(),
             mirror_permits: Arc::new(Semaphore::new(MIRRORED_MAX)),
         }))
     }
@@ -144,6 +156,11 @@ impl IngressProxy {
     pub fn metrics_page(&self) -> String {
         let routes = self.compiler.lock().metrics();
         metrics::render(&routes)
+    }
+
+    /// The causes of the 5xx responses that still occur.
+    pub fn current_failures(&self) -> Vec<RouteFailure> {
+        self.failures.current(self.env.monotonic())
     }
 
     /// Serves one request. Errors become error responses.
@@ -181,9 +198,20 @@ impl IngressProxy {
         {
             (request, active) = (Err(ProxyError::MISDIRECTED_REQUEST), None);
         }
+        let is_health_check = request
+            .as_ref()
+            .ok()
+            .zip(routes)
+            .is_some_and(|(it, routes)| health::is_health_check(it, routes, active));
+        let active = active.filter(|_| !is_health_check);
         let metrics = active.map_or(&config.unrouted, |it| &it.metrics);
         let mut record = Box::new(RequestRecord::start(client.clone(), metrics.clone()));
-        if let Ok(request) = &mut request {
+        if !is_http1 && !record.admit_stream() {
+            request = Err(ProxyError::TOO_MANY_REQUESTS);
+        }
+        if let Ok(request) = &mut request
+            && !is_health_check
+        {
             request.headers.entry(&REQUEST_ID).or_insert_with(|| shard.next_request_id());
             let is_logged = active.and_then(|it| it.route.policies.has_access_log);
             record.log = is_logged
@@ -213,7 +241,8 @@ impl IngressProxy {
                     self.serve_route(routed, request, body, &mut record, &mut cookies).await;
                 let mut response = response.unwrap_or_else(status_response);
                 if let Some(page) = error_page {
-                    response = Box::pin(page.intercept(response, &shard.upstreams)).await;
+                    response =
+                        Box::pin(page.intercept(response, &shard.upstreams, &route.source)).await;
                 }
                 for cookie in cookies {
                     response.headers_mut().append(SET_COOKIE, cookie);
@@ -223,6 +252,7 @@ impl IngressProxy {
                 }
                 response
             }
+            (Ok(_), None) if is_health_check => health_response(),
             (Ok(_), None) => status_response(ProxyError::NOT_FOUND),
             (Err(error), _) => status_response(error.clone()),
         };

@@ -3,6 +3,7 @@
 //! To add a cause, add a variant to `FailureCause`, a row to `describe`, and a row to docs/ingress-errors.md.
 
 use std::fmt;
+use std::net::SocketAddr;
 
 use http::StatusCode;
 
@@ -33,9 +34,14 @@ impl FailureCause {
             StatusCode::BAD_GATEWAY,
         );
         match self {
-            Self::RouteNotServed => (unavailable, "the route is not served"),
+            Self::RouteNotServed => {
+                (unavailable, "the route is not served; its Events or conditions say why")
+            }
             Self::NoBackend => (internal, "the route has no backend with a weight"),
-            Self::NoEndpoints => (unavailable, "the backend has no usable endpoints"),
+            Self::NoEndpoints => (
+                unavailable,
+                "the Service or its port does not exist, or it has no ready endpoints that are allowed",
+            ),
             Self::ConnectFailed => (gateway, "failed to connect to the backend"),
             Self::BackendTls => (gateway, "the TLS handshake with the backend failed"),
             Self::BackendClosed => {
@@ -61,18 +67,20 @@ pub(crate) struct Failure {
     pub cause: FailureCause,
     /// The route's owner reads this. It must hold nothing from a request, and nothing about another namespace.
     pub detail: String,
+    pub endpoint: Option<SocketAddr>,
 }
 
 impl Failure {
     pub fn new(cause: FailureCause, detail: impl fmt::Display) -> Box<Self> {
-        Box::new(Self { cause, detail: detail.to_string() })
+        Box::new(Self { cause, detail: detail.to_string(), endpoint: None })
     }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let separator = if self.detail.is_empty() { "" } else { ": " };
-        write!(out, "{}{separator}{}", self.cause.describe().1, self.detail)
+        let endpoint = self.endpoint.map(|it| format!(" ({it})")).unwrap_or_default();
+        write!(out, "{}{endpoint}{separator}{}", self.cause.describe().1, self.detail)
     }
 }
 
@@ -108,6 +116,24 @@ impl ProxyError {
     /// For a status that is only known at run time. `cause` applies if it is a 5xx.
     pub fn with_status(status: StatusCode, cause: FailureCause) -> Self {
         Self { status, failure: status.is_server_error().then(|| Failure::new(cause, "")) }
+    }
+
+    pub fn at(mut self, endpoint: SocketAddr) -> Self {
+        if let Some(failure) = &mut self.failure {
+            failure.endpoint = Some(endpoint);
+        }
+        self
+    }
+
+    /// For a backend that may belong to another namespace: leaves out its address and the names in its certificate.
+    pub fn redacted(mut self) -> Self {
+        if let Some(failure) = &mut self.failure {
+            failure.endpoint = None;
+            if failure.cause == FailureCause::BackendTls {
+                failure.detail.clear();
+            }
+        }
+        self
     }
 
     pub fn status(&self) -> StatusCode {

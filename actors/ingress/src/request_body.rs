@@ -85,6 +85,14 @@ impl RequestBody {
         Self::Streaming(Box::new(body))
     }
 
+    /// Returns the progress of a body that is still read from the client.
+    pub fn upload(&self) -> Option<Arc<Upload>> {
+        match self {
+            Self::Streaming(body) => Some(body.upload.clone()),
+            _ => None,
+        }
+    }
+
     /// Returns a copy for a retry, if the body is buffered.
     pub fn try_clone(&self) -> Option<Self> {
         match self {
@@ -126,6 +134,8 @@ impl StreamingBody {
         if frame.is_none() && self.limits.is_http2 && !self.incoming.is_end_stream() {
             return Poll::Ready(Some(Err(RequestBodyError::Incomplete)));
         }
+        // Trailers are dropped, as in nginx. They would bypass every rule for headers.
+        let frame = frame.filter(Frame::is_data);
         let data = frame.as_ref().and_then(Frame::data_ref);
         if let Some(data) = data {
             self.n_bytes += data.len() as u64;
@@ -133,7 +143,7 @@ impl StreamingBody {
                 return Poll::Ready(Some(Err(RequestBodyError::TooLarge)));
             }
         }
-        // hyper does not poll again after trailers or after the last byte of a known length.
+        // hyper does not poll again after the last byte of a known length.
         if data.is_none() || self.incoming.is_end_stream() {
             self.upload.is_complete.store(true, Ordering::Relaxed);
         }

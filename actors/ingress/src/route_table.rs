@@ -37,6 +37,9 @@ mod path_encoding;
 mod paths;
 mod policies;
 
+/// Maximum size of a path, a URL or a header value that is built from a template and a request.
+pub const EXPANSION_BYTES_MAX: usize = 64 * 1024;
+
 /// Copies the fraction `numerator / denominator` of requests to a backend, and ignores its responses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -184,8 +187,8 @@ impl Route {
         choose_by_weight(&self.backends, counter).map(|it| &self.backends[it])
     }
 
-    /// Applies a rewrite to the path as the client sent it.
-    pub fn rewrite_path(&self, path: &str, rewrite: &PathRewrite) -> String {
+    /// Applies a rewrite to the path as the client sent it. Returns `None` if the result is too long.
+    pub fn rewrite_path(&self, path: &str, rewrite: &PathRewrite) -> Option<String> {
         let canonical = canonical_path(path).unwrap_or_default();
         let rewritten = match (rewrite, &self.path) {
             (PathRewrite::Prefix(replacement), PathMatch::Prefix(prefix)) => {
@@ -197,13 +200,15 @@ impl Route {
             (PathRewrite::Full(replacement) | PathRewrite::Prefix(replacement), _) => {
                 replacement.clone()
             }
-            (PathRewrite::Captures(template), _) => self.insert_captures(path, template),
+            (PathRewrite::Captures(template), _) => self.insert_captures(path, template)?,
         };
-        if rewritten.starts_with('/') { rewritten } else { format!("/{rewritten}") }
+        (rewritten.len() <= EXPANSION_BYTES_MAX)
+            .then(|| if rewritten.starts_with('/') { rewritten } else { format!("/{rewritten}") })
     }
 
-    /// Replaces `$1` to `$9` with the groups that the route's pattern captures from the path.
-    pub fn insert_captures(&self, path: &str, template: &str) -> String {
+    /// Replaces `$1` to `$9` with the groups that the route's pattern captures from the path. Returns `None` if the
+    /// result is too long.
+    pub fn insert_captures(&self, path: &str, template: &str) -> Option<String> {
         let canonical = canonical_path(path).unwrap_or_default();
         let captures = match &self.path {
             PathMatch::Regex(pattern) => pattern.captures(&canonical),
@@ -226,20 +231,25 @@ impl Route {
 }
 
 /// Replaces `$1` to `$9`. In the query string, captured text is escaped so that it cannot inject a parameter.
-fn expand_captures<'a>(template: &str, group: impl Fn(usize) -> Option<&'a str>) -> String {
+fn expand_captures<'a>(template: &str, group: impl Fn(usize) -> Option<&'a str>) -> Option<String> {
     let mut parts = template.split('$');
     let mut expanded = parts.next().unwrap_or_default().to_owned();
+    let mut is_in_query = expanded.contains('?');
     for part in parts {
         let mut rest = part.chars();
         let index = rest.next().and_then(|it| it.to_digit(10));
         let text = index.and_then(|it| group(it as usize)).unwrap_or_default();
-        match expanded.contains('?') {
+        match is_in_query {
             true => expanded += &text.replace('&', "%26").replace('+', "%2B").replace(';', "%3B"),
             false => expanded += text,
         }
         expanded += rest.as_str();
+        is_in_query |= rest.as_str().contains('?');
+        if expanded.len() > EXPANSION_BYTES_MAX {
+            return None;
+        }
     }
-    expanded
+    Some(expanded)
 }
 
 impl AsRef<Route> for Route {

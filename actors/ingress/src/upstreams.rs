@@ -15,16 +15,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper::client::conn::{TrySendError, http2};
+use hyper::client::conn::TrySendError;
 use hyper::upgrade::{OnUpgrade, Upgraded};
-use hyper_util::rt::{TokioIo, TokioTimer};
 use kactor_runtime::env::{Env, Executor};
-use kactor_runtime::http::HyperExecutor;
 use parking_lot::Mutex;
 
 pub(crate) use self::connect::{Stream, UpstreamEndpoint, connect};
 use self::http1_connection::Http1Connection;
 use self::http1_stream::Http1Stream;
+use self::http2_connection::{Http2Lease, Http2Sender};
+use crate::fairness::{Slot, SlotPool, tenant_of};
 use crate::request_body::RequestBody;
 use crate::route_table::BackendProtocol;
 use crate::write_batcher::WriteBatcher;
@@ -32,16 +32,13 @@ use crate::write_batcher::WriteBatcher;
 mod connect;
 mod http1_connection;
 mod http1_stream;
+mod http2_connection;
 
 /// Shorter than the idle timeout of common servers (Node.js: 5 s), because a request that races with the server's close
 /// fails unless it is safe to retry.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
-const HTTP2_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum idle connections per endpoint and executor.
 const IDLE_MAX: usize = 256;
-/// gRPC servers close a connection that pings more often.
-const PING_INTERVAL: Duration = Duration::from_secs(300);
-const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The address, and the ID of the TLS configuration or 0.
 type PoolKey = (SocketAddr, u64);
@@ -80,8 +77,7 @@ struct PooledConnection {
 struct PoolState {
     /// Each connection with its expiry time, the most recently used one last.
     idle: BTreeMap<PoolKey, Vec<(Duration, Box<PooledConnection>)>>,
-    /// Each is shared by all requests to its endpoint.
-    http2: BTreeMap<PoolKey, (Duration, http2::SendRequest<RequestBody>)>,
+    http2: BTreeMap<PoolKey, Vec<(Duration, Http2Sender)>>,
     has_sweeper: bool,
 }
 
@@ -90,17 +86,27 @@ pub(crate) struct Upstreams {
     pub executor: Executor,
     /// Also used by the executor's client connections.
     pub batcher: WriteBatcher,
+    /// Shared by all executors. Each open connection holds a slot of the namespace for which it was opened.
+    connections: SlotPool,
     state: Mutex<PoolState>,
 }
 
 impl Upstreams {
-    pub fn new(env: &Env, executor: Executor) -> Arc<Self> {
+    pub fn new(env: &Env, executor: Executor, connections: &SlotPool) -> Arc<Self> {
         let batcher = WriteBatcher::start(env, executor);
-        Arc::new(Self { env: env.clone(), executor, batcher, state: Mutex::default() })
+        Arc::new(Self {
+            env: env.clone(),
+            executor,
+            batcher,
+            connections: connections.clone(),
+            state: Mutex::default(),
+        })
     }
 
+    /// `source` is the object of the request's route.
     pub async fn send(
         self: &Arc<Self>,
+        source: &str,
         endpoint: UpstreamEndpoint<'_>,
         choice: ConnectionChoice<'_>,
         mut request: Box<Request<RequestBody>>,
@@ -109,7 +115,13 @@ impl Upstreams {
         let may_reuse = matches!(choice, ConnectionChoice::Pooled);
         // The rarer paths are boxed to keep the future of every request small.
         if endpoint.protocol == BackendProtocol::Http2 {
-            return Box::pin(self.send_http2(key, endpoint, may_reuse, *request)).await;
+            return Box::pin(self.send_http2(
+                (key, tenant_of(source)),
+                endpoint,
+                may_reuse,
+                *request,
+            ))
+            .await;
         }
         loop {
             let pooled = may_reuse.then(|| self.check_out(key)).flatten();
@@ -118,7 +130,9 @@ impl Upstreams {
                 Some(connection) => connection,
                 None => {
                     let start = request_start(&request, choice);
-                    match Box::pin(self.connect_http1(key, endpoint, start)).await {
+                    match Box::pin(self.connect_http1(key, tenant_of(source), endpoint, start))
+                        .await
+                    {
                         Ok(connection) => connection,
                         Err(error) => return Err(UpstreamError::Unsent(request, error)),
                     }
@@ -131,7 +145,11 @@ impl Upstreams {
             match response.await {
                 Ok(response) => {
                     let lease = Some((connection, self.clone()));
-                    return Ok(response.map(|incoming| UpstreamBody { incoming, lease }));
+                    return Ok(response.map(|incoming| UpstreamBody {
+                        incoming,
+                        lease,
+                        _http2: None,
+                    }));
                 }
                 Err(error) => match UpstreamError::new(error, was_reused) {
                     // hyper reads before it writes, so it returns the request if the backend has closed the connection.
@@ -145,65 +163,24 @@ impl Upstreams {
     async fn connect_http1(
         &self,
         key: PoolKey,
+        tenant: &str,
         endpoint: UpstreamEndpoint<'_>,
         start: Option<(Vec<u8>, usize)>,
     ) -> io::Result<Box<PooledConnection>> {
-        let mut stream = Http1Stream::new(connect(&self.env, &self.batcher, endpoint).await?);
+        let slot = self.take_slot(tenant)?;
+        let mut stream =
+            Http1Stream::new(connect(&self.env, &self.batcher, endpoint).await?).holding(slot);
         if let Some((start, n_replaced)) = start {
             stream.replace_start(&start, n_replaced).await?;
         }
         Ok(Box::new(PooledConnection { key, http1: Http1Connection::handshake(stream).await? }))
     }
 
-    async fn send_http2(
-        self: &Arc<Self>,
-        key: PoolKey,
-        endpoint: UpstreamEndpoint<'_>,
-        may_reuse: bool,
-        mut request: Request<RequestBody>,
-    ) -> Result<Response<UpstreamBody>, UpstreamError> {
-        let wrap =
-            |it: Response<Incoming>| it.map(|incoming| UpstreamBody { incoming, lease: None });
-        if let Some(mut sender) = may_reuse.then(|| self.shared_http2(key)).flatten() {
-            match sender.try_send_request(request).await.map_err(|it| UpstreamError::new(it, true))
-            {
-                Err(UpstreamError::Unsent(unsent, _)) => request = *unsent,
-                result => return result.map(wrap),
-            }
-        }
-        let mut sender = match self.connect_http2(key, endpoint).await {
-            Ok(sender) => sender,
-            Err(error) => return Err(UpstreamError::Unsent(Box::new(request), error)),
-        };
-        sender.try_send_request(request).await.map(wrap).map_err(|it| UpstreamError::new(it, false))
-    }
-
-    fn shared_http2(&self, key: PoolKey) -> Option<http2::SendRequest<RequestBody>> {
-        let mut state = self.state.lock();
-        let (expires_at, sender) = state.http2.get_mut(&key).filter(|it| !it.1.is_closed())?;
-        *expires_at = self.env.monotonic() + HTTP2_IDLE_TIMEOUT;
-        Some(sender.clone())
-    }
-
-    async fn connect_http2(
-        self: &Arc<Self>,
-        key: PoolKey,
-        endpoint: UpstreamEndpoint<'_>,
-    ) -> io::Result<http2::SendRequest<RequestBody>> {
-        let stream = connect(&self.env, &self.batcher, endpoint).await?;
-        let mut builder = http2::Builder::new(HyperExecutor::new(&self.env, self.executor));
-        builder
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT);
-        let (sender, connection) =
-            builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // An error reaches each request on the connection.
-        self.env.spawn(self.executor, async move { drop(connection.await) });
-        let mut state = self.state.lock();
-        state.http2.insert(key, (self.env.monotonic() + HTTP2_IDLE_TIMEOUT, sender.clone()));
-        self.ensure_sweeper(&mut state);
-        Ok(sender)
+    fn take_slot(&self, tenant: &str) -> io::Result<Slot> {
+        let message = "the namespace has its share of this host's connections to backends";
+        self.connections
+            .try_take(tenant)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::QuotaExceeded, message))
     }
 
     fn check_out(&self, key: PoolKey) -> Option<Box<PooledConnection>> {
@@ -235,8 +212,11 @@ impl Upstreams {
                 let mut state = pool.state.lock();
                 state.idle.values_mut().for_each(|idle| idle.retain(|it| now < it.0));
                 state.idle.retain(|_, it| !it.is_empty());
-                // Dropping an HTTP/2 sender does not close its open streams.
-                state.http2.retain(|_, it| now < it.0 && !it.1.is_closed());
+                state
+                    .http2
+                    .values_mut()
+                    .for_each(|idle| idle.retain(|it| now < it.0 && !it.1.is_closed()));
+                state.http2.retain(|_, it| !it.is_empty());
                 if state.idle.is_empty() && state.http2.is_empty() {
                     state.has_sweeper = false;
                     return;
@@ -262,6 +242,7 @@ fn request_start(
 pub(crate) struct UpstreamBody {
     incoming: Incoming,
     lease: Option<(Box<PooledConnection>, Arc<Upstreams>)>,
+    _http2: Option<Box<Http2Lease>>,
 }
 
 impl UpstreamBody {
@@ -294,7 +275,7 @@ impl Body for UpstreamBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let Self { incoming, lease } = self.get_mut();
+        let Self { incoming, lease, .. } = self.get_mut();
         let mut poll = |context: &mut Context<'_>| Pin::new(&mut *incoming).poll_frame(context);
         let Some((connection, _)) = lease else { return poll(context) };
         // The first chunk usually arrives with the head.

@@ -5,6 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
+use crate::route_table::EXPANSION_BYTES_MAX;
+
+/// Each variable can cost as much as reading the request, even if its value is empty.
+pub(crate) const VARIABLES_MAX: usize = 32;
 /// The variables that stand for the request's host.
 const HOST_VARIABLES: [&str; 3] = ["$host", "$http_host", "$best_http_host"];
 
@@ -28,11 +32,17 @@ const SAMPLE: Variables<'static> = Variables {
     client: IpAddr::V4(Ipv4Addr::UNSPECIFIED),
 };
 
-/// Replaces the variables. Their values are not expanded again. Returns `None` if one is unknown.
+/// Whether the template can be expanded for a request of ordinary size.
+pub(crate) fn is_valid(template: &str) -> bool {
+    expand(template, &SAMPLE).is_some()
+}
+
+/// Replaces the variables. Their values are not expanded again. Returns `None` if one is unknown, if there are too
+/// many, or if the result is too long.
 pub(crate) fn expand(template: &str, variables: &Variables<'_>) -> Option<String> {
     let mut parts = template.split('$');
     let mut url = parts.next()?.to_owned();
-    for part in parts {
+    for (index, part) in parts.enumerate() {
         let is_name_end = |it: char| !it.is_ascii_alphanumeric() && it != '_';
         let (name, rest) = match part.strip_prefix('{') {
             Some(braced) => braced.split_once('}')?,
@@ -53,6 +63,9 @@ pub(crate) fn expand(template: &str, variables: &Variables<'_>) -> Option<String
             _ => return None,
         }
         url += rest;
+        if index >= VARIABLES_MAX || url.len() > EXPANSION_BYTES_MAX {
+            return None;
+        }
     }
     Some(url)
 }

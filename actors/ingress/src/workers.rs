@@ -20,6 +20,8 @@ use tokio::sync::Notify;
 use self::transfer::UpdateSender;
 pub use self::transfer::{TransferError, TransferProgress, UpdateChunk, UpdateReceiver};
 use crate::config::ConfigSnapshot;
+use crate::failure_events::HostFailures;
+use crate::failure_log::{FAILURES_MAX, RouteFailure};
 use crate::listeners::ListenerStatus;
 use crate::routes::IngressPorts;
 
@@ -78,6 +80,8 @@ pub enum WorkerReply<C> {
 #[derive(Default)]
 struct WorkerEntry {
     report: WorkerReport,
+    /// Kept apart from the report, because a changed report causes a reconcile.
+    failures: Vec<RouteFailure>,
     polled_at: Duration,
     /// Random, so that versions from different control hosts differ. It is 0 until a configuration is published.
     version: u64,
@@ -178,13 +182,16 @@ impl IngressWorkers {
         chunk
     }
 
-    fn record(&self, node: &str, version: u64, report: WorkerReport) {
+    fn record(&self, node: &str, version: u64, mut report: WorkerReport) {
+        let mut failures = std::mem::take(&mut report.listeners.failures);
+        failures.truncate(FAILURES_MAX);
         let polled_at = self.env.monotonic();
         self.entries.send_if_modified(|entries| {
             if entries.get(node).is_none_or(|it| it.report != report) {
                 self.report_changed.notify_one();
             }
             let entry = entries.entry(node.to_owned()).or_default();
+            entry.failures = failures;
             let since = entry.behind_since.filter(|_| entry.reported_version == version);
             let is_behind = entry.version != 0 && entry.version != version;
             entry.behind_since = is_behind.then(|| since.unwrap_or(polled_at));
@@ -224,6 +231,13 @@ impl IngressWorkers {
             ))
         };
         self.entries.borrow().iter().filter_map(problem).collect()
+    }
+
+    /// Returns the failures of each worker that still polls.
+    pub(crate) fn failures(&self) -> HostFailures {
+        let (now, entries) = (self.env.monotonic(), self.entries.borrow());
+        let polling = entries.iter().filter(|it| now < it.1.polled_at + WORKER_TIMEOUT);
+        polling.map(|(node, it)| (node.clone(), it.failures.clone())).collect()
     }
 
     pub(crate) fn publish(&self, node: &str, proxy: Option<ConfigSnapshot>) {

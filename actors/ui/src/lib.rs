@@ -4,6 +4,7 @@
 
 use kactor_apiserver::{UiFile, UiSessionClient, WebUi};
 use kactor_json::{Value, json};
+use kactor_protocol::Timestamp;
 use kactor_streams::BoxFuture;
 use kactor_why::{ApiReadError, ApiReader, ObjectRef};
 
@@ -91,5 +92,9 @@ impl ApiReader for SessionReader<'_> {
             Err(status) => format!("GET {path} failed: {}", status.message),
         };
         Err(ApiReadError { message })
+    }
+
+    fn now(&self) -> Option<Timestamp> {
+        Some(self.0.now())
     }
 }

@@ -3,6 +3,7 @@
 use kactor_json::Value;
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_protocol::Timestamp;
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -15,6 +16,11 @@ const FAILED_READS_MAX: usize = 5;
 pub trait ApiReader: Sync {
     /// Returns the response body, or `None` for status 404.
     async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError>;
+
+    /// The current time. Without it, an Event that is no longer refreshed is taken to be current.
+    fn now(&self) -> Option<Timestamp> {
+        None
+    }
 }
 
 /// A request that failed or was forbidden. The message names the request.
@@ -100,6 +106,10 @@ pub(crate) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     pub fn new(reader: &'a dyn ApiReader) -> Self {
         Self { reader, failed_reads: Mutex::default() }
+    }
+
+    pub fn now(&self) -> Option<Timestamp> {
+        self.reader.now()
     }
 
     pub fn into_failed_reads(self) -> Vec<String> {

@@ -9,7 +9,9 @@ use crate::cluster::{ApiReader, ApiResourceType, Cluster, Lookup};
 use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::object::{ObjectRef, message};
-use crate::{admission, conditions, deletion, ingress, node, pod, service, storage, workloads};
+use crate::{
+    admission, conditions, deletion, ingress, node, pod, proxy_errors, service, storage, workloads,
+};
 
 const WARNINGS_MAX: usize = 3;
 /// Events of type Normal that a user should still know about.
@@ -82,10 +84,12 @@ async fn explain_object(cluster: &Cluster<'_>, target: &ObjectRef, object: &Valu
         ("batch", "cronjobs") => workloads::explain_cron_job(cluster, object).await,
         ("policy", "poddisruptionbudgets") => workloads::explain_budget(cluster, object).await,
         ("autoscaling", "horizontalpodautoscalers") => conditions::explain_autoscaler(object),
-        ("networking.k8s.io", "ingresses") => ingress::explain(cluster, object).await,
+        ("networking.k8s.io", "ingresses") => {
+            proxy_errors::add(cluster, object, ingress::explain(cluster, object).await).await
+        }
         ("networking.k8s.io", "networkpolicies") => node::explain_policy(cluster, object).await,
         ("gateway.networking.k8s.io", "httproutes" | "grpcroutes" | "tlsroutes") => {
-            ingress::explain_route(cluster, object).await
+            proxy_errors::add(cluster, object, ingress::explain_route(cluster, object).await).await
         }
         ("apiregistration.k8s.io", "apiservices") => {
             service::explain_api_service(cluster, object).await

@@ -15,6 +15,7 @@ mod network_policy;
 mod node;
 mod object;
 mod pod;
+mod proxy_errors;
 mod service;
 mod state;
 mod storage;

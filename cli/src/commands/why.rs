@@ -9,7 +9,9 @@ use kactor_host::client::ApiClient;
 use kactor_host::terminal::escape;
 use kactor_json::{Value, json};
 use kactor_objects::registry::registry;
+use kactor_protocol::Timestamp;
 use kactor_protocol::inspection::TraceEventRow;
+use kactor_runtime::env::Env;
 use kactor_why::{
     ApiReadError, ApiReader, Explanation, HealthVerdict, ObjectRef, TrafficDestination,
 };
@@ -27,6 +29,10 @@ impl ApiReader for ClientReader<'_> {
             response => response.and_then(|it| it.json()),
         };
         body.map(Some).map_err(|error| ApiReadError { message: format!("{error:#}") })
+    }
+
+    fn now(&self) -> Option<Timestamp> {
+        Some(Env::host().wall())
     }
 }
 

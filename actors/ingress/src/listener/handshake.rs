@@ -43,6 +43,7 @@ pub(super) enum EstablishedConnection {
 }
 
 /// `entrypoint` is `None` for the socket of a Gateway's own port.
+/// Also returns whether a PROXY protocol header says that the client connected to the HTTPS port.
 pub(super) async fn establish(
     env: &Env,
     batcher: &WriteBatcher,
@@ -51,14 +52,21 @@ pub(super) async fn establish(
     entrypoint: Option<Entrypoint>,
     mut stream: TcpStream,
     mut address: IpAddr,
-) -> io::Result<(EstablishedConnection, ClientSlot)> {
+) -> io::Result<(EstablishedConnection, ClientSlot, bool)> {
     let mut buffer = Vec::new();
-    if is_in_networks(address, &config.settings.proxy_protocol_peers) {
-        address = read_proxy_header(&mut stream, &mut buffer).await?.unwrap_or(address);
+    let mut is_https = false;
+    if is_in_networks(address, &config.settings.proxy_protocol_peers)
+        && let Some((source, port)) = read_proxy_header(&mut stream, &mut buffer).await?
+    {
+        (address, is_https) = (source, port == 443);
     }
     let slot = clients.admit(address, &config.settings);
     let slot = slot.ok_or_else(|| io::Error::other("the client has too many connections"))?;
-    Ok((negotiate(env, batcher, config, entrypoint, (stream, buffer), address).await?, slot))
+    Ok((
+        negotiate(env, batcher, config, entrypoint, (stream, buffer), address).await?,
+        slot,
+        is_https,
+    ))
 }
 
 /// `buffer` holds the bytes that were already read from the stream.
@@ -170,17 +178,20 @@ async fn read_more(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> io::Result<(
     }
 }
 
-/// Returns the client's address, or `None` for the peer's own health check. `buffer` keeps what follows the header.
+/// Returns the client's address and the port that it connected to, or `None` for the peer's own health check. `buffer`
+/// keeps what follows the header.
 async fn read_proxy_header(
     stream: &mut TcpStream,
     buffer: &mut Vec<u8>,
-) -> io::Result<Option<IpAddr>> {
+) -> io::Result<Option<(IpAddr, u16)>> {
     loop {
         read_more(stream, buffer).await?;
         let config = ParseConfig { include_tlvs: false, ..ParseConfig::default() };
         match ProxyHeader::parse(buffer, config) {
             Ok((header, length)) => {
-                let address = header.proxied_address().map(|it| it.source.ip().to_canonical());
+                let address = header
+                    .proxied_address()
+                    .map(|it| (it.source.ip().to_canonical(), it.destination.port()));
                 buffer.drain(..length);
                 return Ok(address);
             }

@@ -92,7 +92,7 @@ impl RouteAuthenticator<'_> {
         let mut is_admitted = policies.satisfies_any && is_listed;
         let mut refusal = None;
         if let Some(auth) = policies.basic_auth.as_ref().filter(|_| !is_admitted) {
-            match self.passwords.is_authenticated(auth, &request.headers).await {
+            match self.passwords.is_authenticated(auth, &active.route.source, request).await {
                 Ok(true) => is_admitted = policies.satisfies_any,
                 Ok(false) => refusal = Some(challenge(auth)),
                 Err(status) => refusal = Some(status_response(status)),

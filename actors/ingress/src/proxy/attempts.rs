@@ -21,6 +21,7 @@ use kactor_protocol::ErrorChain;
 
 use super::active_config::ENDPOINTS_TRIED_MAX;
 use super::balancer::Destination;
+use super::headers::has_other_coding;
 use super::request::is_safe_path;
 use super::response::AttemptTimer;
 use crate::proxy_error::{FailureCause, ProxyError};
@@ -47,7 +48,8 @@ impl OutboundHead {
         route.request_headers.apply(&mut self.headers);
         if let Some(rewrite) = &route.rewritten_path {
             self.expand_forwarded_prefix(route, rewrite);
-            let mut target = route.rewrite_path(self.target.path(), rewrite);
+            let mut target =
+                route.rewrite_path(self.target.path(), rewrite).ok_or(ProxyError::URI_TOO_LONG)?;
             // As in nginx, a final question mark drops the client's query.
             if matches!(rewrite, PathRewrite::Captures(it) if it.ends_with('?')) {
                 target.pop();
@@ -70,8 +72,8 @@ impl OutboundHead {
         if matches!(rewrite, PathRewrite::Captures(_))
             && let Some((name, value)) = set.rfind(|it| it.0 == "x-forwarded-prefix")
             && let Some(template) = value.to_str().ok().filter(|it| it.contains('$'))
-            && let Ok(value) =
-                HeaderValue::try_from(route.insert_captures(self.target.path(), template))
+            && let Some(value) = route.insert_captures(self.target.path(), template)
+            && let Ok(value) = HeaderValue::try_from(value)
         {
             self.headers.insert(name, value);
         }
@@ -124,9 +126,14 @@ fn connect_failure(address: SocketAddr, error: &io::Error) -> ProxyError {
     // rustls reports its errors as invalid data, and a backend that hangs up in the handshake as an early end.
     let cause = match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => FailureCause::BackendTls,
+        io::ErrorKind::QuotaExceeded => FailureCause::Overloaded,
         _ => FailureCause::ConnectFailed,
     };
-    ProxyError::failed(cause, format_args!("{address}: {}", ErrorChain(error)))
+    let mut detail = ErrorChain(error).to_string();
+    if cause == FailureCause::BackendTls && !detail.contains("certificate") {
+        detail += "; the backend needs TLS 1.3, or TLS 1.2 with ECDHE and an AES-GCM or ChaCha20-Poly1305 cipher suite";
+    }
+    ProxyError::failed(cause, detail).at(address)
 }
 
 fn response_failure(address: SocketAddr, error: &hyper::Error) -> ProxyError {
@@ -134,11 +141,13 @@ fn response_failure(address: SocketAddr, error: &hyper::Error) -> ProxyError {
         true => FailureCause::InvalidResponse,
         false => FailureCause::BackendClosed,
     };
-    ProxyError::failed(cause, format_args!("{address}: {}", ErrorChain(error)))
+    ProxyError::failed(cause, ErrorChain(error)).at(address)
 }
 
 pub(super) struct Attempts<'a> {
     pub upstreams: &'a Arc<Upstreams>,
+    /// The route's object. Its namespace is charged for the connection.
+    pub source: &'a str,
     pub destination: Destination<'a>,
     pub timeouts: Timeouts,
     /// When the request's own timeout began.
@@ -158,12 +167,14 @@ impl<'a> Attempts<'a> {
     /// For a request that the proxy itself originates, which must be answered within `limit`.
     pub fn with_timeout(
         upstreams: &'a Arc<Upstreams>,
+        source: &'a str,
         destination: Destination<'a>,
         limit: Duration,
     ) -> Self {
         let timeouts = Timeouts { request: Some(limit), ..Timeouts::default() };
         Self {
             upstreams,
+            source,
             destination,
             timeouts,
             started_at: upstreams.env.monotonic(),
@@ -196,14 +207,20 @@ impl<'a> Attempts<'a> {
             let endpoint =
                 UpstreamEndpoint { address, protocol, tls, connect_timeout: self.timeouts.connect };
             let (copy, mut timer) = (copy_for_retry(&request), self.start_timer());
-            let mut sent = pin!(self.upstreams.send(endpoint, choice, request));
+            let mut sent = pin!(self.upstreams.send(self.source, endpoint, choice, request));
             let result = poll_fn(|context| match sent.as_mut().poll(context) {
                 Poll::Ready(result) => Poll::Ready(Ok(result)),
-                Poll::Pending => timer
-                    .poll_expired(context)
-                    .map(|()| Err(ProxyError::failed(FailureCause::BackendTimeout, address))),
+                Poll::Pending => timer.poll_expired(context).map(|()| {
+                    Err(ProxyError::failed(FailureCause::BackendTimeout, "").at(address))
+                }),
             });
             let failure = match result.await? {
+                Ok(response) if has_other_coding(response.headers()) => {
+                    let detail = "it has a Transfer-Encoding other than chunked";
+                    return Err(
+                        ProxyError::failed(FailureCause::InvalidResponse, detail).at(address)
+                    );
+                }
                 Ok(response) => {
                     timer.note_progress();
                     return Ok(BackendResponse { response, endpoint: index, timer });

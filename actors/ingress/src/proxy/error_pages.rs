@@ -65,6 +65,7 @@ impl<'a> ErrorPageRequest<'a> {
         self,
         mut original: ProxyResponse,
         upstreams: &Arc<Upstreams>,
+        source: &str,
     ) -> ProxyResponse {
         let (Self { pages, mut head }, status) = (self, original.status());
         if !pages.codes.contains(&status) {
@@ -78,7 +79,7 @@ impl<'a> ErrorPageRequest<'a> {
         let counter = RoundRobinCounter::starting_at(upstreams.env.random_u64());
         let state = BackendState { counter, tls: None, cookie_values: Vec::new() };
         let destination = Destination::new(&pages.backend, &state);
-        let attempts = Attempts::with_timeout(upstreams, destination, PAGE_TIMEOUT);
+        let attempts = Attempts::with_timeout(upstreams, source, destination, PAGE_TIMEOUT);
         let reply = attempts.send(head, RequestBody::empty()).await.ok();
         let mut page = match reply.filter(|it| !it.response.status().is_informational()) {
             Some(BackendResponse { mut response, timer, .. }) => {

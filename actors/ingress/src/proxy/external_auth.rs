@@ -120,8 +120,11 @@ impl AuthCheck<'_> {
                 local.balancer.choose(&local.route, &head.headers).ok_or(AuthError::NoRoute)?
             }
         };
-        let attempts = Attempts::with_timeout(self.upstreams, destination, TIMEOUT);
-        attempts.send(Box::new(head), RequestBody::empty()).await.map_err(AuthError::Request)
+        let attempts = Attempts::with_timeout(self.upstreams, self.source, destination, TIMEOUT);
+        attempts
+            .send(Box::new(head), RequestBody::empty())
+            .await
+            .map_err(|it| AuthError::Request(it.redacted()))
     }
 
     fn head(&self, request: &ProxyRequest, url: &Uri) -> Option<OutboundHead> {

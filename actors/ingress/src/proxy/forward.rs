@@ -77,8 +77,14 @@ impl Forwarder<'_> {
         head.apply_filters(route)?;
         self.send_to_mirrors(&head, &mut body);
         let (upstreams, upload, started_at) = (self.upstreams, self.upload, record.started_at);
-        let attempts =
-            Attempts { upstreams, destination, timeouts: route.timeouts, started_at, upload };
+        let attempts = Attempts {
+            upstreams,
+            source: &route.source,
+            destination,
+            timeouts: route.timeouts,
+            started_at,
+            upload,
+        };
         let BackendResponse { mut response, endpoint, timer } = attempts.send(head, body).await?;
         record.endpoint = Some(destination.backend.endpoints[endpoint]);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -163,10 +169,11 @@ impl Forwarder<'_> {
             // position.
             let counter = RoundRobinCounter::starting_at(state.counter.next());
             let state = BackendState { counter, tls: state.tls.clone(), cookie_values: Vec::new() };
-            let upload = self.upload.cloned();
+            let (upload, source) = (self.upload.cloned(), self.active.route.source.clone());
             self.upstreams.env.spawn(self.upstreams.executor, async move {
                 let mut attempts = Attempts::with_timeout(
                     &upstreams,
+                    &source,
                     Destination::new(&backend, &state),
                     MIRROR_TIMEOUT,
                 );

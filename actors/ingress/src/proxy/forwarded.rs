@@ -28,8 +28,9 @@ pub(super) struct Origin {
 impl Origin {
     pub fn new(headers: &HeaderMap, client: &ClientConnection, trusted: &[IpNet]) -> Self {
         let is_from_trusted_proxy = is_in_networks(client.address, trusted);
-        let mut origin =
-            Self { address: client.address, entrypoint: client.entrypoint, is_from_trusted_proxy };
+        let entrypoint =
+            if client.is_https_at_balancer { Entrypoint::Https } else { client.entrypoint };
+        let mut origin = Self { address: client.address, entrypoint, is_from_trusted_proxy };
         if !is_from_trusted_proxy {
             return origin;
         }

@@ -64,10 +64,22 @@ fn remove_connection(headers: &mut HeaderMap) {
     headers.remove(CONNECTION);
 }
 
+/// hyper decodes only `chunked`. The proxy removes `Transfer-Encoding`, so the receiver would take bytes in any other
+/// coding for the content.
+pub(super) fn has_other_coding(headers: &HeaderMap) -> bool {
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    codings.next().is_some_and(|it| {
+        !it.as_bytes().eq_ignore_ascii_case(b"chunked") || codings.next().is_some()
+    })
+}
+
 pub(super) fn clean_request(headers: &mut HeaderMap, is_from_trusted_proxy: bool) {
-    // hyper answers `Expect: 100-continue` when the body is first read.
-    let is_removed =
-        |it: &str| is_hop_by_hop(it) || it == "expect" || is_reserved(it, is_from_trusted_proxy);
+    // hyper answers `Expect: 100-continue` when the body is first read. Trailers are not forwarded.
+    let is_removed = |it: &str| {
+        is_hop_by_hop(it)
+            || matches!(it, "expect" | "trailer")
+            || is_reserved(it, is_from_trusted_proxy)
+    };
     if headers.keys().any(|it| is_removed(it.as_str())) {
         // Keep `TE: trailers`: gRPC requires it, and it is not specific to this connection.
         let accepts_trailers = headers.get(TE).is_some_and(|it| it == "trailers");

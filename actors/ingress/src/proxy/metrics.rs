@@ -11,9 +11,12 @@ use crate::route_table::Route;
 
 const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
+/// A backend can send hundreds of status codes. Beyond this many, a new one counts as the first code of its class.
+const CODES_PER_ROUTE_MAX: usize = 24;
+
 /// All labels are empty for requests that match no route.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct RouteLabels {
+pub(crate) struct RouteLabels {
     pub route: String,
     host: String,
     path: String,
@@ -37,7 +40,7 @@ struct Counts {
     response_bytes: u64,
 }
 
-pub(super) struct RouteMetrics {
+pub(crate) struct RouteMetrics {
     pub labels: RouteLabels,
     counts: Mutex<Counts>,
 }
@@ -51,9 +54,16 @@ impl RouteMetrics {
 
     pub fn observe(&self, status: u16, duration: Duration, response_bytes: u64) {
         let mut counts = self.counts.lock();
+        let has_room =
+            counts.by_status.len() < CODES_PER_ROUTE_MAX || counts.by_status.contains_key(&status);
+        let status = if has_room { status } else { status / 100 * 100 };
         *counts.by_status.entry(status).or_default() += 1;
         counts.durations.observe(duration.as_secs_f64());
         counts.response_bytes += response_bytes;
+    }
+
+    pub fn n_successes(&self) -> u64 {
+        self.counts.lock().by_status.range(200..300).map(|it| it.1).sum()
     }
 }
 

@@ -18,6 +18,8 @@ use crate::proxy_error::Failure;
 pub(super) static REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// nginx's code for a client that went away before the response.
 const CLIENT_CLOSED: u16 = 499;
+/// Keeps a few huge requests from rotating the lines of all others out of the log.
+const LOGGED_BYTES_MAX: usize = 2048;
 
 pub(super) struct AccessLogEntry {
     client: IpAddr,
@@ -45,6 +47,8 @@ pub(super) struct RequestRecord {
     client: Arc<ClientConnection>,
     pub started_at: Duration,
     is_busy: bool,
+    /// Whether the request counts as one of its client's HTTP/2 streams.
+    is_stream: bool,
     pub metrics: Arc<RouteMetrics>,
     pub log: Option<Box<AccessLogEntry>>,
     pub permit: Option<ConcurrencyPermit>,
@@ -61,6 +65,7 @@ impl RequestRecord {
             started_at: client.clock.monotonic(),
             client,
             is_busy: true,
+            is_stream: false,
             metrics,
             log: None,
             permit: None,
@@ -69,6 +74,12 @@ impl RequestRecord {
             failure: None,
             response_bytes: 0,
         }
+    }
+
+    /// Counts an HTTP/2 request. Returns false if its client has too many.
+    pub fn admit_stream(&mut self) -> bool {
+        self.is_stream = true;
+        self.client.slot.add_stream()
     }
 
     /// A request is busy while it waits for its backend. Passing `false` means that it now waits for the client, and
@@ -87,27 +98,42 @@ impl RequestRecord {
     }
 }
 
+fn shorten(value: &[u8]) -> String {
+    String::from_utf8_lossy(&value[..value.len().min(LOGGED_BYTES_MAX)]).into_owned()
+}
+
 impl Drop for RequestRecord {
     fn drop(&mut self) {
         self.set_busy(false);
         let duration = self.client.activity.last.get().saturating_sub(self.started_at);
         self.metrics.observe(self.status, duration, self.response_bytes);
+        if self.is_stream {
+            self.client.slot.remove_stream();
+        }
+        if let Some(failure) = &self.failure {
+            self.client.failures.record(
+                &self.metrics,
+                self.status,
+                failure,
+                self.client.activity.last.get(),
+            );
+        }
         let Some(entry) = &self.log else { return };
         let absent = HeaderValue::from_static("");
         // `?` quotes and escapes the client-controlled values.
         tracing::info!(
             target: "kactor_ingress::access",
             client = %entry.client,
-            method = %entry.method,
-            host = %entry.host,
-            path = ?target_of(&entry.uri).as_str(),
+            method = %shorten(entry.method.as_str().as_bytes()),
+            host = %shorten(entry.host.as_str().as_bytes()),
+            path = ?shorten(target_of(&entry.uri).as_str().as_bytes()),
             status = self.status,
             bytes = self.response_bytes,
             milliseconds = duration.as_millis() as u64,
             route = ?self.metrics.labels.route,
             endpoint = self.endpoint.map(tracing::field::display),
-            request_id = ?entry.request_id.as_ref().unwrap_or(&absent),
-            user_agent = ?entry.user_agent.as_ref().unwrap_or(&absent),
+            request_id = ?shorten(entry.request_id.as_ref().unwrap_or(&absent).as_bytes()),
+            user_agent = ?shorten(entry.user_agent.as_ref().unwrap_or(&absent).as_bytes()),
             "request"
         );
     }

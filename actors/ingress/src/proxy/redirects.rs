@@ -1,12 +1,15 @@
 //! The redirects with which the proxy answers in place of a backend.
 
+use std::collections::BTreeMap;
+
 use http::uri::Authority;
 use http::{StatusCode, Uri};
 
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, redirect_response};
-use crate::proxy_error::ProxyError;
-use crate::route_table::{ACME_PATH, Entrypoint, Redirect, Route};
+use crate::proxy_error::{FailureCause, ProxyError};
+use crate::route_table::{ACME_PATH, EXPANSION_BYTES_MAX, Entrypoint, Redirect, Route};
+use crate::url_template::VARIABLES_MAX;
 
 pub(super) fn to_https(route: &Route, request: &ProxyRequest) -> Option<ProxyResponse> {
     let https_port = route.policies.https_redirect_port?;
@@ -27,7 +30,7 @@ pub(super) fn of_route(
 ) -> Result<Option<ProxyResponse>, ProxyError> {
     let scheme = request.origin.entrypoint.scheme();
     let (code, location) = if let Some(redirect) = &route.redirect {
-        (redirect.code, location(route, redirect, (scheme, &request.authority, &request.uri)))
+        (redirect.code, location(route, redirect, (scheme, &request.authority, &request.uri))?)
     } else if let Some(root) =
         route.policies.app_root.as_ref().filter(|_| request.uri.path() == "/")
     {
@@ -43,13 +46,26 @@ pub(super) fn of_route(
 /// Replaces variables and capture groups. The values of neither are expanded again.
 fn expand_url(route: &Route, template: &str, request: &ProxyRequest) -> Result<String, ProxyError> {
     let is_group = |it: &[u8]| matches!(it, [b'$', b'1'..=b'9']);
+    if template.matches('$').count() > VARIABLES_MAX {
+        return Err(ProxyError::failed(FailureCause::InvalidTemplate, "it has too many variables"));
+    }
+    // Finding a group means matching the path again, so each is found only once.
+    let mut groups = BTreeMap::new();
     let (mut url, mut rest) = (String::new(), template);
     while let Some(start) = rest.as_bytes().windows(2).position(is_group) {
         url += &request.expand(&rest[..start])?;
-        url += &route.insert_captures(request.uri.path(), &rest[start..start + 2]);
+        let name = &rest[start..start + 2];
+        let group =
+            groups.entry(name).or_insert_with(|| route.insert_captures(request.uri.path(), name));
+        let group = group
+            .as_deref()
+            .filter(|it| url.len() + it.len() <= EXPANSION_BYTES_MAX)
+            .ok_or(ProxyError::URI_TOO_LONG)?;
+        url += group;
         rest = &rest[start + 2..];
     }
-    Ok(url + &request.expand(rest)?)
+    url += &request.expand(rest)?;
+    if url.len() > EXPANSION_BYTES_MAX { Err(ProxyError::URI_TOO_LONG) } else { Ok(url) }
 }
 
 /// Builds the `Location` of a redirect. Parts that the redirect does not set come from the request.
@@ -57,7 +73,7 @@ fn location(
     route: &Route,
     redirect: &Redirect,
     (scheme, authority, uri): (&str, &Authority, &Uri),
-) -> String {
+) -> Result<String, ProxyError> {
     let scheme = redirect.scheme.as_deref().unwrap_or(scheme);
     let host = redirect.host.as_deref().unwrap_or(authority.host());
     let default_port = if scheme == "https" { 443 } else { 80 };
@@ -68,11 +84,11 @@ fn location(
     };
     let port = if port == default_port { String::new() } else { format!(":{port}") };
     let path = match &redirect.path {
-        Some(change) => route.rewrite_path(uri.path(), change),
+        Some(change) => route.rewrite_path(uri.path(), change).ok_or(ProxyError::URI_TOO_LONG)?,
         None => uri.path().to_owned(),
     };
     let query = uri.query().map(|it| format!("?{it}")).unwrap_or_default();
-    format!("{scheme}://{host}{port}{path}{query}")
+    Ok(format!("{scheme}://{host}{port}{path}{query}"))
 }
 
 #[cfg(test)]
@@ -99,7 +115,7 @@ mod tests {
             ),
             (other_host, "http://b.org:81/old/x?q=1"),
         ] {
-            assert_eq!(location(&route, &redirect, ("http", &authority, &uri)), expected);
+            assert_eq!(location(&route, &redirect, ("http", &authority, &uri)).unwrap(), expected);
         }
     }
 }

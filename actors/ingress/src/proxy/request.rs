@@ -1,13 +1,14 @@
 //! A client's request, checked and prepared for routing and forwarding.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::HOST;
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery};
-use http::{HeaderMap, HeaderValue, Method, Uri};
+use http::{HeaderMap, HeaderValue, Method, Uri, Version};
 use hyper::upgrade::OnUpgrade;
 
 use super::forwarded::{self, Origin};
@@ -44,6 +45,19 @@ impl ProxyRequest {
     ) -> Result<Box<Self>, ProxyError> {
         if head.method == Method::CONNECT {
             return Err(ProxyError::METHOD_NOT_ALLOWED);
+        }
+        if headers::has_other_coding(&head.headers) {
+            let detail = "it has a Transfer-Encoding other than chunked";
+            return Err(ProxyError::failed(FailureCause::UnsupportedRequest, detail));
+        }
+        // HTTP/1.0 needs no host, and the health checks of load balancers often send none.
+        if head.version == Version::HTTP_10 && !head.headers.contains_key(HOST) {
+            let host = match client.destination {
+                IpAddr::V4(it) => it.to_string(),
+                IpAddr::V6(it) => format!("[{it}]"),
+            };
+            head.headers
+                .insert(HOST, HeaderValue::try_from(host).map_err(|_| ProxyError::BAD_REQUEST)?);
         }
         let (authority, host_header) = authority(&head).ok_or(ProxyError::BAD_REQUEST)?;
         let mut raw_target = None;
@@ -110,7 +124,13 @@ impl ProxyRequest {
             client: self.origin.address,
         };
         url_template::expand(template, &variables).ok_or_else(|| {
-            ProxyError::failed(FailureCause::InvalidTemplate, "it has an unknown variable")
+            match url_template::is_valid(template) {
+                true => ProxyError::URI_TOO_LONG,
+                false => ProxyError::failed(
+                    FailureCause::InvalidTemplate,
+                    "it has an unknown variable, or too many",
+                ),
+            }
         })
     }
 }

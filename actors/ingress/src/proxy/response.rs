@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::{HeaderValue, Response, StatusCode};
 use hyper::body::{Body, Frame, SizeHint};
+use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{BoxFuture, Clock};
 
 use super::record::RequestRecord;
@@ -147,6 +148,10 @@ impl Body for ResponseBody {
             record.set_busy(frame.is_pending());
             if let Poll::Ready(Some(Ok(frame))) = &frame {
                 record.response_bytes += frame.data_ref().map_or(0, |it| it.len() as u64);
+            } else if let Poll::Ready(Some(Err(error))) = &frame {
+                record.failure.get_or_insert_with(|| {
+                    Failure::new(FailureCause::ResponseInterrupted, ErrorChain(error))
+                });
             }
         }
         frame
@@ -171,6 +176,10 @@ pub(super) fn no_content_response() -> ProxyResponse {
     let mut response = Response::new(ResponseBody::fixed(Bytes::new()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
+}
+
+pub(super) fn health_response() -> ProxyResponse {
+    Response::new(ResponseBody::fixed(Bytes::new()))
 }
 
 pub(super) fn status_response(error: ProxyError) -> ProxyResponse {

@@ -133,6 +133,6 @@ fn prefix_rewrite_replaces_whole_segments() {
         ("/foo", "/foo/bar", full_rewrite, "/w"),
     ] {
         let route = route("x", HostMatch::Any, PathMatch::prefix(matched));
-        assert_eq!(route.rewrite_path(path, &rewrite), expected, "{matched} {path}");
+        assert_eq!(route.rewrite_path(path, &rewrite).unwrap(), expected, "{matched} {path}");
     }
 }

@@ -11,16 +11,23 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 use super::connect::Stream;
+use crate::fairness::Slot;
 
 pub(super) struct Http1Stream {
     stream: Box<dyn Stream>,
     has_written: bool,
     n_to_skip: usize,
+    /// Held here, because the stream outlives its HTTP connection after an upgrade.
+    _slot: Option<Slot>,
 }
 
 impl Http1Stream {
     pub fn new(stream: Box<dyn Stream>) -> Self {
-        Self { stream, has_written: false, n_to_skip: 0 }
+        Self { stream, has_written: false, n_to_skip: 0, _slot: None }
+    }
+
+    pub fn holding(self, slot: Slot) -> Self {
+        Self { _slot: Some(slot), ..self }
     }
 
     /// Replaces the start of the request: writes `start` now, and discards the next `n_replaced` bytes from hyper.

@@ -1,0 +1,49 @@
+//! Adds the errors that the built-in ingress proxy reports at request time to the diagnosis of an Ingress or a route.
+
+use std::time::Duration;
+
+use kactor_json::Value;
+use kactor_model::json;
+
+use crate::cluster::Cluster;
+use crate::finding::{Finding, HealthVerdict};
+use crate::object::{message, title};
+
+/// The controller refreshes the Event every two minutes while requests fail. An older one is from a host that is down.
+const EVENT_AGE_MAX: Duration = Duration::from_secs(300);
+const HOSTS_LISTED_MAX: usize = 3;
+
+/// `finding` is the diagnosis from the state of the objects. If it is a problem, it remains the root cause.
+pub(crate) async fn add(cluster: &Cluster<'_>, object: &Value, mut finding: Finding) -> Finding {
+    let events = cluster.events(object).await;
+    let is_recent = |it: &&Value| {
+        let times = cluster.now().zip(json::time(it, "lastTimestamp"));
+        times.is_none_or(|(now, time)| now.since(time) <= EVENT_AGE_MAX)
+    };
+    let failing: Vec<&str> = events
+        .iter()
+        .filter(|it| it["reason"] == "ProxyError")
+        .filter(is_recent)
+        .map(message)
+        .collect();
+    if failing.is_empty() {
+        if finding.verdict == HealthVerdict::Healthy
+            && let Some(event) = events.iter().find(|it| it["reason"] == "ProxyRecovered")
+        {
+            finding.cause += &format!(" {}.", message(event));
+        }
+        return finding;
+    }
+    let mut causes = failing[..failing.len().min(HOSTS_LISTED_MAX)].join(". ");
+    if failing.len() > HOSTS_LISTED_MAX {
+        causes += &format!(". They fail on {} hosts in all", failing.len());
+    }
+    if finding.is_problem() {
+        finding.cause += &format!(" {causes}.");
+        return finding;
+    }
+    Finding::problem(
+        format!("The proxy answers requests for {} with errors. {causes}.", title(object)),
+        "Look the cause up in docs/ingress-errors.md. Once fixed, it is no longer reported after at most two minutes.",
+    )
+}
