@@ -6,20 +6,29 @@
 
 use std::collections::BTreeMap;
 
-use http::{HeaderName, StatusCode};
+use http::StatusCode;
 
+pub(crate) use self::host_context::NginxHosts;
+use self::locations::PathOptions;
+pub(crate) use self::locations::{Location, LocationPath};
 use self::reader::Reader;
 pub(crate) use self::reader::{AnnotationProblem, NGINX_PREFIX};
+use self::rewrites::VhostTemplate;
 pub(crate) use self::unsupported::{is_controller_annotation, may_restrict_access};
 use crate::object_data::ReferencedData;
 use crate::route_table::{
-    Backend, BackendProtocol, BackendTls, Canary, Entrypoint, PathRewrite, Route, UrlRedirect,
+    Backend, BackendProtocol, BackendTls, Canary, Entrypoint, Route, UrlRedirect,
 };
 
 mod access;
+mod host_context;
+mod locations;
 mod reader;
+mod rewrites;
+mod traefik;
 mod traffic;
 mod unsupported;
+mod upstream;
 pub(crate) mod values;
 
 /// Looks up the objects to which annotations refer.
@@ -30,6 +39,10 @@ pub(crate) trait References {
     /// Returns a Secret of that namespace.
     fn secret(&mut self, name: &str) -> Option<ReferencedData>;
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend;
+    /// Returns a Service of the Ingress's namespace as the backend for error pages.
+    fn error_backend(&mut self, name: &str) -> Backend;
+    /// Whether the Ingress's class is one of ingress-nginx.
+    fn is_nginx_class(&self) -> bool;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,6 +58,8 @@ pub(crate) struct IngressOptions {
     /// A route with the filters and policies that all routes of the Ingress share.
     pub template: Route,
     pub has_regex_paths: bool,
+    pub paths: PathOptions,
+    pub vhost_template: Option<VhostTemplate>,
     pub https_redirect: Option<HttpsRedirect>,
     pub backend_protocol: Option<BackendProtocol>,
     /// Set if `backend_protocol` includes TLS.
@@ -62,6 +77,11 @@ impl IngressOptions {
     pub fn is_blocked(&self) -> bool {
         self.problems.iter().any(|it| it.is_blocking)
     }
+
+    fn warn(&mut self, name: &str, problem: &str) {
+        let message = format!("annotation {NGINX_PREFIX}{name} {problem}");
+        self.problems.push(AnnotationProblem { is_blocking: false, message });
+    }
 }
 
 /// Parses an Ingress's annotations. `template` is a route without filters, to which their settings are added.
@@ -71,24 +91,18 @@ pub(crate) fn parse(
     references: &mut dyn References,
 ) -> IngressOptions {
     let mut reader = Reader::new(annotations);
-    let rewrite = reader.read_or_block("rewrite-target", values::rewrite_target);
-    let has_regex_paths =
-        reader.read_or_block("use-regex", values::boolean) == Some(true) || rewrite.is_some();
-    template.rewritten_path = rewrite.map(PathRewrite::Captures);
-    template.rewritten_host = reader.read_or_block("upstream-vhost", values::authority);
-    let prefix =
-        reader.read_or_warn("x-forwarded-prefix", values::path).and_then(|it| it.try_into().ok());
-    template
-        .request_headers
-        .set
-        .extend(prefix.map(|it| (HeaderName::from_static("x-forwarded-prefix"), it)));
+    let is_nginx = references.is_nginx_class();
     template.policies.app_root = reader.read_or_warn("app-root", values::path);
     template.policies.url_redirect = url_redirect(&mut reader);
+    let paths = rewrites::apply(&mut reader, &mut template, is_nginx);
+    let vhost_template = rewrites::upstream_vhost(&mut reader, &mut template);
     template.policies.body_bytes_max = reader.read_or_warn("proxy-body-size", values::size);
     template.policies.has_access_log = reader.read_or_warn("enable-access-log", values::boolean);
     template.policies.affinity = traffic::affinity(&mut reader);
+    upstream::apply(&mut reader, &mut template.policies, references);
+    traefik::refuse_middlewares(&mut reader);
     template.timeouts = traffic::timeouts(&mut reader);
-    template.cors = traffic::cors(&mut reader);
+    template.cors = traffic::cors(&mut reader, is_nginx);
     let wants_client_certificates = access::apply(&mut reader, &mut template, references);
     let (backend_protocol, backend_tls) = traffic::backend_protocol(&mut reader, references);
     let is_passthrough = reader.read_or_block("ssl-passthrough", values::boolean) == Some(true);
@@ -103,7 +117,9 @@ pub(crate) fn parse(
     reader.read_or_block("canary", values::boolean);
     IngressOptions {
         template,
-        has_regex_paths,
+        has_regex_paths: paths.uses_regex || paths.rewrite_target.is_some(),
+        paths,
+        vhost_template,
         https_redirect: https_redirect(&mut reader),
         backend_protocol,
         backend_tls,
@@ -159,7 +175,7 @@ fn url_redirect(reader: &mut Reader<'_>) -> Option<UrlRedirect> {
     let mut read = |name: &str, default| {
         let code =
             reader.read_or_warn(&format!("{name}-code"), values::redirect_code).unwrap_or(default);
-        reader.read_or_block(name, values::url).map(|url| UrlRedirect { url, code })
+        reader.read_or_block(name, rewrites::redirect_url).map(|url| UrlRedirect { url, code })
     };
     read("temporal-redirect", StatusCode::FOUND)
         .or(read("permanent-redirect", StatusCode::MOVED_PERMANENTLY))

@@ -6,6 +6,30 @@ use super::values::ExpectedFormat;
 
 pub(crate) const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
+/// As in ingress-nginx, these count as absent if their value is empty, which is common in the output of charts. No
+/// restriction is among them, because there an empty value is more likely a mistake.
+const OPTIONAL_VALUES: &[&str] = &[
+    "affinity",
+    "app-root",
+    "backend-protocol",
+    "canary-by-cookie",
+    "canary-by-header",
+    "canary-by-header-pattern",
+    "canary-by-header-value",
+    "canary-weight",
+    "canary-weight-total",
+    "custom-http-errors",
+    "default-backend",
+    "permanent-redirect",
+    "rewrite-target",
+    "server-alias",
+    "temporal-redirect",
+    "upstream-hash-by",
+    "upstream-vhost",
+    "use-regex",
+    "x-forwarded-prefix",
+];
+
 /// A problem with one or more annotations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AnnotationProblem {
@@ -28,6 +52,10 @@ fn full_name(name: &str) -> String {
 impl<'a> Reader<'a> {
     pub fn new(annotations: &'a BTreeMap<String, String>) -> Self {
         let unread = annotations.iter().map(|(name, value)| (name.as_str(), value.trim()));
+        let unread = unread.filter(|(name, value)| {
+            let is_optional = |it: &str| OPTIONAL_VALUES.contains(&it);
+            !value.is_empty() || !name.strip_prefix(NGINX_PREFIX).is_some_and(is_optional)
+        });
         Self { unread: unread.collect(), problems: Vec::new() }
     }
 

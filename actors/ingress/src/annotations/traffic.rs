@@ -107,14 +107,15 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
 }
 
 /// An invalid value allows nothing; it does not fall back to the default.
-pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
+pub(super) fn cors(reader: &mut Reader<'_>, is_nginx: bool) -> Option<Cors> {
+    let valid_origins = is_nginx.then(|| valid_origins(reader)).flatten();
     let mut read_list =
         |name, default: &str, parse: fn(&str) -> Parsed<String>| match reader.has(name) {
             true => reader.read_or_warn(name, |it| values::list(it, parse)).unwrap_or_default(),
             false => values::list(default, parse).unwrap_or_default(),
         };
     let cors = Cors {
-        allow_origins: read_list("cors-allow-origin", "*", origin),
+        allow_origins: valid_origins.unwrap_or_else(|| read_list("cors-allow-origin", "*", origin)),
         allow_methods: read_list("cors-allow-methods", CORS_METHODS, values::token),
         allow_headers: read_list("cors-allow-headers", CORS_HEADERS, values::token),
         expose_headers: read_list("cors-expose-headers", "", values::token),
@@ -126,6 +127,17 @@ pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
         dialect: CorsDialect::IngressNginx,
     };
     reader.read_or_warn("enable-cors", values::boolean)?.then_some(cors)
+}
+
+/// As in ingress-nginx, an invalid origin does not disable the others.
+fn valid_origins(reader: &mut Reader<'_>) -> Option<Vec<String>> {
+    let text = reader.read_or_warn("cors-allow-origin", Ok)?;
+    let items = text.split(',').map(str::trim).filter(|it| !it.is_empty());
+    let valid = items.filter_map(|it| origin(it).ok()).collect();
+    if let Err(expected) = values::list(text, origin) {
+        reader.warn("cors-allow-origin", &format!("has an invalid entry: {expected}"));
+    }
+    Some(valid)
 }
 
 fn origin(text: &str) -> Parsed<String> {

@@ -99,6 +99,7 @@ const ALREADY_SATISFIED: &[(&str, &str)] = &[
     ("server-snippet", ""),
     ("service-upstream", "false"),
     ("session-cookie-change-on-failure", "true"),
+    ("upstream-hash-by-subset", "false"),
 ];
 
 /// Maximum number of annotation names in one message, so that it fits in an Event.

@@ -24,6 +24,35 @@ pub(super) fn is_managed(objects: &RoutingObjects, ingress: &Value) -> bool {
     }
 }
 
+/// The controller for which an Ingress was written, going by its class. It decides the special cases in which
+/// controllers differ, so that those of kactor's own class never change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dialect {
+    Kactor,
+    Nginx,
+    Traefik,
+    OtherController,
+}
+
+pub(super) fn dialect_of(objects: &RoutingObjects, ingress: &Value) -> Dialect {
+    let is_adopted = |class: &str| objects.adopted_classes.iter().any(|it| it == class);
+    let classes = objects.list("ingressclasses");
+    let is_adopted_default =
+        |it: &&Value| json::text(it, IS_DEFAULT_ANNOTATION) == "true" && is_adopted(name(it));
+    let class = class_of(ingress).or_else(|| classes.iter().find(is_adopted_default).map(name));
+    let Some(class) = class else { return Dialect::Kactor };
+    let object = classes.iter().find(|it| name(it) == class);
+    // The IngressClass is usually deleted with its controller, so the name must be enough.
+    match object.map_or("", |it| json::text(it, "/spec/controller")) {
+        "k8s.io/ingress-nginx" => Dialect::Nginx,
+        "traefik.io/ingress-controller" => Dialect::Traefik,
+        _ if class.contains("nginx") => Dialect::Nginx,
+        _ if class.contains("traefik") => Dialect::Traefik,
+        controller if controller != CONTROLLER && is_adopted(class) => Dialect::OtherController,
+        _ => Dialect::Kactor,
+    }
+}
+
 pub(super) fn class_of(ingress: &Value) -> Option<&str> {
     let named = json::opt_text(ingress, "/spec/ingressClassName");
     named.or_else(|| json::opt_text(ingress, CLASS_ANNOTATION))

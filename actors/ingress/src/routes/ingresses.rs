@@ -1,7 +1,7 @@
 //! Translates Ingresses into routes and certificates.
 //!
-//! Reference: networking.k8s.io/v1. The path type ImplementationSpecific is treated as Prefix, unless annotations make
-//! paths regular expressions. An Ingress is blocked if it has an annotation that can be neither applied nor safely
+//! Reference: networking.k8s.io/v1. How paths are matched depends on the class and the annotations; see
+//! `annotations/locations.rs`. An Ingress is blocked if it has an annotation that can be neither applied nor safely
 //! ignored. Its routes then return 503, so that its requests do not fall through to a less protected route.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,20 +13,23 @@ use kactor_model::json;
 use kactor_protocol::store::Key;
 
 use super::backends::{self, BackendPort};
-use super::ingress_classes::{class_of, explain_unmanaged, is_managed};
+use super::ingress_classes::{Dialect, class_of, dialect_of, explain_unmanaged, is_managed};
 use super::ingress_hosts::{HostClaims, covers, describe};
 use super::{
     Routing, RoutingInputs, RoutingObjects, UNAVAILABLE, creation_time, gateways, key_of, settings,
 };
 use crate::annotations::{
-    self, AnnotationProblem, HttpsRedirect, IngressOptions, NGINX_PREFIX, References,
+    self, AnnotationProblem, HttpsRedirect, IngressOptions, Location, LocationPath, NGINX_PREFIX,
+    NginxHosts, References,
 };
 use crate::object_data::ReferencedData;
 use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
 use crate::route_table::{
-    Backend, BackendTls, BackendTrust, Canary, Entrypoint, HostMatch, PassthroughRoute, PathMatch,
-    Pattern, PatternScope, Redirect, Route, literal_start,
+    Backend, BackendTls, BackendTrust, Canary, Entrypoint, HostMatch, LOCATION_MARKER,
+    PassthroughRoute, PathMatch, Pattern, PatternScope, Redirect, Route, literal_start,
 };
+
+mod services;
 
 type Annotations = BTreeMap<String, String>;
 
@@ -59,11 +62,14 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     }
     let namespaces = primaries.iter().map(|it| it.0.namespace()).collect();
     gateways::claim_hostnames(inputs, &namespaces, &mut claims);
+    let is_nginx = |it: &Value| dialect_of(inputs.objects, it) == Dialect::Nginx;
+    let classified: Vec<_> = primaries.iter().map(|it| (it.1, is_nginx(it.1))).collect();
+    let nginx_hosts = NginxHosts::new(&classified);
     for (key, ingress, annotations) in &primaries {
         // ingress-nginx redirects by default, and users who migrate from it rely on that.
         let redirects = settings.redirects_to_https.unwrap_or(class_of(ingress) == Some("nginx"));
         let builder = IngressBuilder { inputs, routing, ingress, key, is_complete: true };
-        builder.build(annotations, redirects, &all_hosts, &mut claims);
+        builder.build(annotations, redirects, &all_hosts, &nginx_hosts, &mut claims);
     }
     let by_source =
         primaries.iter().map(|(key, _, annotations)| (source(key), (key, annotations))).collect();
@@ -111,6 +117,14 @@ impl References for IngressBuilder<'_> {
         self.routing.read_data(self.inputs, key).cloned()
     }
 
+    fn error_backend(&mut self, name: &str) -> Backend {
+        self.resolve_error_backend(name)
+    }
+
+    fn is_nginx_class(&self) -> bool {
+        self.dialect() == Dialect::Nginx
+    }
+
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend {
         self.resolve(
             (namespace, name),
@@ -126,6 +140,7 @@ impl IngressBuilder<'_> {
         annotations: &Annotations,
         redirects: bool,
         all_hosts: &BTreeSet<String>,
+        nginx_hosts: &NginxHosts<'_>,
         claims: &mut HostClaims,
     ) {
         let base_route = Route::new(
@@ -135,6 +150,12 @@ impl IngressBuilder<'_> {
             PathMatch::prefix("/"),
         );
         let mut options = annotations::parse(annotations, base_route.clone(), &mut self);
+        if self.is_nginx_class() {
+            let is_restricted = options.is_blocked() || is_restricted(&options.template);
+            options.set_host_contexts(nginx_hosts.contexts(self.ingress, is_restricted));
+        } else {
+            options.check_rewrite_to_same_path(self.ingress);
+        }
         options.https_redirect.get_or_insert(if redirects {
             HttpsRedirect::IfTls
         } else {
@@ -168,15 +189,15 @@ impl IngressBuilder<'_> {
         }
         let mut hosts = BTreeSet::new();
         for (index, rule) in json::list(self.ingress, "/spec/rules").iter().enumerate() {
-            let aliases = options.aliases.iter().filter(|_| index == 0).cloned();
+            let aliases = options.rule_aliases(index, rule);
             let host = Some(rule_host(rule))
                 .filter(|it| claims.admit_host(self.key, base_route.created, it));
             self.is_complete &= host.is_some();
             let rule_hosts: Vec<String> = host.into_iter().chain(aliases).collect();
-            for path in json::list(rule, "/http/paths") {
-                let mut route = self.route_for_path(path, &options);
-                if exceeded.is_none() {
-                    route.backends = vec![self.backend(&path["backend"], &options)];
+            for location in options.locations(rule) {
+                let mut route = self.route_for_location(&location, &options);
+                if let Some(spec) = location.backend.filter(|_| exceeded.is_none()) {
+                    self.set_backend(&mut route, spec, &options);
                 }
                 for host in &rule_hosts {
                     self.add_route(host, route.clone(), &options, claims);
@@ -186,14 +207,14 @@ impl IngressBuilder<'_> {
         }
         let default = &self.ingress["spec"]["defaultBackend"];
         if default.is_object() {
-            let backends =
-                if exceeded.is_none() { vec![self.backend(default, &options)] } else { Vec::new() };
-            let route = Route {
+            let mut route = Route {
                 is_default_backend: true,
                 rewritten_path: None,
-                backends,
                 ..options.template.clone()
             };
+            if exceeded.is_none() {
+                self.set_backend(&mut route, default, &options);
+            }
             hosts.insert(String::new());
             for host in &hosts {
                 self.add_route(host, route.clone(), &options, claims);
@@ -283,10 +304,18 @@ impl IngressBuilder<'_> {
         annotations: &Annotations,
         primaries: &BTreeMap<String, (&Key, &Annotations)>,
     ) {
-        let (canary, mut problems) = annotations::parse_canary(annotations);
+        let (mut canary, mut problems) = annotations::parse_canary(annotations);
+        let (default, mut catch_all) = (&self.ingress["spec"]["defaultBackend"], None);
+        if self.is_nginx_class() {
+            canary.weight_total = canary.weight_total.max(100);
+            catch_all = default
+                .is_object()
+                .then(|| kactor_json::json!({"path": "/", "backend": default.clone()}));
+        }
         let rules = json::list(self.ingress, "/spec/rules").iter();
         for (host, path) in rules
             .flat_map(|rule| json::list(rule, "/http/paths").iter().map(|it| (rule_host(rule), it)))
+            .chain(catch_all.iter().map(|it| (String::new(), it)))
         {
             let (text, is_exact) =
                 (json::text(path, "/path"), json::text(path, "/pathType") == "Exact");
@@ -334,12 +363,15 @@ impl IngressBuilder<'_> {
         self.report_if_complete();
     }
 
-    fn route_for_path(&mut self, path: &Value, options: &IngressOptions) -> Route {
-        let (text, mut route) = (json::text(path, "/path"), options.template.clone());
-        route.path = match json::text(path, "/pathType") {
-            "Exact" => PathMatch::Exact(text.to_owned()),
-            _ if !options.has_regex_paths => PathMatch::prefix(text),
-            _ => Pattern::new(text, PatternScope::StartIgnoringCase).map_or_else(
+    fn route_for_location(&mut self, location: &Location<'_>, options: &IngressOptions) -> Route {
+        let mut route = options.template.clone();
+        location.apply(&mut route);
+        route.path = match &location.path {
+            LocationPath::Literal(path) => path.clone(),
+            LocationPath::Regex { text, has_nginx_order } => Pattern::new(
+                &format!("{}{text}", if *has_nginx_order { LOCATION_MARKER } else { "" }),
+                PatternScope::StartIgnoringCase,
+            ).map_or_else(
                 |_| {
                     // Everything that the pattern could match fails closed.
                     let message = format!(
@@ -495,6 +527,7 @@ impl IngressBuilder<'_> {
                 (backend.protocol, backend.tls) = (protocol, options.backend_tls.clone())
             }
             None => {
+                let is_https = is_https || (!options.is_passthrough && self.infers_tls(spec));
                 backend.tls =
                     is_https.then(|| BackendTls::new(String::new(), BackendTrust::Unverified))
             }
@@ -513,10 +546,10 @@ impl IngressBuilder<'_> {
             Some(name) => BackendPort::Name(name),
             None => BackendPort::Number(json::integer(spec, "/service/port/number").unwrap_or(0)),
         };
-        (
-            self.resolve(service, port, "requests get 503"),
-            backends::uses_tls(self.inputs.cache, service, port),
-        )
+        let mut backend = self.resolve(service, port, "requests get 503");
+        let annotated = self.apply_service_annotations(service.1, &mut backend);
+        // A port that is declared to use TLS never gets plain HTTP because of an annotation.
+        (backend, annotated || backends::uses_tls(self.inputs.cache, service, port))
     }
 
     /// Reports why there are no endpoints, followed by `effect`.
@@ -565,9 +598,9 @@ fn route_cost(ingress: &Value, options: &IngressOptions) -> RouteCost {
     let bytes = route_bytes(&options.template) + encoded_bytes(&options.backend_tls);
     let rules = json::list(ingress, "/spec/rules");
     for (index, rule) in rules.iter().enumerate() {
-        let n_hosts = if index == 0 { 1 + options.aliases.len() } else { 1 };
-        for path in json::list(rule, "/http/paths") {
-            cost.add_routes(n_hosts * n_ports, bytes + json::text(path, "/path").len());
+        let n_hosts = 1 + options.rule_aliases(index, rule).len();
+        for location in options.locations(rule) {
+            cost.add_routes(n_hosts * n_ports, bytes + location.path.as_str().len());
         }
     }
     let n_hosts = rules.len() + options.aliases.len();
