@@ -16,7 +16,6 @@ use http::{HeaderValue, Request, StatusCode, Version};
 use hyper::body::{Body, Incoming};
 use kactor_runtime::env::{Env, Executor};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use self::access::RouteAuthenticator;
 pub(crate) use self::active_config::{ActiveConfig, TlsDecision};
@@ -31,6 +30,7 @@ pub(crate) use self::metrics::RouteMetrics;
 use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
 use self::response::{ProxyResponse, health_response, no_content_response, status_response};
+use self::shared_limits::SharedLimits;
 use crate::client::ClientConnection;
 use crate::config::{ConfigSnapshot, ProxyConfig};
 use crate::failure_log::{FailureLog, RouteFailure};
@@ -38,6 +38,7 @@ use crate::fairness::SlotPool;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::request_line::Replacements;
+use crate::route_table::LIGHT_STEPS_MAX;
 use crate::tls::IngressTlsError;
 use crate::upstreams::Upstreams;
 use crate::write_batcher::WriteBatcher;
@@ -49,6 +50,7 @@ mod balancer;
 mod basic_auth;
 mod consistent_hash;
 mod cors;
+mod costly_routing;
 mod error_pages;
 mod external_auth;
 mod forward;
@@ -62,9 +64,8 @@ mod record;
 mod redirects;
 mod request;
 mod response;
+mod shared_limits;
 
-/// Maximum mirrored requests in flight. Further requests are not mirrored.
-const MIRRORED_MAX: usize = 256;
 /// Divided between namespaces. It equals a listener's limit on clients, so that the slow or long requests of one
 /// namespace cannot hold all of those.
 const BACKEND_CONNECTIONS_MAX: usize = 10_000;
@@ -96,7 +97,7 @@ pub struct IngressProxy {
     shards: Vec<Shard>,
     passwords: PasswordVerifier,
     pub(crate) failures: Arc<FailureLog>,
-    mirror_permits: Arc<Semaphore>,
+    limits: SharedLimits,
 }
 
 /// A request whose route is known.
@@ -125,7 +126,7 @@ impl IngressProxy {
             shards: (0..env.http_executors.max(1)).map(shard).collect(),
             passwords: PasswordVerifier::new(env),
             failures: Arc::default(),
-            mirror_permits: Arc::new(Semaphore::new(MIRRORED_MAX)),
+            limits: SharedLimits::default(),
         }))
     }
 
@@ -188,9 +189,25 @@ impl IngressProxy {
         let shard = &self.shards[usize::from(client.executor)];
         let upload = (!body.is_end_stream()).then(Arc::<Upload>::default);
         let routes = config.routes_for(&client);
-        let mut active = request.as_ref().ok().zip(routes).and_then(|(request, routes)| {
-            routes.table.find_at(&request.for_routing(&request.host()), client.destination)
-        });
+        let mut active: Option<&Arc<ActiveRoute>> = None;
+        if let (Ok(valid), Some(routes)) = (&request, routes) {
+            let found = routes.table.find_within(
+                &valid.for_routing(&valid.host()),
+                client.destination,
+                LIGHT_STEPS_MAX,
+            );
+            let queue = &self.limits.costly_routing;
+            let found = match found {
+                Ok(found) => Ok(found),
+                Err(_) => {
+                    Box::pin(costly_routing::find_route(&self.env, queue, routes, valid)).await
+                }
+            };
+            match found {
+                Ok(found) => active = found,
+                Err(error) => request = Err(error),
+            }
+        }
         // Ingresses have no listeners, so their hosts may share a connection with any other.
         if !client.server_name.is_empty()
             && active.is_none_or(|it| it.route.has_host_fallback)
@@ -213,7 +230,13 @@ impl IngressProxy {
             && !is_health_check
         {
             request.headers.entry(&REQUEST_ID).or_insert_with(|| shard.next_request_id());
-            let is_logged = active.and_then(|it| it.route.policies.has_access_log);
+            let is_logged = active.and_then(|it| {
+                let has_line = || {
+                    config.settings.has_access_log
+                        || self.limits.admit_access_line(&it.route.source, record.started_at)
+                };
+                Some(it.route.policies.has_access_log? && has_line())
+            });
             record.log = is_logged
                 .unwrap_or(config.settings.has_access_log)
                 .then(|| AccessLogEntry::new(request));
@@ -289,7 +312,8 @@ impl IngressProxy {
         access::check_certificate(active, request)?;
         access::check_source(&route.policies, request)?;
         if let Some(limiter) = &active.limiter {
-            record.permit = limiter.admit(request.origin.address, record.started_at)?;
+            record.permit =
+                limiter.admit(&route.source, request.origin.address, record.started_at)?;
         }
         // Browsers send no credentials with a preflight request.
         if route
@@ -312,8 +336,7 @@ impl IngressProxy {
             route.response_headers.apply(redirect.headers_mut());
             return Ok(redirect);
         }
-        let forwarder =
-            Forwarder { config, active, upstreams, mirror_permits: &self.mirror_permits, upload };
+        let forwarder = Forwarder { config, active, upstreams, limits: &self.limits, upload };
         forwarder.forward(request, body, record).await
     }
 }

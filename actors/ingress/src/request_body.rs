@@ -89,6 +89,7 @@ impl RequestBody {
     pub fn upload(&self) -> Option<Arc<Upload>> {
         match self {
             Self::Streaming(body) => Some(body.upload.clone()),
+            Self::Mirrored(body) => body.source().upload(),
             _ => None,
         }
     }
@@ -102,13 +103,13 @@ impl RequestBody {
     }
 
     /// Returns a body that gets the same bytes as this one.
-    pub fn mirror(&mut self, env: &Env, executor: Executor) -> Option<Self> {
+    pub fn mirror(&mut self, env: &Env, executor: Executor, tenant: &str) -> Option<Self> {
         if matches!(self, Self::Streaming(_)) {
             let source = std::mem::replace(self, Self::empty());
             *self = Self::Mirrored(Box::new(MirroredBody::new(source, env, executor)));
         }
         match self {
-            Self::Mirrored(body) => Some(Self::Mirror(body.add_mirror())),
+            Self::Mirrored(body) => Some(Self::Mirror(body.add_mirror(tenant))),
             _ => self.try_clone(),
         }
     }

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::backend::*;
 #[cfg(test)]
 pub(crate) use self::expression::N_COMPILED;
-use self::expression::STEPS_MAX;
+pub(crate) use self::expression::STEPS_MAX;
 pub use self::filters::*;
 pub use self::hash_key::HashKeyPart;
 pub use self::hosts::{HostGroup, HostMap};
@@ -39,6 +39,13 @@ mod policies;
 
 /// Maximum size of a path, a URL or a header value that is built from a template and a request.
 pub const EXPANSION_BYTES_MAX: usize = 64 * 1024;
+
+/// Matching that needs at most this many steps takes a few milliseconds in the worst case.
+pub const LIGHT_STEPS_MAX: usize = 256 * 1024;
+
+/// Matching was stopped, because it could take more steps than it was given.
+#[derive(Debug)]
+pub struct MatchTooCostly;
 
 /// Copies the fraction `numerator / denominator` of requests to a backend, and ignores its responses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,13 +162,13 @@ impl Route {
         &self,
         request: &RouteRequest<'_>,
         canonical_path: &str,
-        steps: &Cell<usize>,
+        (steps, steps_max): (&Cell<usize>, usize),
     ) -> bool {
         let may_try = |pattern: Option<&Pattern>, text: &[u8]| {
             pattern.is_none_or(|it| {
                 let needed = str::from_utf8(text).map_or(0, |text| it.steps(text));
                 steps.set(steps.get().saturating_add(needed));
-                steps.get() <= STEPS_MAX
+                steps.get() <= steps_max
             })
         };
         let accepts =
@@ -171,6 +178,10 @@ impl Route {
         };
         let has_parameter = |(name, value): &(String, ValueMatch)| {
             let query = request.uri.query().unwrap_or_default().as_bytes();
+            steps.set(steps.get().saturating_add(query.len()));
+            if steps.get() > steps_max {
+                return false;
+            }
             let first = form_urlencoded::parse(query).find(|it| it.0 == name.as_str());
             first.is_some_and(|it| accepts(value, it.1.as_bytes()))
         };
@@ -309,11 +320,22 @@ impl<T: AsRef<Route> + Clone> RouteTable<T> {
     ///
     /// A request for which the expressions would take too long gets no route, because a skipped one may be its guard.
     pub fn find_at(&self, request: &RouteRequest<'_>, address: IpAddr) -> Option<&T> {
-        let path = canonical_path(request.uri.path())?;
+        self.find_within(request, address, STEPS_MAX).ok().flatten()
+    }
+
+    /// Like `find_at`, with another limit on the work.
+    pub fn find_within(
+        &self,
+        request: &RouteRequest<'_>,
+        address: IpAddr,
+        steps_max: usize,
+    ) -> Result<Option<&T>, MatchTooCostly> {
+        let Some(path) = canonical_path(request.uri.path()) else { return Ok(None) };
         let hosts = self.hosts(request.entrypoint);
         let steps = Cell::new(0);
         let matches = |it: &&T| {
-            it.as_ref().is_served_at(address) && it.as_ref().matches(request, &path, &steps)
+            it.as_ref().is_served_at(address)
+                && it.as_ref().matches(request, &path, (&steps, steps_max))
         };
         let (specificity, mut routes) = hosts.lookup(request.host);
         let found = routes.find(matches).or_else(|| {
@@ -321,7 +343,7 @@ impl<T: AsRef<Route> + Clone> RouteTable<T> {
             hosts.lookup(request.host).1.all(|it| has_fallback(&it)).then_some(())?;
             hosts.less_specific(request.host, specificity).filter(has_fallback).find(matches)
         });
-        found.filter(|_| steps.get() <= STEPS_MAX)
+        if steps.get() <= steps_max { Ok(found) } else { Err(MatchTooCostly) }
     }
 }
 

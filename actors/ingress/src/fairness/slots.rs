@@ -22,6 +22,7 @@ struct PoolUsage {
 pub(crate) struct Slot {
     pool: SlotPool,
     holder: Arc<str>,
+    n_slots: usize,
 }
 
 impl SlotPool {
@@ -31,24 +32,31 @@ impl SlotPool {
 
     /// Returns `None` if the holder has its share.
     pub fn try_take(&self, holder: &str) -> Option<Slot> {
+        self.try_take_many(holder, 1)
+    }
+
+    /// Like `try_take`, for a pool whose slots are bytes.
+    pub fn try_take_many(&self, holder: &str, n_slots: usize) -> Option<Slot> {
         let mut usage = self.0.lock();
         let n_held = usage.by_holder.get(holder).copied().unwrap_or(0);
-        if n_held >= usage.n_free * HELD_PER_FREE_MAX {
+        if n_slots > usage.n_free || n_held >= usage.n_free * HELD_PER_FREE_MAX {
             return None;
         }
         let holder: Arc<str> = holder.into();
-        usage.n_free -= 1;
-        usage.by_holder.insert(holder.clone(), n_held + 1);
-        Some(Slot { pool: self.clone(), holder })
+        usage.n_free -= n_slots;
+        usage.by_holder.insert(holder.clone(), n_held + n_slots);
+        Some(Slot { pool: self.clone(), holder, n_slots })
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut usage = self.pool.0.lock();
-        usage.n_free += 1;
-        if let Some((holder, n_held @ 2..)) = usage.by_holder.remove_entry(&*self.holder) {
-            usage.by_holder.insert(holder, n_held - 1);
+        usage.n_free += self.n_slots;
+        if let Some((holder, n_held)) = usage.by_holder.remove_entry(&*self.holder)
+            && n_held > self.n_slots
+        {
+            usage.by_holder.insert(holder, n_held - self.n_slots);
         }
     }
 }

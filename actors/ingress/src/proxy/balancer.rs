@@ -126,7 +126,7 @@ fn requested_canary(canary: &Canary, headers: &HeaderMap) -> Option<bool> {
     };
     let header = canary.header.as_ref().and_then(|it| headers.get(it));
     let by_header = header.and_then(|header| match &canary.header_value {
-        Some(expected) => expected.matches(header.as_bytes()).then_some(true),
+        Some(expected) => expected.matches_if_light(header.as_bytes()).then_some(true),
         None => parse(header.as_bytes()),
     });
     by_header.or_else(|| parse(cookie(headers, canary.cookie.as_ref()?)?))

@@ -11,7 +11,6 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use tokio::sync::Semaphore;
 
 use super::active_config::{ActiveRoute, GlobalConfig};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
@@ -19,8 +18,10 @@ use super::balancer::{BackendState, Destination, RoundRobinCounter};
 use super::record::RequestRecord;
 use super::request::ProxyRequest;
 use super::response::{ProxyResponse, ResponseBody};
+use super::shared_limits::SharedLimits;
 use super::{consistent_hash, headers};
 use crate::client::ClientConnection;
+use crate::fairness::{Slot, tenant_of};
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::{RequestBody, Upload, UploadLimits};
 use crate::route_table::{BackendProtocol, Entrypoint, spread};
@@ -36,7 +37,7 @@ pub(super) struct Forwarder<'a> {
     pub config: &'a GlobalConfig,
     pub active: &'a ActiveRoute,
     pub upstreams: &'a Arc<Upstreams>,
-    pub mirror_permits: &'a Arc<Semaphore>,
+    pub limits: &'a SharedLimits,
     /// Set if the request has a body.
     pub upload: Option<&'a Arc<Upload>>,
 }
@@ -59,11 +60,11 @@ impl Forwarder<'_> {
             let (key, endpoints) = (&route.policies.hash_key, &destination.backend.endpoints);
             destination.pinned = consistent_hash::choose_endpoint(key, request, endpoints);
         }
-        let mut body = match self.upload {
+        let (mut body, _buffer_slot) = match self.upload {
             Some(upload) => {
                 Box::pin(self.prepare_body(request, destination, incoming, upload)).await?
             }
-            None => RequestBody::empty(),
+            None => (RequestBody::empty(), None),
         };
         let (upgrade, upgraded_client) = request.upgrade.take().unzip();
         let mut head = Box::new(OutboundHead {
@@ -120,7 +121,7 @@ impl Forwarder<'_> {
         destination: Destination<'_>,
         incoming: Incoming,
         upload: &Arc<Upload>,
-    ) -> Result<RequestBody, ProxyError> {
+    ) -> Result<(RequestBody, Option<Slot>), ProxyError> {
         // A gRPC stream may be idle or last for days, so it has no idle timeout and no default size limit. gRPC
         // requires an HTTP/2 backend.
         let is_grpc = destination.backend.protocol == BackendProtocol::Http2
@@ -143,12 +144,15 @@ impl Forwarder<'_> {
         }
         let body =
             RequestBody::streaming(incoming, limits, upload.clone(), request.client.clock.clone());
-        if request.method.is_idempotent() && length.is_some_and(|it| it <= BUFFERED_BYTES_MAX) {
-            return Ok(RequestBody::Buffered(
-                body.collect().await.map_err(|it| it.status())?.to_bytes(),
-            ));
+        if request.method.is_idempotent()
+            && length.is_some_and(|it| it <= BUFFERED_BYTES_MAX)
+            && let Some(slot) =
+                self.limits.buffered_bodies.try_take(tenant_of(&self.active.route.source))
+        {
+            let bytes = body.collect().await.map_err(|it| it.status())?.to_bytes();
+            return Ok((RequestBody::Buffered(bytes), Some(slot)));
         }
-        Ok(body)
+        Ok((body, None))
     }
 
     fn send_to_mirrors(&self, head: &OutboundHead, body: &mut RequestBody) {
@@ -159,8 +163,10 @@ impl Forwarder<'_> {
             if !is_selected || head.upgrade.is_some() {
                 continue;
             }
-            let Ok(permit) = self.mirror_permits.clone().try_acquire_owned() else { return };
-            let Some(body) = body.mirror(&self.upstreams.env, self.upstreams.executor) else {
+            let tenant = tenant_of(&self.active.route.source);
+            let Some(permit) = self.limits.mirrors.try_take(tenant) else { return };
+            let Some(body) = body.mirror(&self.upstreams.env, self.upstreams.executor, tenant)
+            else {
                 return;
             };
             let (upstreams, backend, head) =

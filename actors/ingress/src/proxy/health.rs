@@ -1,5 +1,7 @@
 //! The health check for load balancers in front of the proxy: `/healthz` of a host that has no routes of its own.
 
+use std::sync::Arc;
+
 use super::active_config::{ActiveRoute, RouteSet};
 use super::request::ProxyRequest;
 
@@ -11,7 +13,7 @@ const HEALTH_PATH: &str = "/healthz";
 pub(super) fn is_health_check(
     request: &ProxyRequest,
     routes: &RouteSet,
-    active: Option<&ActiveRoute>,
+    active: Option<&Arc<ActiveRoute>>,
 ) -> bool {
     request.uri.path() == HEALTH_PATH
         && request.client.gateway_port.is_none()

@@ -2,16 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::fairness::{Slot, SlotPool, tenant_of};
 use crate::proxy_error::ProxyError;
 use crate::route_table::{RateLimit, client_key, is_in_networks};
 
 /// Maximum clients that one limiter tracks. Further clients are limited together, under `OVERFLOW_KEY`.
 const CLIENTS_MAX: usize = 10_000;
+/// The clients that all limiters together track, by namespace.
+static TRACKED: LazyLock<SlotPool> = LazyLock::new(|| SlotPool::new(20 * CLIENTS_MAX));
 const OVERFLOW_KEY: IpAddr = IpAddr::V6(Ipv6Addr::from_bits(u128::MAX));
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -20,6 +23,7 @@ struct Usage {
     /// When the client has its full burst available again, for the per-second and the per-minute limit.
     restored_at: [Duration; 2],
     n_active: u32,
+    _slot: Option<Slot>,
 }
 
 #[derive(Default)]
@@ -54,6 +58,7 @@ impl RateLimiter {
 
     pub fn admit(
         self: &Arc<Self>,
+        source: &str,
         client: IpAddr,
         now: Duration,
     ) -> Result<Option<ConcurrencyPermit>, ProxyError> {
@@ -68,10 +73,16 @@ impl RateLimiter {
                 .retain(|_, it| it.n_active > 0 || it.restored_at.iter().any(|it| *it > now));
             clients.next_sweep = now + SWEEP_INTERVAL;
         }
-        if clients.usage.len() >= CLIENTS_MAX && !clients.usage.contains_key(&key) {
-            key = OVERFLOW_KEY;
+        let mut slot = None;
+        if !clients.usage.contains_key(&key) {
+            slot =
+                TRACKED.try_take(tenant_of(source)).filter(|_| clients.usage.len() < CLIENTS_MAX);
+            if slot.is_none() {
+                key = OVERFLOW_KEY;
+            }
         }
-        let usage = clients.usage.entry(key).or_default();
+        let usage =
+            clients.usage.entry(key).or_insert_with(|| Usage { _slot: slot, ..Usage::default() });
         if self.limit.concurrent_requests.is_some_and(|it| usage.n_active >= it) {
             return Err(ProxyError::TOO_MANY_REQUESTS);
         }
@@ -114,7 +125,9 @@ mod tests {
             ("192.0.2.1", 60, 11),
         ] {
             let admit = |_: &u32| {
-                limiter.admit(client.parse().unwrap(), Duration::from_secs(second)).is_ok()
+                limiter
+                    .admit("ingress a/web", client.parse().unwrap(), Duration::from_secs(second))
+                    .is_ok()
             };
             assert_eq!((0..20).filter(admit).count(), expected, "{client} at {second}");
         }
@@ -124,7 +137,8 @@ mod tests {
     fn limits_concurrent_requests_and_tracked_clients() {
         let limiter =
             RateLimiter::new(&RateLimit { concurrent_requests: Some(1), ..RateLimit::default() });
-        let admit = |client: u32| limiter.admit(IpAddr::V4(client.into()), Duration::ZERO);
+        let admit =
+            |client: u32| limiter.admit("ingress a/web", IpAddr::V4(client.into()), Duration::ZERO);
         let first = admit(0).unwrap();
         assert!(admit(0).is_err());
         drop(first);

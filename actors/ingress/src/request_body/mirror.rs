@@ -4,30 +4,32 @@
 //! fails, the mirrored request is aborted, so a mirror never takes a part of a body for the whole.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
 use kactor_runtime::env::{Env, Executor};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{NextFrame, RequestBody, RequestBodyError};
+use crate::fairness::{Slot, SlotPool};
 
 /// How far one mirrored request may fall behind.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
 /// The memory that a frame takes besides its data.
 const FRAME_BYTES: usize = 256;
-/// Counts the queued bytes of all mirrored requests.
-static MEMORY: Semaphore = Semaphore::const_new(4 * QUEUED_BYTES_MAX);
+/// Counts the queued bytes of all mirrored requests, by namespace.
+static MEMORY: LazyLock<SlotPool> = LazyLock::new(|| SlotPool::new(4 * QUEUED_BYTES_MAX));
 
 /// `None` marks the regular end of the body.
-type QueueEntry = Option<(Frame<Bytes>, OwnedSemaphorePermit, SemaphorePermit<'static>)>;
+type QueueEntry = Option<(Frame<Bytes>, OwnedSemaphorePermit, Slot)>;
 
 struct Queue {
     sender: mpsc::Sender<QueueEntry>,
     bytes: Arc<Semaphore>,
+    tenant: String,
 }
 
 impl Queue {
@@ -40,7 +42,8 @@ impl Queue {
         };
         let cost = u32::try_from(length + FRAME_BYTES).ok()?;
         let own = self.bytes.clone().try_acquire_many_owned(cost).ok()?;
-        self.sender.try_send(Some((frame, own, MEMORY.try_acquire_many(cost).ok()?))).ok()
+        let shared = MEMORY.try_take_many(&self.tenant, length + FRAME_BYTES)?;
+        self.sender.try_send(Some((frame, own, shared))).ok()
     }
 }
 
@@ -69,9 +72,17 @@ impl MirroredBody {
         Self { source, queues: Vec::new(), spawner: Some((env.clone(), executor)) }
     }
 
-    pub fn add_mirror(&mut self) -> MirrorBody {
+    pub fn source(&self) -> &RequestBody {
+        &self.source
+    }
+
+    pub fn add_mirror(&mut self, tenant: &str) -> MirrorBody {
         let (sender, receiver) = mpsc::channel(QUEUED_BYTES_MAX / FRAME_BYTES + 1);
-        self.queues.push(Queue { sender, bytes: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)) });
+        self.queues.push(Queue {
+            sender,
+            bytes: Arc::new(Semaphore::new(QUEUED_BYTES_MAX)),
+            tenant: tenant.to_owned(),
+        });
         MirrorBody(receiver)
     }
 }

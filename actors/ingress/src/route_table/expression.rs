@@ -26,7 +26,7 @@ const STATE_SLOTS_MAX: usize = 256 << 10;
 /// The backtracker's record of what it has tried. A text that needs more is matched by the slower `PikeVM`.
 const VISITED_BYTES_MAX: usize = 32 << 10;
 /// Maximum steps (states times bytes of text) that the expressions of one request may need in the worst case.
-pub(super) const STEPS_MAX: usize = 32_000_000;
+pub(crate) const STEPS_MAX: usize = 32_000_000;
 /// The memory of an expression apart from its automaton and its text.
 const ENTRY_BYTES: usize = 512;
 /// How much memory the entries of unused expressions may take, in addition to that of the used ones.

@@ -277,6 +277,13 @@ impl ValueMatch {
         }
     }
 
+    /// For use outside the routing table, which has its own limit: a value that is costly to match does not match.
+    pub fn matches_if_light(&self, value: &[u8]) -> bool {
+        let steps =
+            self.pattern().zip(str::from_utf8(value).ok()).map_or(0, |(it, text)| it.steps(text));
+        steps <= super::LIGHT_STEPS_MAX && self.matches(value)
+    }
+
     pub fn matches(&self, value: &[u8]) -> bool {
         match self {
             Self::Exact(exact) => exact.as_bytes() == value,
