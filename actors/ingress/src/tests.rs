@@ -7,5 +7,8 @@ mod features;
 pub(crate) mod harness;
 mod limits;
 mod nginx;
+mod nginx_class;
 mod ownership;
 mod tls;
+mod traefik;
+mod upstream_choice;
