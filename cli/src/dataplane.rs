@@ -13,8 +13,8 @@ use crate::{heap, logging};
 const LOG_FILTER: &str = "info";
 
 pub fn main(args: &[String]) -> ExitCode {
-    let dir = match args {
-        [flag, dir] if flag == "--data-dir" => Path::new(dir),
+    let (dir, rest) = match args {
+        [flag, dir, rest @ ..] if flag == "--data-dir" => (Path::new(dir), rest),
         _ => {
             eprintln!("usage: dataplane --data-dir DIR (kactor starts this itself)");
             return ExitCode::from(2);
@@ -22,7 +22,7 @@ pub fn main(args: &[String]) -> ExitCode {
     };
     logging::log_to_stderr(LOG_FILTER);
     terminal::escape_panic_messages();
-    match DataDir::find(Some(dir)).and_then(|it| dataplane::run_process(&it, heap::trim)) {
+    match DataDir::find(Some(dir)).and_then(|it| dataplane::run_command(&it, rest, heap::trim)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("kactor: {}", error_chain(&error));

@@ -57,6 +57,8 @@ pub struct HostConfig {
     pub load_balancer_pool: Option<String>,
     /// Where Ingresses and Gateways are served; `None` leaves them to another controller.
     pub ingress: Option<kactor_ingress::IngressPorts>,
+    /// The memory limit of the Ingress proxy's process.
+    pub ingress_memory_bytes: u64,
     /// Other controllers' IngressClasses that the built-in Ingress controller also serves.
     pub ingress_classes: Vec<String>,
     /// Authentication, authorization and audit.

@@ -1,30 +1,38 @@
 //! The dataplane: cluster DNS and the ingress proxy, which keep serving while `kactor up` is stopped.
 //!
 //! ```text
-//! node network ──zone──────────► supervisor ──Unix socket──► process (`kactor dataplane`) ──► state files
-//! ingress controller ──routes──►  (kactor up)                 DNS server, ingress proxy
+//! node network ──zone──────────► supervisor ──Unix socket──► process (`kactor dataplane`, root) ──► state files
+//! ingress controller ──routes──►  (kactor up)                 ├──sockets, zone────► kactor-dns    (sandboxed)
+//!                                                             └──sockets, routes──► kactor-proxy  (sandboxed)
 //! ```
 //!
 //! The dataplane is a separate process only on a host that runs real containers. On other hosts no pod outlives `kactor
-//! up`, so the proxy runs inside `kactor up`.
+//! up`, so the proxy is a child of `kactor up`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_ingress::{IngressListen, IngressServer, ProxyHandle};
+use anyhow::{Context, bail};
+use kactor_ingress::{IngressListen, ProxyHandle};
 use kactor_network::network::NodeNetwork;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor};
 
+use self::child::log::LogDestination;
+use self::child::messages::{ChildArgs, DrainTimes, parse_sandbox};
 use self::paths::DataplanePaths;
-pub use self::process::run as run_process;
+use self::protocol::ChildProblems;
+use self::proxy_service::ProxyService;
+use self::sandbox::{ChildRole, PROXY_MEMORY_DEFAULT, Sandbox};
 use self::supervisor::Supervisor;
+use crate::admin_api::problems::{ProblemKind, Problems};
 use crate::config::HostConfig;
 use crate::data_dir::DataDir;
 use crate::host_facts;
 use crate::network::pod_network;
 
+mod child;
 mod dns_service;
 mod handover;
 mod log_file;
@@ -32,12 +40,14 @@ mod paths;
 mod pid_files;
 mod process;
 mod protocol;
+mod proxy_service;
+mod sandbox;
 mod standby;
 mod state_files;
 mod supervisor;
 
 /// The name of the hidden command that runs the process.
-pub const COMMAND: &str = supervisor::COMMAND;
+pub const COMMAND: &str = protocol::COMMAND;
 /// The directory in the data directory that holds the saved state and the log.
 pub const DIR_NAME: &str = paths::DIR_NAME;
 /// How long a starting host waits for a control host before it uses its saved routes to other nodes.
@@ -49,21 +59,28 @@ pub struct Dataplane(DataplaneMode);
 
 #[derive(Clone)]
 enum DataplaneMode {
-    InProcess(IngressServer),
+    /// Only the proxy runs, as a child that ends with `kactor up`.
+    Attached(ProxyService),
     Separate(Arc<Supervisor>),
 }
 
 impl Dataplane {
     pub(crate) fn new(env: &Env, config: &HostConfig) -> Self {
+        let (paths, memory_bytes_max) =
+            (DataplanePaths::new(&config.dir), config.ingress_memory_bytes);
         if pod_network::needs_network(config.runtime) {
-            let paths = DataplanePaths::new(&config.dir);
-            return Self(DataplaneMode::Separate(Arc::new(Supervisor::new(env, paths))));
+            let supervisor = Supervisor::new(env, paths, memory_bytes_max);
+            return Self(DataplaneMode::Separate(Arc::new(supervisor)));
         }
         // A run with another runtime may have left a process that holds the ingress ports.
         if let Err(error) = purge(&config.dir) {
             tracing::warn!(error = %ErrorChain(&*error), "failed to stop the dataplane process of an earlier run");
         }
-        Self(DataplaneMode::InProcess(IngressServer::new(env)))
+        paths.create_state_dir();
+        let root = paths.attached_proxy_root();
+        let sandbox = Sandbox { role: ChildRole::Proxy, root, memory_bytes_max };
+        let args = ChildArgs { data_dir: paths.data_dir, sandbox };
+        Self(DataplaneMode::Attached(ProxyService::start(env, args, LogDestination::Tracing)))
     }
 
     /// Starts or adopts the process, and makes it serve this network's DNS zone.
@@ -89,23 +106,26 @@ impl Dataplane {
 
     pub(crate) fn proxy(&self) -> Arc<dyn ProxyHandle> {
         match &self.0 {
-            DataplaneMode::InProcess(server) => Arc::new(server.clone()),
+            DataplaneMode::Attached(proxy) => Arc::new(proxy.clone()),
             DataplaneMode::Separate(supervisor) => supervisor.clone(),
         }
     }
 
-    /// Why the process is not running, for `kactor status`.
-    pub(crate) fn problem(&self) -> Option<String> {
+    /// Adds the processes that are not running or were restarted, for `kactor status`.
+    pub(crate) fn report_problems(&self, problems: &mut Problems) {
+        let mut found = ChildProblems::default();
         match &self.0 {
-            DataplaneMode::InProcess(_) => None,
-            DataplaneMode::Separate(supervisor) => supervisor.problem(),
+            DataplaneMode::Attached(proxy) => proxy.child.report_problems(&mut found),
+            DataplaneMode::Separate(supervisor) => found = supervisor.problems(),
         }
+        problems.push(ProblemKind::Dataplane, found.failures);
+        problems.push(ProblemKind::DataplaneRestart, found.restarts);
     }
 
     /// The PID of the process, if it is running.
     pub(crate) fn pid(&self) -> Option<u32> {
         match &self.0 {
-            DataplaneMode::InProcess(_) => None,
+            DataplaneMode::Attached(_) => None,
             DataplaneMode::Separate(supervisor) => supervisor.pid(),
         }
     }
@@ -113,16 +133,40 @@ impl Dataplane {
     /// The proxy's metrics in the Prometheus text format.
     pub(crate) async fn metrics(&self) -> String {
         match &self.0 {
-            DataplaneMode::InProcess(server) => server.metrics(),
+            DataplaneMode::Attached(proxy) => proxy.metrics().await,
             DataplaneMode::Separate(supervisor) => supervisor.metrics().await,
         }
     }
 
     /// Call this when `kactor up` stops. A separate process keeps serving.
     pub(crate) async fn drain(&self, grace: Duration) {
-        if let DataplaneMode::InProcess(server) = &self.0 {
-            server.shut_down(Duration::ZERO, grace).await;
+        if let DataplaneMode::Attached(proxy) = &self.0 {
+            proxy.shut_down(DrainTimes { linger: Duration::ZERO, grace }).await;
         }
+    }
+}
+
+/// Runs `kactor dataplane --data-dir DIR ARGS...`. `trim_heap` returns the calling thread's free memory to the kernel.
+/// No other thread may have been started.
+pub fn run_command(dir: &DataDir, args: &[String], trim_heap: fn()) -> anyhow::Result<()> {
+    match args.split_first().map(|(flag, rest)| (flag.as_str(), rest)) {
+        None => process::run(dir, PROXY_MEMORY_DEFAULT, trim_heap),
+        Some(("--proxy-memory", [bytes])) => {
+            process::run(dir, bytes.parse().context("invalid --proxy-memory")?, trim_heap)
+        }
+        Some(("--child", rest)) => {
+            child::program::run(&parse_sandbox(rest).context("invalid --child")?, trim_heap)
+        }
+        Some(("--probe", files)) => {
+            let (paths, role) = (DataplanePaths::new(dir), ChildRole::Proxy);
+            let roots = [paths.sandbox_root(role.name()), paths.attached_proxy_root()];
+            let root = roots.into_iter().find(|it| it.is_dir());
+            let root =
+                root.context("the Ingress proxy has not run as root with this data directory")?;
+            let sandbox = Sandbox { role, root, memory_bytes_max: PROXY_MEMORY_DEFAULT };
+            sandbox::probe::run(&sandbox, files)
+        }
+        Some((flag, _)) => bail!("unexpected argument {flag:?}"),
     }
 }
 

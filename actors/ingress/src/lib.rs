@@ -61,7 +61,7 @@ pub use proxy::IngressProxy;
 pub use route_table::{Entrypoint, Route};
 pub use routes::{IngressPorts, ReferencedData};
 pub use sockets::local_addresses;
-pub use tls::IngressTlsError;
+pub use tls::{IngressTlsError, load_system_roots};
 pub use withdrawal::withdraw_address;
 pub use workers::{
     IngressWorkers, TransferError, TransferProgress, UpdateChunk, UpdateReceiver,

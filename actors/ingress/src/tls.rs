@@ -17,6 +17,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 
 pub(crate) use self::backends::BackendConnector;
+pub use self::backends::load_system_roots;
 pub(crate) use self::clients::{ClientValidator, TlsClientIdentity};
 
 mod backends;

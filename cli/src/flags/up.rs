@@ -10,6 +10,7 @@ use kactor_host::network::pod_encryption::PodEncryption;
 use kactor_host::network::pod_network::PodNetwork;
 use kactor_host::runtime_kind::RuntimeKind;
 use kactor_host::tls_san::{TlsSan, is_dns_name};
+use kactor_objects::Quantity;
 
 use super::access::AccessFlags;
 use super::backup::SnapshotScheduleArgs;
@@ -134,6 +135,10 @@ pub struct UpArgs {
     /// HTTPS port for Ingresses and Gateways.
     #[arg(long, value_name = "PORT", default_value = "443", help_heading = NETWORK_HEADING)]
     pub ingress_https_port: u16,
+    /// Memory limit of the Ingress proxy's process, which is restarted if it needs more.
+    #[arg(long, value_name = "SIZE", default_value = "2Gi", help_heading = NETWORK_HEADING)]
+    #[arg(value_parser = parse_memory_limit)]
+    pub ingress_memory_limit: u64,
     /// Also serve the Ingresses of these classes, such as `nginx`. Must be the same on each control host.
     #[arg(long, value_name = "CLASS,...", value_delimiter = ',', help_heading = NETWORK_HEADING)]
     pub ingress_class: Vec<String>,
@@ -190,4 +195,9 @@ fn parse_cluster_domain(text: &str) -> anyhow::Result<String> {
         "expected a lowercase DNS name of at most 120 characters, such as cluster.local"
     );
     Ok(domain.to_owned())
+}
+
+fn parse_memory_limit(text: &str) -> Result<u64, &'static str> {
+    let bytes = text.parse::<Quantity>().ok().and_then(|it| u64::try_from(it.value()).ok());
+    bytes.filter(|it| *it >= 128 << 20).ok_or("expected a size of at least 128Mi, such as 2Gi")
 }

@@ -8,11 +8,13 @@ use std::io;
 
 pub use program::SockFilter;
 
+mod allow_list;
 mod default_profile;
 mod localhost_profile;
 mod program;
 mod syscalls;
 
+pub use allow_list::{AllowedCall, MaskedArgument, allow_list};
 pub use default_profile::default_profile;
 pub use localhost_profile::{SeccompProfileError, read_profile};
 

@@ -51,6 +51,8 @@ pub enum ProblemKind {
     Keys,
     /// The process that serves cluster DNS and Ingresses on this host is not running.
     Dataplane,
+    /// The Ingress proxy or cluster DNS on this host crashed or hung recently, and runs again.
+    DataplaneRestart,
     /// An ingress proxy may serve outdated rules, or cannot serve something that it should.
     Ingress,
     /// A file of the data directory is damaged or missing.

@@ -235,7 +235,7 @@ impl AdminBackend for ControlAdminBackend {
             let leader = leadership.leader.and_then(|it| members.hosts.get(&it));
             let mut problems = self.problems(&snapshot, is_bootstrapped);
             problems.push(ProblemKind::DamagedFile, self.files.problems());
-            problems.push(ProblemKind::Dataplane, self.dataplane.problem());
+            self.dataplane.report_problems(&mut problems);
             let control = ControlStatus {
                 cluster: self.records.cluster().to_owned(),
                 leader: leader.map(ToString::to_string),

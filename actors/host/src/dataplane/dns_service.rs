@@ -1,142 +1,167 @@
-//! Runs the cluster DNS server in the dataplane process, from the moment that it has a zone.
+//! The privileged side of cluster DNS: holds the zone and the listening sockets, and runs the server as a child process
+//! from the moment that there is a zone.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
-use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
-use futures::FutureExt;
 use kactor_network::dns::LISTEN_PORT;
-use kactor_network::dns::source_objects::{ZoneSnapshot, ZoneUpdate};
-use kactor_network::dns::standalone::{SharedDnsSockets, StandaloneDns};
-use kactor_runtime::env::{Env, Executor};
+use kactor_network::dns::source_objects::{ZoneChange, ZoneSnapshot, ZoneUpdate};
+use kactor_network::dns::standalone::{self, SharedDnsSockets};
+use kactor_runtime::env::Env;
 use nix::sys::socket::{SockType, getsockopt, sockopt};
-use tokio::sync::oneshot;
+use parking_lot::Mutex;
+use serde_json::value::RawValue;
 
+use super::child::log::LogDestination;
+use super::child::messages::{ChildArgs, ChildRequest, DrainTimes};
+use super::child::supervisor::{ChildSupervisor, ChildUpdate, DesiredState};
+use super::state_files;
 use crate::format::error_chain;
 
+/// A child that is further behind gets the whole zone.
+const UNSENT_CHANGES_MAX: usize = 10_000;
+
 pub struct DnsService {
-    env: Env,
-    dns: Option<StandaloneDns>,
-    sockets: Option<SharedDnsSockets>,
-    task: Option<ServerTask>,
-    /// Why the zone is not being served.
-    error: Option<String>,
+    state: Arc<Mutex<DnsState>>,
+    pub child: Arc<ChildSupervisor>,
 }
 
-struct ServerTask {
-    /// Dropping this makes the server stop accepting.
-    _stop: oneshot::Sender<()>,
-    finished: oneshot::Receiver<()>,
+#[derive(Default)]
+struct DnsState {
+    zone: Option<ZoneSnapshot>,
+    /// `None` if the child needs the whole zone.
+    unsent: Option<Vec<ZoneChange>>,
+    sockets: Option<SharedDnsSockets>,
+    are_sockets_sent: bool,
+    bind_error: Option<String>,
+    is_shutting_down: bool,
 }
 
 impl DnsService {
-    pub fn new(env: &Env) -> Self {
-        Self { env: env.clone(), dns: None, sockets: None, task: None, error: None }
+    pub fn start(env: &Env, args: ChildArgs) -> Self {
+        let state = Arc::new(Mutex::new(DnsState::default()));
+        let child = ChildSupervisor::start(env, args, LogDestination::Stderr, state.clone());
+        Self { state, child }
     }
 
     /// Takes the DNS sockets of the dataplane process that this one replaces, and returns its other sockets.
-    pub fn adopt_sockets(&mut self, sockets: Vec<OwnedFd>) -> Vec<TcpListener> {
-        let is_udp = |it: &OwnedFd| getsockopt(it, sockopt::SockType) == Ok(SockType::Datagram);
-        let (udp, tcp): (Vec<_>, Vec<_>) = sockets.into_iter().partition(is_udp);
-        let mut listeners: Vec<TcpListener> = tcp.into_iter().map(TcpListener::from).collect();
-        if let Some(udp) = udp.into_iter().map(UdpSocket::from).next()
-            && let Some(address) = udp.local_addr().ok().filter(|it| it.port() == LISTEN_PORT)
-            && let Some(index) =
-                listeners.iter().position(|it| it.local_addr().ok() == Some(address))
-        {
-            self.sockets = Some(SharedDnsSockets { udp, tcp: listeners.swap_remove(index) });
+    pub fn adopt_sockets(&self, mut sockets: Vec<OwnedFd>) -> Vec<OwnedFd> {
+        // Every version sends them first.
+        let address = |index: usize, kind: SockType| {
+            let socket = sockets.get(index)?.try_clone().ok()?;
+            let is_kind = getsockopt(&socket, sockopt::SockType) == Ok(kind);
+            UdpSocket::from(socket).local_addr().ok().filter(|_| is_kind)
+        };
+        let (udp, tcp) = (address(0, SockType::Datagram), address(1, SockType::Stream));
+        if udp == tcp && udp.is_some_and(|it| it.port() == LISTEN_PORT) {
+            let (udp, tcp) = (sockets.remove(0).into(), sockets.remove(0).into());
+            self.state.lock().sockets = Some(SharedDnsSockets { udp, tcp });
         }
-        listeners
+        sockets
     }
 
     pub fn export_sockets(&self) -> io::Result<Vec<OwnedFd>> {
+        self.state.lock().export_sockets()
+    }
+
+    pub fn has_zone(&self) -> bool {
+        self.state.is_needed()
+    }
+
+    pub fn encode_zone(&self) -> Option<Box<RawValue>> {
+        self.state.lock().zone.as_ref().map(state_files::encode)
+    }
+
+    /// Why the zone is not being served.
+    pub fn error(&self) -> Option<String> {
+        let bind_error = self.state.lock().bind_error.clone();
+        bind_error.or_else(|| match self.child.last_reply() {
+            Ok(reply) => reply.dns_error,
+            Err(failure) => Some(format!("cluster DNS is not running: {failure}")),
+        })
+    }
+
+    pub fn apply(&self, update: ZoneUpdate) {
+        self.state.lock().apply(update);
+        self.child.notify();
+    }
+
+    /// Stops accepting permanently, and waits until the received queries have been answered.
+    pub async fn shut_down(&self, times: DrainTimes) {
+        {
+            let mut state = self.state.lock();
+            (state.sockets, state.is_shutting_down) = (None, true);
+        }
+        self.child.shut_down(times).await;
+    }
+}
+
+impl DnsState {
+    fn apply(&mut self, update: ZoneUpdate) {
+        match update {
+            ZoneUpdate::Replace(zone) => (self.zone, self.unsent) = (Some(zone), None),
+            ZoneUpdate::Changes(changes) => {
+                let Some(zone) = &mut self.zone else { return };
+                changes.iter().for_each(|it| zone.apply_change(it.clone()));
+                self.unsent.take_if(|it| it.len() + changes.len() > UNSENT_CHANGES_MAX);
+                if let Some(unsent) = &mut self.unsent {
+                    unsent.extend(changes);
+                }
+            }
+        }
+    }
+
+    fn export_sockets(&self) -> io::Result<Vec<OwnedFd>> {
         let sockets = self.sockets.as_ref().map(SharedDnsSockets::try_clone).transpose()?;
         Ok(sockets.map_or_else(Vec::new, |it| vec![it.udp.into(), it.tcp.into()]))
     }
 
-    pub fn zone(&self) -> Option<&ZoneSnapshot> {
-        self.dns.as_ref().map(StandaloneDns::zone)
-    }
-
-    pub fn error(&self) -> Option<String> {
-        self.error.clone()
-    }
-
-    pub fn apply(&mut self, update: ZoneUpdate) {
-        match (update, &mut self.dns) {
-            (ZoneUpdate::Changes(changes), Some(dns)) => dns.apply_changes(changes),
-            (ZoneUpdate::Changes(_), None) => {}
-            (ZoneUpdate::Replace(zone), Some(dns)) if dns.zone().settings == zone.settings => {
-                dns.replace(zone);
-            }
-            (ZoneUpdate::Replace(zone), _) => match StandaloneDns::new(&self.env, zone) {
-                Ok(dns) => {
-                    (self.dns, self.task) = (Some(dns), None);
-                    self.maintain();
-                }
-                Err(error) => self.set_error(Some(error_chain(&error.into()))),
-            },
+    fn bind(&mut self) -> anyhow::Result<()> {
+        let Some(zone) = &self.zone else { return Ok(()) };
+        let address = standalone::listen_address(&zone.settings)?;
+        let current = self.sockets.as_ref().and_then(|it| it.udp.local_addr().ok());
+        if current != Some(SocketAddr::V4(address)) {
+            self.sockets = Some(SharedDnsSockets::bind(address)?);
+            self.are_sockets_sent = false;
         }
-    }
-
-    /// Starts the server if it is not running, and reloads the host's `resolv.conf`. Call it periodically.
-    pub fn maintain(&mut self) {
-        let Some(dns) = &self.dns else { return };
-        dns.reload_resolv_conf();
-        if self.task.is_none() {
-            let error = self.start().err().map(|it| error_chain(&it));
-            self.set_error(error);
-        }
-    }
-
-    fn set_error(&mut self, error: Option<String>) {
-        if let Some(error) = error.as_ref().filter(|it| Some(*it) != self.error.as_ref()) {
-            tracing::error!(error, "failed to start cluster DNS; will retry");
-        }
-        self.error = error;
-    }
-
-    fn start(&mut self) -> anyhow::Result<()> {
-        let Some(dns) = &self.dns else { return Ok(()) };
-        let address = dns.listen_address();
-        let is_usable =
-            |it: &SharedDnsSockets| it.udp.local_addr().ok() == Some(SocketAddr::V4(address));
-        let sockets = match self.sockets.take().filter(is_usable) {
-            Some(sockets) => sockets,
-            None => SharedDnsSockets::bind(address)?,
-        };
-        let (server, sockets) = (dns.server().clone(), self.sockets.insert(sockets).try_clone()?);
-        let ((stop, stopped), (finish, finished)) = (oneshot::channel(), oneshot::channel());
-        let serve = async move {
-            server.serve_until(&sockets.register()?, stopped.map(drop)).await;
-            io::Result::Ok(())
-        };
-        self.env.spawn(Executor::Node, async move {
-            match AssertUnwindSafe(serve).catch_unwind().await {
-                Ok(Ok(())) => {
-                    let _ = finish.send(()); // Nothing waits for a server that was replaced.
-                    return;
-                }
-                Ok(Err(error)) => tracing::error!(%error, "failed to register the DNS sockets"),
-                Err(_) => tracing::error!("the DNS server panicked"),
-            }
-            // Exit so that `kactor up` restarts this process. Otherwise the sockets would stay open but unserved.
-            std::process::exit(1);
-        });
-        self.task = Some(ServerTask { _stop: stop, finished });
-        tracing::info!(%address, "cluster DNS is listening");
         Ok(())
     }
+}
 
-    /// Stops accepting. The future completes when all received queries have been answered.
-    pub fn shut_down(&mut self) -> impl Future<Output = ()> + use<> {
-        (self.dns, self.sockets) = (None, None);
-        let finished = self.task.take().map(|it| it.finished);
-        async move {
-            if let Some(finished) = finished {
-                let _ = finished.await;
-            }
-        }
+impl DesiredState for Mutex<DnsState> {
+    fn is_needed(&self) -> bool {
+        self.lock().zone.is_some()
     }
+
+    fn take_update(&self, is_new_process: bool) -> anyhow::Result<ChildUpdate> {
+        let (mut state, mut update) = (self.lock(), ChildUpdate::default());
+        if state.is_shutting_down {
+            return Ok(update);
+        }
+        state.are_sockets_sent &= !is_new_process;
+        let error = state.bind().err().map(|it| error_chain(&it));
+        if let Some(error) = error.as_ref().filter(|it| Some(*it) != state.bind_error.as_ref()) {
+            tracing::error!(error, "failed to start cluster DNS; will retry");
+        }
+        state.bind_error = error;
+        if state.bind_error.is_some() {
+            return Ok(update);
+        }
+        if !state.are_sockets_sent {
+            update.sockets = state.export_sockets()?;
+            update.requests.push(ChildRequest::UseSockets(Vec::new()));
+            (state.are_sockets_sent, state.unsent) = (true, None);
+        }
+        let zone_update = match state.unsent.replace(Vec::new()) {
+            Some(changes) => (!changes.is_empty()).then_some(ZoneUpdate::Changes(changes)),
+            None => state.zone.clone().map(ZoneUpdate::Replace),
+        };
+        update.requests.extend(zone_update.map(ChildRequest::Zone));
+        Ok(update)
+    }
+
+    /// A zone is never removed, and adopted sockets stay open until there is one.
+    fn close_sockets(&self) {}
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! new ──Handover──► old      the old process keeps serving
 //! new ◄──────────── old      one byte with the sockets attached, then `HandoverState`
+//! new ──MoreSockets► old     while sockets are missing; the reply is one byte with the next ones attached
 //! new ──Drain─────► old      once the new process is serving
 //! ```
 //!
@@ -27,13 +28,16 @@ use tokio::io::Interest;
 use super::protocol::{ControlConnection, DataplaneRequest};
 
 /// The kernel's limit for one message (`SCM_MAX_FD`).
-const SOCKETS_MAX: usize = 253;
+pub const SOCKETS_MAX: usize = 253;
 
 /// The DNS zone and the ingress configuration, in the format of `state_files`.
 #[derive(Serialize, Deserialize)]
 pub struct HandoverState {
     pub zone: Option<Box<RawValue>>,
     pub ingress: Option<Box<RawValue>>,
+    /// The number of all sockets. Earlier versions neither send nor read it, and use only the first message.
+    #[serde(default)]
+    pub n_sockets: usize,
 }
 
 /// Replies to `Handover`. The receiver identifies the sockets by their type and address.
@@ -42,8 +46,7 @@ pub async fn send(
     sockets: &[OwnedFd],
     state: &HandoverState,
 ) -> io::Result<()> {
-    let stream = connection.stream();
-    stream.async_io(Interest::WRITABLE, || send_sockets(stream.as_fd(), sockets)).await?;
+    send_sockets(connection, sockets).await?;
     connection.send(state).await
 }
 
@@ -52,12 +55,31 @@ pub async fn request(
     connection: &mut ControlConnection,
 ) -> io::Result<(Vec<OwnedFd>, HandoverState)> {
     connection.send(&DataplaneRequest::Handover).await?;
-    let stream = connection.stream();
-    let sockets = stream.async_io(Interest::READABLE, || receive_sockets(stream.as_fd())).await?;
-    Ok((sockets, connection.receive().await?))
+    let mut sockets = receive_sockets(connection).await?;
+    let state: HandoverState = connection.receive().await?;
+    while sockets.len() < state.n_sockets {
+        connection.send(&DataplaneRequest::MoreSockets { skip: sockets.len() }).await?;
+        let more = receive_sockets(connection).await?;
+        if more.is_empty() {
+            break;
+        }
+        sockets.extend(more);
+    }
+    Ok((sockets, state))
 }
 
-fn send_sockets(stream: BorrowedFd<'_>, sockets: &[OwnedFd]) -> io::Result<usize> {
+/// Sends the first `SOCKETS_MAX` sockets. The peer must have read everything that was sent before.
+pub async fn send_sockets(connection: &ControlConnection, sockets: &[OwnedFd]) -> io::Result<()> {
+    let (stream, sockets) = (connection.stream(), &sockets[..sockets.len().min(SOCKETS_MAX)]);
+    stream.async_io(Interest::WRITABLE, || try_send(stream.as_fd(), sockets)).await.map(drop)
+}
+
+pub async fn receive_sockets(connection: &ControlConnection) -> io::Result<Vec<OwnedFd>> {
+    let stream = connection.stream();
+    stream.async_io(Interest::READABLE, || try_receive(stream.as_fd())).await
+}
+
+fn try_send(stream: BorrowedFd<'_>, sockets: &[OwnedFd]) -> io::Result<usize> {
     let sockets: Vec<BorrowedFd<'_>> = sockets.iter().map(AsFd::as_fd).collect();
     let rights = SendAncillaryMessage::ScmRights(&sockets);
     let mut space = vec![MaybeUninit::uninit(); rights.size()];
@@ -66,7 +88,7 @@ fn send_sockets(stream: BorrowedFd<'_>, sockets: &[OwnedFd]) -> io::Result<usize
     Ok(sendmsg(stream, &[IoSlice::new(b" ")], &mut control, SendFlags::NOSIGNAL)?)
 }
 
-fn receive_sockets(stream: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
+fn try_receive(stream: BorrowedFd<'_>) -> io::Result<Vec<OwnedFd>> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
     let (mut byte, mut control) = ([0], RecvAncillaryBuffer::new(&mut space));
     let message =
@@ -97,12 +119,20 @@ mod tests {
 
     fn hand_over(sockets: Vec<OwnedFd>) -> (Vec<OwnedFd>, HandoverState) {
         let text = r#"{"zone":{"format":1},"ingress":null}"#;
+        let state =
+            HandoverState { n_sockets: sockets.len(), ..serde_json::from_str(text).unwrap() };
         let handover = async {
             let (old, new) = UnixStream::pair()?;
             let (mut old, mut new) = (ControlConnection::new(old), ControlConnection::new(new));
             let reply = async {
                 assert!(matches!(old.receive().await?, DataplaneRequest::Handover));
-                send(&mut old, &sockets, &serde_json::from_str(text)?).await
+                send(&mut old, &sockets, &state).await?;
+                if sockets.len() > SOCKETS_MAX
+                    && let DataplaneRequest::MoreSockets { skip } = old.receive().await?
+                {
+                    send_sockets(&old, &sockets[skip..]).await?;
+                }
+                io::Result::Ok(())
             };
             Ok(futures::try_join!(reply, request(&mut new))?.1)
         };
@@ -118,5 +148,12 @@ mod tests {
         let (_, peer) = TcpListener::from(sockets.remove(0)).accept().unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
         assert!(hand_over(Vec::new()).0.is_empty());
+    }
+
+    #[test]
+    fn more_sockets_than_fit_in_one_message_are_handed_over() {
+        let socket = OwnedFd::from(TcpListener::bind("127.0.0.1:0").unwrap());
+        let sockets = (0..=SOCKETS_MAX).map(|_| socket.try_clone().unwrap()).collect();
+        assert_eq!(hand_over(sockets).0.len(), SOCKETS_MAX + 1);
     }
 }

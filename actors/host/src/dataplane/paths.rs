@@ -62,6 +62,16 @@ impl DataplanePaths {
         self.run_dir.join("standby.lock")
     }
 
+    /// The root directory of a child of the dataplane process.
+    pub fn sandbox_root(&self, role: &str) -> PathBuf {
+        self.run_dir.join(format!("{role}-root"))
+    }
+
+    /// The root directory of a proxy that is a child of `kactor up`. Such a host leaves nothing behind in `/run`.
+    pub fn attached_proxy_root(&self) -> PathBuf {
+        self.state_dir.join("proxy-root")
+    }
+
     pub fn pid_file(&self, pid: u32) -> PathBuf {
         self.run_dir.join(format!("{pid}.pid"))
     }

@@ -87,9 +87,18 @@ pub fn has_exited(pid: Pid) -> bool {
     stat.rsplit_once(") ").is_none_or(|(_, fields)| fields.starts_with('Z'))
 }
 
-/// Kills the processes other than this one, and waits until they have exited.
+/// Empty if the kernel does not list children.
+fn children(pid: Pid) -> Vec<Pid> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let lists: String =
+        threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok()).collect();
+    lists.split_whitespace().filter_map(|it| it.parse().ok()).map(Pid::from_raw).collect()
+}
+
+/// Kills the processes other than this one, and waits until they and their children have exited.
 pub fn kill_other_processes(paths: &DataplanePaths) -> anyhow::Result<()> {
     let mut waited = Duration::ZERO;
+    let orphans: Vec<Pid> = running(paths).into_iter().flat_map(children).collect();
     while let Some(&pid) = running(paths).first() {
         match kill(pid, Signal::SIGKILL) {
             Ok(()) | Err(Errno::ESRCH) => {}
@@ -102,6 +111,11 @@ pub fn kill_other_processes(paths: &DataplanePaths) -> anyhow::Result<()> {
                 paths.data_dir.display()
             );
         }
+        std::thread::sleep(EXIT_POLL_INTERVAL);
+        waited += EXIT_POLL_INTERVAL;
+    }
+    // The kernel kills them with their parent. Until then they hold the ports.
+    while waited < EXIT_TIMEOUT && !orphans.iter().all(|it| has_exited(*it)) {
         std::thread::sleep(EXIT_POLL_INTERVAL);
         waited += EXIT_POLL_INTERVAL;
     }

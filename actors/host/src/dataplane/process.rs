@@ -1,9 +1,10 @@
-//! The dataplane process: serves the last DNS zone and ingress configuration that it received, and saves them to disk.
+//! The dataplane process: holds the listening sockets and the last DNS zone and ingress configuration that it received,
+//! and saves the latter two to disk. It runs as root, so it leaves all traffic to its unprivileged children.
 //!
 //! It takes over from a running process if there is one, and otherwise starts from the saved state. It exits after a
 //! handover or a rollback, on SIGTERM, and when its data directory is deleted.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use kactor_ingress::{IngressServer, IngressSpec};
+use kactor_ingress::{IngressSpec, ProxyHandle};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor, HostRuntime, durable};
@@ -22,13 +23,18 @@ use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 
+use super::child::log::LogDestination;
+use super::child::messages::{ChildArgs, DrainTimes};
 use super::dns_service::DnsService;
 use super::handover::{self, HandoverState};
 use super::paths::DataplanePaths;
 use super::pid_files::{self, PidFile};
 use super::protocol::{
-    ControlConnection, DataplaneRequest, ProcessIdentity, ProcessStatus, executable_id,
+    ChildProblems, ControlConnection, DataplaneRequest, ProcessIdentity, ProcessStatus,
+    executable_id,
 };
+use super::proxy_service::ProxyService;
+use super::sandbox::{ChildRole, DNS_MEMORY_MAX, Sandbox};
 use super::standby::{self, Standby};
 use super::{log_file, state_files};
 use crate::data_dir::DataDir;
@@ -53,20 +59,28 @@ const SAVE_BYTES_PER_SECOND: f64 = 200_000.0;
 
 /// Runs `kactor dataplane --data-dir DIR`. `trim_heap` returns the calling thread's free memory to the kernel. No other
 /// thread may have been started, because this forks.
-pub fn run(dir: &DataDir, trim_heap: fn()) -> anyhow::Result<()> {
+pub fn run(dir: &DataDir, proxy_memory_bytes: u64, trim_heap: fn()) -> anyhow::Result<()> {
     let paths = DataplanePaths::new(dir);
     log_file::redirect_stderr(&paths.log_file());
     open_files::connections_max(); // Raises RLIMIT_NOFILE as a side effect.
     let data_dir_inode = paths
         .data_dir_inode()
         .with_context(|| format!("{} is not a kactor data directory", paths.data_dir.display()))?;
-    let executable = executable_id().context("failed to identify the executable")?;
+    let executable =
+        executable_id(proxy_memory_bytes).context("failed to identify the executable")?;
     // The standby is a sleeping fork that replaces this process if it dies while `kactor up` is stopped.
     let Some(standby) = standby::start(dir, &paths)? else { return Ok(()) };
     // Without this, `ps` would show the name of /proc/self/exe, or that of the standby.
     let _ = nix::sys::prctl::set_name(c"kactor-dataplane");
     let runtime = HostRuntime::start();
     let env = runtime.env();
+    let [dns_args, proxy_args] =
+        [(ChildRole::Dns, DNS_MEMORY_MAX), (ChildRole::Proxy, proxy_memory_bytes)].map(
+            |(role, memory_bytes_max)| ChildArgs {
+                data_dir: paths.data_dir.clone(),
+                sandbox: Sandbox { role, root: paths.sandbox_root(role.name()), memory_bytes_max },
+            },
+        );
     let process = DataplaneProcess {
         env: env.clone(),
         dir: dir.clone(),
@@ -74,8 +88,8 @@ pub fn run(dir: &DataDir, trim_heap: fn()) -> anyhow::Result<()> {
         paths,
         data_dir_inode,
         identity: ProcessIdentity { pid: std::process::id(), executable },
-        dns: RefCell::new(DnsService::new(env)),
-        ingress: IngressServer::new(env),
+        dns: DnsService::start(env, dns_args),
+        ingress: ProxyService::start(env, proxy_args, LogDestination::Stderr),
         unsaved_zone: UnsavedChanges::default(),
         unsaved_ingress: UnsavedChanges::default(),
         last_request_at: Cell::default(),
@@ -96,8 +110,8 @@ struct DataplaneProcess {
     pid_file: PidFile,
     data_dir_inode: u64,
     identity: ProcessIdentity,
-    dns: RefCell<DnsService>,
-    ingress: IngressServer,
+    dns: DnsService,
+    ingress: ProxyService,
     unsaved_zone: UnsavedChanges,
     unsaved_ingress: UnsavedChanges,
     /// When a request was last received on the control socket.
@@ -162,7 +176,6 @@ impl DataplaneProcess {
                 () = self.wait_until_removed() => {}
             },
             DataplaneExit::Terminated => {
-                // The states are encoded here, before the drain drops them.
                 let files = [StateFile::Zone, StateFile::Ingress].into_iter();
                 let files = files.filter(|it| self.unsaved(*it).exist.get());
                 let writes = futures::future::join_all(files.map(|it| self.save(it)));
@@ -190,9 +203,12 @@ impl DataplaneProcess {
         let previous = self.take_over().await?;
         if previous.is_none() {
             let zone = state_files::read(&self.paths.zone_file());
-            zone.into_iter().for_each(|it| self.dns.borrow_mut().apply(ZoneUpdate::Replace(it)));
+            zone.into_iter().for_each(|it| self.dns.apply(ZoneUpdate::Replace(it)));
             self.ingress.apply(state_files::read(&self.paths.ingress_file()).map(Arc::new));
         }
+        // The previous process serves until the children do.
+        let (dns, proxy) = (&self.dns.child, &self.ingress.child);
+        futures::future::join(dns.wait_until_applied(), proxy.wait_until_applied()).await;
         // The rename replaces the previous process's socket atomically.
         let path = self.paths.control_socket();
         let temp_path = path.with_extension("new");
@@ -228,7 +244,7 @@ impl DataplaneProcess {
             }
         };
         // Sockets whose state cannot be read stay open, so that clients wait until `kactor up` has sent the state.
-        self.ingress.adopt_sockets(self.dns.borrow_mut().adopt_sockets(sockets));
+        self.ingress.adopt_sockets(self.dns.adopt_sockets(sockets));
         if let Some(zone) = state.zone.and_then(|it| state_files::decode(it.get())) {
             self.update_zone(ZoneUpdate::Replace(zone));
         }
@@ -240,7 +256,7 @@ impl DataplaneProcess {
     }
 
     fn update_zone(&self, update: ZoneUpdate) {
-        self.dns.borrow_mut().apply(update);
+        self.dns.apply(update);
         self.unsaved_zone.add();
     }
 
@@ -284,27 +300,48 @@ impl DataplaneProcess {
         match request {
             DataplaneRequest::Status => {}
             DataplaneRequest::Zone(update) => self.update_zone(update),
-            DataplaneRequest::Ingress(spec) => self.update_ingress(spec),
-            DataplaneRequest::Metrics => return connection.send(&self.ingress.metrics()).await,
+            DataplaneRequest::Ingress(update) => {
+                let spec = update.map(|it| (*it).apply(self.ingress.spec().as_deref())).transpose();
+                let spec = spec.map_err(|it| io::Error::new(ErrorKind::InvalidData, it))?;
+                self.update_ingress(spec.map(Arc::new));
+                self.ingress.child.wait_until_applied().await;
+            }
+            DataplaneRequest::Metrics => {
+                return connection.send(&self.ingress.metrics().await).await;
+            }
             DataplaneRequest::Handover => {
-                let mut sockets = self.dns.borrow().export_sockets()?;
-                sockets.extend(self.ingress.export_sockets()?.into_iter().map(OwnedFd::from));
+                let sockets = self.export_sockets()?;
                 let (zone, ingress) =
                     (self.encode(StateFile::Zone), self.encode(StateFile::Ingress));
-                return handover::send(connection, &sockets, &HandoverState { zone, ingress })
-                    .await;
+                let state = HandoverState { zone, ingress, n_sockets: sockets.len() };
+                return handover::send(connection, &sockets, &state).await;
+            }
+            DataplaneRequest::MoreSockets { skip } => {
+                let sockets = self.export_sockets()?;
+                let rest = sockets.get(skip..).unwrap_or_default();
+                return handover::send_sockets(connection, rest).await;
             }
             DataplaneRequest::Drain => {
                 self.is_replaced.notify_one();
                 return Ok(());
             }
         }
-        let dns_error = self.dns.borrow().error();
-        let (identity, listeners) = (self.identity.clone(), self.ingress.status());
-        connection.send(&ProcessStatus { identity, dns_error, listeners }).await
+        let mut problems = Box::<ChildProblems>::default();
+        self.dns.child.report_problems(&mut problems);
+        self.ingress.child.report_problems(&mut problems);
+        let (dns_error, listeners) = (self.dns.error(), self.ingress.last_status());
+        let identity = self.identity.clone();
+        connection.send(&ProcessStatus { identity, dns_error, listeners, problems }).await
     }
 
-    /// Retries failed listeners and rotates the log, until the process should exit.
+    /// The DNS sockets come first.
+    fn export_sockets(&self) -> io::Result<Vec<OwnedFd>> {
+        let mut sockets = self.dns.export_sockets()?;
+        sockets.extend(self.ingress.export_sockets()?);
+        Ok(sockets)
+    }
+
+    /// Rotates the log, until the process should exit.
     async fn maintain(&self) -> DataplaneExit {
         loop {
             self.env.sleep(MAINTENANCE_INTERVAL).await;
@@ -314,25 +351,20 @@ impl DataplaneProcess {
             if self.dir.is_running_kactor_without_dataplane() {
                 return DataplaneExit::RolledBack;
             }
-            let has_state = self.dns.borrow().zone().is_some() || self.ingress.spec().is_some();
+            let has_state = self.dns.has_zone() || self.ingress.spec().is_some();
             if !has_state && self.env.monotonic() > self.last_request_at.get() + UNUSED_TIMEOUT {
                 return DataplaneExit::Unused;
             }
-            self.dns.borrow_mut().maintain();
-            self.ingress.open_listeners();
             log_file::redirect_stderr(&self.paths.log_file());
         }
     }
 
-    /// Each thread has its own heap. The proxy's threads exist only on a host that serves Ingresses.
+    /// Each thread has its own heap.
     async fn trim_heaps(&self) -> Infallible {
         let trim = self.trim_heap;
         self.env.sleep(TRIM_INTERVAL).await;
         loop {
-            let n_proxy_executors = self.ingress.spec().map_or(0, |_| self.env.http_executors);
-            for executor in (0..n_proxy_executors).map(Executor::Http).chain([Executor::Node]) {
-                self.env.run_on(executor, async move { trim() }).await;
-            }
+            self.env.run_on(Executor::Node, async move { trim() }).await;
             trim();
             self.env.sleep(TRIM_INTERVAL).await;
         }
@@ -354,9 +386,8 @@ impl DataplaneProcess {
     }
 
     async fn drain(&self, linger: Duration, grace: Duration) {
-        let dns_finished = self.dns.borrow_mut().shut_down();
-        let dns = futures::future::select(Box::pin(dns_finished), self.env.sleep(grace));
-        futures::future::join(dns, self.ingress.shut_down(linger, grace)).await;
+        let times = DrainTimes { linger, grace };
+        futures::future::join(self.dns.shut_down(times), self.ingress.shut_down(times)).await;
     }
 
     fn unsaved(&self, file: StateFile) -> &UnsavedChanges {
@@ -368,7 +399,7 @@ impl DataplaneProcess {
 
     fn encode(&self, file: StateFile) -> Option<Box<RawValue>> {
         match file {
-            StateFile::Zone => self.dns.borrow().zone().map(state_files::encode),
+            StateFile::Zone => self.dns.encode_zone(),
             StateFile::Ingress => self.ingress.spec().as_deref().map(state_files::encode),
         }
     }

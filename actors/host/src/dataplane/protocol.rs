@@ -1,21 +1,23 @@
 //! The protocol of the Unix socket that controls the dataplane process (cluster DNS and the ingress proxy): one JSON
 //! value per line, and one reply to each request.
 //!
-//! Different kactor versions exchange only `Status`, `Handover` and `Drain`, so those must stay compatible. If the
-//! dataplane process runs a different executable, `kactor up` replaces it before sending any other request.
+//! Different kactor versions exchange only `Status`, `Handover`, `MoreSockets` and `Drain`, so those must stay
+//! compatible. If the dataplane process runs a different executable, `kactor up` replaces it before sending any other
+//! request.
 
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 
-use kactor_ingress::{IngressSpec, ListenerStatus};
+use kactor_ingress::{IngressUpdate, ListenerStatus};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 
+/// The name of the hidden command that runs the dataplane process and its children.
+pub const COMMAND: &str = "dataplane";
 /// Maximum size of a message, and of a state file.
 pub const MESSAGE_BYTES_MAX: u64 = 256 << 20;
 /// The running executable, even if an upgrade has replaced its file.
@@ -28,12 +30,14 @@ pub enum DataplaneRequest {
     Status,
     /// The reply is a `ProcessStatus`.
     Zone(ZoneUpdate),
-    /// The reply is a `ProcessStatus`. `None` closes the ingress ports.
-    Ingress(Option<Arc<IngressSpec>>),
+    /// The reply is a `ProcessStatus`. An update builds on the previous one of its connection. `None` closes the ports.
+    Ingress(Option<Box<IngressUpdate>>),
     /// The reply is the proxy's metrics page as a string.
     Metrics,
     /// Asks for the sockets and the state (see `handover`). The process keeps serving.
     Handover,
+    /// Asks for the sockets that did not fit into the reply to `Handover`.
+    MoreSockets { skip: usize },
     /// Tells the process to stop accepting, finish its connections and exit. There is no reply.
     Drain,
 }
@@ -54,12 +58,29 @@ pub struct ProcessStatus {
     /// Why the DNS server is not serving the zone that it has.
     pub dns_error: Option<String>,
     pub listeners: ListenerStatus,
+    pub problems: Box<ChildProblems>,
+}
+
+/// What `kactor status` says about the proxy's and the DNS server's processes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildProblems {
+    /// The processes that cannot be kept running.
+    pub failures: Vec<String>,
+    /// The processes that run, but were restarted recently.
+    pub restarts: Vec<String>,
 }
 
 /// Identifies the running executable. The version number would not distinguish two builds of one version.
-pub fn executable_id() -> io::Result<String> {
+/// The ID includes the proxy's memory limit, so that a new limit takes effect through a handover.
+pub fn executable_id(proxy_memory_bytes: u64) -> io::Result<String> {
     let file = std::fs::metadata(OWN_EXECUTABLE)?;
-    Ok(format!("{}:{}:{}:{}", file.dev(), file.ino(), file.size(), file.mtime()))
+    Ok(format!(
+        "{}:{}:{}:{}:{proxy_memory_bytes}",
+        file.dev(),
+        file.ino(),
+        file.size(),
+        file.mtime()
+    ))
 }
 
 pub struct ControlConnection(BufReader<UnixStream>);
@@ -86,11 +107,15 @@ impl ControlConnection {
 
     /// Fails with `UnexpectedEof` if the peer has closed the connection.
     pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        self.receive_at_most(MESSAGE_BYTES_MAX).await
+    }
+
+    pub async fn receive_at_most<T: DeserializeOwned>(&mut self, bytes_max: u64) -> io::Result<T> {
         let mut line = Vec::new();
-        (&mut self.0).take(MESSAGE_BYTES_MAX).read_until(b'\n', &mut line).await?;
+        (&mut self.0).take(bytes_max).read_until(b'\n', &mut line).await?;
         match line.last() {
             Some(b'\n') => Ok(serde_json::from_slice(&line)?),
-            _ if line.len() as u64 == MESSAGE_BYTES_MAX => {
+            _ if line.len() as u64 == bytes_max => {
                 Err(io::Error::new(ErrorKind::InvalidData, "the message is too large"))
             }
             _ => Err(io::Error::new(ErrorKind::UnexpectedEof, "the connection was closed")),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use kactor_ingress::{IngressSpec, ListenerStatus, ProxyHandle};
+use kactor_ingress::{IngressSpec, IngressUpdate, ListenerStatus, ProxyHandle};
 use kactor_network::network::{NodeNetwork, ZoneFeed};
 use kactor_runtime::env::{BoxFuture, Env, ProcessSpec};
 use kactor_runtime::watch;
@@ -20,12 +20,11 @@ use serde::de::DeserializeOwned;
 use super::paths::DataplanePaths;
 use super::pid_files;
 use super::protocol::{
-    ControlConnection, DataplaneRequest, OWN_EXECUTABLE, ProcessIdentity, ProcessStatus,
-    executable_id,
+    COMMAND, ChildProblems, ControlConnection, DataplaneRequest, OWN_EXECUTABLE, ProcessIdentity,
+    ProcessStatus, executable_id,
 };
 use crate::format::error_chain;
 
-pub const COMMAND: &str = "dataplane";
 /// A process that takes longer to reply is replaced.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Long enough for a new process to give up on an unresponsive predecessor.
@@ -40,6 +39,7 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 pub struct Supervisor {
     env: Env,
     paths: DataplanePaths,
+    proxy_memory_bytes: u64,
     desired: watch::Sender<DesiredIngress>,
     state: watch::Sender<ProcessState>,
 }
@@ -59,13 +59,23 @@ enum ProcessState {
 }
 
 impl Supervisor {
-    pub fn new(env: &Env, paths: DataplanePaths) -> Self {
+    pub fn new(env: &Env, paths: DataplanePaths, proxy_memory_bytes: u64) -> Self {
         let (desired, state) =
             (watch::Sender::default(), watch::Sender::new(ProcessState::Starting));
-        Self { env: env.clone(), paths, desired, state }
+        Self { env: env.clone(), paths, proxy_memory_bytes, desired, state }
     }
 
-    pub fn problem(&self) -> Option<String> {
+    pub fn problems(&self) -> ChildProblems {
+        match &*self.state.borrow() {
+            ProcessState::Starting => ChildProblems::default(),
+            ProcessState::Running { status, .. } => (*status.problems).clone(),
+            ProcessState::Failed { problem } => {
+                ChildProblems { failures: vec![problem.clone()], restarts: Vec::new() }
+            }
+        }
+    }
+
+    fn problem(&self) -> Option<String> {
         match &*self.state.borrow() {
             ProcessState::Failed { problem } => Some(problem.clone()),
             _ => None,
@@ -140,7 +150,8 @@ impl Supervisor {
     /// Connects to the dataplane process if it runs the same executable as this process. Otherwise starts a new one,
     /// which replaces any existing dataplane process.
     async fn connect_or_start(&self) -> anyhow::Result<ControlConnection> {
-        let executable = executable_id().context("failed to identify the executable")?;
+        let executable =
+            executable_id(self.proxy_memory_bytes).context("failed to identify the executable")?;
         if let Some((connection, identity)) = self.connect().await
             && identity.executable == executable
         {
@@ -149,9 +160,12 @@ impl Supervisor {
         self.paths.create_run_dir()?;
         let data_dir =
             self.paths.data_dir.to_str().context("the data directory's path is not UTF-8")?;
+        let memory = self.proxy_memory_bytes.to_string();
         let pid = self.env.processes.spawn_detached(&ProcessSpec {
             program: OWN_EXECUTABLE.into(),
-            args: [COMMAND, "--data-dir", data_dir].map(str::to_owned).into(),
+            args: [COMMAND, "--data-dir", data_dir, "--proxy-memory", memory.as_str()]
+                .map(str::to_owned)
+                .into(),
             env: Vec::new(),
             dir: Some("/".into()),
         });
@@ -204,6 +218,7 @@ impl Supervisor {
     ) -> anyhow::Result<Infallible> {
         let mut desired = self.desired.subscribe();
         let (mut request, mut ingress_generation) = (DataplaneRequest::Status, 0);
+        let mut sent_spec: Option<Arc<IngressSpec>> = None;
         loop {
             let status: ProcessStatus = self.request(&mut connection, &request).await?;
             network.set_dns_problem(status.dns_error.clone());
@@ -219,7 +234,10 @@ impl Supervisor {
                 () = connection.closed() => bail!("the process exited"),
                 DesiredIngress { generation, spec } = changed => {
                     ingress_generation = generation;
-                    DataplaneRequest::Ingress(spec)
+                    let update =
+                        spec.as_deref().map(|it| IngressUpdate::between(sent_spec.as_deref(), it));
+                    sent_spec = spec;
+                    DataplaneRequest::Ingress(update.map(Box::new))
                 }
                 update = zone.next_update() => DataplaneRequest::Zone(update),
                 () = self.env.sleep(STATUS_INTERVAL) => DataplaneRequest::Status,

@@ -147,7 +147,7 @@ impl WorkerAdminHandler {
             Err((kind, reason)) => problems.push(kind.clone(), Some(reason.clone())),
         }
         problems.push(ProblemKind::DamagedFile, self.files.problems());
-        problems.push(ProblemKind::Dataplane, self.dataplane.problem());
+        self.dataplane.report_problems(&mut problems);
         problems.push(ProblemKind::Ingress, self.ingress_problems.list());
         let counts = self.api_proxy.stats();
         let worker = WorkerStatus {

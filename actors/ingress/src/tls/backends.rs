@@ -27,6 +27,11 @@ static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     Arc::new(roots)
 });
 
+/// Reads the system's CA certificates now, for a process that is about to lose access to their files.
+pub fn load_system_roots() {
+    LazyLock::force(&SYSTEM_ROOTS);
+}
+
 pub(crate) struct BackendConnector {
     /// Part of the connection pool key, so a route never reuses a connection made with other TLS settings. Never 0.
     pub id: u64,

@@ -141,6 +141,7 @@ pub(super) fn host_config(
             http: args.ingress_http_port,
             https: args.ingress_https_port,
         }),
+        ingress_memory_bytes: args.ingress_memory_limit,
         ingress_classes: args.ingress_class.clone(),
         access: args.access.to_config(),
         snapshots: args.snapshots.to_config().expect("the flags were validated earlier"),

@@ -56,6 +56,16 @@ pub struct ZoneSnapshot {
     pub objects: ZoneObjects,
 }
 
+impl ZoneSnapshot {
+    pub fn apply_change(&mut self, ZoneChange { kind, key, object }: ZoneChange) {
+        let objects = self.objects.entry(kind).or_default();
+        match object {
+            Some(object) => objects.insert(key, object),
+            None => objects.remove(&key),
+        };
+    }
+}
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ZoneChange {
     pub kind: ZoneObjectKind,

@@ -43,7 +43,7 @@ impl StandaloneDns {
         let parse_cidr = |text: &String| text.parse::<Cidr>().map_err(|_| invalid_cidr(text));
         let cidr = parse_cidr(service_cidr)?;
         let cidr6 = service_cidr6.as_ref().map(parse_cidr).transpose()?;
-        let address = cidr.ipv4_address_at(DNS_INDEX).ok_or_else(|| invalid_cidr(service_cidr))?;
+        let address = *listen_address(&zone.settings)?.ip();
         let dns_zone = DnsZone::new(domain, cidr)
             .map_err(|reason| ZoneSettingsError::Domain { domain: domain.clone(), reason })?;
         let server = DnsServer {
@@ -84,13 +84,9 @@ impl StandaloneDns {
     }
 
     pub fn apply_changes(&mut self, changes: Vec<ZoneChange>) {
-        for ZoneChange { kind, key, object } in changes {
-            put(&mut self.server.cache(), kind, &key, object.as_deref());
-            let objects = self.zone.objects.entry(kind).or_default();
-            match object {
-                Some(object) => objects.insert(key, object),
-                None => objects.remove(&key),
-            };
+        for change in changes {
+            put(&mut self.server.cache(), change.kind, &change.key, change.object.as_deref());
+            self.zone.apply_change(change);
         }
     }
 
@@ -98,6 +94,14 @@ impl StandaloneDns {
     pub fn reload_resolv_conf(&self) {
         self.server.reload_host_resolvers();
     }
+}
+
+/// The address on which the server of such a zone listens.
+pub fn listen_address(settings: &ZoneSettings) -> Result<SocketAddrV4, ZoneSettingsError> {
+    let cidr = &settings.service_cidr;
+    let address = cidr.parse::<Cidr>().ok().and_then(|it| it.ipv4_address_at(DNS_INDEX));
+    let address = address.ok_or_else(|| ZoneSettingsError::ServiceCidr { cidr: cidr.clone() })?;
+    Ok(SocketAddrV4::new(address, LISTEN_PORT))
 }
 
 fn build_cache(zone: &ZoneSnapshot) -> NetworkCache {
