@@ -237,7 +237,7 @@ fn forward_as_nginx(route: &mut Route, text: &str, is_rewritten: bool) {
         route.request_headers.set.retain(|it| it.0 != "x-forwarded-prefix");
     }
     // A certificate authority has no credentials. ingress-nginx calls this `no-auth-locations`.
-    if text.starts_with(ACME_PATH) && !text.contains(OPERATORS) {
+    if text.starts_with(ACME_PATH) && !text.contains(OPERATORS) && !is_rewritten {
         (route.policies.basic_auth, route.policies.external_auth) = (None, None);
     }
     if let Some(affinity) = &mut route.policies.affinity
