@@ -14,6 +14,7 @@ pub(crate) use self::locations::{Location, LocationPath};
 use self::reader::Reader;
 pub(crate) use self::reader::{AnnotationProblem, NGINX_PREFIX};
 use self::rewrites::VhostTemplate;
+pub(crate) use self::switch::AnnotationSwitch;
 pub(crate) use self::unsupported::{is_controller_annotation, may_restrict_access};
 use crate::object_data::ReferencedData;
 use crate::route_table::{
@@ -25,6 +26,7 @@ mod host_context;
 mod locations;
 mod reader;
 mod rewrites;
+mod switch;
 mod traefik;
 mod traffic;
 mod unsupported;

@@ -17,6 +17,8 @@ use crate::encoding;
 use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route, is_in_networks};
 
 pub(crate) mod gateways;
+use crate::target_policy::TargetPolicy;
+
 pub(crate) mod snapshot;
 pub(crate) mod update;
 
@@ -70,6 +72,10 @@ pub struct ProxySettings {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections_per_client_max: Option<u32>,
     pub service_addresses: ServiceAddresses,
+    /// For the addresses that an `auth-url` resolves to. Empty unless a route has such a URL, so that an older proxy
+    /// accepts the configuration.
+    #[serde(skip_serializing_if = "TargetPolicy::is_empty")]
+    pub auth_targets: TargetPolicy,
 }
 
 /// Service addresses, which the host DNATs to endpoints. The proxy does not connect to these addresses, because an

@@ -23,11 +23,14 @@ use kactor_runtime::env::Env;
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::failure_events::FailureEvents;
 use crate::gateway_services;
+use crate::host_owners::is_record;
 use crate::listeners::{IngressListen, IngressSpec, ListenerStatus, ProxyHandle};
 use crate::problems::IngressProblems;
 use crate::requests;
 use crate::route_table::Entrypoint;
-use crate::routes::{self, ReferencedData, Routing, RoutingInputs, RoutingObjects, WATCHED};
+use crate::routes::{
+    self, ReferencedData, Routing, RoutingInputs, RoutingObjects, Tenancy, WATCHED,
+};
 use crate::shared_address::{self, ObjectWrite, ServingNodes};
 use crate::sockets;
 use crate::status::{is_applied, round_robin};
@@ -121,7 +124,8 @@ impl IngressController {
         // A GatewayClass gets a status even before any Gateway exists.
         let has_status = !self.routing.served.is_empty() || !self.routing.statuses.is_empty();
         let has_virtual_ip = !shared_address::services(&self.config.cache.snapshot()).is_empty();
-        has_status || has_virtual_ip || !self.stale.is_empty()
+        let Tenancy { records, owners, .. } = &*self.routing.tenancy;
+        has_status || has_virtual_ip || records.is_unsettled(owners) || !self.stale.is_empty()
     }
 
     /// A summary for `kactor inspect`, without the content of any object.
@@ -175,6 +179,9 @@ impl IngressController {
     /// Whether the change can matter to any routes. It must cover everything that `is_dependency` accepts.
     pub(crate) fn is_watched(changed: &ObjectChange) -> bool {
         match changed.object() {
+            _ if Tenancy::is_affected_by(changed) || Tenancy::is_pod_address_change(changed) => {
+                true
+            }
             Some(Object::Service(_) | Object::EndpointSlice(_) | Object::Namespace(_)) => true,
             Some(Object::Pod(pod)) => pod.spec.is_host_network,
             _ => {
@@ -192,6 +199,9 @@ impl IngressController {
             service.is_ok_and(|it| self.routing.services.contains(&it))
         };
         match changed.object() {
+            _ if Tenancy::is_affected_by(changed) => {
+                !self.routing.served.is_empty() || is_record(&changed.key)
+            }
             Some(Object::Service(it)) => {
                 // An external address is refused as an endpoint, and may take one of the ingress's ports.
                 let has_address = |it: &Object| matches!(it, Object::Service(it) if !it.ingress.is_empty() || !it.external_ips.is_empty());
@@ -202,10 +212,10 @@ impl IngressController {
             Some(Object::EndpointSlice(_)) => {
                 changed.states().any(|it| matches!(it, Object::EndpointSlice(it) if is_backend(it)))
             }
-            // A host-network pod determines whether its namespace may use a host's address as an endpoint.
+            // A namespace may use the addresses of its own pods as endpoints, even a host's.
             Some(Object::Pod(pod)) => {
                 let namespace = changed.key.namespace();
-                pod.spec.is_host_network
+                (pod.spec.is_host_network || Tenancy::is_pod_address_change(changed))
                     && self.routing.services.iter().any(|it| it.namespace() == namespace)
             }
             // Namespace labels determine which routes a Gateway accepts.
@@ -384,6 +394,10 @@ impl IngressController {
         let (nodes, mut writes) = self.plan_addresses(is_leader);
         if is_leader && self.stale.is_empty() {
             let cache = self.config.cache.snapshot();
+            // Claims are written first, so that the time limit for writes does not delay them.
+            let Tenancy { records, owners, .. } = &*self.routing.tenancy;
+            let claims = records.plan(owners, &cache, self.env.wall());
+            writes = claims.into_iter().chain(writes).collect();
             writes.extend(gateway_services::plan(
                 &cache,
                 &self.routing.dedicated_gateways,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use http::StatusCode;
 use kactor_cache::ClusterCache;
@@ -17,18 +18,23 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
 use self::backends::{BackendPort, NamespaceSlices};
+pub(crate) use self::tenancy::Tenancy;
 use crate::config::ProxyConfig;
 use crate::gateway_api::AddressRequest;
 pub use crate::object_data::ReferencedData;
 use crate::route_limits::RouteTotals;
 use crate::route_table::{BackendProtocol, Entrypoint, Route};
+use crate::target_policy::resolves_auth_url;
 
 mod backends;
+mod default_certificate;
 mod gateways;
+mod host_claims;
 mod ingress_classes;
 mod ingress_hosts;
 mod ingresses;
 mod settings;
+mod tenancy;
 
 pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The resources that are listed from the API, as (group, resource).
@@ -149,6 +155,7 @@ pub struct Routing {
     pub statuses: Vec<DesiredStatus>,
     /// Problems, for Events and `kactor why`.
     pub problems: Vec<ObjectEvent>,
+    pub(crate) tenancy: Arc<Tenancy>,
     routes: Vec<(Entrypoint, Route)>,
     ingress_totals: RouteTotals,
     /// The Ingress or Gateway that set each entry of `certificates`, with its creation time.
@@ -161,6 +168,11 @@ pub fn build(inputs: &RoutingInputs<'_>) -> Routing {
     let mut routing = Routing::default();
     ingresses::build(inputs, &mut routing);
     gateways::build(inputs, &mut routing);
+    default_certificate::apply(inputs, &mut routing);
+    routing.routes.extend(routing.tenancy.owners.guard_routes());
+    if routing.routes.iter().any(|it| resolves_auth_url(&it.1)) {
+        routing.config.settings.auth_targets = routing.tenancy.targets.clone();
+    }
     let ports = [inputs.ports.http, inputs.ports.https];
     routing.problems.extend(crate::port_conflicts::warnings(inputs.cache, ports, &routing.served));
     routing.config.routes = std::mem::take(&mut routing.routes);
@@ -178,7 +190,8 @@ impl Routing {
     ) -> Option<(Vec<SocketAddr>, BackendProtocol)> {
         let service = Key::new("", "services", namespace, name).ok()?;
         let slices = self.slices.entry(namespace.to_owned());
-        let slices = slices.or_insert_with(|| backends::namespace_slices(inputs, namespace));
+        let slices =
+            slices.or_insert_with(|| backends::namespace_slices(inputs, namespace, &self.tenancy));
         let refused = &self.config.settings.service_addresses;
         let resolved =
             backends::resolve_service_port(inputs.cache, slices, refused, &service, port);

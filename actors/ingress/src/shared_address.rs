@@ -178,7 +178,7 @@ pub(crate) async fn write(
                     resource = resource.1,
                     name,
                     %status,
-                    "failed to write an API object that the ingress load balancer address needs; will retry"
+                    "failed to write an API object that the ingress controller manages; will retry"
                 );
             }
             _ => {
@@ -186,7 +186,7 @@ pub(crate) async fn write(
                     resource = resource.1,
                     name,
                     %status,
-                    "failed to write an API object that the ingress load balancer address needs; will retry"
+                    "failed to write an API object that the ingress controller manages; will retry"
                 )
             }
         }

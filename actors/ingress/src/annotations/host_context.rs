@@ -49,13 +49,14 @@ pub(crate) struct NginxHosts<'a>(BTreeMap<&'a str, Host<'a>>);
 
 impl<'a> NginxHosts<'a> {
     /// Takes the Ingresses that are not canaries, oldest first, each with whether its class is `nginx`.
-    pub fn new(ingresses: &[(&'a Value, bool)]) -> Self {
+    /// `is_admitted` says whether a host may be used by a namespace: a refused rule must not affect the host's owner.
+    pub fn new(ingresses: &[(&'a Value, bool)], is_admitted: &dyn Fn(&str, &str) -> bool) -> Self {
         let mut hosts = Self::default();
         for (ingress, _) in ingresses.iter().filter(|it| it.1) {
-            hosts.add_annotations(ingress);
+            hosts.add_annotations(ingress, is_admitted);
         }
         for &(ingress, is_nginx) in ingresses {
-            for rule in json::list(ingress, "/spec/rules") {
+            for rule in admitted_rules(ingress, is_admitted) {
                 let Some(host) = hosts.0.get_mut(json::text(rule, "/host")) else { continue };
                 host.oldest.get_or_insert(ingress);
                 host.is_mixed |= !is_nginx;
@@ -71,7 +72,7 @@ impl<'a> NginxHosts<'a> {
         hosts
     }
 
-    fn add_annotations(&mut self, ingress: &'a Value) {
+    fn add_annotations(&mut self, ingress: &'a Value, is_admitted: &dyn Fn(&str, &str) -> bool) {
         let annotation = |name: &str| {
             let annotations = ingress["metadata"]["annotations"].as_object().into_iter().flatten();
             let mut named = annotations.filter(|it| it.0.strip_prefix(NGINX_PREFIX) == Some(name));
@@ -81,7 +82,7 @@ impl<'a> NginxHosts<'a> {
         let uses_regex = annotation("use-regex").is_some_and(|it| values::boolean(it) == Ok(true));
         let target = annotation("rewrite-target");
         let mut aliases = annotation("server-alias").and_then(|it| values::hosts(it).ok());
-        for rule in json::list(ingress, "/spec/rules") {
+        for rule in admitted_rules(ingress, is_admitted) {
             let host = self.0.entry(json::text(rule, "/host")).or_default();
             let is_regex =
                 |path: &Value| uses_regex || target.is_some_and(|it| it != path_text(path));
@@ -123,6 +124,15 @@ impl<'a> NginxHosts<'a> {
         }
         contexts
     }
+}
+
+fn admitted_rules<'a>(
+    ingress: &'a Value,
+    is_admitted: &dyn Fn(&str, &str) -> bool,
+) -> Vec<&'a Value> {
+    let namespace = json::text(ingress, "/metadata/namespace");
+    let rules = json::list(ingress, "/spec/rules").iter();
+    rules.filter(|it| is_admitted(json::text(it, "/host"), namespace)).collect()
 }
 
 /// An empty path means `/`.

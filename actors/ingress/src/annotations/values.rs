@@ -86,7 +86,7 @@ pub(super) fn host(text: &str) -> Parsed<String> {
 }
 
 /// Host names and wildcards, separated by commas or spaces.
-pub(super) fn hosts(text: &str) -> Parsed<Vec<String>> {
+pub(crate) fn hosts(text: &str) -> Parsed<Vec<String>> {
     list(&text.replace(' ', ","), |it| {
         host(it.strip_prefix("*.").unwrap_or(it)).map(|_| it.to_ascii_lowercase())
     })

@@ -16,6 +16,7 @@ use super::listeners::{GatewayListener, allows_namespace};
 use super::rules::{CompiledRules, compile};
 use super::translation::{ApiObject, GROUP, GatewayInputs, RouteKind, Translation};
 use crate::conditions::DesiredCondition;
+use crate::host_owners::{HostOwners, HostRefusal, HostUse};
 use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
 use crate::route_table::{
     Backend, ClientValidation, Entrypoint, PassthroughRoute, PathMatch, Route,
@@ -41,7 +42,7 @@ pub(super) fn attach<'a>(
     gateways: &mut [Gateway<'a>],
     policies: &mut BackendTlsPolicies<'a>,
 ) {
-    let status_fields = ("parents", "parentRef");
+    let (status_fields, owners) = (("parents", "parentRef"), translation.inputs.owners);
     let mut attached: BTreeSet<ListenerIndex> = BTreeSet::new();
     let mut parents = Vec::new();
     for parent in json::list(route.value, "/spec/parentRefs") {
@@ -57,6 +58,20 @@ pub(super) fn attach<'a>(
     if parents.is_empty() {
         return translation.set_status_entries(route, status_fields, Vec::new());
     }
+    for &(gateway, listener) in &attached {
+        let gateway = &gateways[gateway];
+        let hosts = common_hosts(route.value, gateway.listeners[listener].hostname());
+        let mut refused = hosts
+            .into_iter()
+            .filter_map(|it| Some((it, check_host(owners, route, gateway, it).err()?)));
+        if let Some((host, refusal)) = refused.next() {
+            translation.warn(
+                route,
+                "HostConflict",
+                format!("the host {host} is not served: {refusal}"),
+            );
+        }
+    }
     let mut resolver = BackendResolver {
         translation,
         policies,
@@ -67,7 +82,7 @@ pub(super) fn attach<'a>(
     };
     let mut rules = compile(&mut resolver, route);
     let BackendResolver { services, unresolved, .. } = resolver;
-    let cost = route_cost(&rules.routes, &bindings(route, gateways, &attached));
+    let cost = route_cost(&rules.routes, &bindings(owners, route, gateways, &attached));
     if let Err(limit) =
         cost.check().and_then(|()| translation.totals.try_add(route.key.namespace(), cost))
     {
@@ -92,7 +107,7 @@ pub(super) fn attach<'a>(
         services.iter().for_each(|it| policies.add_ancestor(it, &gateway.object.key));
     }
     // Bindings with client certificate validation are added first, so that their routes take precedence.
-    for (binding, addresses) in bindings(route, gateways, &attached).into_iter().rev() {
+    for (binding, addresses) in bindings(owners, route, gateways, &attached).into_iter().rev() {
         add_routes(translation, kind, &rules.routes, (&binding, &addresses));
     }
     let entries = parents.into_iter().map(|(parent, not_attached)| {
@@ -153,7 +168,35 @@ fn select_listeners(
         let hosts = common_hosts(route.value, it.hostname());
         !hosts.iter().any(|host| taken.iter().any(|it| intersection(host, it).is_some()))
     })?;
-    Ok(selected)
+    let mut refusal = None;
+    selected.retain(|it| {
+        let hosts = common_hosts(route.value, gateway.listeners[*it].hostname());
+        hosts.into_iter().any(|host| {
+            let Err(cause) = check_host(inputs.owners, route, gateway, host) else { return true };
+            refusal = Some(format!("the host {host:?} is not served: {cause}"));
+            false
+        })
+    });
+    match refusal.filter(|_| selected.is_empty()) {
+        Some(message) => {
+            Err(DesiredCondition::unsatisfied("Accepted", "HostnameConflict", message))
+        }
+        None => Ok(selected),
+    }
+}
+
+/// A Gateway with its own addresses shares no hostnames with others.
+fn check_host(
+    owners: &HostOwners,
+    route: &ApiObject<'_>,
+    gateway: &Gateway<'_>,
+    host: &str,
+) -> Result<(), HostRefusal> {
+    if gateway.dedicated_key.is_some() {
+        return Ok(());
+    }
+    let usage = HostUse::Route(gateway.object.key.namespace());
+    owners.check(&host.to_lowercase(), route.key.namespace(), usage)
 }
 
 fn common_hosts<'a>(route: &'a Value, listener: &'a str) -> Vec<&'a str> {
@@ -172,6 +215,7 @@ fn is_more_specific(other: &GatewayListener<'_>, listener: &GatewayListener<'_>)
 
 /// Returns each binding with the addresses that it is limited to.
 fn bindings<'a>(
+    owners: &HostOwners,
     route: &ApiObject<'a>,
     gateways: &'a [Gateway<'a>],
     attached: &BTreeSet<ListenerIndex>,
@@ -183,7 +227,9 @@ fn bindings<'a>(
         let Some(entrypoint) = listener.entrypoint.filter(|_| is_served) else { continue };
         for host in common_hosts(route.value, listener.hostname()) {
             let mut others = gateway.listeners.iter().filter(|it| is_more_specific(it, listener));
-            if others.any(|it| is_within(host, it.hostname())) {
+            if others.any(|it| is_within(host, it.hostname()))
+                || check_host(owners, route, gateway, host).is_err()
+            {
                 continue;
             }
             let (client_validation, identity) =

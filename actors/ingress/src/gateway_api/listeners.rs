@@ -13,6 +13,7 @@ use super::references::{resolve_ca_bundle, resolve_key_pair};
 use super::translation::{ApiObject, GROUP, GatewayInputs, RouteKind, Translation};
 use super::{fields, hostnames};
 use crate::conditions::DesiredCondition;
+use crate::host_owners::HostUse;
 use crate::route_table::{ClientValidation, ClientValidationMode, Entrypoint, KeyPair};
 
 pub(super) struct GatewayListener<'a> {
@@ -61,6 +62,13 @@ impl<'a> GatewayListener<'a> {
         listener.check_protocol(translation.inputs, is_dedicated);
         if let Err(field) = fields::LISTENER.check_restrictions(&location, spec) {
             listener.reject("UnsupportedValue", &field.to_string());
+        }
+        let (host, namespace) = (listener.hostname().to_lowercase(), gateway.key.namespace());
+        let check = translation.inputs.owners.check(&host, namespace, HostUse::Listener(None));
+        if let Some(refusal) = check.err().filter(|_| !is_dedicated) {
+            listener.reject("HostnameConflict", &format!("its hostname is taken: {refusal}"));
+            // Without an entrypoint, the listener does not even answer 404 for the hostname.
+            listener.entrypoint = None;
         }
         let is_conflicting = |it: &Value| {
             matches!(

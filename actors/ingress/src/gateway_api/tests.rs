@@ -78,6 +78,7 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
     let inputs = GatewayInputs {
         controller: CONTROLLER,
         cache: cluster.cache(),
+        owners: &crate::host_owners::HostOwners::default(),
         objects: by_resource,
         data: &data,
         open_entrypoints: &open,

@@ -12,6 +12,7 @@ use kactor_protocol::store::Key;
 
 use super::dedicated::DedicatedOutput;
 use crate::conditions::{DesiredCondition, conditions};
+use crate::host_owners::HostOwners;
 use crate::object_data::ReferencedData;
 use crate::route_limits::RouteTotals;
 use crate::route_table::{BackendProtocol, Entrypoint, PassthroughRoute, Route};
@@ -28,6 +29,8 @@ pub(crate) struct GatewayInputs<'a> {
     /// The `controllerName` of the GatewayClasses to serve.
     pub controller: &'a str,
     pub cache: &'a ClusterCache,
+    /// Decides about the hostnames of the Gateways at the shared addresses.
+    pub owners: &'a HostOwners,
     /// The objects of each resource, oldest first.
     pub objects: BTreeMap<&'static str, Vec<ApiObject<'a>>>,
     /// The content of the Secrets and ConfigMaps that the previous translation listed in `data_keys`.

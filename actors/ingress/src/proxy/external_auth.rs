@@ -17,7 +17,7 @@ use super::attempts::{Attempts, BackendResponse, OutboundHead};
 use super::balancer::Destination;
 use super::request::{ProxyRequest, is_safe_path, target_of};
 use super::response::{ProxyResponse, redirect_response, status_response};
-use crate::config::ServiceAddresses;
+use crate::config::ProxySettings;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::RequestBody;
 use crate::route_table::{
@@ -25,6 +25,7 @@ use crate::route_table::{
     is_in_networks,
 };
 use crate::sockets;
+use crate::target_policy::TargetRefusal;
 use crate::upstreams::Upstreams;
 use crate::url_template::{HostSource, host_source};
 
@@ -41,6 +42,8 @@ enum AuthError {
         "the auth-url host has no allowed address; loopback, link-local and Service addresses are not allowed"
     )]
     NoAddress,
+    #[error("the auth-url's address {0} {1}")]
+    Forbidden(SocketAddr, TargetRefusal),
     #[error(
         "the auth-url points to this ingress proxy, but matches no route that the client may access"
     )]
@@ -151,7 +154,7 @@ impl AuthCheck<'_> {
         })
     }
 
-    /// Returns `None` if the URL's host resolves to this machine.
+    /// Returns `None` if the URL's host resolves to this machine, or to another address of the cluster's ingress.
     async fn resolve(&self, url: &Uri) -> Result<Option<Backend>, AuthError> {
         let (env, now) = (&self.upstreams.env, self.upstreams.env.monotonic());
         let lookup = {
@@ -178,7 +181,7 @@ impl AuthCheck<'_> {
             AuthAddresses::None => Err(AuthError::NoAddress),
             AuthAddresses::ThisHost => Ok(None),
             AuthAddresses::Remote(endpoints) => {
-                remote_backend(endpoints, &self.config.settings.service_addresses).map(Some)
+                remote_backend(endpoints, &self.config.settings, self.source)
             }
         }
     }
@@ -207,15 +210,29 @@ impl AuthCheck<'_> {
     }
 }
 
+/// `source` is that of the route, such as `ingress shop/web`. Returns `None` for an address of the ingress itself.
 fn remote_backend(
     mut endpoints: Vec<SocketAddr>,
-    services: &ServiceAddresses,
-) -> Result<Backend, AuthError> {
-    endpoints.retain(|it| !services.contains(it));
-    if endpoints.is_empty() {
-        return Err(AuthError::NoAddress);
+    settings: &ProxySettings,
+    source: &str,
+) -> Result<Option<Backend>, AuthError> {
+    let targets = &settings.auth_targets;
+    if endpoints.iter().any(|it| targets.ingress_addresses.contains(it)) {
+        return Ok(None);
     }
-    Ok(Backend::new(1, endpoints, BackendProtocol::Http1))
+    let (namespace, mut error) =
+        (source.split([' ', '/']).nth(1).unwrap_or_default(), AuthError::NoAddress);
+    endpoints.retain(|it| match targets.check(namespace, *it) {
+        Ok(()) => !settings.service_addresses.contains(it),
+        Err(refusal) => {
+            error = AuthError::Forbidden(*it, refusal);
+            false
+        }
+    });
+    if endpoints.is_empty() {
+        return Err(error);
+    }
+    Ok(Some(Backend::new(1, endpoints, BackendProtocol::Http1)))
 }
 
 /// A blocking DNS lookup. Addresses that are not allowed as backends, such as loopback, are dropped.
@@ -237,6 +254,7 @@ fn is_accessible(route: &Route, request: &ProxyRequest) -> bool {
     let (policies, address) = (&route.policies, request.origin.address);
     route.fixed_status.is_none()
         && route.client_validation.is_none()
+        && route.local_addresses.is_empty()
         && policies.basic_auth.is_none()
         && policies.external_auth.is_none()
         && !is_in_networks(address, &policies.denied_sources)
@@ -246,18 +264,38 @@ fn is_accessible(route: &Route, request: &ProxyRequest) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::ServiceAddresses;
+    use crate::target_policy::TargetPolicy;
 
     #[test]
-    fn auth_server_is_never_a_service_address() {
-        let services = ServiceAddresses {
+    fn auth_server_is_never_a_service_a_pod_or_a_node() {
+        let service_addresses = ServiceAddresses {
             networks: vec!["10.96.0.0/12".parse().unwrap()],
             load_balancers: [SocketAddr::from(([192, 0, 2, 70], 80))].into(),
         };
-        for (address, is_allowed) in
-            [("10.96.0.7:80", false), ("192.0.2.70:80", false), ("192.0.2.70:81", true)]
-        {
-            let backend = remote_backend(vec![address.parse().unwrap()], &services);
-            assert_eq!(backend.is_ok(), is_allowed, "{address}");
+        let fixture = r#"node/n2 .spec.podCIDR="10.244.1.0/24" .status.addresses=[{"type":"InternalIP","address":"192.0.2.2"}]
+svc/kube-system/kactor-ingress .spec.type="LoadBalancer" .status.loadBalancer.ingress=[{"ip":"192.0.2.80"}]
+netpol/closed/deny .spec={"podSelector":{},"policyTypes":["Egress"]}"#;
+        let mut auth_targets = TargetPolicy::default();
+        auth_targets.add_cluster(kactor_cache::fixture::parse(fixture).cache(), [80, 443]);
+        let settings =
+            ProxySettings { service_addresses, auth_targets, ..ProxySettings::default() };
+        for (source, address, expected) in [
+            ("ingress a/web", "10.96.0.7:80", "refused"),
+            ("ingress a/web", "192.0.2.70:80", "refused"),
+            ("ingress a/web", "192.0.2.70:81", "remote"),
+            ("ingress a/web", "10.244.1.9:8080", "refused"),
+            ("ingress a/web", "192.0.2.2:30080", "refused"),
+            ("ingress a/web", "192.0.2.2:443", "local"),
+            ("ingress a/web", "192.0.2.80:443", "local"),
+            ("ingress closed/web", "192.0.2.70:81", "refused"),
+        ] {
+            let actual = match remote_backend(vec![address.parse().unwrap()], &settings, source) {
+                Ok(Some(_)) => "remote",
+                Ok(None) => "local",
+                Err(_) => "refused",
+            };
+            assert_eq!(actual, expected, "{source} {address}");
         }
     }
 }

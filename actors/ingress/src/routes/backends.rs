@@ -7,12 +7,14 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use kactor_cache::events::EventSeverity;
 use kactor_cache::{ClusterCache, EndpointSlice, ServicePort, json};
+use kactor_model::well_known::ENDPOINT_SLICE_MANAGED_BY_LABEL;
 use kactor_protocol::store::Key;
 
-use super::RoutingInputs;
+use super::{RoutingInputs, Tenancy};
 use crate::config::ServiceAddresses;
 use crate::port_conflicts::is_ingress_service;
 use crate::route_table::{BackendProtocol, is_allowed_backend, is_in_networks};
+use crate::target_policy::TargetPolicy;
 
 /// The `appProtocol` for cleartext HTTP/2 (KEP-3726). `kubernetes.io/ws` is HTTP/1.1 with an upgrade.
 const H2C: &str = "kubernetes.io/h2c";
@@ -31,6 +33,9 @@ pub(super) struct NamespaceSlices {
     /// address is allowed if the namespace has a host-network pod with that address, because such a pod can already
     /// reach those services.
     forbidden: BTreeSet<IpAddr>,
+    /// The addresses of the namespace's pods. `TargetPolicy` decides about all others.
+    pods: BTreeSet<IpAddr>,
+    tenancy: Arc<Tenancy>,
 }
 
 pub(super) fn service_addresses(inputs: &RoutingInputs<'_>) -> ServiceAddresses {
@@ -70,7 +75,11 @@ fn service_range(cache: &ClusterCache, address: IpAddr) -> IpNet {
     network
 }
 
-pub(super) fn namespace_slices(inputs: &RoutingInputs<'_>, namespace: &str) -> NamespaceSlices {
+pub(super) fn namespace_slices(
+    inputs: &RoutingInputs<'_>,
+    namespace: &str,
+    tenancy: &Arc<Tenancy>,
+) -> NamespaceSlices {
     let cache = inputs.cache;
     let mut forbidden = inputs.local_addresses.clone();
     for pod in cache.pods().in_namespace(namespace).filter(|it| it.spec.is_host_network) {
@@ -85,7 +94,10 @@ pub(super) fn namespace_slices(inputs: &RoutingInputs<'_>, namespace: &str) -> N
             by_service.entry(service.to_owned()).or_default().push(slice.clone());
         }
     }
-    NamespaceSlices { by_service, forbidden }
+    // The address of a finished pod may belong to another pod by now.
+    let running = cache.pods().in_namespace(namespace).filter(|it| !it.is_terminal());
+    let pods = running.flat_map(|it| &it.ips).filter_map(|it| it.parse::<IpAddr>().ok()).collect();
+    NamespaceSlices { by_service, forbidden, pods, tenancy: tenancy.clone() }
 }
 
 /// Returns `None` if the Service or port does not exist. ExternalName Services are not supported, because their author
@@ -104,6 +116,10 @@ pub(super) fn resolve_service_port(
         let matching = service_slices.iter().flat_map(|it| endpoints(it, &port.name, condition));
         matching
             .filter(|it| !slices.forbidden.contains(&it.ip()) && !service_addresses.contains(it))
+            .filter(|it| {
+                slices.pods.contains(&it.ip())
+                    || slices.tenancy.targets.check(service.namespace(), *it).is_ok()
+            })
             .collect()
     };
     let mut endpoints = with_condition("ready");
@@ -147,6 +163,7 @@ pub(super) fn uses_tls(
 pub(super) fn explain_no_endpoints(
     cache: &ClusterCache,
     service_addresses: &ServiceAddresses,
+    targets: &TargetPolicy,
     (namespace, name): (&str, &str),
     port: BackendPort<'_>,
 ) -> (EventSeverity, &'static str, String) {
@@ -181,7 +198,22 @@ pub(super) fn explain_no_endpoints(
         .endpoint_slices()
         .in_namespace(namespace)
         .filter(|it| it.service() == Some(name) && it.address_type != "FQDN");
-    match slices.find_map(|it| endpoints(it, &found.name, "ready").pop()) {
+    let ready = slices.find_map(|it| Some((it, endpoints(it, &found.name, "ready").pop()?)));
+    let refusal =
+        ready.and_then(|(_, endpoint)| Some((endpoint, targets.check(namespace, endpoint).err()?)));
+    // The controller's own slice still lists a pod for a moment after the pod is gone.
+    let is_stale = |slice: &EndpointSlice| {
+        let manager = slice.meta.labels.get(ENDPOINT_SLICE_MANAGED_BY_LABEL);
+        refusal.is_some() && manager.is_some_and(|it| it == "endpointslice-controller.k8s.io")
+    };
+    let ready = ready.filter(|it| !is_stale(it.0)).map(|it| it.1);
+    if let Some((endpoint, refusal)) =
+        refusal.filter(|_| ready.is_some_and(|it| !service_addresses.contains(&it)))
+    {
+        let cause = format!("the endpoint {endpoint} of Service {name:?} {refusal}");
+        return (EventSeverity::Warning, "ForbiddenTarget", cause);
+    }
+    match ready {
         Some(endpoint) if service_addresses.contains(&endpoint) => {
             let cause = format!(
                 "the endpoint {endpoint} of Service {name:?} is the address of a Service, which is not allowed; use \

@@ -1,7 +1,5 @@
 //! Adds the routes, certificates and status of the Gateway API's objects, which `gateway_api` translates.
 
-use std::collections::BTreeSet;
-
 use kactor_json::Value;
 use kactor_model::json;
 use kactor_protocol::store::Key;
@@ -13,6 +11,7 @@ use super::{
     creation_time, key_of, name,
 };
 use crate::gateway_api::{self, ApiObject, GatewayInputs};
+use crate::host_owners::{HostOwners, HostUse};
 
 /// Returns the GatewayClasses of this controller.
 pub(super) fn classes(objects: &RoutingObjects) -> Vec<&Value> {
@@ -29,11 +28,11 @@ pub(super) fn managed<'a>(objects: &'a RoutingObjects, classes: &[&Value]) -> Ve
     objects.non_terminating("gateways").filter(is_ours).collect()
 }
 
-/// Records in `claims` the hostnames of the Gateway listeners that share their addresses with Ingresses, so that
-/// conflicts can be resolved. `namespaces` are the namespaces of those Ingresses.
+/// Records in `claims` the admitted listeners of the Gateways that share their addresses with Ingresses, so that
+/// conflicts over certificates can be resolved.
 pub(super) fn claim_hostnames(
     inputs: &RoutingInputs<'_>,
-    namespaces: &BTreeSet<&str>,
+    owners: &HostOwners,
     claims: &mut HostClaims,
 ) {
     let mut classes = classes(inputs.objects);
@@ -47,19 +46,17 @@ pub(super) fn claim_hostnames(
                 "TLS" => ListenerProtocol::Tls,
                 _ => continue,
             };
-            let validates_clients = protocol == ListenerProtocol::Https
-                && !gateway_api::client_validation_spec(gateway, listener).is_null();
-            let open_to = namespaces.iter().filter(|it| {
-                !validates_clients
-                    && gateway_api::allows_namespace(inputs.cache, listener, key.namespace(), it)
-            });
-            claims.add_listener(ListenerClaim {
-                gateway: key.clone(),
-                created: creation_time(gateway),
-                hostname: json::text(listener, "/hostname").to_lowercase(),
-                protocol,
-                open_to: open_to.map(|it| (*it).to_owned()).collect(),
-            });
+            let hostname = json::text(listener, "/hostname").to_lowercase();
+            let claimed = owners.claimed_at(&hostname, key.namespace());
+            let check = owners.check(&hostname, key.namespace(), HostUse::Listener(None));
+            if let (Some(claimed), Ok(())) = (claimed, check) {
+                claims.add_listener(ListenerClaim {
+                    gateway: key.clone(),
+                    claimed,
+                    hostname,
+                    protocol,
+                });
+            }
         }
     }
 }
@@ -68,7 +65,9 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     let gateways = managed(inputs.objects, &classes(inputs.objects));
     routing.served.extend(gateways.iter().filter_map(|it| key_of(GATEWAY_GROUP, "gateways", it)));
     let resources = WATCHED.iter().filter(|it| it.0 == GATEWAY_GROUP).map(|it| it.1);
+    let tenancy = routing.tenancy.clone();
     let gateway_inputs = GatewayInputs {
+        owners: &tenancy.owners,
         controller: CONTROLLER,
         cache: inputs.cache,
         objects: resources.map(|it| (it, api_objects(inputs.objects, it))).collect(),
@@ -83,7 +82,12 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     };
     let output = gateway_api::translate(&gateway_inputs, Box::new(resolve_service));
     for (host, secret, gateway) in output.certificates {
-        routing.add_certificate(inputs, &secret, &host, gateway);
+        // A route's namespace may own a host whose certificate only the Gateway has.
+        if tenancy.owners.certificate_owner(&host, gateway.1.namespace()).is_none()
+            && tenancy.owners.may_provide_certificate(&host, gateway.1.namespace())
+        {
+            routing.add_certificate(inputs, &secret, &host, gateway);
+        }
     }
     routing.routes.extend(output.routes);
     routing.config.passthrough.extend(output.passthrough);

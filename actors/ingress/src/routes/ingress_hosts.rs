@@ -1,14 +1,17 @@
-//! Resolves conflicts between Ingresses over a host's paths, certificate and client certificate validation. The oldest
-//! Ingress wins, and each conflict gets an Event.
+//! Resolves conflicts between Ingresses over a host's paths, certificate and client certificate validation, among
+//! the namespaces that `HostOwners` admits. The oldest Ingress wins, and each conflict gets an Event.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use http::StatusCode;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
+use super::Tenancy;
 use crate::gateway_api::is_within;
+use crate::host_owners::HostUse;
 use crate::route_limits::{RouteCost, RouteTotals, encoded_bytes};
 use crate::route_table::{
     ACME_PATH, ClientValidation, Entrypoint, HostMatch, PathMatch, Pattern, Route,
@@ -20,12 +23,10 @@ pub(super) type ClientCertPolicy = Option<(ClientValidation, Option<Pattern>)>;
 /// A listener of a Gateway that shares the addresses of the Ingresses.
 pub(super) struct ListenerClaim {
     pub gateway: Key,
-    pub created: Timestamp,
+    /// The rank of its namespace's claim to the hostname.
+    pub claimed: Timestamp,
     pub hostname: String,
     pub protocol: ListenerProtocol,
-    /// The namespaces whose Ingresses may use the listener's hostnames: those from which it allows routes. Empty if the
-    /// listener validates client certificates, because an Ingress would bypass that check.
-    pub open_to: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,12 +39,11 @@ pub(super) enum ListenerProtocol {
 /// Ingresses must be added from the oldest to the youngest.
 #[derive(Default)]
 pub(super) struct HostClaims {
+    tenancy: Arc<Tenancy>,
     /// The empty name stands for rules without a host and for default backends.
     owners: BTreeMap<String, Key>,
     /// The Ingresses that have a rule for each host, whatever their age.
     rules: BTreeMap<String, BTreeSet<Key>>,
-    /// By host and namespace: the creation time of the oldest Ingress that has a rule for the host.
-    first_rules: BTreeMap<(String, String), Timestamp>,
     listeners: Vec<ListenerClaim>,
     /// Each Ingress and its hosts, keyed by `Route::source`, which names the object that a route came from.
     sources: BTreeMap<String, (Key, BTreeSet<String>)>,
@@ -79,13 +79,16 @@ fn is_acme_route(entrypoint: Entrypoint, route: &Route) -> bool {
 }
 
 impl HostClaims {
+    pub fn new(tenancy: Arc<Tenancy>) -> Self {
+        Self { tenancy, ..Self::default() }
+    }
+
     fn warn(&mut self, ingress: &Key, reason: &'static str, message: String) {
         self.warnings.insert((ingress.clone(), reason, message));
     }
 
     /// Must be called for all rules before an Ingress is added.
-    pub fn add_rule(&mut self, ingress: &Key, created: Timestamp, host: String) {
-        self.first_rules.entry((host.clone(), ingress.namespace().to_owned())).or_insert(created);
+    pub fn add_rule(&mut self, ingress: &Key, host: String) {
         self.rules.entry(host).or_default().insert(ingress.clone());
     }
 
@@ -102,10 +105,9 @@ impl HostClaims {
         created: Timestamp,
         host: &str,
     ) -> Vec<&ListenerClaim> {
-        let first = self.first_rules.get(&(host.to_owned(), ingress.namespace().to_owned()));
-        let created = first.map_or(created, |it| created.min(*it));
+        let claimed = self.tenancy.owners.claimed_at(host, ingress.namespace()).unwrap_or(created);
         let is_older_claim = |it: &&ListenerClaim| {
-            it.created < created
+            it.claimed < claimed
                 && it.gateway.namespace() != ingress.namespace()
                 && it.hostname.is_empty() == host.is_empty()
                 && is_within(host, &it.hostname)
@@ -113,18 +115,16 @@ impl HostClaims {
         self.listeners.iter().filter(is_older_claim).collect()
     }
 
-    /// Returns false if the host belongs to a Gateway that does not share it with the Ingress's namespace.
-    pub fn admit_host(&mut self, ingress: &Key, created: Timestamp, host: &str) -> bool {
-        let mut listeners = self.older_listeners(ingress, created, host).into_iter();
-        let is_closed =
-            |it: &&ListenerClaim| !host.is_empty() && !it.open_to.contains(ingress.namespace());
-        let Some(listener) = listeners.find(is_closed) else { return true };
-        let message = format!(
-            "the host {host} is not served: it belongs to the listener for {} of the older {}, which validates \
-             clients or allows no routes from this namespace; use another host, or a route of that Gateway",
-            listener.hostname,
-            describe(&listener.gateway)
-        );
+    /// Returns false if the host belongs to another namespace, which does not share it with the Ingress's.
+    pub fn admit_host(&mut self, ingress: &Key, host: &str) -> bool {
+        let Err(refusal) = self.tenancy.owners.check(host, ingress.namespace(), HostUse::Ingress)
+        else {
+            return true;
+        };
+        let message = match host {
+            "" => format!("the catch-all host is not served: {refusal}"),
+            _ => format!("the host {host} is not served: {refusal}"),
+        };
         self.warn(ingress, "HostConflict", message);
         false
     }
@@ -140,7 +140,9 @@ impl HostClaims {
     pub fn foreign_owner(&self, ingress: &Key, created: Timestamp, host: &str) -> Option<&Key> {
         let listeners = self.older_listeners(ingress, created, host).into_iter();
         let listeners = listeners.filter(|it| it.protocol != ListenerProtocol::Http);
-        let mut owners = self.owners.get(host).into_iter().chain(listeners.map(|it| &it.gateway));
+        let claimed_at = |it: &Key| self.tenancy.owners.claimed_at(host, it.namespace());
+        let first = self.owners.get(host).filter(|it| claimed_at(it) <= claimed_at(ingress));
+        let mut owners = first.into_iter().chain(listeners.map(|it| &it.gateway));
         owners.find(|it| it.namespace() != ingress.namespace())
     }
 
@@ -160,7 +162,7 @@ impl HostClaims {
         let listeners = self.listeners.iter().filter(|it| {
             it.protocol != ListenerProtocol::Http
                 && is_within(host, &it.hostname)
-                && (!it.hostname.is_empty() || it.created <= created)
+                && (!it.hostname.is_empty() || it.claimed <= created)
         });
         let mut users = rules.chain(certificates).chain(listeners.map(|it| &it.gateway));
         users.find(|it| it.namespace() != ingress.namespace())
@@ -201,6 +203,19 @@ impl HostClaims {
         host: &str,
         secret: &Key,
     ) -> bool {
+        let (owners, namespace) = (&self.tenancy.owners, ingress.namespace());
+        let refusal =
+            owners.check(host, namespace, HostUse::Ingress).err().map(|it| it.to_string());
+        let owner = owners.certificate_owner(host, namespace);
+        let owner =
+            owner.map(|it| format!("the namespace {it} owns the host and sets its certificate"));
+        if let Some(cause) = refusal.or(owner) {
+            let name = secret.name();
+            let message =
+                format!("the certificate in secret {name:?} is not used for {host}: {cause}");
+            self.warn(ingress, "CertificateConflict", message);
+            return false;
+        }
         let mut listeners = self.older_listeners(ingress, created, host).into_iter();
         let gateway = listeners
             .find(|it| it.protocol == ListenerProtocol::Https && covers(&it.hostname, host))

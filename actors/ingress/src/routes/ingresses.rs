@@ -5,6 +5,7 @@
 //! ignored. Its routes then return 503, so that its requests do not fall through to a less protected route.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use http::StatusCode;
 use kactor_cache::events::EventSeverity;
@@ -16,12 +17,14 @@ use super::backends::{self, BackendPort};
 use super::ingress_classes::{Dialect, class_of, dialect_of, explain_unmanaged, is_managed};
 use super::ingress_hosts::{HostClaims, covers, describe};
 use super::{
-    Routing, RoutingInputs, RoutingObjects, UNAVAILABLE, creation_time, gateways, key_of, settings,
+    Routing, RoutingInputs, RoutingObjects, Tenancy, UNAVAILABLE, creation_time, gateways, key_of,
+    settings,
 };
 use crate::annotations::{
     self, AnnotationProblem, HttpsRedirect, IngressOptions, Location, LocationPath, NGINX_PREFIX,
     NginxHosts, References,
 };
+use crate::host_owners::HostUse;
 use crate::object_data::ReferencedData;
 use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
 use crate::route_table::{
@@ -36,6 +39,8 @@ type Annotations = BTreeMap<String, String>;
 pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     let mut settings = settings::parse(routing.read_data(inputs, settings::key()));
     routing.problems.append(&mut settings.problems);
+    let tenancy = Arc::new(Tenancy::new(inputs, settings.tenancy));
+    routing.tenancy = tenancy.clone();
     routing.config.settings = settings.proxy;
     routing.config.settings.service_addresses = backends::service_addresses(inputs);
     let (mut primaries, mut canaries) = (Vec::new(), Vec::new());
@@ -52,19 +57,24 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
             if annotations::is_canary(&annotations) { &mut canaries } else { &mut primaries };
         group.push((key, ingress, annotations));
     }
-    let all_hosts =
-        primaries.iter().flat_map(|it| json::list(it.1, "/spec/rules")).map(rule_host).collect();
-    let mut claims = HostClaims::default();
+    let (mut all_hosts, mut claims) = (BTreeSet::new(), HostClaims::new(tenancy.clone()));
     for (key, ingress, _) in &primaries {
-        for rule in json::list(ingress, "/spec/rules") {
-            claims.add_rule(key, creation_time(ingress), rule_host(rule));
+        // A refused rule must not displace the owner's alias or certificate.
+        let hosts = json::list(ingress, "/spec/rules").iter().map(rule_host);
+        for host in
+            hosts.filter(|it| tenancy.owners.check(it, key.namespace(), HostUse::Ingress).is_ok())
+        {
+            all_hosts.insert(host.clone());
+            claims.add_rule(key, host);
         }
     }
-    let namespaces = primaries.iter().map(|it| it.0.namespace()).collect();
-    gateways::claim_hostnames(inputs, &namespaces, &mut claims);
+    gateways::claim_hostnames(inputs, &tenancy.owners, &mut claims);
     let is_nginx = |it: &Value| dialect_of(inputs.objects, it) == Dialect::Nginx;
     let classified: Vec<_> = primaries.iter().map(|it| (it.1, is_nginx(it.1))).collect();
-    let nginx_hosts = NginxHosts::new(&classified);
+    let is_admitted = |host: &str, namespace: &str| {
+        tenancy.owners.check(host, namespace, HostUse::Ingress).is_ok()
+    };
+    let nginx_hosts = NginxHosts::new(&classified, &is_admitted);
     for (key, ingress, annotations) in &primaries {
         // ingress-nginx redirects by default, and users who migrate from it rely on that.
         let redirects = settings.redirects_to_https.unwrap_or(class_of(ingress) == Some("nginx"));
@@ -126,6 +136,17 @@ impl References for IngressBuilder<'_> {
     }
 
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend {
+        let service = Key::new("", "services", namespace, name).ok();
+        let (tenancy, client) = (&self.routing.tenancy, self.key.namespace());
+        let refusal = service
+            .as_ref()
+            .and_then(|it| tenancy.refuse_auth_service(self.inputs.cache, client, it));
+        if let Some(message) = refusal {
+            self.routing.services.extend(service);
+            self.warn("ForbiddenTarget", message);
+            self.is_complete = false;
+            return Backend::without_endpoints(1, UNAVAILABLE);
+        }
         self.resolve(
             (namespace, name),
             BackendPort::Number(port.into()),
@@ -161,9 +182,8 @@ impl IngressBuilder<'_> {
         } else {
             HttpsRedirect::Never
         });
-        options.aliases.retain(|it| {
-            !all_hosts.contains(it) && claims.admit_host(self.key, base_route.created, it)
-        });
+        self.apply_tenancy(annotations, &mut options);
+        options.aliases.retain(|it| !all_hosts.contains(it) && claims.admit_host(self.key, it));
         if options.wants_client_certificates {
             let problem = self.check_host_ownership(&options, claims);
             options.problems.extend(problem);
@@ -190,8 +210,7 @@ impl IngressBuilder<'_> {
         let mut hosts = BTreeSet::new();
         for (index, rule) in json::list(self.ingress, "/spec/rules").iter().enumerate() {
             let aliases = options.rule_aliases(index, rule);
-            let host = Some(rule_host(rule))
-                .filter(|it| claims.admit_host(self.key, base_route.created, it));
+            let host = Some(rule_host(rule)).filter(|it| claims.admit_host(self.key, it));
             self.is_complete &= host.is_some();
             let rule_hosts: Vec<String> = host.into_iter().chain(aliases).collect();
             for location in options.locations(rule) {
@@ -215,14 +234,15 @@ impl IngressBuilder<'_> {
             if exceeded.is_none() {
                 self.set_backend(&mut route, default, &options);
             }
-            hosts.insert(String::new());
+            hosts.extend(claims.admit_host(self.key, "").then(String::new));
             for host in &hosts {
                 self.add_route(host, route.clone(), &options, claims);
             }
         }
         let named: Vec<String> = hosts.iter().filter(|it| !it.is_empty()).cloned().collect();
         for host in &named {
-            let is_owner = claims.foreign_owner(self.key, base_route.created, host).is_none();
+            let is_owner = claims.foreign_owner(self.key, base_route.created, host).is_none()
+                && self.routing.tenancy.owners.sharing_owner(host, self.key.namespace()).is_none();
             claims.claim_host(self.key, host);
             if options.wants_client_certificates && is_owner {
                 let validation = options.template.client_validation.clone();
@@ -235,7 +255,7 @@ impl IngressBuilder<'_> {
             if options.redirects_www
                 && !host.starts_with('*')
                 && !all_hosts.contains(&www_alias)
-                && claims.admit_host(self.key, base_route.created, &www_alias)
+                && claims.admit_host(self.key, &www_alias)
             {
                 let redirect = Redirect {
                     host: Some(host.clone()),
@@ -255,6 +275,16 @@ impl IngressBuilder<'_> {
         self.add_certificates(&hosts, claims);
         claims.add_ingress(self.key, source(self.key), hosts);
         self.report_if_complete();
+    }
+
+    fn apply_tenancy(&mut self, annotations: &Annotations, options: &mut IngressOptions) {
+        let tenancy = self.routing.tenancy.clone();
+        tenancy.restrict_ingress(self.ingress, annotations, options);
+        if let Some(message) = tenancy.refuse_auth_address(self.key.namespace(), &options.template)
+        {
+            self.warn("ForbiddenTarget", message);
+            self.is_complete = false;
+        }
     }
 
     /// Returns false if the Ingress's routes would exceed the route limits of its namespace or of the cluster.
@@ -305,6 +335,7 @@ impl IngressBuilder<'_> {
         primaries: &BTreeMap<String, (&Key, &Annotations)>,
     ) {
         let (mut canary, mut problems) = annotations::parse_canary(annotations);
+        problems.extend(self.routing.tenancy.switch.check(annotations));
         let (default, mut catch_all) = (&self.ingress["spec"]["defaultBackend"], None);
         if self.is_nginx_class() {
             canary.weight_total = canary.weight_total.max(100);
@@ -407,7 +438,8 @@ impl IngressBuilder<'_> {
                     let listed = json::texts(it, "/hosts");
                     listed.is_empty() || listed.iter().any(|it| covers(&it.to_lowercase(), host))
                 };
-                tls.iter().any(lists_host)
+                // As in ingress-nginx, the certificate may come from another Ingress of the host.
+                tls.iter().any(lists_host) || self.routing.tenancy.owners.has_tls(host)
             }
             _ => false,
         };
@@ -558,8 +590,13 @@ impl IngressBuilder<'_> {
             self.routing.endpoints(self.inputs, service, port).unwrap_or_default();
         if endpoints.is_empty() {
             let refused = &self.routing.config.settings.service_addresses;
-            let (severity, reason, cause) =
-                backends::explain_no_endpoints(self.inputs.cache, refused, service, port);
+            let (severity, reason, cause) = backends::explain_no_endpoints(
+                self.inputs.cache,
+                refused,
+                &self.routing.tenancy.targets,
+                service,
+                port,
+            );
             self.routing.report_problem(self.key, severity, reason, format!("{cause}; {effect}"));
             self.is_complete = false;
         }

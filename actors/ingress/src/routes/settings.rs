@@ -5,6 +5,7 @@
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_protocol::store::Key;
 
+use super::tenancy::TenancySettings;
 use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::config::ProxySettings;
 use crate::object_data::ReferencedData;
@@ -14,6 +15,7 @@ pub(super) struct Settings {
     pub proxy: ProxySettings,
     /// The default of the `ssl-redirect` annotation.
     pub redirects_to_https: Option<bool>,
+    pub tenancy: TenancySettings,
     pub problems: Vec<ObjectEvent>,
 }
 
@@ -21,13 +23,14 @@ pub(super) fn key() -> Key {
     Key::new("", "configmaps", "kube-system", "ingress-settings").expect("the name is valid")
 }
 
-/// An invalid entry is ignored with a warning. By default, forwarding headers and the PROXY protocol are not accepted
-/// from any client.
+/// An invalid entry gets a warning, and is ignored unless it is a restriction. By default, forwarding headers and the
+/// PROXY protocol are not accepted from any client.
 pub(super) fn parse(data: Option<&ReferencedData>) -> Settings {
     let mut settings = Settings::default();
     for (name, value) in data.iter().flat_map(|it| it.entries()) {
         if let Err(expected) = settings.set(name, value.trim()) {
-            let message = format!("the entry {name:?} is ignored: {expected}");
+            let effect = TenancySettings::effect_of_invalid(name);
+            let message = format!("the entry {name:?} {effect}: {expected}");
             settings.problems.push(ObjectEvent::new(
                 &key(),
                 EventSeverity::Warning,
@@ -41,6 +44,9 @@ pub(super) fn parse(data: Option<&ReferencedData>) -> Settings {
 
 impl Settings {
     fn set(&mut self, name: &str, value: &str) -> Parsed<()> {
+        if let Some(result) = self.tenancy.set(name, value) {
+            return result;
+        }
         let proxy = &mut self.proxy;
         match name {
             "trusted-proxies" => proxy.trusted_proxies = values::networks(value)?,
@@ -53,10 +59,7 @@ impl Settings {
             }
             "ssl-redirect" => self.redirects_to_https = Some(values::boolean(value)?),
             _ => {
-                return Err(ExpectedFormat(
-                    "trusted-proxies, proxy-protocol-peers, access-log, proxy-body-size, client-timeout, \
-                     connections-per-client or ssl-redirect",
-                ));
+                return Err(ExpectedFormat("a key that the manual lists under Ingress, Settings"));
             }
         }
         Ok(())
