@@ -235,7 +235,8 @@ impl AcceptLoop {
             };
         drop(config); // A long connection must not keep old routes in memory.
         match established {
-            EstablishedConnection::Passthrough { mut client, mut backend } => {
+            EstablishedConnection::Passthrough { mut client, mut backend, source } => {
+                let Some(_connection) = self.proxy.take_connection(&source) else { return };
                 let copied = pin!(tokio::io::copy_bidirectional(&mut client, &mut backend));
                 // An error cannot be reported to either side.
                 select(copied, pin!(self.wait_for(DrainState::Forced))).await;

@@ -34,8 +34,8 @@ use self::shared_limits::SharedLimits;
 use crate::client::ClientConnection;
 use crate::config::{ConfigSnapshot, ProxyConfig};
 use crate::failure_log::{FailureLog, RouteFailure};
-use crate::fairness::SlotPool;
-use crate::proxy_error::{FailureCause, ProxyError};
+use crate::fairness::{Slot, SlotPool, tenant_of};
+use crate::proxy_error::{Failure, FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::request_line::Replacements;
 use crate::route_table::LIGHT_STEPS_MAX;
@@ -157,6 +157,16 @@ impl IngressProxy {
     pub fn metrics_page(&self) -> String {
         let routes = self.compiler.lock().metrics();
         metrics::render(&routes)
+    }
+
+    /// Counts a connection that is passed through to a backend. Returns `None` if its namespace has its share.
+    pub(crate) fn take_connection(&self, source: &str) -> Option<Slot> {
+        let slot = self.shards[0].upstreams.take_slot(tenant_of(source));
+        let log = |error: &std::io::Error| {
+            let failure = Failure::new(FailureCause::Overloaded, format_args!("{source}: {error}"));
+            self.failures.record(&self.config().unrouted, 0, &failure, self.env.monotonic());
+        };
+        slot.inspect_err(log).ok()
     }
 
     /// The causes of the 5xx responses that still occur.

@@ -3,6 +3,7 @@
 mod access;
 mod backend;
 mod browser;
+mod failures;
 mod features;
 pub(crate) mod harness;
 mod limits;

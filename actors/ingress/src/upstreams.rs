@@ -176,7 +176,7 @@ impl Upstreams {
         Ok(Box::new(PooledConnection { key, http1: Http1Connection::handshake(stream).await? }))
     }
 
-    fn take_slot(&self, tenant: &str) -> io::Result<Slot> {
+    pub fn take_slot(&self, tenant: &str) -> io::Result<Slot> {
         let message = "the namespace has its share of this host's connections to backends";
         self.connections
             .try_take(tenant)

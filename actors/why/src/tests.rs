@@ -5,16 +5,19 @@ use futures::executor::block_on;
 use kactor_json::{Value, json};
 use kactor_model::labels::LabelSelector;
 use kactor_model::{json, meta};
+use kactor_protocol::Timestamp;
 
 use crate::{ApiReadError, ApiReader, Explanation, ObjectRef, explain};
 
 mod failures;
+mod proxy_errors;
 mod traffic;
 
 /// Serves discovery, objects and lists. Requests for the resource `forbidden` fail.
 struct FakeApi {
     objects: Vec<Value>,
     forbidden: &'static str,
+    now: Option<Timestamp>,
 }
 
 impl FakeApi {
@@ -37,7 +40,7 @@ impl FakeApi {
                 json::default_if_missing(object, "metadata.namespace", "default");
             }
         }
-        Self { objects, forbidden: "" }
+        Self { objects, forbidden: "", now: None }
     }
 
     fn why(&self, key: &str) -> Explanation {
@@ -51,6 +54,10 @@ fn plural(object: &Value) -> String {
 
 #[async_trait::async_trait]
 impl ApiReader for FakeApi {
+    fn now(&self) -> Option<Timestamp> {
+        self.now
+    }
+
     async fn get(&self, path: &str) -> Result<Option<Value>, ApiReadError> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let segments: Vec<&str> = path.split('/').skip(1).collect();

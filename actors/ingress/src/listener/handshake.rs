@@ -39,6 +39,8 @@ pub(super) enum EstablishedConnection {
     Passthrough {
         client: TcpStream,
         backend: Box<dyn Stream>,
+        /// What is charged for the connection: the route's object, or the address of a Gateway's port.
+        source: String,
     },
 }
 
@@ -90,7 +92,14 @@ async fn negotiate(
                 (*entrypoint, &**routes, Some(port))
             }
             (Some(PortTarget::Backends(backends)), _) => {
-                return forward(env, batcher, (stream, buffer), backends.choose()).await;
+                return forward(
+                    env,
+                    batcher,
+                    (stream, buffer),
+                    &original.to_string(),
+                    backends.choose(),
+                )
+                .await;
             }
             (None, Some(entrypoint)) if [local.port(), 80, 443].contains(&port) => {
                 (entrypoint, config.routes_at(destination), None)
@@ -135,8 +144,8 @@ async fn negotiate(
                 identity,
             })
         }
-        TlsDecision::Passthrough(addresses) => {
-            forward(env, batcher, (stream, buffer), addresses).await
+        TlsDecision::Passthrough(source, addresses) => {
+            forward(env, batcher, (stream, buffer), source, addresses).await
         }
     }
 }
@@ -146,6 +155,7 @@ async fn forward(
     env: &Env,
     batcher: &WriteBatcher,
     (stream, buffer): (TcpStream, Vec<u8>),
+    source: &str,
     addresses: Vec<SocketAddr>,
 ) -> io::Result<EstablishedConnection> {
     let mut error = io::Error::other("the backend has no endpoints");
@@ -159,7 +169,11 @@ async fn forward(
         match connect(env, batcher, endpoint).await {
             Ok(mut backend) => {
                 backend.write_all(&buffer).await?;
-                return Ok(EstablishedConnection::Passthrough { client: stream, backend });
+                return Ok(EstablishedConnection::Passthrough {
+                    client: stream,
+                    backend,
+                    source: source.to_owned(),
+                });
             }
             Err(cause) => error = cause,
         }

@@ -128,8 +128,8 @@ impl TlsServer {
 
 pub(crate) enum TlsDecision<'a> {
     Terminate(&'a TlsConfig, Option<&'a Arc<ClientValidator>>),
-    /// The endpoints to try. Without any, the connection is closed.
-    Passthrough(Vec<SocketAddr>),
+    /// The route's source, and the endpoints to try. Without any, the connection is closed.
+    Passthrough(&'a str, Vec<SocketAddr>),
 }
 
 impl ActiveConfig {
@@ -167,19 +167,20 @@ impl RouteSet {
         };
         if let Some(it) = candidates.find(is_served).filter(outranks_routes) {
             let Some(index) = choose_by_weight(&it.route.backends, it.counter.next()) else {
-                return TlsDecision::Passthrough(Vec::new());
+                return TlsDecision::Passthrough("", Vec::new());
             };
             let endpoints = &it.route.backends[index].endpoints;
             let first =
                 it.backend_counters[index].next().checked_rem(endpoints.len() as u64).unwrap_or(0);
             let rotated = endpoints.iter().cycle().skip(first as usize);
             return TlsDecision::Passthrough(
+                &it.route.source,
                 rotated.take(endpoints.len().min(ENDPOINTS_TRIED_MAX)).copied().collect(),
             );
         }
         // The Gateway API requires that a name without a listener is refused.
         if !self.server.gateway.is_empty() && !self.server.resolver.has_certificate(name) {
-            return TlsDecision::Passthrough(Vec::new());
+            return TlsDecision::Passthrough("", Vec::new());
         }
         let validating = routes().1.filter(|it| it.validator.is_some());
         let validator =
