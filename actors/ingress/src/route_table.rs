@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use kactor_protocol::Timestamp;
@@ -312,18 +312,18 @@ impl<T: AsRef<Route> + Clone> RouteTable<T> {
     }
 
     /// Skips the routes that are limited to some addresses.
+    #[cfg(test)]
     pub fn find(&self, request: &RouteRequest<'_>) -> Option<&T> {
-        self.find_at(request, Ipv4Addr::UNSPECIFIED.into())
+        self.find_at(request, std::net::Ipv4Addr::UNSPECIFIED.into())
     }
 
-    /// `address` is the one that the client connected to.
-    ///
-    /// A request for which the expressions would take too long gets no route, because a skipped one may be its guard.
+    #[cfg(test)]
     pub fn find_at(&self, request: &RouteRequest<'_>, address: IpAddr) -> Option<&T> {
         self.find_within(request, address, STEPS_MAX).ok().flatten()
     }
 
-    /// Like `find_at`, with another limit on the work.
+    /// `address` is the one that the client connected to. Fails if matching could take more than `steps_max`, because a
+    /// skipped route may be the request's guard.
     pub fn find_within(
         &self,
         request: &RouteRequest<'_>,

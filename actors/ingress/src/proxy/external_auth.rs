@@ -3,8 +3,8 @@
 //! The server gets the request's headers without its body. 2xx admits the request, 401 and 403 go to the client, and
 //! everything else, including a failure to reach the server, is a 500.
 
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::future::{FutureExt, select};
@@ -18,11 +18,12 @@ use super::balancer::Destination;
 use super::request::{ProxyRequest, is_safe_path, target_of};
 use super::response::{ProxyResponse, redirect_response, status_response};
 use crate::config::ProxySettings;
+use crate::fairness::{SlotPool, tenant_of};
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::request_body::RequestBody;
 use crate::route_table::{
-    Backend, BackendProtocol, Entrypoint, ExternalAuth, Route, RouteRequest, is_allowed_backend,
-    is_in_networks,
+    Backend, BackendProtocol, Entrypoint, ExternalAuth, LIGHT_STEPS_MAX, Route, RouteRequest,
+    is_allowed_backend, is_in_networks,
 };
 use crate::sockets;
 use crate::target_policy::TargetRefusal;
@@ -33,13 +34,15 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for draining the auth server's response body, so that its connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_millis(20);
 const DNS_TTL: Duration = Duration::from_secs(10);
+/// DNS lookups in flight, by namespace. Each has a thread of its own, so a slow name delays no other.
+static LOOKUPS: LazyLock<SlotPool> = LazyLock::new(|| SlotPool::new(64));
 
 #[derive(Debug, thiserror::Error)]
 enum AuthError {
     #[error("the URL is invalid for this request")]
     InvalidUrl,
     #[error(
-        "the auth-url host has no allowed address; loopback, link-local and Service addresses are not allowed"
+        "the auth-url host does not resolve to an allowed address; loopback, link-local and Service addresses are not allowed"
     )]
     NoAddress,
     #[error("the auth-url's address {0} {1}")]
@@ -48,6 +51,8 @@ enum AuthError {
         "the auth-url points to this ingress proxy, but matches no route that the client may access"
     )]
     NoRoute,
+    #[error("the namespace has too many DNS lookups in flight")]
+    TooManyLookups,
     #[error("{0}")]
     Request(ProxyError),
     #[error("it answered with {0}")]
@@ -160,6 +165,12 @@ impl AuthCheck<'_> {
         let lookup = {
             let mut last = self.server.lookup.lock();
             last.take_if(|it| it.0 <= now);
+            let slot = match *last {
+                Some(_) => None,
+                None => Some(
+                    LOOKUPS.try_take(tenant_of(self.source)).ok_or(AuthError::TooManyLookups)?,
+                ),
+            };
             let start = || {
                 let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
                 let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") {
@@ -169,9 +180,12 @@ impl AuthCheck<'_> {
                 });
                 let env = env.clone();
                 let lookup = async move {
-                    env.blocking(async move { look_up(&host, port) })
-                        .await
-                        .unwrap_or(AuthAddresses::None)
+                    env.blocking(async move {
+                        let _slot = slot; // Held even if the client goes away.
+                        look_up(&host, port).await
+                    })
+                    .await
+                    .unwrap_or(AuthAddresses::None)
                 };
                 (now + DNS_TTL, lookup.boxed().shared())
             };
@@ -204,7 +218,9 @@ impl AuthCheck<'_> {
             headers: &head.headers,
         };
         let routes = self.config.current_routes()?;
-        let active = routes.table.find(&routed).filter(|it| is_accessible(&it.route, request))?;
+        let found =
+            routes.table.find_within(&routed, Ipv4Addr::UNSPECIFIED.into(), LIGHT_STEPS_MAX);
+        let active = found.ok()?.filter(|it| is_accessible(&it.route, request))?;
         head.apply_filters(&active.route).ok()?;
         Some(active.clone())
     }
@@ -235,10 +251,13 @@ fn remote_backend(
     Ok(Some(Backend::new(1, endpoints, BackendProtocol::Http1)))
 }
 
-/// A blocking DNS lookup. Addresses that are not allowed as backends, such as loopback, are dropped.
-fn look_up(host: &str, port: u16) -> AuthAddresses {
-    let addresses =
-        (host, port).to_socket_addrs().into_iter().flatten().map(|it| it.ip().to_canonical());
+/// Addresses that are not allowed as backends, such as loopback, are dropped.
+async fn look_up(host: &str, port: u16) -> AuthAddresses {
+    let addresses = tokio::net::lookup_host((host, port))
+        .await
+        .into_iter()
+        .flatten()
+        .map(|it| it.ip().to_canonical());
     let endpoints: Vec<_> =
         addresses.filter(is_allowed_backend).map(|it| SocketAddr::new(it, port)).collect();
     let local = sockets::local_addresses();
