@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "these are tests")]
 
 mod load;
+mod sandbox;
 
 use std::fs;
 use std::io::Write;
@@ -170,12 +171,16 @@ fn ingress_file(host: &TestHost) -> PathBuf {
     host.data_dir().join("dataplane/ingress.json")
 }
 
-/// The PIDs of the host's dataplane processes and their standbys, found without kactor's help.
+/// The PIDs of the host's dataplane processes, their standbys and their children, found without kactor's help.
 fn dataplane_pids(data_dir: &Path) -> Vec<i32> {
     let processes = leftovers::list(data_dir).into_iter().filter(|it| it.contains(" dataplane "));
     processes
         .filter_map(|it| it.strip_prefix("process ")?.split(':').next()?.parse().ok())
         .collect()
+}
+
+fn process_name(pid: i32) -> String {
+    fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default().trim_end().to_owned()
 }
 
 #[track_caller]
@@ -189,10 +194,10 @@ fn wait_for_pids(data_dir: &Path, what: &str, condition: impl Fn(&[i32]) -> bool
 #[track_caller]
 fn wait_for_dataplane_pid(host: &TestHost) -> i32 {
     wait_until("there is one dataplane process and its standby", || {
-        let name = |pid: &i32| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        let pids = dataplane_pids(&host.data_dir()).into_iter();
+        let is_child = |pid: i32| ["kactor-proxy", "kactor-dns"].contains(&&*process_name(pid));
+        let pids = dataplane_pids(&host.data_dir()).into_iter().filter(|it| !is_child(*it));
         let (standbys, serving): (Vec<i32>, Vec<i32>) =
-            pids.partition(|it| name(it) == "kactor-standby\n");
+            pids.partition(|it| process_name(*it) == "kactor-standby");
         match (&serving[..], standbys.len()) {
             ([pid], 1) => Ok(*pid),
             _ => Err(format!("the processes are {serving:?} and {standbys:?}")),

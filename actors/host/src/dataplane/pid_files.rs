@@ -87,12 +87,17 @@ pub fn has_exited(pid: Pid) -> bool {
     stat.rsplit_once(") ").is_none_or(|(_, fields)| fields.starts_with('Z'))
 }
 
-/// Empty if the kernel does not list children.
+/// The sandboxed children, without the standby. Empty if the kernel does not list children.
 fn children(pid: Pid) -> Vec<Pid> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists: String =
         threads.filter_map(|it| std::fs::read_to_string(it.path().join("children")).ok()).collect();
-    lists.split_whitespace().filter_map(|it| it.parse().ok()).map(Pid::from_raw).collect()
+    let is_sandboxed = |child: &Pid| {
+        let arguments = std::fs::read_to_string(format!("/proc/{child}/cmdline"));
+        arguments.is_ok_and(|it| it.contains("\0--child\0"))
+    };
+    let pids = lists.split_whitespace().filter_map(|it| it.parse().ok()).map(Pid::from_raw);
+    pids.filter(is_sandboxed).collect()
 }
 
 /// Kills the processes other than this one, and waits until they and their children have exited.

@@ -95,8 +95,11 @@ impl ChildReply {
     /// Shortens and escapes the messages, and drops metrics that are not the proxy's own.
     pub fn sanitize(mut self) -> Self {
         self.listeners.errors.truncate(ERRORS_MAX);
-        let ListenerStatus { errors, failed_ports, .. } = &mut self.listeners;
+        self.listeners.failures.truncate(ERRORS_MAX);
+        let ListenerStatus { errors, failed_ports, failures, .. } = &mut self.listeners;
         let causes = failed_ports.iter_mut().map(|it| &mut it.1);
+        let causes =
+            causes.chain(failures.iter_mut().flat_map(|it| [&mut it.source, &mut it.message]));
         for message in errors.iter_mut().chain(causes).chain(&mut self.dns_error) {
             *message = sanitize_message(message);
         }
