@@ -22,10 +22,13 @@ use crate::route_table::{
 };
 
 mod access;
+mod auth_request;
 mod host_context;
 mod locations;
+mod nginx_names;
 mod reader;
 mod rewrites;
+mod snippets;
 mod switch;
 mod traefik;
 mod traffic;
@@ -40,6 +43,8 @@ pub(crate) trait References {
     fn cluster_domain(&self) -> &str;
     /// Returns a Secret of that namespace.
     fn secret(&mut self, name: &str) -> Option<ReferencedData>;
+    /// Returns a ConfigMap of that namespace.
+    fn config_map(&mut self, name: &str) -> Option<ReferencedData>;
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend;
     /// Returns a Service of the Ingress's namespace as the backend for error pages.
     fn error_backend(&mut self, name: &str) -> Backend;

@@ -65,6 +65,8 @@ mod redirects;
 mod request;
 mod response;
 mod shared_limits;
+mod snippets;
+mod substitution;
 
 /// Divided between namespaces. It equals a listener's limit on clients, so that the slow or long requests of one
 /// namespace cannot hold all of those.
@@ -230,7 +232,7 @@ impl IngressProxy {
             .ok()
             .zip(routes)
             .is_some_and(|(it, routes)| health::is_health_check(it, routes, active));
-        let active = active.filter(|_| !is_health_check);
+        let mut active = active.filter(|_| !is_health_check);
         let metrics = active.map_or(&config.unrouted, |it| &it.metrics);
         let mut record = Box::new(RequestRecord::start(client.clone(), metrics.clone()));
         if !is_http1 && !record.admit_stream() {
@@ -240,6 +242,9 @@ impl IngressProxy {
             && !is_health_check
         {
             request.headers.entry(&REQUEST_ID).or_insert_with(|| shard.next_request_id());
+            if let Some(routes) = routes {
+                active = snippets::start(&routes.table, request, active);
+            }
             let is_logged = active.and_then(|it| {
                 let has_line = || {
                     config.settings.has_access_log
@@ -277,8 +282,16 @@ impl IngressProxy {
                     response =
                         Box::pin(page.intercept(response, &shard.upstreams, &route.source)).await;
                 }
-                for cookie in cookies {
-                    response.headers_mut().append(SET_COOKIE, cookie);
+                if let Some(mut snippets) = request.snippets.take() {
+                    let edited = snippets.edit_response(response, &route.policies);
+                    response = edited.unwrap_or_else(status_response);
+                }
+                if let Some(auth) = &route.policies.external_auth
+                    && (auth.always_sets_cookie || snippets::add_header_applies(response.status()))
+                {
+                    for cookie in cookies {
+                        response.headers_mut().append(SET_COOKIE, cookie);
+                    }
                 }
                 if let Some(cors) = cors {
                     cors::apply(cors, response.headers_mut());
@@ -320,6 +333,12 @@ impl IngressProxy {
             return Ok(redirect);
         }
         access::check_certificate(active, request)?;
+        // As in nginx, `return` comes before access control.
+        if let Some(snippets) = &mut request.snippets
+            && let Some(answer) = snippets.take_answer()?
+        {
+            return Ok(answer);
+        }
         access::check_source(&route.policies, request)?;
         if let Some(limiter) = &active.limiter {
             record.permit =

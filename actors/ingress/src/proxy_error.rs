@@ -21,6 +21,7 @@ pub(crate) enum FailureCause {
     ResponseInterrupted,
     AuthServer,
     InvalidTemplate,
+    Snippet,
     UnsupportedRequest,
     Overloaded,
 }
@@ -53,6 +54,7 @@ impl FailureCause {
             }
             Self::ResponseInterrupted => (gateway, "the backend's response was cut off"),
             Self::AuthServer => (internal, "the request to the auth-url server failed"),
+            Self::Snippet => (internal, "a snippet returns this status"),
             Self::InvalidTemplate => (internal, "an annotation cannot be expanded"),
             Self::UnsupportedRequest => {
                 (StatusCode::NOT_IMPLEMENTED, "the request is not supported")

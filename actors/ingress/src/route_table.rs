@@ -36,6 +36,7 @@ mod matches;
 mod path_encoding;
 mod paths;
 mod policies;
+pub(crate) mod snippets;
 
 /// Maximum size of a path, a URL or a header value that is built from a template and a request.
 pub const EXPANSION_BYTES_MAX: usize = 64 * 1024;

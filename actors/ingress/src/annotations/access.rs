@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use http::{HeaderName, Method, Uri};
 
-use super::References;
 use super::reader::Reader;
 use super::values::{self, ExpectedFormat, Parsed};
+use super::{References, auth_request, snippets};
 use crate::object_data::ReferencedData;
 use crate::passwords::{PasswordHash, SUPPORTED_HASHES};
 use crate::route_table::{
@@ -31,7 +31,18 @@ pub(super) fn apply(
     policies.denied_sources =
         reader.read_or_block("denylist-source-range", values::networks).unwrap_or_default();
     policies.basic_auth = basic_auth(reader, references);
+    let mut snippets = snippets::read(reader);
+    (policies.snippet, policies.server_snippet) = (snippets.route, snippets.server);
     policies.external_auth = external_auth(reader, references);
+    if let Some(auth) = &mut policies.external_auth {
+        auth_request::apply(
+            reader,
+            auth,
+            snippets.auth_headers,
+            &mut snippets.variables,
+            references,
+        );
+    }
     policies.rate_limit = rate_limit(reader);
     let satisfies_any = reader.read_or_block("satisfy", |it| match it {
         "any" | "all" => Ok(it == "any"),
@@ -116,13 +127,9 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
         let method = it.to_ascii_uppercase().parse().ok().filter(|it| it != Method::CONNECT);
         method.ok_or(ExpectedFormat("an HTTP method"))
     });
-    let parameter = reader
-        .read_or_block("auth-signin-redirect-param", values::token)
-        .unwrap_or_else(|| "rd".to_owned());
-    let signin_url =
-        reader.read_or_block("auth-signin", values::url).map(|it| with_return_url(it, &parameter));
-    let response_headers =
-        reader.read_or_block("auth-response-headers", |it| values::list(it, copyable_header));
+    let response_headers = reader.read_or_block("auth-response-headers", |it| {
+        if it.is_empty() { Ok(Vec::new()) } else { values::list(it, copyable_header) }
+    });
     let url = reader.read_or_block("auth-url", |it| match url_template::host_source(it) {
         HostSource::Mixed => Err(ExpectedFormat(
             "a URL whose host is a name, or exactly $host and followed by a path",
@@ -133,7 +140,10 @@ fn external_auth(reader: &mut Reader<'_>, references: &mut dyn References) -> Op
         service: url_template::sample(&url).and_then(|it| auth_service(&it, references)),
         url,
         method: method.unwrap_or(Method::GET),
-        signin_url,
+        signin_url: None,
+        signin_text: None,
+        request_headers: Vec::new(),
+        always_sets_cookie: false,
         response_headers: response_headers.unwrap_or_default(),
     })
 }
@@ -149,17 +159,6 @@ fn copyable_header(text: &str) -> Parsed<HeaderName> {
         }
         _ => Ok(name),
     }
-}
-
-/// Adds the parameter that tells the sign-in page where the client came from, unless the URL has it.
-fn with_return_url(url: String, parameter: &str) -> String {
-    let parameter = url_template::escape(parameter.as_bytes());
-    let query = url.split_once('?').map(|it| it.1);
-    if query.is_some_and(|it| it.split('&').any(|it| it.split('=').next() == Some(&parameter))) {
-        return url;
-    }
-    let separator = if query.is_some() { '&' } else { '?' };
-    format!("{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri")
 }
 
 /// Resolves `NAME.NAMESPACE.svc`, which the host's own DNS does not know.

@@ -63,6 +63,11 @@ impl<'a> Reader<'a> {
         self.unread.contains_key(full_name(name).as_str())
     }
 
+    /// Returns the value of an annotation, which stays unread.
+    pub fn peek(&self, name: &str) -> Option<&'a str> {
+        self.unread.get(full_name(name).as_str()).copied()
+    }
+
     /// Reads an annotation whose invalid value blocks the Ingress.
     pub fn read_or_block<T>(
         &mut self,

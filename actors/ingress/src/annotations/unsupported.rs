@@ -1,10 +1,11 @@
 //! Classifies the annotations that kactor does not implement: which are meant for an ingress controller, and which of
 //! those may restrict access.
 //!
-//! Access restrictions are detected by keywords in the name, which also covers annotations that are not known
-//! here. A false positive blocks an Ingress with an explanation; a false negative would expose what its author meant to
-//! protect.
+//! The names of ingress-nginx are all known. For other controllers, access restrictions are detected by keywords in
+//! the name. A false positive blocks an Ingress with an explanation; a false negative would expose what its author
+//! meant to protect.
 
+use super::nginx_names;
 use super::reader::{AnnotationProblem, NGINX_PREFIX, Reader};
 
 /// The prefixes of ingress controllers. Subdomains count too.
@@ -64,30 +65,10 @@ const ACCESS_CONTROL_KEYWORDS: &[&str] = &[
     "whitelist",
 ];
 
-/// Annotations of ingress-nginx whose names suggest access control, but that do not restrict access.
-const NOT_ACCESS_CONTROL: &[&str] = &[
-    "auth-always-set-cookie",
-    "auth-cache-duration",
-    "auth-cache-key",
-    "auth-keepalive",
-    "auth-keepalive-requests",
-    "auth-keepalive-share-vars",
-    "auth-keepalive-timeout",
-    "auth-request-redirect",
-    "auth-tls-error-page",
-    "limit-rate",
-    "limit-rate-after",
-    "modsecurity-transaction-id",
-    "proxy-ssl-protocols",
-];
-
 /// Annotations of ingress-nginx, each with the value that matches kactor's built-in behavior.
 const ALREADY_SATISFIED: &[(&str, &str)] = &[
     ("affinity-canary-behavior", "sticky"),
     ("affinity-mode", "persistent"),
-    ("auth-always-set-cookie", "true"),
-    ("auth-snippet", ""),
-    ("configuration-snippet", ""),
     ("enable-global-auth", "false"),
     ("enable-modsecurity", "false"),
     ("enable-owasp-core-rules", "false"),
@@ -96,7 +77,6 @@ const ALREADY_SATISFIED: &[(&str, &str)] = &[
     ("proxy-buffering", "off"),
     ("proxy-http-version", "1.1"),
     ("proxy-request-buffering", "off"),
-    ("server-snippet", ""),
     ("service-upstream", "false"),
     ("session-cookie-change-on-failure", "true"),
     ("upstream-hash-by-subset", "false"),
@@ -114,13 +94,14 @@ pub(crate) fn is_controller_annotation(name: &str) -> bool {
 }
 
 pub(crate) fn may_restrict_access(name: &str) -> bool {
-    let is_exempt =
-        name.strip_prefix(NGINX_PREFIX).is_some_and(|it| NOT_ACCESS_CONTROL.contains(&it));
+    if let Some(name) = name.strip_prefix(NGINX_PREFIX) {
+        return nginx_names::is_access_control(name);
+    }
     let lowercase = name.to_ascii_lowercase();
     // Pomerium authenticates every request, unless an annotation says otherwise.
     let has_word = lowercase.starts_with("ingress.pomerium.io/")
         || ACCESS_CONTROL_KEYWORDS.iter().any(|it| lowercase.contains(it));
-    is_controller_annotation(name) && has_word && !is_exempt
+    is_controller_annotation(name) && has_word
 }
 
 /// Returns the problems that the reader found, plus the ingress controller annotations that were never read.

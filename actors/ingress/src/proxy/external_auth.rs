@@ -17,6 +17,7 @@ use super::attempts::{Attempts, BackendResponse, OutboundHead};
 use super::balancer::Destination;
 use super::request::{ProxyRequest, is_safe_path, target_of};
 use super::response::{ProxyResponse, redirect_response, status_response};
+use super::snippets::{SnippetRun, set_request_headers};
 use crate::config::ProxySettings;
 use crate::fairness::{SlotPool, tenant_of};
 use crate::proxy_error::{FailureCause, ProxyError};
@@ -85,7 +86,14 @@ impl AuthCheck<'_> {
         };
         select(Box::pin(body.discard()), self.upstreams.env.sleep(BODY_TIMEOUT)).await;
         cookies.extend(auth_response.headers.get_all(SET_COOKIE).iter().cloned());
-        match (auth_response.status, &self.auth.signin_url) {
+        if let Some(snippets) = &mut request.snippets
+            && let Err(error) = snippets.set_auth_variables(&auth_response.headers)
+        {
+            return Some(status_response(error));
+        }
+        let is_unauthorized = auth_response.status == StatusCode::UNAUTHORIZED;
+        let signin_url = is_unauthorized.then(|| self.signin_url(request)).flatten();
+        match (auth_response.status, signin_url) {
             (status, _) if status.is_success() => {
                 for name in &self.auth.response_headers {
                     request.headers.remove(name);
@@ -95,15 +103,17 @@ impl AuthCheck<'_> {
                 }
                 None
             }
-            (StatusCode::UNAUTHORIZED, Some(url)) => Some(
-                request
-                    .expand(url)
-                    .map_or_else(status_response, |it| redirect_response(StatusCode::FOUND, &it)),
+            (_, Some(url)) => Some(
+                url.map_or_else(status_response, |it| redirect_response(StatusCode::FOUND, &it)),
             ),
             (status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN), _) => {
                 let mut response =
                     status_response(ProxyError::with_status(status, FailureCause::AuthServer));
-                let challenges = auth_response.headers.get_all(WWW_AUTHENTICATE).iter();
+                let challenges = auth_response
+                    .headers
+                    .get_all(WWW_AUTHENTICATE)
+                    .iter()
+                    .filter(|_| is_unauthorized);
                 response.headers_mut().extend(challenges.map(|it| (WWW_AUTHENTICATE, it.clone())));
                 Some(response)
             }
@@ -111,10 +121,23 @@ impl AuthCheck<'_> {
         }
     }
 
+    fn signin_url(&self, request: &ProxyRequest) -> Option<Result<String, ProxyError>> {
+        let Some(text) = &self.auth.signin_text else {
+            return self.auth.signin_url.as_ref().map(|it| request.expand(it));
+        };
+        let mut scope = SnippetRun::scope_of(request);
+        Some(scope.expand(text).map(|it| scope.absolute_url(it)))
+    }
+
     async fn send_subrequest(&self, request: &ProxyRequest) -> Result<BackendResponse, AuthError> {
         let url = request.expand(&self.auth.url).ok().and_then(|it| it.parse::<Uri>().ok());
         let url = url.filter(|it| is_safe_path(it.path())).ok_or(AuthError::InvalidUrl)?;
         let mut head = self.head(request, &url).ok_or(AuthError::InvalidUrl)?;
+        if !self.auth.request_headers.is_empty() {
+            let mut scope = SnippetRun::scope_of(request);
+            set_request_headers(&self.auth.request_headers, &mut scope, &mut head)
+                .map_err(AuthError::Request)?;
+        }
         let resolved = match (&self.auth.service, host_source(&self.auth.url)) {
             (None, HostSource::Literal) => self.resolve(&url).await?,
             // The client chooses the host, so DNS could lead to a server that the client controls.
@@ -143,17 +166,22 @@ impl AuthCheck<'_> {
             ("x-original-uri", "$request_uri"),
             ("x-original-method", "$request_method"),
             ("x-auth-request-redirect", "$request_uri"),
+            ("x-scheme", "$scheme"),
+            ("x-sent-from", "nginx-ingress-controller"),
         ] {
             headers.insert(
                 HeaderName::from_static(name),
                 request.expand(template).ok()?.try_into().ok()?,
             );
         }
+        // ingress-nginx leaves out the port of a server that the URL names.
+        let is_literal = host_source(&self.auth.url) == HostSource::Literal;
+        let host = if is_literal { url.host()? } else { url.authority()?.as_str() };
         Some(OutboundHead {
             method: self.auth.method.clone(),
             target: target_of(url),
             raw_target: None,
-            host: url.authority()?.as_str().try_into().ok()?,
+            host: host.try_into().ok()?,
             headers,
             upgrade: None,
         })
@@ -276,6 +304,7 @@ fn is_accessible(route: &Route, request: &ProxyRequest) -> bool {
         && route.local_addresses.is_empty()
         && policies.basic_auth.is_none()
         && policies.external_auth.is_none()
+        && !policies.snippets().any(|it| it.may_refuse_requests())
         && !is_in_networks(address, &policies.denied_sources)
         && policies.allowed_sources.as_ref().is_none_or(|it| is_in_networks(address, it))
 }

@@ -75,7 +75,13 @@ impl Forwarder<'_> {
             headers: std::mem::take(&mut request.headers),
             upgrade,
         });
+        if let Some(snippets) = &request.snippets {
+            snippets.set_target(&mut head);
+        }
         head.apply_filters(route)?;
+        if let Some(snippets) = &mut request.snippets {
+            snippets.edit_request(&mut head)?;
+        }
         self.send_to_mirrors(&head, &mut body);
         let (upstreams, upload, started_at) = (self.upstreams, self.upload, record.started_at);
         let attempts = Attempts {
@@ -101,6 +107,9 @@ impl Forwarder<'_> {
         }
         *response.version_mut() = Version::HTTP_11;
         let headers = response.headers_mut();
+        if let Some(snippets) = &mut request.snippets {
+            snippets.hide_backend_headers(headers);
+        }
         if let Some(affinity) = &route.policies.affinity
             && let Some(cookie) = destination.affinity_cookie(
                 affinity,

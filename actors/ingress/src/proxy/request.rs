@@ -13,6 +13,7 @@ use hyper::upgrade::OnUpgrade;
 
 use super::forwarded::{self, Origin};
 use super::headers;
+use super::snippets::SnippetRun;
 use crate::client::ClientConnection;
 use crate::config::ProxySettings;
 use crate::proxy_error::{FailureCause, ProxyError};
@@ -34,6 +35,8 @@ pub(super) struct ProxyRequest {
     pub headers: HeaderMap,
     /// The protocol in the `Upgrade` header, and a future for the upgraded client connection.
     pub upgrade: Option<(HeaderValue, OnUpgrade)>,
+    /// Set if any snippet applies.
+    pub snippets: Option<Box<SnippetRun>>,
 }
 
 impl ProxyRequest {
@@ -86,6 +89,7 @@ impl ProxyRequest {
             host_header,
             headers,
             upgrade,
+            snippets: None,
         }))
     }
 

@@ -13,6 +13,7 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{BoxFuture, Clock};
 
 use super::record::RequestRecord;
+use super::substitution::SubstitutedBody;
 use crate::proxy_error::{Failure, FailureCause, ProxyError};
 use crate::request_body::Upload;
 use crate::upstreams::UpstreamBody;
@@ -96,6 +97,7 @@ pub(crate) enum ResponseBodyError {
 enum Content {
     Fixed(Bytes),
     Backend(UpstreamBody, AttemptTimer),
+    Substituted(Box<SubstitutedBody>),
 }
 
 pub(crate) struct ResponseBody {
@@ -111,6 +113,22 @@ impl ResponseBody {
         Self { content: Content::Fixed(bytes), record: None, failure: None }
     }
 
+    /// Replaces the content, and keeps the cause of a failure.
+    pub(super) fn set_fixed(&mut self, bytes: Bytes) {
+        self.content = Content::Fixed(bytes);
+    }
+
+    /// See `SubstitutedBody`.
+    pub(super) fn substituted(
+        mut inner: Self,
+        rules: Vec<(String, String)>,
+        is_once: bool,
+    ) -> Self {
+        let failure = inner.failure.take();
+        let content = Content::Substituted(Box::new(SubstitutedBody::new(inner, rules, is_once)));
+        Self { content, record: None, failure }
+    }
+
     pub(super) fn from_backend(body: UpstreamBody, timer: AttemptTimer) -> Self {
         Self { content: Content::Backend(body, timer), record: None, failure: None }
     }
@@ -123,6 +141,7 @@ impl Content {
         match self {
             Self::Fixed(bytes) if bytes.is_empty() => Poll::Ready(None),
             Self::Fixed(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            Self::Substituted(body) => body.poll_next(context),
             Self::Backend(body, timer) => match Pin::new(body).poll_frame(context) {
                 Poll::Ready(Some(_)) if !timer.note_progress() => {
                     Poll::Ready(Some(Err(ResponseBodyError::Timeout)))
@@ -161,6 +180,7 @@ impl Body for ResponseBody {
         match &self.content {
             Content::Fixed(bytes) => bytes.is_empty(),
             Content::Backend(body, _) => body.is_end_stream(),
+            Content::Substituted(_) => false,
         }
     }
 
@@ -168,6 +188,7 @@ impl Body for ResponseBody {
         match &self.content {
             Content::Fixed(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Content::Backend(body, _) => body.size_hint(),
+            Content::Substituted(_) => SizeHint::default(),
         }
     }
 }

@@ -118,7 +118,7 @@ impl Pattern {
     }
 
     /// An upper bound for the work of `matches`.
-    pub(super) fn steps(&self, text: &str) -> usize {
+    pub(crate) fn steps(&self, text: &str) -> usize {
         self.expression().map_or(0, |it| it.steps(text))
     }
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use http::{HeaderName, Method, StatusCode};
 use ipnet::IpNet;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::backend::Backend;
 use super::hash_key::HashKeyPart;
 use super::matches::{Pattern, ValueMatch};
+use super::snippets::{HeaderTemplate, SnippetBlock, SnippetText};
 use crate::encoding;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -47,6 +49,23 @@ pub struct Policies {
     pub hash_key: Vec<HashKeyPart>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_pages: Option<Box<ErrorPages>>,
+    /// `configuration-snippet`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snippet: Option<Arc<SnippetBlock>>,
+    /// `server-snippet`, which also applies to the host's other routes of the same namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_snippet: Option<Arc<SnippetBlock>>,
+}
+
+impl Policies {
+    pub fn snippets(&self) -> impl Iterator<Item = &Arc<SnippetBlock>> {
+        self.snippet.iter().chain(&self.server_snippet)
+    }
+
+    /// The memory of the snippets' compiled regular expressions.
+    pub fn snippet_pattern_bytes(&self) -> usize {
+        self.snippets().flat_map(|it| it.patterns()).map(Pattern::bytes).sum()
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +104,15 @@ pub struct ExternalAuth {
     /// The headers of the service's response that are copied into the request.
     #[serde(with = "encoding")]
     pub response_headers: Vec<HeaderName>,
+    /// Used in place of `signin_url` for a path, and for a URL with the variables of snippets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signin_text: Option<SnippetText>,
+    /// Replace headers of the request to the service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub request_headers: Vec<HeaderTemplate>,
+    /// The service's cookies also go to the client with an error response.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub always_sets_cookie: bool,
 }
 
 /// A backend that provides the responses for errors.

@@ -127,6 +127,11 @@ impl References for IngressBuilder<'_> {
         self.routing.read_data(self.inputs, key).cloned()
     }
 
+    fn config_map(&mut self, name: &str) -> Option<ReferencedData> {
+        let key = Key::new("", "configmaps", self.key.namespace(), name).ok()?;
+        self.routing.read_data(self.inputs, key).cloned()
+    }
+
     fn error_backend(&mut self, name: &str) -> Backend {
         self.resolve_error_backend(name)
     }
@@ -663,6 +668,7 @@ fn is_restricted(route: &Route) -> bool {
         || policies.external_auth.is_some()
         || policies.allowed_sources.is_some()
         || !policies.denied_sources.is_empty()
+        || policies.snippets().any(|it| it.may_refuse_requests())
 }
 
 fn lists_exactly(ingress: &Value, host: &str) -> bool {
