@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::Mutex;
 
 use crate::config::ProxySettings;
-use crate::listener::CONNECTIONS_MAX;
 use crate::route_table::{client_key, is_in_networks};
 
+/// Maximum connections per listener. Further clients wait in the kernel's accept queue.
+pub(crate) const CONNECTIONS_MAX: usize = 10_000;
 /// A quarter of the listener's limit. It is this high because many users behind a NAT may share one IP address.
 const CONNECTIONS_PER_CLIENT_DEFAULT: u32 = 2_500;
 /// A client may have this many connections for each one that the listener has left.

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::fairness::tenant_of;
-use crate::proxy::RouteMetrics;
 use crate::proxy_error::{Failure, FailureCause};
+use crate::route_metrics::RouteMetrics;
 
 /// Maximum pairs of an object and a cause.
 pub(crate) const FAILURES_MAX: usize = 256;
@@ -152,7 +152,7 @@ mod tests {
     use kactor_protocol::Timestamp;
 
     use super::*;
-    use crate::proxy::RouteLabels;
+    use crate::route_metrics::RouteLabels;
     use crate::route_table::{HostMatch, PathMatch, Route};
 
     fn route(source: &str) -> Arc<RouteMetrics> {

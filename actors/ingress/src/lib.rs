@@ -34,6 +34,7 @@ mod request_body;
 mod request_line;
 mod requests;
 mod route_limits;
+mod route_metrics;
 mod route_table;
 mod routes;
 mod shared_address;

@@ -28,7 +28,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use self::client_stream::ClientStream;
 use self::handshake::{EstablishedConnection, establish};
 use crate::client::{Activity, ClientConnection, address_text};
-use crate::client_limiter::ClientLimiter;
+use crate::client_limiter::{CONNECTIONS_MAX, ClientLimiter};
 use crate::proxy::IngressProxy;
 use crate::request_line::Replacements;
 use crate::route_table::Entrypoint;
@@ -37,8 +37,6 @@ use crate::sockets;
 mod client_stream;
 mod handshake;
 
-/// Maximum connections per listener. Further clients wait in the kernel's accept queue.
-pub(crate) const CONNECTIONS_MAX: usize = 10_000;
 const STREAMS_PER_CONNECTION_MAX: u32 = 250;
 /// How much of a response is queued for an HTTP/2 client that does not read.
 const STREAM_BUFFER_BYTES_MAX: usize = 64 * 1024;

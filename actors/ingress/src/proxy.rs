@@ -24,9 +24,6 @@ use self::basic_auth::PasswordVerifier;
 use self::error_pages::ErrorPageRequest;
 use self::forward::Forwarder;
 pub(crate) use self::gateway_ports::PortTarget;
-#[cfg(test)]
-pub(crate) use self::metrics::RouteLabels;
-pub(crate) use self::metrics::RouteMetrics;
 use self::record::{AccessLogEntry, REQUEST_ID, RequestRecord};
 use self::request::ProxyRequest;
 use self::response::{ProxyResponse, health_response, no_content_response, status_response};
@@ -58,7 +55,6 @@ mod forwarded;
 mod gateway_ports;
 mod headers;
 mod health;
-mod metrics;
 mod rate_limit;
 mod record;
 mod redirects;
@@ -158,7 +154,7 @@ impl IngressProxy {
     /// Renders the proxy's metrics in the Prometheus text format. All names start with `kactor_ingress_`.
     pub fn metrics_page(&self) -> String {
         let routes = self.compiler.lock().metrics();
-        metrics::render(&routes)
+        crate::route_metrics::render(&routes)
     }
 
     /// Counts a connection that is passed through to a backend. Returns `None` if its namespace has its share.

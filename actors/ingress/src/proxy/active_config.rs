@@ -15,9 +15,9 @@ use parking_lot::Mutex;
 use self::sets::CompiledSet;
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::gateway_ports::ActiveGateways;
-use super::metrics::{RouteLabels, RouteMetrics};
 use super::rate_limit::RateLimiter;
 use crate::config::{ConfigSnapshot, ProxySettings};
+use crate::route_metrics::{RouteLabels, RouteMetrics};
 use crate::route_table::{
     Backend, BackendProtocol, BackendTls, BackendTrust, ClientValidation, Entrypoint, ExternalAuth,
     HostMap, KeyPair, PassthroughRoute, PathMatch, RateLimit, Route, RouteTable, canonical_path,

@@ -9,11 +9,11 @@ use http::header::USER_AGENT;
 use http::uri::Authority;
 use http::{HeaderName, HeaderValue, Method, Uri};
 
-use super::metrics::RouteMetrics;
 use super::rate_limit::ConcurrencyPermit;
 use super::request::{ProxyRequest, target_of};
 use crate::client::ClientConnection;
 use crate::proxy_error::Failure;
+use crate::route_metrics::RouteMetrics;
 
 pub(super) static REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 /// nginx's code for a client that went away before the response.

@@ -68,7 +68,7 @@ impl RouteMetrics {
 }
 
 /// Routes without requests are left out.
-pub(super) fn render(routes: &[Arc<RouteMetrics>]) -> String {
+pub(crate) fn render(routes: &[Arc<RouteMetrics>]) -> String {
     let routes = routes.iter().map(|it| (it.labels.pairs(), it.counts.lock().clone()));
     let routes: Vec<_> = routes.filter(|(_, counts)| !counts.by_status.is_empty()).collect();
     let mut page = MetricsPage::default();
