@@ -21,6 +21,7 @@ use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
 use crate::addresses::{NodeAddresses, StatusAddresses};
+use crate::config::gateways::TransportPort;
 use crate::failure_events::FailureEvents;
 use crate::gateway_services;
 use crate::host_owners::is_record;
@@ -286,9 +287,26 @@ impl IngressController {
             self.workers.publish(&node, is_needed.then(build));
         }
         self.listeners = self.config.proxy.sync(self.spec.clone()).await.without_failures();
-        if is_needed && self.listeners.open != all_open {
+        let failed_ports = self.failed_ports();
+        let has_new_failures = failed_ports != self.objects.failed_ports;
+        self.objects.failed_ports = failed_ports;
+        if is_needed && (self.listeners.open != all_open || has_new_failures) {
             self.routing = self.build(&self.listeners.open, &local_addresses);
         }
+    }
+
+    /// Returns the Gateways' ports that this host or its workers failed to open.
+    fn failed_ports(&self) -> Vec<(TransportPort, String)> {
+        let workers = self.workers.reports();
+        let workers = workers.iter().map(|(node, it)| (node.as_str(), &it.listeners));
+        let mut failed = Vec::new();
+        for (host, status) in workers.chain([(self.config.system.host().as_str(), &self.listeners)])
+        {
+            for (port, cause) in &status.failed_ports {
+                failed.push((*port, format!("host {host}: {cause:.200}")));
+            }
+        }
+        failed
     }
 
     /// Whether this host's listeners have changed since the last reconcile.

@@ -5,13 +5,14 @@
 //! GatewayClass ──► gateways ──► listeners ◄── attachment ◄── rules ◄── filters, backends ◄── backend_tls
 //! ```
 //!
-//! Gateways share the host's HTTP and HTTPS ports, so their listeners are distinguished by hostname only. The
-//! exceptions are Gateways with their own load balancer address (`dedicated`).
+//! Gateways share the host's HTTP and HTTPS ports, where their listeners are distinguished by hostname. Any other port
+//! belongs to one Gateway (`ports`), and a Gateway can have its own load balancer address (`dedicated`).
 
-pub(crate) use self::dedicated::{AddressRequest, SERVICE_PREFIX, has_dedicated_addresses};
+pub(crate) use self::dedicated::{AddressRequest, SERVICE_PREFIX, is_dedicated};
 pub(crate) use self::gateways::requested_addresses;
 pub(crate) use self::hostnames::is_within;
 pub(crate) use self::listeners::{allows_namespace, client_validation_spec};
+pub(crate) use self::ports::{AllowedPorts, PORTS_SETTING};
 pub(crate) use self::translation::{ApiObject, GatewayInputs, GatewayOutput, ResolveService};
 use self::translation::{RouteKind, Translation};
 use crate::route_limits::RouteTotals;
@@ -20,11 +21,14 @@ mod attachment;
 mod backend_tls;
 mod backends;
 mod dedicated;
+mod features;
 mod fields;
 mod filters;
 mod gateways;
 mod hostnames;
+mod listener_sets;
 mod listeners;
+mod ports;
 mod references;
 mod rules;
 mod translation;
@@ -48,8 +52,11 @@ pub(crate) fn translate<'a>(
     }
     for gateway in &gateways {
         attachment::isolate_listeners(&mut translation, gateway);
+        ports::publish(&mut translation, gateway);
         gateway.set_status(&mut translation);
     }
+    ports::drop_needless_listeners(&mut translation.output.gateways.https_listeners);
+    dedicated::add_unused_addresses(&mut translation);
     policies.set_status(&mut translation);
     translation.output
 }

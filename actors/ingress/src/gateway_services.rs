@@ -12,7 +12,7 @@ use kactor_protocol::store::Key;
 
 use crate::gateway_api::{AddressRequest, SERVICE_PREFIX};
 use crate::routes::GATEWAY_GROUP;
-use crate::shared_address::{NAMESPACE, ObjectWrite, SERVICES};
+use crate::shared_address::{FORWARDED_PREFIX, NAMESPACE, ObjectWrite, SERVICES};
 
 /// Returns the Service writes for the address `requests` of the Gateways. `listed` has the objects from which
 /// `requests` was computed. The cache may already have newer Gateways, whose Services must be kept.
@@ -38,6 +38,11 @@ pub(crate) fn plan(
                 if request.wants_ipv6 {
                     patch["spec"] = json!({"ipFamilyPolicy": "PreferDualStack"});
                 }
+                write(Operation::Patch(PatchType::Merge), name, Some(patch));
+            }
+            let ports = service.ports.iter().filter_map(|it| u16::try_from(it.port).ok());
+            if !ports.eq([80, 443].into_iter().chain(request.ports.iter().copied())) {
+                let patch = json!({"spec": {"ports": desired["spec"]["ports"]}});
                 write(Operation::Patch(PatchType::Merge), name, Some(patch));
             }
             continue;
@@ -67,13 +72,21 @@ fn build_service(gateway: &Key, request: &AddressRequest) -> Value {
         GATEWAY_ANNOTATION: format!("{}/{}", gateway.namespace(), gateway.name()),
         METALLB_IPS_ANNOTATION: (!addresses.is_empty()).then(|| addresses.join(",")),
     });
+    let mut ports =
+        vec![json!({"name": "http", "port": 80}), json!({"name": "https", "port": 443})];
+    ports.extend(
+        request
+            .ports
+            .iter()
+            .map(|it| json!({"name": format!("{FORWARDED_PREFIX}{it}"), "port": it})),
+    );
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": request.service, "namespace": NAMESPACE, "annotations": annotations},
         "spec": {
             "type": "LoadBalancer", "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false,
             "ipFamilyPolicy": if request.wants_ipv6 { "PreferDualStack" } else { "SingleStack" },
-            "ports": [{"name": "http", "port": 80}, {"name": "https", "port": 443}],
+            "ports": ports,
         },
     })
 }

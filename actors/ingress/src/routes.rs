@@ -20,6 +20,7 @@ use kactor_protocol::store::Key;
 use self::backends::{BackendPort, NamespaceSlices};
 pub(crate) use self::tenancy::Tenancy;
 use crate::config::ProxyConfig;
+use crate::config::gateways::TransportPort;
 use crate::gateway_api::AddressRequest;
 pub use crate::object_data::ReferencedData;
 use crate::route_limits::RouteTotals;
@@ -46,6 +47,9 @@ pub const WATCHED: &[(&str, &str)] = &[
     (GATEWAY_GROUP, "httproutes"),
     (GATEWAY_GROUP, "grpcroutes"),
     (GATEWAY_GROUP, "tlsroutes"),
+    (GATEWAY_GROUP, "tcproutes"),
+    (GATEWAY_GROUP, "udproutes"),
+    (GATEWAY_GROUP, "listenersets"),
     (GATEWAY_GROUP, "backendtlspolicies"),
     (GATEWAY_GROUP, "referencegrants"),
 ];
@@ -72,6 +76,8 @@ pub struct RoutingObjects {
     by_resource: BTreeMap<&'static str, Vec<Value>>,
     /// The classes of other controllers whose Ingresses this one serves too.
     adopted_classes: Vec<String>,
+    /// The ports of Gateways that a host failed to open, each with the host and the cause.
+    pub(crate) failed_ports: Vec<(TransportPort, String)>,
 }
 
 impl RoutingObjects {

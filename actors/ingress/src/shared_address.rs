@@ -26,6 +26,8 @@ pub(crate) const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "kactor-ingress";
 pub(crate) const SERVICES: (&str, &str) = ("", "services");
 const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
+/// Starts the name of each further port of a Gateway's Service. They all lead to the proxy's HTTP port.
+pub(crate) const FORWARDED_PREFIX: &str = "gateway-";
 const MANAGER: &str = "ingress.kactor.dev";
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -138,6 +140,12 @@ fn build_slice(
     ports: IngressPorts,
 ) -> Value {
     let owner = json!({"apiVersion": "v1", "kind": "Service", "name": service.meta.name(), "uid": service.meta.uid.as_str()});
+    let forwarded = service.ports.iter().filter(|it| it.name.starts_with(FORWARDED_PREFIX));
+    let ports: Value = [("http", ports.http), ("https", ports.https)]
+        .into_iter()
+        .chain(forwarded.map(|it| (it.name.as_str(), ports.http)))
+        .map(|(name, port)| json!({"name": name, "port": port, "protocol": "TCP"}))
+        .collect();
     json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {
@@ -146,10 +154,7 @@ fn build_slice(
         },
         "addressType": family,
         "endpoints": [{"addresses": [address], "conditions": {"ready": true}, "nodeName": node}],
-        "ports": [
-            {"name": "http", "port": ports.http, "protocol": "TCP"},
-            {"name": "https", "port": ports.https, "protocol": "TCP"},
-        ],
+        "ports": ports,
     })
 }
 

@@ -88,7 +88,10 @@ async fn explain_object(cluster: &Cluster<'_>, target: &ObjectRef, object: &Valu
             proxy_errors::add(cluster, object, ingress::explain(cluster, object).await).await
         }
         ("networking.k8s.io", "networkpolicies") => node::explain_policy(cluster, object).await,
-        ("gateway.networking.k8s.io", "httproutes" | "grpcroutes" | "tlsroutes") => {
+        (
+            "gateway.networking.k8s.io",
+            "httproutes" | "grpcroutes" | "tlsroutes" | "tcproutes" | "udproutes",
+        ) => {
             proxy_errors::add(cluster, object, ingress::explain_route(cluster, object).await).await
         }
         ("apiregistration.k8s.io", "apiservices") => {

@@ -405,6 +405,8 @@ struct ServiceObject {
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct ServiceMetadata {
+    name: String,
+    namespace: String,
     labels: BTreeMap<String, String>,
     annotations: BTreeMap<String, String>,
 }
@@ -464,6 +466,10 @@ fn parse_service(object: &Value) -> Result<Option<ServiceInfo>, ObjectParseError
         |text: &str| if text == "Local" { TrafficPolicy::Local } else { TrafficPolicy::Cluster };
     let is_dns_only =
         [PROXY_NAME_LABEL, HEADLESS_LABEL].iter().any(|it| metadata.labels.contains_key(*it));
+    // A Gateway may be limited to the ingress's virtual IP.
+    let is_ingress = (metadata.namespace.as_str(), metadata.name.as_str())
+        == ("kube-system", "kactor-ingress")
+        && spec.external_traffic_policy == "Local";
     let is_external_name = spec.r#type == "ExternalName";
     let cluster_ip_strings =
         if spec.cluster_ips.is_empty() { vec![spec.cluster_ip] } else { spec.cluster_ips };
@@ -487,7 +493,8 @@ fn parse_service(object: &Value) -> Result<Option<ServiceInfo>, ObjectParseError
         publish_not_ready: spec.publish_not_ready_addresses,
         health_port: Some(spec.health_check_node_port).filter(|it| *it != 0 && !is_dns_only),
         is_dns_only,
-        needs_original_destination: metadata.annotations.contains_key(GATEWAY_ANNOTATION),
+        needs_original_destination: is_ingress
+            || metadata.annotations.contains_key(GATEWAY_ANNOTATION),
         ..ServiceInfo::default()
     };
     // With `ipMode: Proxy`, traffic must go through the load balancer, so nodes do not intercept the address.

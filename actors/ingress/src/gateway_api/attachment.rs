@@ -14,7 +14,9 @@ use super::gateways::{BackendIdentity, Gateway};
 use super::hostnames::{host_match, intersection, is_within};
 use super::listeners::{GatewayListener, allows_namespace};
 use super::rules::{CompiledRules, compile};
-use super::translation::{ApiObject, GROUP, GatewayInputs, RouteKind, Translation};
+use super::translation::{
+    ApiObject, GatewayInputs, RouteKind, Translation, parent_kind, refers_to,
+};
 use crate::conditions::DesiredCondition;
 use crate::host_owners::{HostOwners, HostRefusal, HostUse};
 use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
@@ -30,6 +32,8 @@ type ListenerIndex = (usize, usize);
 struct RouteBinding<'a> {
     /// The Gateway's key, if the Gateway has dedicated IP addresses.
     dedicated_key: Option<&'a Key>,
+    /// Set for a port other than the proxy's HTTP and HTTPS ports.
+    route_set: Option<&'a str>,
     entrypoint: Entrypoint,
     host: &'a str,
     client_validation: Option<&'a ClientValidation>,
@@ -47,11 +51,14 @@ pub(super) fn attach<'a>(
     let mut parents = Vec::new();
     for parent in json::list(route.value, "/spec/parentRefs") {
         // A Gateway that is not in the list belongs to another controller.
-        let Some(index) = gateways.iter().position(|it| is_parent(it, route, parent)) else {
-            continue;
-        };
+        let found = gateways.iter().enumerate().find_map(|(index, gateway)| {
+            let mut owners =
+                [gateway.object].into_iter().chain(gateway.sets.iter().map(|it| it.object));
+            Some((index, owners.find(|it| refers_to(parent, route.key.namespace(), it))?))
+        });
+        let Some((index, owner)) = found else { continue };
         let listeners =
-            select_listeners(translation.inputs, (kind, route), parent, &gateways[index]);
+            select_listeners(translation.inputs, (kind, route), parent, (&gateways[index], owner));
         attached.extend(listeners.iter().flatten().map(|it| (index, *it)));
         parents.push((parent, listeners.err()));
     }
@@ -59,11 +66,11 @@ pub(super) fn attach<'a>(
         return translation.set_status_entries(route, status_fields, Vec::new());
     }
     for &(gateway, listener) in &attached {
-        let gateway = &gateways[gateway];
-        let hosts = common_hosts(route.value, gateway.listeners[listener].hostname());
+        let listener = &gateways[gateway].listeners[listener];
+        let hosts = common_hosts(route.value, listener.hostname());
         let mut refused = hosts
             .into_iter()
-            .filter_map(|it| Some((it, check_host(owners, route, gateway, it).err()?)));
+            .filter_map(|it| Some((it, check_host(owners, route, listener, it).err()?)));
         if let Some((host, refusal)) = refused.next() {
             translation.warn(
                 route,
@@ -82,7 +89,10 @@ pub(super) fn attach<'a>(
     };
     let mut rules = compile(&mut resolver, route);
     let BackendResolver { services, unresolved, .. } = resolver;
-    let cost = route_cost(&rules.routes, &bindings(owners, route, gateways, &attached));
+    let mut cost = route_cost(&rules.routes, &bindings(owners, route, gateways, &attached));
+    if matches!(kind, RouteKind::Tcp | RouteKind::Udp) {
+        cost.add_routes(attached.len(), rules.routes.iter().map(route_bytes).sum());
+    }
     if let Err(limit) =
         cost.check().and_then(|()| translation.totals.try_add(route.key.namespace(), cost))
     {
@@ -95,13 +105,18 @@ pub(super) fn attach<'a>(
     for &(gateway, listener) in &attached {
         let gateway = &mut gateways[gateway];
         let listener = &mut gateway.listeners[listener];
+        // A refused route keeps its listener too, so that its clients do not reach the backends of a newer route.
+        if matches!(kind, RouteKind::Tcp | RouteKind::Udp) && listener.backends.is_none() {
+            listener.backends =
+                Some(rules.routes.iter().flat_map(|it| it.backends.clone()).collect());
+        }
         if rejection.is_none() {
             listener.n_attached += 1;
             let hosts = common_hosts(route.value, listener.hostname());
             match kind {
                 RouteKind::Http => listener.http_hosts.extend(hosts),
                 RouteKind::Grpc => listener.grpc_hosts.extend(hosts),
-                RouteKind::Tls => {}
+                RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {}
             }
         }
         services.iter().for_each(|it| policies.add_ancestor(it, &gateway.object.key));
@@ -124,30 +139,23 @@ pub(super) fn attach<'a>(
     translation.set_status_entries(route, status_fields, entries.collect());
 }
 
-fn is_parent(gateway: &Gateway<'_>, route: &ApiObject<'_>, parent: &Value) -> bool {
-    let (key, namespace) = (&gateway.object.key, json::opt_text(parent, "/namespace"));
-    parent["name"] == key.name()
-        && namespace.unwrap_or(route.key.namespace()) == key.namespace()
-        && parent["kind"].as_str().is_none_or(|it| it == "Gateway")
-        && parent["group"].as_str().is_none_or(|it| it == GROUP)
-}
-
 /// Returns the indexes of the listeners that the route attaches to, or else its Accepted condition.
 fn select_listeners(
     inputs: &GatewayInputs<'_>,
     (kind, route): (RouteKind, &ApiObject<'_>),
     parent: &Value,
-    gateway: &Gateway<'_>,
+    (gateway, owner): (&Gateway<'_>, &ApiObject<'_>),
 ) -> Result<Vec<usize>, DesiredCondition> {
-    let key = &gateway.object.key;
+    let (key, owner_kind) = (&owner.key, parent_kind(owner));
     let mut selected: Vec<usize> = (0..gateway.listeners.len()).collect();
+    selected.retain(|it| gateway.listeners[*it].owner.key == *key);
     let mut narrow = |reason, requirement: &str, is_kept: &dyn Fn(&GatewayListener<'_>) -> bool| {
         selected.retain(|it| is_kept(&gateway.listeners[*it]));
         if !selected.is_empty() {
             return Ok(());
         }
         let message =
-            format!("no listener of Gateway {}/{} {requirement}", key.namespace(), key.name());
+            format!("no listener of {owner_kind} {}/{} {requirement}", key.namespace(), key.name());
         Err(DesiredCondition::unsatisfied("Accepted", reason, message))
     };
     narrow("NoMatchingParent", "has the sectionName and port of the parentRef", &|listener| {
@@ -172,7 +180,9 @@ fn select_listeners(
     selected.retain(|it| {
         let hosts = common_hosts(route.value, gateway.listeners[*it].hostname());
         hosts.into_iter().any(|host| {
-            let Err(cause) = check_host(inputs.owners, route, gateway, host) else { return true };
+            let Err(cause) = check_host(inputs.owners, route, &gateway.listeners[*it], host) else {
+                return true;
+            };
             refusal = Some(format!("the host {host:?} is not served: {cause}"));
             false
         })
@@ -185,17 +195,17 @@ fn select_listeners(
     }
 }
 
-/// A Gateway with its own addresses shares no hostnames with others.
+/// A Gateway with its own addresses shares no hostnames with others, and TCP and UDP have none.
 fn check_host(
     owners: &HostOwners,
     route: &ApiObject<'_>,
-    gateway: &Gateway<'_>,
+    listener: &GatewayListener<'_>,
     host: &str,
 ) -> Result<(), HostRefusal> {
-    if gateway.dedicated_key.is_some() {
+    if listener.is_dedicated || matches!(json::text(listener.spec, "/protocol"), "TCP" | "UDP") {
         return Ok(());
     }
-    let usage = HostUse::Route(gateway.object.key.namespace());
+    let usage = HostUse::Route(listener.owner.key.namespace());
     owners.check(&host.to_lowercase(), route.key.namespace(), usage)
 }
 
@@ -208,7 +218,7 @@ fn common_hosts<'a>(route: &'a Value, listener: &'a str) -> Vec<&'a str> {
 
 /// Whether `other` takes some of the requests that match the hostname of `listener`.
 fn is_more_specific(other: &GatewayListener<'_>, listener: &GatewayListener<'_>) -> bool {
-    other.entrypoint == listener.entrypoint
+    (other.port, other.entrypoint) == (listener.port, listener.entrypoint)
         && other.hostname() != listener.hostname()
         && is_within(other.hostname(), listener.hostname())
 }
@@ -228,7 +238,7 @@ fn bindings<'a>(
         for host in common_hosts(route.value, listener.hostname()) {
             let mut others = gateway.listeners.iter().filter(|it| is_more_specific(it, listener));
             if others.any(|it| is_within(host, it.hostname()))
-                || check_host(owners, route, gateway, host).is_err()
+                || check_host(owners, route, listener, host).is_err()
             {
                 continue;
             }
@@ -236,6 +246,7 @@ fn bindings<'a>(
                 (listener.client_validation.as_ref(), gateway.identity);
             let binding = RouteBinding {
                 dedicated_key: gateway.dedicated_key,
+                route_set: listener.route_set.as_deref(),
                 entrypoint,
                 host,
                 client_validation,
@@ -277,7 +288,8 @@ fn add_routes(
     (binding, addresses): (&RouteBinding<'_>, &BTreeSet<IpAddr>),
 ) {
     let host = host_match(binding.host);
-    let (served, passthrough) = translation.output.routes_of(binding.dedicated_key);
+    let (served, passthrough) =
+        translation.output.routes_of(binding.dedicated_key, binding.route_set);
     if kind == RouteKind::Tls {
         passthrough.extend(routes.first().map(|first| PassthroughRoute {
             source: first.source.clone(),
@@ -315,13 +327,20 @@ pub(super) fn isolate_listeners(translation: &mut Translation<'_>, gateway: &Gat
     let source = format!("gateway {}/{}", object.key.namespace(), object.key.name());
     for listener in gateway.listeners.iter().filter(|it| it.spec["protocol"] != "TLS") {
         let Some(entrypoint) = listener.entrypoint.filter(|_| gateway.is_valid()) else { continue };
-        if gateway.listeners.iter().any(|it| is_more_specific(listener, it)) {
+        let has_port = listener.has_port || listener.own_port().is_none();
+        if has_port && gateway.listeners.iter().any(|it| is_more_specific(listener, it)) {
             let host = host_match(listener.hostname());
             let mut route = Route::new(&source, object.created, host, PathMatch::prefix("/"));
             route.is_default_backend = true;
             route.fixed_status = Some(StatusCode::NOT_FOUND);
             route.client_validation.clone_from(&listener.client_validation);
-            translation.output.routes_of(gateway.dedicated_key).0.push((entrypoint, route));
+            route.local_addresses.clone_from(&gateway.addresses);
+            let route_set = listener.route_set.as_deref();
+            translation
+                .output
+                .routes_of(gateway.dedicated_key, route_set)
+                .0
+                .push((entrypoint, route));
         }
     }
 }

@@ -11,6 +11,7 @@ use super::backend_tls::BackendTlsPolicies;
 use super::references::{Reference, ReferenceError};
 use super::translation::{RouteKind, Translation};
 use crate::conditions::DesiredCondition;
+use crate::config::gateways::TransportPort;
 use crate::route_table::{Backend, BackendProtocol};
 
 pub(super) struct BackendResolver<'r, 'a> {
@@ -28,7 +29,9 @@ pub(super) struct BackendResolver<'r, 'a> {
 pub(super) fn error_status(kind: RouteKind) -> StatusCode {
     match kind {
         RouteKind::Grpc => StatusCode::SERVICE_UNAVAILABLE,
-        RouteKind::Http | RouteKind::Tls => StatusCode::INTERNAL_SERVER_ERROR,
+        RouteKind::Http | RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
     }
 }
 
@@ -55,13 +58,18 @@ impl BackendResolver<'_, '_> {
         let from = (self.kind.name(), self.namespace);
         let reference = Reference::parse(inputs, from, value, &["Service"])?;
         let port = json::integer(value, "/port").unwrap_or(0);
-        let not_found = || reference.unusable(&format!("TCP port {port}"));
+        let number = u16::try_from(port).unwrap_or(0);
+        let (transport, target) = match self.kind {
+            RouteKind::Udp => ("UDP", TransportPort::Udp(number)),
+            _ => ("TCP", TransportPort::Tcp(number)),
+        };
+        let not_found = || reference.unusable(&format!("{transport} port {port}"));
         let service = reference.key().ok_or_else(not_found)?;
         let (endpoints, protocol) =
-            (self.translation.resolve_service)(&service, port).ok_or_else(not_found)?;
+            (self.translation.resolve_service)(&service, target).ok_or_else(not_found)?;
         let protocol = if self.kind == RouteKind::Grpc { BackendProtocol::Http2 } else { protocol };
         let backend = Backend::new(weight, endpoints, protocol);
-        if self.kind == RouteKind::Tls {
+        if matches!(self.kind, RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp) {
             return Ok(Some(backend)); // The client does the handshake with the backend, so no policy applies.
         }
         let tls = self.policies.find(inputs, &service, port);

@@ -1,4 +1,4 @@
-//! Gateways with their own address, which a GatewayClass asks for with an annotation.
+//! Gateways with their own address, and the decision which Gateways get one.
 //!
 //! The address comes from a LoadBalancer Service whose endpoints are the nodes that run the ingress proxy. The Service
 //! is in `kube-system`, because anyone who can edit it controls which traffic reaches the Gateway.
@@ -6,17 +6,28 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use kactor_cache::ClusterCache;
 use kactor_json::Value;
 use kactor_model::json;
 use kactor_model::well_known::LOAD_BALANCER_POOL_ANNOTATION;
 use kactor_protocol::store::Key;
 
+use super::gateways::requested_addresses;
 use super::translation::{ApiObject, Translation};
 use crate::conditions::DesiredCondition;
 use crate::config::DedicatedGateway;
+use crate::shared_address;
 
 const CLASS_ANNOTATION: &str = "kactor.dev/addresses";
+/// The condition that keeps a Gateway from falling back to the shared addresses.
+pub(super) const DEDICATED_CONDITION: &str = "kactor.dev/DedicatedAddress";
+/// The entries of `spec.infrastructure.annotations` that request addresses, as `spec.addresses` does.
+pub(super) const ADDRESS_ANNOTATIONS: [&str; 2] =
+    ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
+/// An infrastructure annotation with one of these in its name may say who can reach the Gateway.
+const LOAD_BALANCER_WORDS: [&str; 7] =
+    ["load-balancer", "loadbalancer", "metallb", "ipam", "kube-vip", "address", "internal"];
 /// The Service's name is this prefix followed by the Gateway's UID.
 pub(crate) const SERVICE_PREFIX: &str = "kactor-gateway-";
 /// Each Service takes a node port for health checks, and other Services need those too.
@@ -29,6 +40,8 @@ pub(crate) struct AddressRequest {
     /// The Gateway's `spec.addresses`.
     pub addresses: BTreeSet<IpAddr>,
     pub wants_ipv6: bool,
+    /// The TCP ports besides 80 and 443.
+    pub ports: BTreeSet<u16>,
 }
 
 #[derive(Debug, Default)]
@@ -37,18 +50,63 @@ pub(crate) struct DedicatedOutput {
     pub config: DedicatedGateway,
 }
 
-fn address_mode(class: &Value) -> &str {
-    class["metadata"]["annotations"][CLASS_ANNOTATION].as_str().unwrap_or("shared")
+fn address_mode(class: &Value) -> Option<&str> {
+    class["metadata"]["annotations"][CLASS_ANNOTATION].as_str()
 }
 
-/// Also true for an invalid value, so that a typo does not publish a Gateway at the shared addresses.
-pub(crate) fn has_dedicated_addresses(class: &Value) -> bool {
-    address_mode(class) != "shared"
+/// Whether the Gateway is served only at its own address. Without a choice by its class, a new Gateway is if the
+/// cluster has a pool, and an existing one keeps its addresses.
+pub(crate) fn is_dedicated(cache: &ClusterCache, class: &Value, gateway: &Value) -> bool {
+    let annotations = gateway["spec"]["infrastructure"]["annotations"].as_object();
+    let configures_load_balancer = annotations.into_iter().flatten().any(|(name, _)| {
+        let name = name.to_ascii_lowercase();
+        LOAD_BALANCER_WORDS.iter().any(|it| name.contains(it))
+    });
+    if configures_load_balancer {
+        return true;
+    }
+    // An invalid value counts too, so that a typo does not publish a Gateway at the shared addresses.
+    if let Some(mode) = address_mode(class) {
+        return mode != "shared";
+    }
+    let (ranges, requested) = (pool_ranges(cache), requested_addresses(gateway));
+    if !ranges.is_empty() && !requested.is_empty() {
+        return requested.is_disjoint(&shared_address::addresses(cache))
+            && requested.iter().all(|ip| ranges.iter().any(|it| it.0 <= *ip && *ip <= it.1));
+    }
+    json::list(gateway, "/status/conditions").iter().any(|it| it["type"] == DEDICATED_CONDITION)
+        || (!ranges.is_empty() && json::list(gateway, "/status/listeners").is_empty())
+}
+
+/// Returns the first and last address of each range. There are none if another controller assigns addresses.
+fn pool_ranges(cache: &ClusterCache) -> Vec<(IpAddr, IpAddr)> {
+    let range = |text: &str| -> Option<(IpAddr, IpAddr)> {
+        if let Ok(network) = text.trim().parse::<IpNet>() {
+            return Some((network.network(), network.broadcast()));
+        }
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some((first.trim().parse().ok()?, last.trim().parse().ok()?))
+    };
+    pool(cache).unwrap_or_default().split(',').filter_map(range).collect()
+}
+
+/// Keeps the shared routes away from an address that a Gateway's Service has but the Gateway no longer uses.
+pub(super) fn add_unused_addresses(translation: &mut Translation<'_>) {
+    let (cache, output) = (translation.inputs.cache, &mut translation.output);
+    let names = shared_address::services(cache).into_iter().map(|it| it.meta.name());
+    let names = names.filter(|it| it.starts_with(SERVICE_PREFIX));
+    let mut unused: BTreeSet<IpAddr> = names.flat_map(|it| assigned_addresses(cache, it)).collect();
+    for address in output.dedicated.values().flat_map(|it| &it.config.addresses) {
+        unused.remove(address);
+    }
+    if !unused.is_empty() {
+        output.named_set("unused addresses").addresses = unused;
+    }
 }
 
 /// Returns the Accepted condition of a class whose annotation is invalid.
 pub(super) fn check_class(class: &ApiObject<'_>) -> Option<DesiredCondition> {
-    let mode = address_mode(class.value);
+    let mode = address_mode(class.value)?;
     (!matches!(mode, "shared" | "dedicated")).then(|| {
         let message = format!(
             "annotation {CLASS_ANNOTATION} of GatewayClass {} is {mode:?}; use shared or dedicated",
@@ -82,7 +140,12 @@ pub(super) fn add(
             output.config.addresses = assigned_addresses(cache, &service);
             output.config.addresses.retain(|it| requested.is_empty() || requested.contains(it));
             let wants_ipv6 = pool.contains(':') || requested.iter().any(IpAddr::is_ipv6);
-            output.request = Some(AddressRequest { service, addresses: requested, wants_ipv6 });
+            output.request = Some(AddressRequest {
+                service,
+                addresses: requested,
+                wants_ipv6,
+                ports: BTreeSet::new(),
+            });
             cause
         }
     };

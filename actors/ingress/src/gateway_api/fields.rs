@@ -5,8 +5,8 @@
 //! enclosing rule or object from being served.
 
 use kactor_json::Value;
-use kactor_model::json;
 
+use super::dedicated::ADDRESS_ANNOTATIONS;
 use super::translation::{ApiObject, Translation};
 
 /// A dotted path, and the space-separated names of the fields that are implemented at that path. If a path segment is a
@@ -28,11 +28,13 @@ pub(super) const CLASS: FieldTable =
 
 pub(super) const GATEWAY: FieldTable = FieldTable {
     lenient: &[
-        ("", "addresses gatewayClassName infrastructure listeners tls"),
+        ("", "addresses allowedListeners gatewayClassName infrastructure listeners tls"),
         ("addresses", "type value"),
         ("infrastructure", "parametersRef"),
     ],
     strict: &[
+        ("allowedListeners", "namespaces"),
+        ("allowedListeners.namespaces", "from selector"),
         ("tls", "backend frontend"),
         ("tls.backend", "clientCertificateRef"),
         ("tls.frontend", "default perPort"),
@@ -43,6 +45,9 @@ pub(super) const GATEWAY: FieldTable = FieldTable {
         ("tls.frontend.perPort.tls.validation", CA_VALIDATION),
     ],
 };
+
+pub(super) const LISTENER_SET: FieldTable =
+    FieldTable { lenient: &[("", "listeners parentRef")], strict: &[] };
 
 pub(super) const LISTENER: FieldTable = FieldTable {
     lenient: &[("", "allowedRoutes hostname name port protocol tls")],
@@ -130,7 +135,7 @@ fn unknown_fields(table: &[KnownFields], location: &str, value: &Value) -> Vec<S
         }
         for (location, value) in found {
             for (name, value) in value.as_object().into_iter().flatten() {
-                if !known.split(' ').any(|it| it == name) && !has_no_effect(name, value) {
+                if !known.split(' ').any(|it| it == name) && !is_harmless(name, value) {
                     unknown.push(format!("{location}.{name}"));
                 }
             }
@@ -151,14 +156,15 @@ fn children<'a>((location, parent): (String, &'a Value), field: &str) -> Vec<(St
     }
 }
 
-/// Whether the value has no effect, such as an empty map from a Helm chart.
-fn has_no_effect(name: &str, value: &Value) -> bool {
+/// Whether nothing in the value is ignored, as with an empty map from a Helm chart.
+fn is_harmless(name: &str, value: &Value) -> bool {
     match name {
-        "allowedListeners" => {
-            json::opt_text(value, "/namespaces/from").is_none_or(|it| it == "None")
-        }
         "defaultScope" | "useDefaultGateways" => value == "None",
-        "annotations" | "labels" | "options" => value.as_object().is_none_or(|it| it.is_empty()),
+        "annotations" => {
+            let mut names = value.as_object().into_iter().flatten();
+            names.all(|(name, _)| ADDRESS_ANNOTATIONS.iter().any(|it| name == *it))
+        }
+        "labels" | "options" => value.as_object().is_none_or(|it| it.is_empty()),
         _ => value.is_null(),
     }
 }

@@ -8,14 +8,18 @@ use kactor_json::{Value, json};
 use kactor_model::json;
 use kactor_protocol::store::Key;
 
+use super::dedicated::{ADDRESS_ANNOTATIONS, DEDICATED_CONDITION};
+use super::listener_sets::{self, ListenerSet};
 use super::listeners::GatewayListener;
 use super::references::resolve_key_pair;
 use super::translation::{ApiObject, Translation};
-use super::{dedicated, fields};
+use super::{dedicated, features, fields, ports};
 use crate::conditions::DesiredCondition;
+use crate::config::gateways::AddressScope;
 use crate::port_conflicts::is_ingress_service;
 use crate::route_limits::RouteCost;
 use crate::route_table::{ClientValidationMode, KeyPair};
+use crate::shared_address;
 
 /// The certificate that a Gateway presents to TLS backends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +32,9 @@ pub(super) enum BackendIdentity<'a> {
 
 pub(super) struct Gateway<'a> {
     pub object: &'a ApiObject<'a>,
+    /// The Gateway's own listeners, followed by those of its ListenerSets.
     pub listeners: Vec<GatewayListener<'a>>,
+    pub sets: Vec<ListenerSet<'a>>,
     /// The only addresses at which the Gateway is served. An empty set means all addresses.
     pub addresses: BTreeSet<IpAddr>,
     /// The Gateway's key, if it has its own addresses.
@@ -51,7 +57,8 @@ pub(super) fn build<'a>(translation: &mut Translation<'a>) -> Vec<Gateway<'a>> {
         fields::CLASS.warn_ignored(translation, class, ("spec", &class.value["spec"]));
         let desired = [DesiredCondition::from_failure("Accepted", check_class(class).as_ref())];
         let conditions = translation.conditions(class, &class.value["status"], &desired);
-        translation.output.statuses.push((class.key.clone(), json!({"conditions": conditions})));
+        let status = json!({"conditions": conditions, "supportedFeatures": features::supported(inputs.cache)});
+        translation.output.statuses.push((class.key.clone(), status));
     }
     let mut gateways = Vec::new();
     for object in inputs.list("gateways") {
@@ -60,23 +67,36 @@ pub(super) fn build<'a>(translation: &mut Translation<'a>) -> Vec<Gateway<'a>> {
             gateways.push(Gateway::build(translation, object, class));
         }
     }
+    ports::assign(translation, &mut gateways);
+    for gateway in gateways.iter_mut().filter(|it| it.is_valid()) {
+        gateway.add_certificates(translation);
+    }
     gateways
 }
 
-/// Returns the IP addresses in a Gateway's `spec.addresses`. An entry without a value accepts any address.
+/// Returns the IP addresses that a Gateway asks for. An entry of `spec.addresses` without a value accepts any address.
 pub(crate) fn requested_addresses(gateway: &Value) -> BTreeSet<IpAddr> {
-    let entries = json::list(gateway, "/spec/addresses").iter();
-    entries.filter_map(|it| json::text(it, "/value").parse().ok()).collect()
+    let entries = json::list(gateway, "/spec/addresses").iter().map(|it| json::text(it, "/value"));
+    let annotations = &gateway["spec"]["infrastructure"]["annotations"];
+    let lists = ADDRESS_ANNOTATIONS.into_iter().filter_map(|it| annotations[it].as_str());
+    entries
+        .chain(lists.flat_map(|it| it.split(',')))
+        .filter_map(|it| it.trim().parse().ok())
+        .collect()
 }
 
-/// Returns the addresses that the Gateway is restricted to. It is unrestricted if it requests the IP of the ingress's
-/// LoadBalancer Service, because DNAT replaces that IP with a node IP before the proxy sees the connection.
-fn local_addresses(cache: &ClusterCache, gateway: &Value) -> BTreeSet<IpAddr> {
-    let requested = requested_addresses(gateway);
-    let services = cache.services().in_namespace("kube-system").filter(|it| is_ingress_service(it));
-    let mut shared =
-        services.flat_map(|it| &it.ingress).filter_map(|it| it["ip"].as_str()?.parse().ok());
-    if shared.any(|it: IpAddr| requested.contains(&it)) { BTreeSet::new() } else { requested }
+/// Rejects a Gateway that is limited to addresses which the proxy cannot tell from others. With the traffic policy
+/// `Cluster`, a connection to the virtual IP arrives from another node as if the client had used a node's address.
+fn check_addresses(cache: &ClusterCache, requested: &BTreeSet<IpAddr>) -> Option<DesiredCondition> {
+    let is_requested = |text: &str| text.parse::<IpAddr>().is_ok_and(|it| requested.contains(&it));
+    let mut services = cache.services().in_namespace("kube-system");
+    let service = services
+        .find(|it| is_ingress_service(it) && !it.is_external_local && !it.ingress.is_empty())?;
+    let is_ambiguous = service.ingress.iter().filter_map(|it| it["ip"].as_str()).any(is_requested)
+        || cache.nodes().iter().flat_map(|it| &it.addresses).any(|it| is_requested(it));
+    let message = "the Gateway is not served: it can only be limited to spec.addresses if the Service \
+                   kube-system/kactor-ingress has externalTrafficPolicy: Local";
+    is_ambiguous.then(|| DesiredCondition::unsatisfied("Accepted", "UnsupportedAddress", message))
 }
 
 fn check_class(class: &ApiObject<'_>) -> Option<DesiredCondition> {
@@ -120,14 +140,20 @@ impl<'a> Gateway<'a> {
     ) -> Self {
         let spec = &object.value["spec"];
         fields::GATEWAY.warn_ignored(translation, object, ("spec", spec));
-        let listeners = json::list(spec, "/listeners").iter().enumerate();
-        let is_dedicated = dedicated::has_dedicated_addresses(class.value);
+        let cache = translation.inputs.cache;
+        let is_dedicated = dedicated::is_dedicated(cache, class.value, object.value);
+        let mut listeners: Vec<_> = json::list(spec, "/listeners")
+            .iter()
+            .enumerate()
+            .map(|it| GatewayListener::build(translation, (object, object), it, is_dedicated))
+            .collect();
+        let sets = listener_sets::attach(translation, (object, is_dedicated), &mut listeners);
+        listener_sets::reject_conflicts(&mut listeners);
         let mut gateway = Self {
             object,
-            listeners: listeners
-                .map(|it| GatewayListener::build(translation, object, it, is_dedicated))
-                .collect(),
-            addresses: local_addresses(translation.inputs.cache, object.value),
+            listeners,
+            sets,
+            addresses: requested_addresses(object.value),
             dedicated_key: is_dedicated.then_some(&object.key),
             identity: BackendIdentity::Anonymous,
             rejection: check_class(class).or_else(|| check_spec(spec)),
@@ -138,6 +164,11 @@ impl<'a> Gateway<'a> {
             gateway.addresses.clear();
             gateway.missing_address =
                 dedicated::add(translation, object, requested_addresses(object.value));
+        } else if !gateway.addresses.is_empty() {
+            let rejection = gateway.rejection.take();
+            gateway.rejection = rejection.or_else(|| check_addresses(cache, &gateway.addresses));
+            translation.output.gateways.uses_virtual_ip |=
+                !gateway.addresses.is_disjoint(&shared_address::addresses(cache));
         }
         if let Some(reference) = json::find(spec, "/tls/backend/clientCertificateRef") {
             match resolve_key_pair(translation, ("Gateway", object.key.namespace()), reference) {
@@ -149,37 +180,75 @@ impl<'a> Gateway<'a> {
                 }
             }
         }
-        if gateway.is_valid() {
-            gateway.add_certificates(translation);
-        }
         gateway
     }
 
-    /// Rejects the Gateway if its certificates, plus one fallback 404 route per listener, exceed the route limits.
+    /// For a Gateway with its own addresses, the result lacks them, because they may not be assigned yet.
+    pub fn scope(&self) -> AddressScope {
+        AddressScope {
+            is_dedicated: self.dedicated_key.is_some(),
+            addresses: self.addresses.clone(),
+        }
+    }
+
+    /// The name under which the certificates are kept if the Gateway is limited to some of the shared addresses.
+    pub fn certificate_set(&self) -> Option<String> {
+        let key = &self.object.key;
+        (!self.addresses.is_empty())
+            .then(|| format!("{}/{}:certificates", key.namespace(), key.name()))
+    }
+
+    /// Rejects the Gateway, or the listeners of a ListenerSet, if their certificates and one fallback 404 route per
+    /// listener exceed the route limits of their namespace.
     fn add_certificates(&mut self, translation: &mut Translation<'_>) {
-        let (key, mut cost) = (&self.object.key, RouteCost::default());
-        for listener in &self.listeners {
-            cost.add_routes(
-                1,
-                listener.client_validation.as_ref().map_or(0, |it| it.ca_bundle.len()),
-            );
-        }
-        let valid = self.listeners.iter().filter(|it| it.is_valid());
-        let certificates: Vec<_> = valid.flat_map(GatewayListener::certificates).collect();
-        certificates.iter().for_each(|it| cost.add_bytes(it.2.chain.len() + it.2.key.len()));
-        if let Err(limit) = translation.totals.try_add(key.namespace(), cost) {
-            let message = format!("the Gateway is not served: {limit}; remove other Gateways");
-            self.rejection = Some(DesiredCondition::unsatisfied("Accepted", "Invalid", message));
-            return;
-        }
-        let output = &mut translation.output;
-        for (host, secret, key_pair) in certificates {
-            if let Some(own) = output.dedicated.get_mut(key) {
-                own.config.certificates.entry(host).or_insert_with(|| key_pair.clone());
-            } else {
-                output.certificates.push((host, secret, (self.object.created, key.clone())));
+        let (gateway, certificate_set) = (self.object, self.certificate_set());
+        for listeners in self.listeners.chunk_by_mut(|a, b| a.owner.key == b.owner.key) {
+            let (owner, mut cost) = (listeners[0].owner, RouteCost::default());
+            let mut certificates = Vec::new();
+            for listener in listeners.iter() {
+                cost.add_routes(
+                    1,
+                    listener.client_validation.as_ref().map_or(0, |it| it.ca_bundle.len()),
+                );
+                if listener.is_valid() {
+                    let set = listener.route_set.as_ref().or(certificate_set.as_ref());
+                    certificates
+                        .extend(listener.certificates().into_iter().map(|it| (it, set.cloned())));
+                }
+            }
+            certificates
+                .iter()
+                .for_each(|(it, _)| cost.add_bytes(it.2.chain.len() + it.2.key.len()));
+            if let Err(limit) = translation.totals.try_add(owner.key.namespace(), cost) {
+                if owner.key != gateway.key {
+                    listeners
+                        .iter_mut()
+                        .for_each(|it| it.reject("TooManyListeners", &limit.to_string()));
+                    continue;
+                }
+                let message = format!("the Gateway is not served: {limit}; remove other Gateways");
+                self.rejection =
+                    Some(DesiredCondition::unsatisfied("Accepted", "Invalid", message));
+                return;
+            }
+            let output = &mut translation.output;
+            for ((host, secret, key_pair), set) in certificates {
+                let own = match set {
+                    Some(name) => Some(output.named_set(&name)),
+                    None => output.dedicated.get_mut(&gateway.key).map(|it| &mut it.config),
+                };
+                if let Some(own) = own {
+                    own.certificates.entry(host).or_insert_with(|| key_pair.clone());
+                } else {
+                    let created = owner.created.max(gateway.created);
+                    output.certificates.push((host, secret, (created, owner.key.clone())));
+                }
             }
         }
+    }
+
+    fn own_listeners(&self) -> &[GatewayListener<'a>] {
+        &self.listeners[..self.listeners.partition_point(|it| it.owner.key == self.object.key)]
     }
 
     /// Whether the Gateway's valid listeners are served.
@@ -188,14 +257,14 @@ impl<'a> Gateway<'a> {
     }
 
     fn accepted(&self) -> DesiredCondition {
-        let rejected = self.listeners.iter().filter(|it| !it.is_accepted());
+        let rejected = self.own_listeners().iter().filter(|it| !it.is_accepted());
         let rejected: Vec<&str> = rejected.map(GatewayListener::name).collect();
         if self.rejection.is_some() || rejected.is_empty() {
             return DesiredCondition::from_failure("Accepted", self.rejection.as_ref());
         }
         DesiredCondition {
             kind: "Accepted",
-            is_true: rejected.len() < self.listeners.len(),
+            is_true: rejected.len() < self.own_listeners().len(),
             reason: "ListenersNotValid",
             message: format!("these listeners are not valid: {}", rejected.join(", ")),
         }
@@ -236,8 +305,16 @@ impl<'a> Gateway<'a> {
             self.listeners.iter().map(|it| it.programmed(inputs, self.is_valid())).collect();
         let dedicated_addresses =
             translation.output.dedicated.get(&object.key).map(|it| it.config.addresses.clone());
-        let mut desired =
-            vec![self.accepted(), self.programmed(&programmed, dedicated_addresses.as_ref())];
+        let summary = self.programmed(&programmed, dedicated_addresses.as_ref());
+        let mut n_sets = 0_usize;
+        for set in &self.sets {
+            let parent = (self.is_valid(), &summary);
+            n_sets += usize::from(set.set_status(translation, &self.listeners, parent));
+        }
+        let mut desired = vec![self.accepted(), summary];
+        if self.dedicated_key.is_some() {
+            desired.push(DesiredCondition::satisfied(DEDICATED_CONDITION, "DedicatedAddress"));
+        }
         let mut validations = self.listeners.iter().filter_map(|it| it.client_validation.as_ref());
         if validations.any(|it| it.mode == ClientValidationMode::AllowInvalid) {
             let kind = "InsecureFrontendValidationMode";
@@ -247,10 +324,15 @@ impl<'a> Gateway<'a> {
             desired.push(DesiredCondition::from_failure("ResolvedRefs", self.unresolved.as_ref()));
         }
         let conditions = translation.conditions(object, &object.value["status"], &desired);
-        let listeners = self.listeners.iter().zip(programmed);
+        let listeners = self.own_listeners().iter().zip(programmed);
         let listeners: Value =
-            listeners.map(|(it, programmed)| it.status(translation, object, programmed)).collect();
+            listeners.map(|(it, programmed)| it.status(translation, programmed)).collect();
         let mut status = json!({"conditions": conditions, "listeners": listeners});
+        // Older CRDs drop the field, so it would be written again and again.
+        let has_count = json::find(object.value, "/status/attachedListenerSets").is_some();
+        if has_count || !self.sets.is_empty() {
+            status["attachedListenerSets"] = json!(n_sets);
+        }
         if let Some(addresses) = dedicated_addresses {
             let entry = |it: &IpAddr| json!({"type": "IPAddress", "value": it});
             // Null removes the field.

@@ -1,4 +1,4 @@
-//! Validates a Gateway's listener: its protocol and port, route kinds, certificates and client certificate validation.
+//! Validates a listener: its protocol and port, route kinds, certificates and client certificate validation.
 
 use std::collections::BTreeSet;
 
@@ -10,22 +10,37 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
 use super::references::{resolve_ca_bundle, resolve_key_pair};
-use super::translation::{ApiObject, GROUP, GatewayInputs, RouteKind, Translation};
+use super::translation::{ApiObject, GROUP, GatewayInputs, RouteKind, Translation, parent_kind};
 use super::{fields, hostnames};
 use crate::conditions::DesiredCondition;
+use crate::config::gateways::TransportPort;
 use crate::host_owners::HostUse;
-use crate::route_table::{ClientValidation, ClientValidationMode, Entrypoint, KeyPair};
+use crate::route_table::{Backend, ClientValidation, ClientValidationMode, Entrypoint, KeyPair};
+
+/// The condition whose message records the port that a listener was given, such as `9000/TCP`.
+pub(super) const PORT_ASSIGNED: &str = "kactor.dev/PortAssigned";
 
 pub(super) struct GatewayListener<'a> {
+    /// The Gateway or ListenerSet that has the listener.
+    pub owner: &'a ApiObject<'a>,
     pub spec: &'a Value,
-    /// `None` if kactor does not serve the protocol on that port.
+    /// `None` if kactor does not serve the protocol on that port. The proxy's HTTP and HTTPS ports are 80 and 443 here.
+    pub port: Option<TransportPort>,
+    /// Also `None` for TCP and UDP.
     pub entrypoint: Option<Entrypoint>,
+    /// Whether the listener was given its `own_port`.
+    pub has_port: bool,
+    /// The name under which the routes and certificates for `own_port` are kept.
+    pub route_set: Option<String>,
+    /// The backends of the oldest TCPRoute or UDPRoute.
+    pub backends: Option<Vec<Backend>>,
     pub kinds: Vec<RouteKind>,
     pub client_validation: Option<ClientValidation>,
     pub n_attached: usize,
     /// The hostnames of the accepted HTTPRoutes and GRPCRoutes.
     pub http_hosts: BTreeSet<&'a str>,
     pub grpc_hosts: BTreeSet<&'a str>,
+    pub is_dedicated: bool,
     certificates: Vec<(Key, &'a KeyPair)>,
     /// The Accepted and ResolvedRefs conditions, if they are false.
     rejection: Option<DesiredCondition>,
@@ -36,51 +51,52 @@ impl<'a> GatewayListener<'a> {
     /// `is_dedicated` means that the Gateway has its own load balancer address.
     pub fn build(
         translation: &mut Translation<'a>,
-        gateway: &ApiObject<'a>,
+        (gateway, owner): (&ApiObject<'a>, &'a ApiObject<'a>),
         (index, spec): (usize, &'a Value),
         is_dedicated: bool,
     ) -> Self {
         let mut listener = Self {
+            owner,
             spec,
+            port: None,
             entrypoint: None,
+            has_port: false,
+            route_set: None,
+            backends: None,
             kinds: Vec::new(),
             client_validation: None,
             n_attached: 0,
             http_hosts: BTreeSet::new(),
             grpc_hosts: BTreeSet::new(),
+            is_dedicated,
             certificates: Vec::new(),
             rejection: None,
             unresolved: None,
         };
         let location = format!("spec.listeners[{index}]");
-        fields::LISTENER.warn_ignored(translation, gateway, (&location, spec));
+        fields::LISTENER.warn_ignored(translation, owner, (&location, spec));
         // The conformance tests expect a missing CA to be reported before an unavailable port.
         if spec["protocol"] == "HTTPS" {
-            listener.resolve_certificates(translation, gateway);
+            listener.resolve_certificates(translation);
             listener.resolve_client_validation(translation, gateway);
         }
-        listener.check_protocol(translation.inputs, is_dedicated);
+        listener.check_protocol(translation.inputs);
         if let Err(field) = fields::LISTENER.check_restrictions(&location, spec) {
             listener.reject("UnsupportedValue", &field.to_string());
         }
-        let (host, namespace) = (listener.hostname().to_lowercase(), gateway.key.namespace());
-        let check = translation.inputs.owners.check(&host, namespace, HostUse::Listener(None));
-        if let Some(refusal) = check.err().filter(|_| !is_dedicated) {
+        let (host, namespace) = (listener.hostname().to_lowercase(), owner.key.namespace());
+        let usage = HostUse::Listener((owner.key != gateway.key).then(|| gateway.key.namespace()));
+        let check = translation.inputs.owners.check(&host, namespace, usage);
+        if let Some(refusal) =
+            check.err().filter(|_| !is_dedicated && listener.entrypoint.is_some())
+        {
             listener.reject("HostnameConflict", &format!("its hostname is taken: {refusal}"));
             // Without an entrypoint, the listener does not even answer 404 for the hostname.
-            listener.entrypoint = None;
+            (listener.port, listener.entrypoint) = (None, None);
         }
-        let is_conflicting = |it: &Value| {
-            matches!(
-                (json::text(it, "/protocol"), json::text(spec, "/protocol")),
-                ("TLS", "HTTPS") | ("HTTPS", "TLS")
-            ) && it["port"] == spec["port"]
-                && it["hostname"] == spec["hostname"]
-        };
-        if json::list(gateway.value, "/spec/listeners").iter().any(is_conflicting) {
-            let cause = "an HTTPS and a TLS listener have the same port and hostname";
-            listener.reject("ProtocolConflict", cause);
-        }
+        let (namespace, name) = (gateway.key.namespace(), gateway.key.name());
+        let port = listener.own_port().filter(|_| listener.entrypoint.is_some());
+        listener.route_set = port.map(|it| format!("{namespace}/{name}:{}", it.number()));
         listener
     }
 
@@ -90,6 +106,12 @@ impl<'a> GatewayListener<'a> {
 
     pub fn hostname(&self) -> &'a str {
         json::text(self.spec, "/hostname")
+    }
+
+    /// Returns the port unless it is the proxy's HTTP or HTTPS port.
+    pub fn own_port(&self) -> Option<TransportPort> {
+        let shared = self.entrypoint.map(|it| TransportPort::Tcp(default_port(it)));
+        self.port.filter(|it| Some(*it) != shared)
     }
 
     pub fn is_accepted(&self) -> bool {
@@ -102,7 +124,7 @@ impl<'a> GatewayListener<'a> {
         self.is_accepted() && !self.kinds.is_empty() && !lacks_certificate
     }
 
-    fn reject(&mut self, reason: &'static str, cause: &str) {
+    pub fn reject(&mut self, reason: &'static str, cause: &str) {
         let message = format!("listener {} is not served: {cause}", self.name());
         self.rejection.get_or_insert(DesiredCondition::unsatisfied("Accepted", reason, message));
     }
@@ -112,30 +134,49 @@ impl<'a> GatewayListener<'a> {
         self.unresolved.get_or_insert(condition);
     }
 
-    fn check_protocol(&mut self, inputs: &GatewayInputs<'_>, is_dedicated: bool) {
+    fn check_protocol(&mut self, inputs: &GatewayInputs<'_>) {
         const HTTP_KINDS: &[RouteKind] = &[RouteKind::Http, RouteKind::Grpc];
         let protocol = json::text(self.spec, "/protocol");
         let mode = json::opt_text(self.spec, "/tls/mode").unwrap_or("Terminate");
-        let (entrypoint, default_port, kinds) = match (protocol, mode) {
-            ("HTTP", _) => (Entrypoint::Http, 80, HTTP_KINDS),
-            ("HTTPS", "Terminate") => (Entrypoint::Https, 443, HTTP_KINDS),
-            ("TLS", "Passthrough") => (Entrypoint::Https, 443, &[RouteKind::Tls][..]),
+        let (entrypoint, kinds) = match (protocol, mode) {
+            ("HTTP", _) => (Some(Entrypoint::Http), HTTP_KINDS),
+            ("HTTPS", "Terminate") => (Some(Entrypoint::Https), HTTP_KINDS),
+            ("TLS", "Passthrough") => (Some(Entrypoint::Https), &[RouteKind::Tls][..]),
+            ("TCP", _) => (None, &[RouteKind::Tcp][..]),
+            ("UDP", _) => (None, &[RouteKind::Udp][..]),
             ("HTTPS" | "TLS", _) => {
                 let cause = format!("TLS mode {mode} is not supported with protocol {protocol}");
                 return self.reject("UnsupportedValue", &cause);
             }
             _ => {
-                let cause = format!("protocol {protocol} is not supported; use HTTP, HTTPS or TLS");
+                let cause = format!(
+                    "protocol {protocol} is not supported; use HTTP, HTTPS, TLS, TCP or UDP"
+                );
                 return self.reject("UnsupportedProtocol", &cause);
             }
         };
         self.select_kinds(kinds);
-        let served_port = if is_dedicated { default_port } else { inputs.port(entrypoint) };
-        if self.spec["port"] != served_port && self.spec["port"] != default_port {
-            let cause = format!("protocol {protocol} is only served on port {served_port}");
-            return self.reject("PortUnavailable", &cause);
+        let number = json::integer(self.spec, "/port").and_then(|it| u16::try_from(it).ok());
+        let Some(mut number) = number.filter(|it| *it != 0) else {
+            return self.reject("PortUnavailable", "the port is not between 1 and 65535");
+        };
+        if protocol != "UDP" && !self.is_dedicated {
+            let is_served_on =
+                |it: &Entrypoint| [inputs.port(*it), default_port(*it)].contains(&number);
+            let shared = entrypoint.into_iter().chain(Entrypoint::ALL).find(is_served_on);
+            match shared {
+                Some(it) if Some(it) == entrypoint => number = default_port(it),
+                Some(it) => {
+                    let cause = format!("the ingress serves {} on port {number}", it.scheme());
+                    return self.reject("PortUnavailable", &cause);
+                }
+                None => {}
+            }
         }
-        self.entrypoint = Some(entrypoint);
+        let is_udp = protocol == "UDP";
+        self.port =
+            Some(if is_udp { TransportPort::Udp(number) } else { TransportPort::Tcp(number) });
+        self.entrypoint = entrypoint;
     }
 
     fn select_kinds(&mut self, supported: &[RouteKind]) {
@@ -155,7 +196,8 @@ impl<'a> GatewayListener<'a> {
         }
     }
 
-    fn resolve_certificates(&mut self, translation: &mut Translation<'a>, gateway: &ApiObject<'_>) {
+    fn resolve_certificates(&mut self, translation: &mut Translation<'a>) {
+        let from = (parent_kind(self.owner), self.owner.key.namespace());
         let reason = "InvalidCertificateRef";
         let references = json::list(self.spec, "/tls/certificateRefs");
         if references.is_empty() {
@@ -163,7 +205,7 @@ impl<'a> GatewayListener<'a> {
             self.set_unresolved(DesiredCondition::unsatisfied("ResolvedRefs", reason, message));
         }
         for reference in references {
-            match resolve_key_pair(translation, ("Gateway", gateway.key.namespace()), reference) {
+            match resolve_key_pair(translation, from, reference) {
                 Ok(certificate) => self.certificates.push(certificate),
                 Err(error) => self.set_unresolved(error.condition(reason, reason)),
             }
@@ -220,47 +262,74 @@ impl<'a> GatewayListener<'a> {
         inputs: &GatewayInputs<'_>,
         is_gateway_valid: bool,
     ) -> DesiredCondition {
-        match self.entrypoint.filter(|_| self.is_valid() && is_gateway_valid) {
-            Some(it) if inputs.open_entrypoints.contains(&it) => {
-                DesiredCondition::satisfied("Programmed", "Programmed")
-            }
-            Some(it) => {
-                let message = format!("port {} is not open", inputs.port(it));
-                DesiredCondition::unsatisfied("Programmed", "Pending", message)
-            }
-            None => {
-                let message = "the listener or its Gateway is not valid";
-                DesiredCondition::unsatisfied("Programmed", "Invalid", message)
-            }
+        if !self.is_valid() || !is_gateway_valid {
+            // The API asks for different reasons in a ListenerSet and in a Gateway.
+            let conflict = self.conflict().filter(|_| parent_kind(self.owner) == "ListenerSet");
+            let message = "the listener or its Gateway is not valid";
+            let reason = conflict.map_or("Invalid", |it| it.reason);
+            return DesiredCondition::unsatisfied("Programmed", reason, message);
         }
+        let entrypoint = self.entrypoint.filter(|_| self.own_port().is_none());
+        let is_open = entrypoint.map_or(!inputs.open_entrypoints.is_empty(), |it| {
+            inputs.open_entrypoints.contains(&it)
+        });
+        let message = match self.failure(inputs) {
+            Some(message) => message,
+            None if is_open => return DesiredCondition::satisfied("Programmed", "Programmed"),
+            None => {
+                format!("port {} is not open", inputs.port(entrypoint.unwrap_or(Entrypoint::Http)))
+            }
+        };
+        DesiredCondition::unsatisfied("Programmed", "Pending", message)
     }
 
-    pub fn status(
-        &self,
-        translation: &mut Translation<'_>,
-        gateway: &ApiObject<'_>,
-        programmed: DesiredCondition,
-    ) -> Value {
+    /// Says why a host failed to open the listener's own port.
+    fn failure(&self, inputs: &GatewayInputs<'_>) -> Option<String> {
+        let port =
+            self.own_port().filter(|it| self.has_port && it.needs_socket(self.is_dedicated))?;
+        let (_, cause) = inputs.failed_ports.iter().find(|it| it.0 == port)?;
+        Some(format!("cannot listen on port {port} of {cause}; will retry"))
+    }
+
+    fn conflict(&self) -> Option<&DesiredCondition> {
+        self.rejection.as_ref().filter(|it| it.reason.ends_with("Conflict"))
+    }
+
+    pub fn status(&self, translation: &mut Translation<'_>, programmed: DesiredCondition) -> Value {
+        if let Some(message) = self.failure(translation.inputs) {
+            translation.warn(self.owner, "PortUnavailable", message);
+        }
         let mut desired = vec![
             DesiredCondition::from_failure("Accepted", self.rejection.as_ref()),
             programmed,
             DesiredCondition::from_failure("ResolvedRefs", self.unresolved.as_ref()),
         ];
-        let conflict = self.rejection.clone().filter(|it| it.reason == "ProtocolConflict");
+        let conflict = self.conflict().cloned();
         desired.extend(conflict.map(|it| DesiredCondition {
             kind: "Conflicted",
             is_true: true,
             ..it
         }));
-        let current = json::list(gateway.value, "/status/listeners");
+        desired.extend(self.own_port().filter(|_| self.has_port).map(|it| DesiredCondition {
+            message: it.to_string(),
+            ..DesiredCondition::satisfied(PORT_ASSIGNED, "PortAssigned")
+        }));
+        let current = json::list(self.owner.value, "/status/listeners");
         let current = current.iter().find(|it| it["name"] == self.name()).unwrap_or(&Value::Null);
         let kinds = self.kinds.iter().map(|it| json!({"group": GROUP, "kind": it.name()}));
         json!({
             "name": self.name(),
             "supportedKinds": kinds.collect::<Value>(),
             "attachedRoutes": self.n_attached,
-            "conditions": translation.conditions(gateway, current, &desired),
+            "conditions": translation.conditions(self.owner, current, &desired),
         })
+    }
+}
+
+fn default_port(entrypoint: Entrypoint) -> u16 {
+    match entrypoint {
+        Entrypoint::Http => 80,
+        Entrypoint::Https => 443,
     }
 }
 
@@ -272,7 +341,17 @@ pub(crate) fn allows_namespace(
     namespace: &str,
 ) -> bool {
     let allowed = &listener["allowedRoutes"]["namespaces"];
-    match json::opt_text(allowed, "/from").unwrap_or("Same") {
+    selects_namespace(cache, (allowed, "Same"), gateway_namespace, namespace)
+}
+
+/// `allowed` has the fields `from` and `selector`, and `default` applies without `from`.
+pub(super) fn selects_namespace(
+    cache: &ClusterCache,
+    (allowed, default): (&Value, &str),
+    gateway_namespace: &str,
+    namespace: &str,
+) -> bool {
+    match json::opt_text(allowed, "/from").unwrap_or(default) {
         "All" => true,
         "Same" => gateway_namespace == namespace,
         "Selector" => {

@@ -1,4 +1,4 @@
-//! Compiles the rules of an HTTPRoute, GRPCRoute or TLSRoute into routes without a host.
+//! Compiles the rules of a route of any kind into routes without a host.
 //!
 //! A rule that cannot be served answers its requests with an error. If it were left out, they would reach a broader
 //! rule, and so bypass a filter that the author relied on.

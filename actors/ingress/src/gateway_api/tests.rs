@@ -12,11 +12,14 @@ use kactor_protocol::store::Key;
 
 use super::translation::GROUP;
 use super::*;
+use crate::config::gateways::TransportPort;
 use crate::object_data::ReferencedData;
 use crate::route_table::{BackendProtocol, Entrypoint, Route, RouteRequest, RouteTable};
 
 mod attachment;
 mod gateway_status;
+mod listener_sets;
+mod ports;
 mod rules;
 mod tls;
 
@@ -25,7 +28,7 @@ const CLUSTER: &str = r#"
 ns/default
 ns/kube-system .metadata.annotations={"kactor.dev/load-balancer-pool":"192.0.2.64/28"}
 svc/kube-system/kactor-gateway-assigned .status.loadBalancer.ingress=[{"ip":"192.0.2.71"}]
-svc/kube-system/kactor-ingress .spec.selector={} .status.loadBalancer.ingress=[{"ip":"192.0.2.70"}]
+svc/kube-system/kactor-ingress .spec.selector={} .spec.type="LoadBalancer" .spec.externalTrafficPolicy="Local" .status.loadBalancer.ingress=[{"ip":"192.0.2.70"}]
 ns/shop label=team:shop
 svc/a .spec.ports=[{"name":"web","port":80},{"name":"admin","port":81}]
 "#;
@@ -54,7 +57,9 @@ fn route(name: &str, fields: &str) -> (&'static str, Value) {
 /// Translates the objects, which are listed oldest first, and the GatewayClass `c`. Every Service whose name is one
 /// letter exists, and has one endpoint whose port is that letter's ASCII code.
 fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
-    let class = object("gatewayclasses", "c", &format!("controllerName: {CONTROLLER}"));
+    let mut class = object("gatewayclasses", "c", &format!("controllerName: {CONTROLLER}"));
+    class.1["metadata"]["annotations"] = json!({"kactor.dev/addresses": "shared"});
+    let allowed = [(PORTS_SETTING.to_owned(), "9000-9100, 9050=shop, 6443, 30000".to_owned())];
     let mut by_resource: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (age, (resource, value)) in (0..).zip(objects.iter().chain([&class])) {
         let [namespace, name] = ["namespace", "name"].map(|it| json::text(&value["metadata"], it));
@@ -71,10 +76,12 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
         ("secrets", "shop", "cert", certificate.clone()),
         ("configmaps", "default", "ca", certificate.clone()),
         ("configmaps", "default", "malformed", ReferencedData::new(malformed)),
+        ("configmaps", "kube-system", "ingress-settings", ReferencedData::new(allowed)),
         ("configmaps", "shop", "ca", certificate),
     ];
     let data = BTreeMap::from(data.map(|it| (Key::new("", it.0, it.1, it.2).unwrap(), it.3)));
     let (cluster, open) = (fixture::parse(CLUSTER), BTreeSet::from(Entrypoint::ALL));
+    let failed_ports = [(TransportPort::Tcp(9100), "host a: Address already in use".to_owned())];
     let inputs = GatewayInputs {
         controller: CONTROLLER,
         cache: cluster.cache(),
@@ -82,6 +89,7 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
         objects: by_resource,
         data: &data,
         open_entrypoints: &open,
+        failed_ports: &failed_ports,
         http_port: 8000,
         https_port: 8443,
         now: Timestamp::from_seconds(1),
@@ -101,11 +109,14 @@ fn status<'a>(output: &'a GatewayOutput, name: &str) -> &'a Value {
 fn problems(object_status: &Value) -> String {
     let conditions = object_status["conditions"].as_array().unwrap();
     assert!(conditions.iter().all(|it| it["observedGeneration"] == 7), "{object_status}");
-    let problems = conditions.iter().filter(|it| it["reason"] != it["type"]).map(|it| {
-        let [kind, status, reason] =
-            ["type", "status", "reason"].map(|field| json::text(it, field));
-        format!("{kind}={status}/{reason}")
-    });
+    let problems = conditions
+        .iter()
+        .filter(|it| !json::text(it, "type").ends_with(json::text(it, "reason")))
+        .map(|it| {
+            let [kind, status, reason] =
+                ["type", "status", "reason"].map(|field| json::text(it, field));
+            format!("{kind}={status}/{reason}")
+        });
     problems.collect::<Vec<_>>().join(" ")
 }
 

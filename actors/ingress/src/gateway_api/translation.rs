@@ -12,6 +12,8 @@ use kactor_protocol::store::Key;
 
 use super::dedicated::DedicatedOutput;
 use crate::conditions::{DesiredCondition, conditions};
+use crate::config::DedicatedGateway;
+use crate::config::gateways::{GatewayConfig, TransportPort};
 use crate::host_owners::HostOwners;
 use crate::object_data::ReferencedData;
 use crate::route_limits::RouteTotals;
@@ -36,6 +38,8 @@ pub(crate) struct GatewayInputs<'a> {
     /// The content of the Secrets and ConfigMaps that the previous translation listed in `data_keys`.
     pub data: &'a BTreeMap<Key, ReferencedData>,
     pub open_entrypoints: &'a BTreeSet<Entrypoint>,
+    /// The ports of Gateways that a host failed to open, each with the cause.
+    pub failed_ports: &'a [(TransportPort, String)],
     pub http_port: u16,
     pub https_port: u16,
     pub now: Timestamp,
@@ -56,7 +60,7 @@ impl<'a> GatewayInputs<'a> {
 
 /// Resolves a Service port to its endpoints. Returns `None` if there is no such port.
 pub(crate) type ResolveService<'a> =
-    Box<dyn FnMut(&Key, i64) -> Option<(Vec<SocketAddr>, BackendProtocol)> + 'a>;
+    Box<dyn FnMut(&Key, TransportPort) -> Option<(Vec<SocketAddr>, BackendProtocol)> + 'a>;
 
 #[derive(Debug, Default)]
 pub(crate) struct GatewayOutput {
@@ -67,17 +71,31 @@ pub(crate) struct GatewayOutput {
     pub certificates: Vec<(String, Key, (Timestamp, Key))>,
     /// The Gateways with their own addresses. Their routes and certificates are not in the fields above.
     pub dedicated: BTreeMap<Key, DedicatedOutput>,
+    pub gateways: GatewayConfig,
+    /// The routes and certificates that `gateways` refers to by name.
+    pub named_sets: BTreeMap<String, DedicatedGateway>,
     pub data_keys: BTreeSet<Key>,
     pub statuses: Vec<(Key, Value)>,
     pub problems: Vec<ObjectEvent>,
 }
 
 impl GatewayOutput {
-    /// Returns the route lists of `gateway` if it is in `dedicated`, otherwise the lists that all other Gateways share.
+    pub(super) fn named_set(&mut self, name: &str) -> &mut DedicatedGateway {
+        let empty = || DedicatedGateway { name: name.to_owned(), ..DedicatedGateway::default() };
+        self.named_sets.entry(name.to_owned()).or_insert_with(empty)
+    }
+
+    /// Returns the route lists of `route_set`, or of `gateway` if it is in `dedicated`, or else the lists that all other
+    /// Gateways share.
     pub(super) fn routes_of(
         &mut self,
         gateway: Option<&Key>,
+        route_set: Option<&str>,
     ) -> (&mut Vec<(Entrypoint, Route)>, &mut Vec<PassthroughRoute>) {
+        if let Some(name) = route_set {
+            let set = self.named_set(name);
+            return (&mut set.routes, &mut set.passthrough);
+        }
         match gateway.and_then(|it| self.dedicated.get_mut(it)) {
             Some(it) => (&mut it.config.routes, &mut it.config.passthrough),
             None => (&mut self.routes, &mut self.passthrough),
@@ -90,16 +108,20 @@ pub(super) enum RouteKind {
     Http,
     Grpc,
     Tls,
+    Tcp,
+    Udp,
 }
 
 impl RouteKind {
-    pub const ALL: [Self; 3] = [Self::Http, Self::Grpc, Self::Tls];
+    pub const ALL: [Self; 5] = [Self::Http, Self::Grpc, Self::Tls, Self::Tcp, Self::Udp];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Http => "HTTPRoute",
             Self::Grpc => "GRPCRoute",
             Self::Tls => "TLSRoute",
+            Self::Tcp => "TCPRoute",
+            Self::Udp => "UDPRoute",
         }
     }
 
@@ -108,8 +130,22 @@ impl RouteKind {
             Self::Http => "httproutes",
             Self::Grpc => "grpcroutes",
             Self::Tls => "tlsroutes",
+            Self::Tcp => "tcproutes",
+            Self::Udp => "udproutes",
         }
     }
+}
+
+/// Whether the parent reference, in an object of `namespace`, names this Gateway or ListenerSet.
+pub(super) fn refers_to(parent: &Value, namespace: &str, object: &ApiObject<'_>) -> bool {
+    parent["name"] == object.key.name()
+        && json::opt_text(parent, "/namespace").unwrap_or(namespace) == object.key.namespace()
+        && json::opt_text(parent, "/kind").unwrap_or("Gateway") == parent_kind(object)
+        && parent["group"].as_str().is_none_or(|it| it == GROUP)
+}
+
+pub(super) fn parent_kind(object: &ApiObject<'_>) -> &'static str {
+    if object.key.resource() == "listenersets" { "ListenerSet" } else { "Gateway" }
 }
 
 /// The state that all steps of a translation share.
@@ -146,7 +182,9 @@ impl<'a> Translation<'a> {
         desired: &[DesiredCondition],
     ) -> Vec<Value> {
         // `Programmed` repeats another condition, or is false for a moment while ports and addresses are set up.
-        for it in desired.iter().filter(|it| !it.message.is_empty() && it.kind != "Programmed") {
+        // kactor's own conditions record decisions, not problems.
+        let may_warn = |kind: &str| kind != "Programmed" && !kind.starts_with("kactor.dev/");
+        for it in desired.iter().filter(|it| !it.message.is_empty() && may_warn(it.kind)) {
             self.warn(object, it.reason, it.message.clone());
         }
         let generation = json::integer(object.value, "/metadata/generation").unwrap_or(0);

@@ -23,6 +23,8 @@ const H2C: &str = "kubernetes.io/h2c";
 pub(super) enum BackendPort<'a> {
     Number(i64),
     Name(&'a str),
+    /// The other variants select TCP ports.
+    Udp(i64),
 }
 
 /// The EndpointSlices of one namespace.
@@ -49,12 +51,13 @@ pub(super) fn service_addresses(inputs: &RoutingInputs<'_>) -> ServiceAddresses 
             addresses.networks.push(service_range(inputs.cache, address));
         }
     }
+    let has_udp_routes = !inputs.objects.list("udproutes").is_empty();
     // Skip the ingress's own LoadBalancer Service, which forwards traffic only to the ingress's listeners.
     for service in inputs.cache.services().iter().filter(|it| !is_ingress_service(it)) {
         let assigned = service.ingress.iter().filter_map(|it| it["ip"].as_str());
         let external = assigned.chain(service.external_ips.iter().map(String::as_str));
         for ip in external.filter_map(|it| it.parse::<IpAddr>().ok()) {
-            let ports = service.ports.iter().filter(|it| it.protocol == "TCP");
+            let ports = service.ports.iter().filter(|it| it.protocol == "TCP" || has_udp_routes);
             let ports = ports.filter_map(|it| u16::try_from(it.port).ok());
             addresses.load_balancers.extend(ports.map(|it| SocketAddr::new(ip, it)));
         }
@@ -140,10 +143,11 @@ fn find_port<'a>(
 ) -> Option<&'a ServicePort> {
     let service = cache.services().get(service).filter(|it| it.kind != "ExternalName")?;
     let matches_port = |it: &&ServicePort| match port {
-        BackendPort::Number(number) => it.port == number,
+        BackendPort::Number(number) | BackendPort::Udp(number) => it.port == number,
         BackendPort::Name(name) => it.name == name,
     };
-    service.ports.iter().filter(|it| it.protocol == "TCP").find(matches_port)
+    let protocol = if matches!(port, BackendPort::Udp(_)) { "UDP" } else { "TCP" };
+    service.ports.iter().filter(|it| it.protocol == protocol).find(matches_port)
 }
 
 /// Whether the port's `appProtocol` says that it speaks TLS.
@@ -184,7 +188,7 @@ pub(super) fn explain_no_endpoints(
     }
     let Some(found) = find_port(cache, &key, port) else {
         let port = match port {
-            BackendPort::Number(number) => number.to_string(),
+            BackendPort::Number(number) | BackendPort::Udp(number) => number.to_string(),
             BackendPort::Name(name) => name.to_owned(),
         };
         return (

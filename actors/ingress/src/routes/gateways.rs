@@ -1,5 +1,6 @@
 //! Adds the routes, certificates and status of the Gateway API's objects, which `gateway_api` translates.
 
+use kactor_cache::ClusterCache;
 use kactor_json::Value;
 use kactor_model::json;
 use kactor_protocol::store::Key;
@@ -10,6 +11,7 @@ use super::{
     CONTROLLER, DesiredStatus, GATEWAY_GROUP, Routing, RoutingInputs, RoutingObjects, WATCHED,
     creation_time, key_of, name,
 };
+use crate::config::gateways::TransportPort;
 use crate::gateway_api::{self, ApiObject, GatewayInputs};
 use crate::host_owners::{HostOwners, HostUse};
 
@@ -17,6 +19,17 @@ use crate::host_owners::{HostOwners, HostUse};
 pub(super) fn classes(objects: &RoutingObjects) -> Vec<&Value> {
     let is_ours = |it: &&Value| json::text(it, "/spec/controllerName") == CONTROLLER;
     objects.non_terminating("gatewayclasses").filter(is_ours).collect()
+}
+
+/// Returns the Gateways of this controller that have no addresses of their own.
+pub(super) fn shared<'a>(cache: &ClusterCache, objects: &'a RoutingObjects) -> Vec<&'a Value> {
+    let classes = classes(objects);
+    let is_shared = |gateway: &&Value| {
+        let class =
+            classes.iter().find(|it| name(it) == json::text(gateway, "/spec/gatewayClassName"));
+        class.is_some_and(|it| !gateway_api::is_dedicated(cache, it, gateway))
+    };
+    objects.non_terminating("gateways").filter(is_shared).collect()
 }
 
 /// Returns the Gateways of these classes.
@@ -35,9 +48,7 @@ pub(super) fn claim_hostnames(
     owners: &HostOwners,
     claims: &mut HostClaims,
 ) {
-    let mut classes = classes(inputs.objects);
-    classes.retain(|it| !gateway_api::has_dedicated_addresses(it));
-    for gateway in managed(inputs.objects, &classes) {
+    for gateway in shared(inputs.cache, inputs.objects) {
         let Some(key) = key_of(GATEWAY_GROUP, "gateways", gateway) else { continue };
         for listener in json::list(gateway, "/spec/listeners") {
             let protocol = match json::text(listener, "/protocol") {
@@ -73,12 +84,17 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
         objects: resources.map(|it| (it, api_objects(inputs.objects, it))).collect(),
         data: inputs.data,
         open_entrypoints: inputs.open_entrypoints,
+        failed_ports: &inputs.objects.failed_ports,
         http_port: inputs.ports.http,
         https_port: inputs.ports.https,
         now: inputs.now,
     };
-    let resolve_service = |service: &Key, port| {
-        routing.endpoints(inputs, (service.namespace(), service.name()), BackendPort::Number(port))
+    let resolve_service = |service: &Key, port: TransportPort| {
+        let port = match port {
+            TransportPort::Tcp(number) => BackendPort::Number(number.into()),
+            TransportPort::Udp(number) => BackendPort::Udp(number.into()),
+        };
+        routing.endpoints(inputs, (service.namespace(), service.name()), port)
     };
     let output = gateway_api::translate(&gateway_inputs, Box::new(resolve_service));
     for (host, secret, gateway) in output.certificates {
@@ -96,6 +112,8 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
         let config = Some(gateway.config).filter(|it| !it.addresses.is_empty());
         routing.config.dedicated_gateways.extend(config);
     }
+    routing.config.dedicated_gateways.extend(output.named_sets.into_values());
+    routing.config.gateways = output.gateways;
     routing.data_keys.extend(output.data_keys);
     routing.problems.extend(output.problems);
     let statuses = output.statuses.into_iter().map(|(key, status)| DesiredStatus { key, status });

@@ -127,9 +127,7 @@ type Parent<'a> = (&'a Value, Claim<'a>);
 
 /// Gateways with their own addresses share no hostnames with others.
 fn add_gateways<'a>(claims: &mut Claims<'a>, cache: &ClusterCache, objects: &'a RoutingObjects) {
-    let mut classes = gateways::classes(objects);
-    classes.retain(|it| !gateway_api::has_dedicated_addresses(it));
-    let shared = gateways::managed(objects, &classes);
+    let shared = gateways::shared(cache, objects);
     if shared.is_empty() {
         return;
     }

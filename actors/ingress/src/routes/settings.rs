@@ -8,6 +8,7 @@ use kactor_protocol::store::Key;
 use super::tenancy::TenancySettings;
 use crate::annotations::values::{self, ExpectedFormat, Parsed};
 use crate::config::ProxySettings;
+use crate::gateway_api::{AllowedPorts, PORTS_SETTING};
 use crate::object_data::ReferencedData;
 
 #[derive(Debug, Default)]
@@ -57,6 +58,7 @@ impl Settings {
             "connections-per-client" => {
                 proxy.connections_per_client_max = Some(values::number(value)?);
             }
+            PORTS_SETTING => drop(AllowedPorts::parse(value)?),
             "ssl-redirect" => self.redirects_to_https = Some(values::boolean(value)?),
             _ => {
                 return Err(ExpectedFormat("a key that the manual lists under Ingress, Settings"));

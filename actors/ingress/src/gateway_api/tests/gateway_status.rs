@@ -17,7 +17,7 @@ fn listener_reports_why_it_is_not_served() {
         ("protocol: HTTP, port: 8000".to_owned(), String::new(), both, 1, "a"),
         (certificate("name: cert"), String::new(), both, 1, "a"),
         ("protocol: HTTP, port: 81".to_owned(), rejected("PortUnavailable"), both, 1, "404"),
-        ("protocol: UDP, port: 80".to_owned(), rejected("UnsupportedProtocol"), "", 0, "404"),
+        ("protocol: SCTP, port: 80".to_owned(), rejected("UnsupportedProtocol"), "", 0, "404"),
         ("protocol: TLS, port: 443".to_owned(), rejected("UnsupportedValue"), "", 0, "404"),
         (
             "protocol: TLS, port: 443, tls: {mode: Passthrough}".to_owned(),
@@ -79,7 +79,7 @@ fn listener_reports_why_it_is_not_served() {
 
 #[test]
 fn gateway_is_accepted_if_its_fields_and_one_listener_are_valid() {
-    let udp = "{name: u, protocol: UDP, port: 80}";
+    let udp = "{name: u, protocol: SCTP, port: 80}";
     let rejected = |reason: &str| format!("Accepted=False/{reason} {INVALID}");
     let parameters = "infrastructure: {parametersRef: {kind: Options, name: o}}";
     for (listeners, fields, expected, warning) in [
@@ -91,7 +91,7 @@ fn gateway_is_accepted_if_its_fields_and_one_listener_are_valid() {
         (HTTP, "addresses: [{type: IPAddress}]", String::new(), ""),
         (HTTP, "tls: {frontend: {revoked: [a]}}", rejected("Invalid"), "spec.tls.frontend.revoked"),
         (HTTP, "infrastructure: {labels: {a: b}}", String::new(), "spec.infrastructure.labels"),
-        (HTTP, "allowedListeners: {namespaces: {from: All}}", String::new(), "allowedListeners"),
+        (HTTP, "allowedListeners: {namespaces: {from: All}}", String::new(), ""),
         (HTTP, "allowedListeners: {namespaces: {from: None}}", String::new(), ""),
     ] {
         let output =
@@ -127,7 +127,8 @@ fn gateway_with_addresses_is_served_only_there() {
     assert_eq!(output.routes[0].1.local_addresses, BTreeSet::from([[192, 0, 2, 1].into()]));
 
     let output = run(&[gateway(HTTP, "addresses: [{value: 192.0.2.70}]"), route("r", &rules)]);
-    assert!(output.routes[0].1.local_addresses.is_empty(), "the proxy never sees a virtual IP");
+    assert_eq!(output.routes[0].1.local_addresses, BTreeSet::from([[192, 0, 2, 70].into()]));
+    assert!(output.gateways.uses_virtual_ip);
 
     limited.1["status"] = json!({"addresses": [{"value": "192.0.2.1"}]});
     let output = run(&[

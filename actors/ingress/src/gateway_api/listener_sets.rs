@@ -1,0 +1,151 @@
+//! Adds the listeners of ListenerSets to their Gateways, and finds the conflicts among a Gateway's listeners.
+
+use std::collections::BTreeMap;
+
+use kactor_json::{Value, json};
+use kactor_model::json;
+
+use super::fields;
+use super::listeners::{GatewayListener, selects_namespace};
+use super::translation::{ApiObject, Translation, refers_to};
+use crate::conditions::DesiredCondition;
+
+const LISTENERS_PER_GATEWAY_MAX: usize = 1_024;
+/// For other namespaces than the Gateway's, so that one of them cannot use up the limit above.
+const LISTENERS_PER_NAMESPACE_MAX: usize = 256;
+
+pub(super) struct ListenerSet<'a> {
+    pub object: &'a ApiObject<'a>,
+    /// The Accepted condition, if the set's listeners are not added to the Gateway.
+    rejection: Option<DesiredCondition>,
+}
+
+/// Returns the sets that refer to the Gateway, oldest first, and appends the listeners of those that it allows.
+pub(super) fn attach<'a>(
+    translation: &mut Translation<'a>,
+    (gateway, is_dedicated): (&'a ApiObject<'a>, bool),
+    listeners: &mut Vec<GatewayListener<'a>>,
+) -> Vec<ListenerSet<'a>> {
+    let (inputs, mut sets) = (translation.inputs, Vec::new());
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for object in inputs.list("listenersets") {
+        let (spec, namespace) = (&object.value["spec"], object.key.namespace());
+        if !refers_to(&spec["parentRef"], namespace, gateway) {
+            continue;
+        }
+        fields::LISTENER_SET.warn_ignored(translation, object, ("spec", spec));
+        let (entries, home) = (json::list(spec, "/listeners"), gateway.key.namespace());
+        let allowed = &gateway.value["spec"]["allowedListeners"]["namespaces"];
+        let count = counts.entry(namespace).or_default();
+        let rejection = if !selects_namespace(inputs.cache, (allowed, "None"), home, namespace) {
+            let message = "spec.allowedListeners of the Gateway does not allow this namespace";
+            Some(DesiredCondition::unsatisfied("Accepted", "NotAllowed", message))
+        } else if listeners.len() + entries.len() > LISTENERS_PER_GATEWAY_MAX
+            || (namespace != home && *count + entries.len() > LISTENERS_PER_NAMESPACE_MAX)
+        {
+            let message = format!(
+                "a Gateway can have {LISTENERS_PER_GATEWAY_MAX} listeners, and {LISTENERS_PER_NAMESPACE_MAX} from \
+                 each other namespace; use another Gateway"
+            );
+            Some(DesiredCondition::unsatisfied("Accepted", "TooManyListeners", message))
+        } else {
+            *count += entries.len();
+            for entry in entries.iter().enumerate() {
+                let parents = (gateway, object);
+                listeners.push(GatewayListener::build(translation, parents, entry, is_dedicated));
+            }
+            None
+        };
+        sets.push(ListenerSet { object, rejection });
+    }
+    sets
+}
+
+/// Rejects both of two conflicting listeners of one object, and the later one if they belong to different objects.
+pub(super) fn reject_conflicts(listeners: &mut [GatewayListener<'_>]) {
+    let mut reasons: Vec<Option<&'static str>> = Vec::new();
+    for (index, listener) in listeners.iter().enumerate() {
+        let on_port = |it: &(usize, &GatewayListener<'_>)| {
+            it.0 != index && listener.port.is_some() && it.1.port == listener.port
+        };
+        let reason = listeners.iter().enumerate().filter(on_port).find_map(|(position, other)| {
+            let reason = conflict(listener, other)?;
+            let loses = match other.owner.key == listener.owner.key {
+                true => reason == "ProtocolConflict",
+                false => reasons.get(position) == Some(&None),
+            };
+            loses.then_some(reason)
+        });
+        reasons.push(reason);
+    }
+    for (listener, reason) in listeners.iter_mut().zip(reasons) {
+        let Some(reason) = reason else { continue };
+        let cause = match reason {
+            "HostnameConflict" => "another listener of the Gateway has the same port and hostname",
+            _ => "another listener of the Gateway has an incompatible protocol on the same port",
+        };
+        listener.reject(reason, cause);
+        (listener.port, listener.entrypoint) = (None, None);
+    }
+}
+
+/// Compares two listeners on the same port.
+fn conflict(first: &GatewayListener<'_>, second: &GatewayListener<'_>) -> Option<&'static str> {
+    let is_same_host = first.entrypoint.is_none() || first.hostname() == second.hostname();
+    if first.entrypoint != second.entrypoint {
+        Some("ProtocolConflict")
+    } else if first.spec["protocol"] == second.spec["protocol"] {
+        is_same_host.then_some("HostnameConflict")
+    } else {
+        is_same_host.then_some("ProtocolConflict")
+    }
+}
+
+impl ListenerSet<'_> {
+    /// `listeners` are all those of the Gateway, and `parent` is its Programmed condition. Returns whether the set is
+    /// accepted.
+    pub fn set_status(
+        &self,
+        translation: &mut Translation<'_>,
+        listeners: &[GatewayListener<'_>],
+        (is_parent_valid, parent): (bool, &DesiredCondition),
+    ) -> bool {
+        let (inputs, object) = (translation.inputs, self.object);
+        let own: Vec<_> = listeners.iter().filter(|it| it.owner.key == object.key).collect();
+        let invalid: Vec<&str> =
+            own.iter().filter(|it| !it.is_valid()).map(|it| it.name()).collect();
+        let accepted = if self.rejection.is_some() || (is_parent_valid && invalid.is_empty()) {
+            DesiredCondition::from_failure("Accepted", self.rejection.as_ref())
+        } else if is_parent_valid {
+            DesiredCondition {
+                kind: "Accepted",
+                is_true: invalid.len() < own.len(),
+                reason: "ListenersNotValid",
+                message: format!("these listeners are not valid: {}", invalid.join(", ")),
+            }
+        } else {
+            let message = "the Gateway is not accepted";
+            DesiredCondition::unsatisfied("Accepted", "ParentNotAccepted", message)
+        };
+        let conditions: Vec<_> =
+            own.iter().map(|it| it.programmed(inputs, is_parent_valid)).collect();
+        let programmed = if !accepted.is_true {
+            DesiredCondition { kind: "Programmed", ..accepted.clone() }
+        } else if !conditions.iter().any(|it| it.is_true) {
+            DesiredCondition::unsatisfied("Programmed", "PortUnavailable", "no port is open")
+        } else if !parent.is_true {
+            DesiredCondition { reason: "ParentNotProgrammed", ..parent.clone() }
+        } else {
+            DesiredCondition::satisfied("Programmed", "Programmed")
+        };
+        let is_accepted = accepted.is_true;
+        let summary =
+            translation.conditions(object, &object.value["status"], &[accepted, programmed]);
+        let statuses =
+            own.iter().zip(conditions).map(|(it, condition)| it.status(translation, condition));
+        let statuses: Value = if own.is_empty() { Value::Null } else { statuses.collect() };
+        let status = json!({"conditions": summary, "listeners": statuses});
+        translation.output.statuses.push((object.key.clone(), status));
+        is_accepted
+    }
+}
