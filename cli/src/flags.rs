@@ -9,6 +9,7 @@ use self::rotate::RotateCommand;
 use self::sim::SimCommand;
 
 mod access;
+mod acme;
 pub mod backup;
 mod cpu;
 pub mod fork;

@@ -61,6 +61,8 @@ pub struct HostConfig {
     pub ingress_memory_bytes: u64,
     /// Other controllers' IngressClasses that the built-in Ingress controller also serves.
     pub ingress_classes: Vec<String>,
+    /// `None` without `--acme-email`.
+    pub acme: Option<kactor_ingress::AcmeSettings>,
     /// Authentication, authorization and audit.
     pub access: AccessConfig,
     /// `None` if scheduled snapshots are disabled.

@@ -10,12 +10,14 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use self::challenges::AcmeChallenges;
 use self::gateways::GatewayConfig;
 pub use self::snapshot::ConfigSnapshot;
 pub use self::update::{ConfigUpdate, UpdateMismatch};
 use crate::encoding;
 use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route, is_in_networks};
 
+pub(crate) mod challenges;
 pub(crate) mod gateways;
 use crate::target_policy::TargetPolicy;
 
@@ -36,6 +38,8 @@ pub struct ProxyConfig {
     pub dedicated_gateways: Vec<DedicatedGateway>,
     #[serde(skip_serializing_if = "GatewayConfig::is_empty")]
     pub gateways: GatewayConfig,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub acme_challenges: Vec<AcmeChallenges>,
 }
 
 /// A Gateway with its own load balancer addresses. Connections to these addresses see only its routes and certificates.

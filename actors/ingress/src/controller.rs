@@ -20,6 +20,8 @@ use kactor_protocol::{EnvelopeId, Revision, TraceId};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
+use crate::acme::{self, AcmeSettings, IssuerHandle};
+use crate::acme_requests::{self, AcmeInputs, AcmeRequests};
 use crate::addresses::{NodeAddresses, StatusAddresses};
 use crate::config::gateways::TransportPort;
 use crate::failure_events::FailureEvents;
@@ -65,6 +67,8 @@ pub struct IngressConfig {
     pub control_hosts: Arc<dyn Fn() -> BTreeSet<String> + Send + Sync>,
     pub proxy: Arc<dyn ProxyHandle>,
     pub problems: IngressProblems,
+    /// `None` without `--acme-email`.
+    pub acme: Option<AcmeSettings>,
 }
 
 pub(crate) struct IngressController {
@@ -77,6 +81,7 @@ pub(crate) struct IngressController {
     load_deadline: Option<Duration>,
     workers: IngressWorkers,
     events: EventWriter,
+    acme: AcmeRequests,
     failure_events: FailureEvents,
     objects: RoutingObjects,
     /// The entries of `WATCHED` that changed since they were last listed.
@@ -98,6 +103,7 @@ impl IngressController {
         config: Arc<IngressConfig>,
         workers: IngressWorkers,
         events: EventWriter,
+        issuer: Option<IssuerHandle>,
     ) -> Self {
         Self {
             spec: None,
@@ -105,6 +111,7 @@ impl IngressController {
             load_deadline: None,
             workers,
             events,
+            acme: AcmeRequests::new(issuer),
             failure_events: FailureEvents::default(),
             objects: RoutingObjects::with_adopted_classes(config.adopted_classes.clone()),
             stale: WATCHED.iter().copied().collect(),
@@ -149,11 +156,29 @@ impl IngressController {
             self.relist_stale().await;
             self.reconcile().await;
             if self.is_loaded {
+                self.request_certificates();
                 self.report_problems();
             }
         }
         self.config.problems.set("workers", self.workers.problems());
         self.report_failures();
+        let overdue = self.acme.overdue(&self.config.cache.snapshot(), self.env.wall());
+        self.config.problems.set("certificates", overdue);
+    }
+
+    /// Passes on which certificates the objects ask for, and adds the refusals to the problems.
+    fn request_certificates(&mut self) {
+        let (cache, routing) = (self.config.cache.snapshot(), &self.routing);
+        let is_dedicated = |it: &Key| routing.dedicated_gateways.contains_key(it);
+        let inputs = AcmeInputs {
+            cache: &cache,
+            objects: &self.objects,
+            served: &routing.served,
+            owners: &routing.tenancy.owners,
+            is_dedicated: &is_dedicated,
+        };
+        let problems = self.acme.update(&inputs, self.stale.is_empty());
+        self.routing.problems.extend(problems);
     }
 
     /// Reports the causes of the 5xx responses of this host and its workers.
@@ -183,6 +208,7 @@ impl IngressController {
             _ if Tenancy::is_affected_by(changed) || Tenancy::is_pod_address_change(changed) => {
                 true
             }
+            _ if acme_requests::is_cert_manager_crd(&changed.key) => true,
             Some(Object::Service(_) | Object::EndpointSlice(_) | Object::Namespace(_)) => true,
             Some(Object::Pod(pod)) => pod.spec.is_host_network,
             _ => {
@@ -202,6 +228,9 @@ impl IngressController {
         match changed.object() {
             _ if Tenancy::is_affected_by(changed) => {
                 !self.routing.served.is_empty() || is_record(&changed.key)
+            }
+            _ if acme_requests::is_cert_manager_crd(&changed.key) => {
+                !self.routing.served.is_empty()
             }
             Some(Object::Service(it)) => {
                 // An external address is refused as an endpoint, and may take one of the ingress's ports.
@@ -248,7 +277,7 @@ impl IngressController {
 
     fn build(&self, open: &BTreeSet<Entrypoint>, local_addresses: &BTreeSet<IpAddr>) -> Routing {
         let cache = self.config.cache.snapshot();
-        routes::build(&RoutingInputs {
+        let mut routing = routes::build(&RoutingInputs {
             cache: &cache,
             objects: &self.objects,
             data: &self.data,
@@ -257,7 +286,11 @@ impl IngressController {
             local_addresses,
             cluster_domain: &self.config.cluster_domain,
             now: self.env.wall(),
-        })
+        });
+        // Every host answers the challenges, with or without `--acme-email`.
+        routing.data_keys.insert(acme::state_key());
+        routing.config.acme_challenges = acme_requests::read_challenges(&self.data);
+        routing
     }
 
     /// Builds the routes, loads the data that they refer to, and updates the proxies of this host and of its workers.

@@ -19,6 +19,8 @@ use kactor_runtime::ActorStartError;
 use kactor_runtime::env::Executor;
 use kactor_runtime::prelude::*;
 
+use crate::acme::{IssuerConfig, IssuerHandle};
+use crate::acme_requests::worker_addresses;
 use crate::controller::{IngressConfig, IngressController, RESYNC_INTERVAL};
 use crate::requests;
 use crate::routes::CONTROLLER;
@@ -42,10 +44,32 @@ pub fn start(config: IngressConfig) -> Result<IngressWorkers, ActorStartError> {
     let workers = IngressWorkers::new(system.env(), &config.cache);
     let events = EventWriter::start(system.env(), config.cache.clone(), requests::event_sink(&api));
     let (config, actor_workers) = (Arc::new(config), workers.clone());
+    let issuer = start_issuer(&config, &events);
     let child = ChildSpec::new(requests::NAME, Executor::Control).restart(SUPERVISION);
-    system.start(child, move || IngressActor::new(&config, &actor_workers, &events))?;
+    system.start(child, move || {
+        IngressActor::new(&config, &actor_workers, &events, issuer.clone())
+    })?;
     system.env().spawn(Executor::Control, create_default_class(api));
     Ok(workers)
+}
+
+/// Returns `None` without `--acme-email`.
+fn start_issuer(config: &Arc<IngressConfig>, events: &EventWriter) -> Option<IssuerHandle> {
+    let (settings, hosts) = (config.acme.clone()?, config.clone());
+    let serving_hosts = move || {
+        let mut addresses = worker_addresses(&hosts.cache.snapshot());
+        addresses.extend((hosts.peer_addresses)());
+        addresses.insert((hosts.address)());
+        addresses
+    };
+    Some(IssuerHandle::start(IssuerConfig {
+        settings,
+        api: config.api.clone(),
+        cache: config.cache.clone(),
+        events: events.clone(),
+        serving_hosts: Arc::new(serving_hosts),
+        http_port: config.listen.ports.http,
+    }))
 }
 
 /// Creates the IngressClass `kactor` once per cluster, as soon as this host is the leader.
@@ -138,8 +162,14 @@ struct IngressActor {
 }
 
 impl IngressActor {
-    fn new(config: &Arc<IngressConfig>, workers: &IngressWorkers, events: &EventWriter) -> Self {
-        let controller = IngressController::new(config.clone(), workers.clone(), events.clone());
+    fn new(
+        config: &Arc<IngressConfig>,
+        workers: &IngressWorkers,
+        events: &EventWriter,
+        issuer: Option<IssuerHandle>,
+    ) -> Self {
+        let controller =
+            IngressController::new(config.clone(), workers.clone(), events.clone(), issuer);
         Self {
             config: config.clone(),
             workers: workers.clone(),

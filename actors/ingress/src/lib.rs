@@ -6,6 +6,8 @@
 
 #![forbid(unsafe_code)]
 
+mod acme;
+mod acme_requests;
 mod addresses;
 mod annotations;
 mod client;
@@ -49,6 +51,7 @@ mod workers;
 mod write_batcher;
 mod writes;
 
+pub use acme::{AcmeSettings, AcmeSettingsError};
 pub use config::{ConfigSnapshot, ConfigUpdate, ProxyConfig, ProxySettings, UpdateMismatch};
 pub use controller::IngressConfig;
 pub use controller_actor::start;

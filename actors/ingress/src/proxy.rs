@@ -45,6 +45,7 @@ mod active_config;
 mod attempts;
 mod balancer;
 mod basic_auth;
+mod challenges;
 mod consistent_hash;
 mod cors;
 mod costly_routing;
@@ -196,7 +197,8 @@ impl IngressProxy {
     ) -> Result<ProxyResponse, Infallible> {
         let shard = &self.shards[usize::from(client.executor)];
         let upload = (!body.is_end_stream()).then(Arc::<Upload>::default);
-        let routes = config.routes_for(&client);
+        let challenge = request.as_ref().ok().and_then(|it| challenges::find_answer(&config, it));
+        let routes = config.routes_for(&client).filter(|_| challenge.is_none());
         let mut active: Option<&Arc<ActiveRoute>> = None;
         if let (Ok(valid), Some(routes)) = (&request, routes) {
             let found = routes.table.find_within(
@@ -295,7 +297,8 @@ impl IngressProxy {
                 response
             }
             (Ok(_), None) if is_health_check => health_response(),
-            (Ok(_), None) => status_response(ProxyError::NOT_FOUND),
+            (Ok(_), None) => challenge
+                .map_or_else(|| status_response(ProxyError::NOT_FOUND), challenges::response),
             (Err(error), _) => status_response(error.clone()),
         };
         if is_http1 && response.status() != StatusCode::SWITCHING_PROTOCOLS {

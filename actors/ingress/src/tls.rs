@@ -16,10 +16,12 @@ use rustls::server::{ClientHello, NoClientAuth, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 
+pub(crate) use self::acme::AcmeConnector;
 pub(crate) use self::backends::BackendConnector;
 pub use self::backends::load_system_roots;
 pub(crate) use self::clients::{ClientValidator, TlsClientIdentity};
 
+mod acme;
 mod backends;
 mod clients;
 

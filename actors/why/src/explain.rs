@@ -10,7 +10,8 @@ use crate::explanation::Explanation;
 use crate::finding::Finding;
 use crate::object::{ObjectRef, message};
 use crate::{
-    admission, conditions, deletion, ingress, node, pod, proxy_errors, service, storage, workloads,
+    admission, certificates, conditions, deletion, ingress, node, pod, proxy_errors, service,
+    storage, workloads,
 };
 
 const WARNINGS_MAX: usize = 3;
@@ -94,6 +95,9 @@ async fn explain_object(cluster: &Cluster<'_>, target: &ObjectRef, object: &Valu
         ) => {
             proxy_errors::add(cluster, object, ingress::explain_route(cluster, object).await).await
         }
+        ("gateway.networking.k8s.io", "gateways") => certificates::explain(cluster, object)
+            .await
+            .unwrap_or_else(|| conditions::explain(object)),
         ("apiregistration.k8s.io", "apiservices") => {
             service::explain_api_service(cluster, object).await
         }

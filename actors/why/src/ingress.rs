@@ -5,8 +5,8 @@ use kactor_model::well_known::{
     DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION, INGRESS_CONTROLLER,
 };
 use kactor_model::{json, meta};
-use kactor_protocol::Timestamp;
 
+use crate::certificates::{self, last_edit};
 use crate::cluster::{ApiResourceType, Cluster};
 use crate::finding::{Finding, HealthVerdict};
 use crate::object::{join_truncated, message, title};
@@ -42,6 +42,9 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
     if let Some(finding) = explain_backends(cluster, ingress, backends.collect()).await {
         return finding;
     }
+    if let Some(finding) = certificates::explain(cluster, ingress).await {
+        return finding;
+    }
     let secrets = json::list(ingress, "spec.tls").iter().take(REFERENCES_MAX);
     for name in secrets.filter_map(|it| json::opt_text(it, "secretName")).collect::<Vec<_>>() {
         if cluster.get(ApiResourceType::SECRETS, namespace, name).await.is_missing() {
@@ -72,12 +75,6 @@ pub(crate) async fn explain(cluster: &Cluster<'_>, ingress: &Value) -> Finding {
         None => Finding::waiting(format!("{subject} has no address yet."))
             .with_fix("If this persists, check that kactor does not run with `--disable ingress`."),
     }
-}
-
-/// When the object's spec or annotations last changed.
-fn last_edit(object: &Value) -> Option<Timestamp> {
-    let edits = json::list(object, "metadata.managedFields").iter();
-    edits.filter(|it| it["subresource"].is_null()).filter_map(|it| json::time(it, "time")).max()
 }
 
 /// Returns `None` if the Ingress belongs to the built-in controller, or if the classes cannot be read.

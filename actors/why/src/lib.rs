@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 mod admission;
+mod certificates;
 mod cluster;
 mod conditions;
 mod deletion;

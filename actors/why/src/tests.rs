@@ -9,6 +9,7 @@ use kactor_protocol::Timestamp;
 
 use crate::{ApiReadError, ApiReader, Explanation, ObjectRef, explain};
 
+mod certificates;
 mod failures;
 mod proxy_errors;
 mod traffic;

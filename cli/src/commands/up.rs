@@ -113,6 +113,7 @@ pub fn run(args: &UpArgs) -> anyhow::Result<ExitCode> {
         let is_worker = identity.as_ref().is_some_and(|it| it.role == HostRole::Worker);
         let env = Env { quarantine: quarantine::open(&env, &dir), ..env.clone() };
         let mut config = host_config(dir, args, options, identity);
+        config.acme = args.acme.to_settings()?;
         effective_settings::apply(&env, &mut config, args)?;
         let action = if is_worker {
             worker::serve(&env, &config, args).await?

@@ -164,6 +164,9 @@ pub struct UpArgs {
     )]
     pub access: AccessFlags,
 
+    #[command(flatten, next_help_heading = "HTTPS certificates (the same on each control host)")]
+    pub acme: super::acme::AcmeFlags,
+
     #[command(flatten, next_help_heading = "History (the same on each control host)")]
     pub history: super::history::HistoryFlags,
 

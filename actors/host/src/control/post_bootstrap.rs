@@ -160,6 +160,7 @@ impl PostBootstrap {
         });
         Some(kactor_ingress::start(kactor_ingress::IngressConfig {
             system: self.system.clone(),
+            acme: self.config.acme.clone(),
             adopted_classes: self.config.ingress_classes.clone(),
             cluster_domain: self.config.saved.cluster_domain.clone(),
             api: self.api.clone(),

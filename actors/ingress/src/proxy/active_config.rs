@@ -16,6 +16,7 @@ use self::sets::CompiledSet;
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::gateway_ports::ActiveGateways;
 use super::rate_limit::RateLimiter;
+use crate::config::challenges::AcmeChallenges;
 use crate::config::{ConfigSnapshot, ProxySettings};
 use crate::route_metrics::{RouteLabels, RouteMetrics};
 use crate::route_table::{
@@ -77,6 +78,7 @@ pub(crate) struct ActiveConfig {
     /// The Gateways that have their own addresses.
     dedicated: BTreeMap<IpAddr, Arc<RouteSet>>,
     pub(super) gateways: ActiveGateways,
+    pub(super) acme_challenges: Vec<AcmeChallenges>,
 }
 
 impl Deref for ActiveConfig {
@@ -136,6 +138,11 @@ impl ActiveConfig {
     /// Returns the routes for a client that connected to this address.
     pub fn routes_at(&self, destination: IpAddr) -> &RouteSet {
         self.dedicated.get(&destination).unwrap_or(&self.shared)
+    }
+
+    /// Returns `NAMESPACE/NAME` of the Gateway to which the address belongs.
+    pub fn gateway_at(&self, address: IpAddr) -> Option<&str> {
+        self.dedicated.get(&address).map(|it| it.server.gateway.as_str())
     }
 
     /// Whether the address belongs to one Gateway.
@@ -303,7 +310,8 @@ impl Compiler {
             }
         }
         let gateways = ActiveGateways::new(&config.base.gateways, named_sets, seed);
-        ActiveConfig { global: self.global.clone(), shared, dedicated, gateways }
+        let acme_challenges = config.base.acme_challenges.clone();
+        ActiveConfig { global: self.global.clone(), acme_challenges, shared, dedicated, gateways }
     }
 
     /// Call this once the previous configuration has been dropped.

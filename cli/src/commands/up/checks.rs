@@ -18,7 +18,7 @@ use kactor_runtime::env::Env;
 use nix::unistd::{AccessFlags, eaccess};
 
 use crate::commands::doctor;
-use crate::flags::{UpArgs, kubelet};
+use crate::flags::{OptionalComponent, UpArgs, kubelet};
 use crate::kubeconfig_file;
 
 /// Validates the flags and the host before anything is created. Each error states the problem, its cause and the fix.
@@ -102,6 +102,9 @@ pub fn check_values(args: &UpArgs, runtime: RuntimeKind) -> anyhow::Result<()> {
     }
     args.access.to_config().validate()?;
     args.snapshots.validate()?;
+    if args.acme.to_settings()?.is_some() && args.disable.contains(&OptionalComponent::Ingress) {
+        bail!("--acme-email needs the built-in ingress controller; remove --disable ingress");
+    }
     if let Some(file) = &args.scheduler_config {
         scheduler_config::read(file)?;
     }

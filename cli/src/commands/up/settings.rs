@@ -75,6 +75,7 @@ fn control_flag_error(args: &UpArgs) -> Option<String> {
         ("--load-balancer-pool", args.load_balancer_pool.is_some()),
         ("--disable", !args.disable.is_empty()),
         ("--ingress-class", !args.ingress_class.is_empty()),
+        ("--acme-email", args.acme.acme_email.is_some()),
         ("--scheduler-config", args.scheduler_config.is_some()),
         ("--demo", args.demo),
     ];
@@ -143,6 +144,8 @@ pub(super) fn host_config(
         }),
         ingress_memory_bytes: args.ingress_memory_limit,
         ingress_classes: args.ingress_class.clone(),
+        // It reads a file, which can fail, so the caller fills it in.
+        acme: None,
         access: args.access.to_config(),
         snapshots: args.snapshots.to_config().expect("the flags were validated earlier"),
         history: args.history.to_limits(),

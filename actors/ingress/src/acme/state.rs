@@ -1,0 +1,209 @@
+//! What the issuer stores: the account, the orders in progress, and when it may try again.
+//!
+//! It is one Secret in kube-system, so it is replicated, encrypted at rest and in snapshots, and out of tenants' reach.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kactor_protocol::Timestamp;
+use kactor_protocol::store::Key;
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::certificate_requests::CertificateRequests;
+use super::limits::Budgets;
+use crate::config::challenges::AcmeChallenges;
+
+pub(super) const STATE_ENTRY: &str = "state.json";
+/// The part of the state that every control host reads: the result of `AcmeState::challenges`.
+pub(crate) const CHALLENGES_ENTRY: &str = "challenges.json";
+const FORMAT: u32 = 1;
+/// These two limits keep the state within the size of a Secret.
+const FAILURES_MAX: usize = 300;
+const MESSAGE_BYTES_MAX: usize = 600;
+/// The first and the longest delay after a failed order. Let's Encrypt allows five failures per name and hour.
+const ORDER_BACKOFF: (Duration, Duration) =
+    (Duration::from_secs(5 * 60), Duration::from_secs(8 * 3600));
+/// The same for a failure that affects all orders.
+const PAUSE_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(15 * 60));
+/// The longest period of the rate limits of Let's Encrypt.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+
+pub(crate) fn state_key() -> Key {
+    Key::new("", "secrets", "kube-system", "kactor-acme").expect("the key is valid")
+}
+
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct AcmeState {
+    format: u32,
+    /// The CA that everything else refers to.
+    directory: String,
+    pub account: Option<AccountRecord>,
+    /// Keyed by Secret.
+    pub orders: BTreeMap<Key, PendingOrder>,
+    /// Keyed by Secret.
+    pub failures: BTreeMap<Key, OrderFailure>,
+    /// Set while the CA is unavailable or refuses the whole account.
+    pub pause: Option<Backoff>,
+    pub budgets: Budgets,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct AccountRecord {
+    pub url: String,
+    /// The private key: PKCS #8 in base64.
+    pub key: String,
+    /// The contact address that the CA has.
+    pub email: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct PendingOrder {
+    pub url: String,
+    /// The certificate's private key, in PEM.
+    pub key: String,
+    pub names: BTreeSet<String>,
+    /// For the names that the CA has yet to validate.
+    pub challenges: AcmeChallenges,
+    pub is_renewal: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Backoff {
+    pub attempts: u32,
+    pub retry_at: Timestamp,
+    pub message: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct OrderFailure {
+    names_hash: String,
+    /// The CA's Retry-After. Until then, the failure is kept even if nothing asks for the certificate.
+    blocked_until: Timestamp,
+    backoff: Backoff,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StateError {
+    #[error("it has the format {0}, which this version of kactor does not support")]
+    Format(u32),
+    /// Without the parser's message, which may quote a key.
+    #[error("it is damaged; delete it to start again with a new account")]
+    Damaged,
+}
+
+fn hash_names(names: &BTreeSet<String>) -> String {
+    let joined: Vec<&str> = names.iter().map(String::as_str).collect();
+    hex::encode(&digest(&SHA256, joined.join(",").as_bytes()).as_ref()[..8])
+}
+
+fn limit_retry_after(retry_after: Option<Timestamp>, now: Timestamp) -> Timestamp {
+    retry_after.unwrap_or(Timestamp::EPOCH).min(now.plus(RETRY_AFTER_MAX))
+}
+
+impl Backoff {
+    fn next(
+        previous: Option<&Self>,
+        (first, longest): (Duration, Duration),
+        message: &str,
+        (now, not_before): (Timestamp, Timestamp),
+    ) -> Self {
+        let attempts = previous.map_or(0, |it| it.attempts);
+        let delay = (first * 2u32.pow(attempts.min(16))).min(longest);
+        let mut message = message.replace(char::is_control, " ");
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        let retry_at = now.plus(delay).max(not_before);
+        Self { attempts: attempts.saturating_add(1), retry_at, message }
+    }
+}
+
+impl AcmeState {
+    pub fn new(directory: &str) -> Self {
+        Self { format: FORMAT, directory: directory.to_owned(), ..Self::default() }
+    }
+
+    /// The state of another CA is discarded.
+    pub fn parse(text: &str, directory: &str) -> Result<Self, StateError> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u32,
+        }
+        let header: Header = serde_json::from_str(text).map_err(|_| StateError::Damaged)?;
+        if header.format != FORMAT {
+            return Err(StateError::Format(header.format));
+        }
+        let state: Self = serde_json::from_str(text).map_err(|_| StateError::Damaged)?;
+        Ok(if state.directory == directory { state } else { Self::new(directory) })
+    }
+
+    /// Returns what the proxies serve.
+    pub fn challenges(&self) -> Vec<&AcmeChallenges> {
+        self.orders.values().map(|it| &it.challenges).filter(|it| !it.answers.is_empty()).collect()
+    }
+
+    /// Forgets what is no longer requested. This also withdraws the challenges of a host that changed its owner.
+    pub fn prune(&mut self, requests: &CertificateRequests, now: Timestamp) {
+        self.orders.retain(|key, order| {
+            requests.get(key).is_some_and(|it| {
+                it.names == order.names && it.private_names == order.challenges.private_hosts
+            })
+        });
+        self.failures.retain(|key, it| requests.contains_key(key) || now < it.blocked_until);
+    }
+
+    /// Returns the last failure of an order for exactly these names.
+    pub fn backoff(&self, secret: &Key, names: &BTreeSet<String>) -> Option<&Backoff> {
+        let failure = self.failures.get(secret)?;
+        (failure.names_hash == hash_names(names)).then_some(&failure.backoff)
+    }
+
+    /// Abandons the Secret's order, and delays the next one.
+    pub fn record_failure(
+        &mut self,
+        (secret, names): (&Key, &BTreeSet<String>),
+        message: &str,
+        retry_after: Option<Timestamp>,
+        now: Timestamp,
+    ) {
+        let blocked_until = limit_retry_after(retry_after, now);
+        let previous = self.backoff(secret, names);
+        let backoff = Backoff::next(previous, ORDER_BACKOFF, message, (now, blocked_until));
+        self.orders.remove(secret);
+        self.failures.remove(secret);
+        if self.failures.len() >= FAILURES_MAX {
+            self.evict_failure();
+        }
+        let failure = OrderFailure { names_hash: hash_names(names), blocked_until, backoff };
+        self.failures.insert(secret.clone(), failure);
+    }
+
+    /// Forgets a failure of the namespace that has the most. Its budget still limits that namespace.
+    fn evict_failure(&mut self) {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for key in self.failures.keys() {
+            *counts.entry(key.namespace()).or_default() += 1;
+        }
+        let failures = self.failures.iter();
+        let victim = failures.max_by_key(|(key, it)| {
+            (counts[key.namespace()], std::cmp::Reverse(it.backoff.retry_at))
+        });
+        if let Some(key) = victim.map(|it| it.0.clone()) {
+            self.failures.remove(&key);
+        }
+    }
+
+    /// Delays all requests to the CA.
+    pub fn record_pause(&mut self, message: &str, retry_after: Option<Timestamp>, now: Timestamp) {
+        let times = (now, limit_retry_after(retry_after, now));
+        self.pause = Some(Backoff::next(self.pause.as_ref(), PAUSE_BACKOFF, message, times));
+    }
+
+    pub fn active_pause(&self, now: Timestamp) -> Option<&Backoff> {
+        self.pause.as_ref().filter(|it| now < it.retry_at)
+    }
+}

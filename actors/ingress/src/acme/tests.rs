@@ -1,0 +1,17 @@
+//! Tests of the decisions. `tests/tests/acme.rs` runs the issuer against a real CA.
+
+use std::collections::BTreeSet;
+
+use kactor_protocol::store::Key;
+
+mod certificates;
+mod requests;
+mod scheduling;
+
+fn secret(namespace: &str, name: &str) -> Key {
+    Key::new("", "secrets", namespace, name).unwrap()
+}
+
+fn names(list: &str) -> BTreeSet<String> {
+    list.split_whitespace().map(str::to_owned).collect()
+}
