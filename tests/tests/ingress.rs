@@ -99,6 +99,8 @@ fn ingress_is_served_from_creation_to_deletion() {
     kubectl.ok(&["create", "ingress", "web", "--rule=web.example.com/*=web:80"]);
     assert_eq!(kubectl.field("ingress/web", ".spec.ingressClassName"), "kactor");
     runtime.block_on(wait_for_status(http.number, 503));
+    let records = ["get", "configmaps", "--namespace=kube-system", "-o", "yaml"];
+    kubectl.wait_for(&records, |it| it.contains("web.example.com"));
     wait_until("the trace shows that the controller received the Ingress", || {
         let output = cluster.kactor(&["trace", "ingress/web", "-n", &kubectl.namespace]).combined();
         let is_controller_message =

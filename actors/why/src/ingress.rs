@@ -13,8 +13,15 @@ use crate::object::{join_truncated, message, title};
 use crate::{conditions, service};
 
 /// An Ingress has no conditions, so the built-in controller reports a refusal as an Event with one of these reasons.
-const REFUSAL_REASONS: [&str; 5] =
-    ["NotServed", "TooLarge", "ExternalName", "HostEndpoint", "ServiceEndpoint"];
+const REFUSAL_REASONS: [&str; 7] = [
+    "HostConflict",
+    "ForbiddenTarget",
+    "NotServed",
+    "TooLarge",
+    "ExternalName",
+    "HostEndpoint",
+    "ServiceEndpoint",
+];
 /// Maximum number of backends, and of certificates, to examine.
 const REFERENCES_MAX: usize = 16;
 

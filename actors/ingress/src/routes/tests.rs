@@ -8,6 +8,7 @@ use super::*;
 use crate::route_table::{RouteRequest, RouteTable};
 
 mod isolation;
+mod tenancy;
 
 /// Services: `web` has an HTTP and a gRPC port, the only pod of `draining` is terminating, and `idle` has no pods.
 const SERVICES: &str = r#"

@@ -158,7 +158,7 @@ fn expression_of_another_namespace_widens_only_restrictions() {
     let mut cluster = Cluster::default();
     let regex = cluster.ingress("other/regex", "a.test/other", "web", REGEX).clone();
     let neighbor = cluster.ingress("web", "a.test/web", "web", &[]).clone();
-    let hosts = NginxHosts::new(&[(&regex, true), (&neighbor, true)]);
+    let hosts = NginxHosts::new(&[(&regex, true), (&neighbor, true)], &|_, _| true);
     for is_restricted in [false, true] {
         assert_eq!(hosts.contexts(&neighbor, is_restricted)["a.test"].is_regex, is_restricted);
     }

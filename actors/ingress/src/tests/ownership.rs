@@ -112,10 +112,12 @@ fn an_adopted_class_is_served_with_the_defaults_of_ingress_nginx() {
     assert!(redirected(&cluster).is_empty());
     // An adopted class is another controller's IngressClass that kactor also serves (`--ingress-class`).
     cluster.adopted_classes = vec!["nginx".to_owned()];
-    assert_eq!(
-        (cluster.warnings("nginx"), redirected(&cluster)),
-        (String::new(), vec!["nginx.test".to_owned()])
+    let warnings = cluster.warnings("nginx");
+    assert!(
+        warnings.starts_with("SelfSignedCertificate") && warnings.lines().count() == 1,
+        "{warnings}"
     );
+    assert_eq!(redirected(&cluster), ["nginx.test"]);
     cluster.settings(&[("ssl-redirect", "true"), ("trusted-proxy", "::1")]);
     assert_eq!(redirected(&cluster), ["nginx.test", "kactor.test"]);
     assert!(
