@@ -224,6 +224,11 @@ fn annotations_are_honored_or_stop_the_ingress() {
         ["get", "events", "--field-selector", "involvedObject.kind=Ingress,type=Warning"];
     let expected = [middleware, "proxy-buffer-size", "Secret \"users\"", "--ingress-class traefik"];
     kubectl.wait_for(&warnings, |events| expected.iter().all(|it| events.contains(it)));
+    wait_until("`why` names the cause that the proxy reports", || {
+        let output =
+            cluster.kactor(&["why", "ingress/middleware", "-n", &kubectl.namespace]).combined();
+        if output.contains("with RouteNotServed") { Ok(()) } else { Err(output) }
+    });
 
     kubectl.ok(&[
         "create",
