@@ -230,8 +230,10 @@ impl HostOwners {
         for pattern in patterns(host).filter(is_visible) {
             let holders = self.holders_of(&pattern);
             let parent = match usage {
-                HostUse::Route(it) | HostUse::Listener(Some(it)) => self.holder(&pattern, it),
-                HostUse::Ingress | HostUse::Listener(None) => None,
+                HostUse::Route(it) => self.holder(&pattern, it),
+                // A ListenerSet adds names below its Gateway's. It does not get the Gateway's own.
+                HostUse::Listener(Some(it)) if pattern != host => self.holder(&pattern, it),
+                HostUse::Ingress | HostUse::Listener(_) => None,
             };
             // The admitted listener of the parent's namespace decides who attaches to it.
             let is_delegated = parent.is_some_and(|it| it.open_to.is_some());

@@ -113,7 +113,7 @@ impl TestCluster {
         let gateway_class =
             json!({"metadata": {"name": "kactor"}, "spec": {"controllerName": CONTROLLER}});
         objects.put("gatewayclasses", vec![gateway_class]);
-        for resource in ["ingresses", "gateways", "httproutes"] {
+        for resource in ["ingresses", "gateways", "listenersets", "httproutes"] {
             let listed = self.objects.iter().filter(|it| it.0.0 == resource);
             objects.put(resource, listed.map(|it| it.1.clone()).collect());
         }
@@ -269,6 +269,29 @@ fn routes_of_a_shared_gateway_claim_their_hostnames() {
     cluster.route("a/old", "c/gate", "pay.example.test/login");
     assert_eq!(cluster.receiver(Https, "pay.example.test/login"), "b");
     assert!(cluster.has_event("old", "HostnameConflict"));
+}
+
+#[test]
+fn listener_set_claims_only_free_names_below_its_gateway() {
+    for (host, is_admitted) in
+        [("new.example.test", true), ("pay.example.test", false), ("*.example.test", false)]
+    {
+        let mut cluster = TestCluster::new();
+        cluster.gateway("c/gate", "*.example.test", "All");
+        let gateway = cluster.objects.get_mut(&("gateways", "c/gate".to_owned())).unwrap();
+        gateway["spec"]["allowedListeners"] = json!({"namespaces": {"from": "All"}});
+        cluster.route("b/pay", "c/gate", "pay.example.test/");
+        cluster.record();
+        let listener = json!({"name": "l", "protocol": "HTTP", "port": 80, "hostname": host});
+        let spec =
+            json!({"parentRef": {"namespace": "c", "name": "gate"}, "listeners": [listener]});
+        cluster.put("listenersets", "a/set", spec, &[]);
+        assert_eq!(
+            cluster.build().tenancy.owners.claimed_at(host, "a").is_some(),
+            is_admitted,
+            "{host}"
+        );
+    }
 }
 
 #[test]
