@@ -2,8 +2,10 @@
 //!
 //! Everything runs in a network namespace that has only a loopback interface.
 
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use kactor_tests::harness::kubectl::newest_kubectl;
 use kactor_tests::harness::process::{self, BackgroundProcess};
@@ -19,12 +21,16 @@ const HELPER_SCRIPT: &str = include_str!("gateway_api/peers.py");
 /// Loopback addresses are not allowed as endpoints.
 const BACKEND_ADDRESS: &str = "198.51.100.78";
 const GROUP: &str = "gateway.networking.k8s.io";
-const KINDS: [(&str, &str); 6] = [
+const KINDS: [(&str, &str); 10] = [
     ("GatewayClass", "gatewayclasses"),
     ("Gateway", "gateways"),
     ("HTTPRoute", "httproutes"),
     ("GRPCRoute", "grpcroutes"),
     ("TLSRoute", "tlsroutes"),
+    ("TCPRoute", "tcproutes"),
+    ("UDPRoute", "udproutes"),
+    ("ListenerSet", "listenersets"),
+    ("ReferenceGrant", "referencegrants"),
     ("BackendTLSPolicy", "backendtlspolicies"),
 ];
 
@@ -47,7 +53,7 @@ fn gateways_serve_http_grpc_and_tls() {
     let mut backends =
         BackgroundProcess::start(&mut python_helper(dir, &["serve", BACKEND_ADDRESS]));
     backends.wait_for("listening");
-    kubectl.apply(&crds());
+    install_crds(&kubectl);
     wait_for_crds(&kubectl);
     // A host address is only allowed as a backend if a pod in the namespace has it. No scheduler takes this pod.
     let overrides = r#"--overrides={"spec":{"hostNetwork":true,"schedulerName":"none"}}"#;
@@ -67,6 +73,7 @@ fn gateways_serve_http_grpc_and_tls() {
 
     check_http(dir, &mut backends);
     check_grpc(dir);
+    check_ports(&kubectl, dir);
     check_tls(&kubectl, dir);
     check_status_and_events(&kubectl);
     check_load_balancers(&kubectl);
@@ -95,6 +102,35 @@ fn check_grpc(dir: &Path) {
     wait_until("gRPC calls are routed", || {
         let result = process::run(&mut python_helper(dir, &["call"]), "");
         if result.stdout == expected { Ok(()) } else { Err(result.combined()) }
+    });
+}
+
+fn check_ports(kubectl: &Kubectl, dir: &Path) {
+    kubectl.apply(include_str!("gateway_api/ports.yaml"));
+    let reasons = "jsonpath={.status.listeners[*].conditions[0].reason}";
+    kubectl.wait_for(&["get", "gateway/ports", "-o", reasons], |it| {
+        it == "PortUnavailable PortUnavailable"
+    });
+    let setting = "--from-literal=gateway-ports=9000-9001=default";
+    kubectl.with_namespace("kube-system").ok(&["create", "configmap", "ingress-settings", setting]);
+    wait_for_curl(dir, "http://any.test:9000/tcp", "200 plain /tcp");
+    wait_for_curl(dir, "https://web.test:9001/more", "200 plain /more");
+    wait_for_curl(dir, "https://web.test:9001/", "404");
+    let backend = UdpSocket::bind((BACKEND_ADDRESS, 5353)).expect("the port is free");
+    let client = UdpSocket::bind("127.0.0.1:0").expect("loopback is up");
+    wait_until("a datagram is relayed in both directions", || {
+        let exchange = || -> std::io::Result<()> {
+            let mut buffer = [0; 4];
+            for socket in [&backend, &client] {
+                socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+            }
+            client.send_to(b"ping", "127.0.0.1:9000")?;
+            backend.send_to(b"pong", backend.recv_from(&mut buffer)?.1)?;
+            client.recv(&mut buffer)?;
+            assert_eq!(&buffer, b"pong");
+            Ok(())
+        };
+        exchange().map_err(|it| it.to_string())
     });
 }
 
@@ -129,6 +165,11 @@ fn check_status_and_events(kubectl: &Kubectl) {
         ("gateway/elsewhere", ".conditions[*].reason", "Accepted AddressNotUsable"),
         ("httproute/web", route, "Accepted ResolvedRefs UnsupportedValue"),
         ("grpcroute/echo", route, "Accepted BackendNotFound"),
+        ("gatewayclass/kactor", ".supportedFeatures[0].name", "BackendTLSPolicy"),
+        ("gateway/ports", ".attachedListenerSets", "1"),
+        ("listenerset/more", ".conditions[*].reason", "Accepted Programmed"),
+        ("tcproute/tcp", route, "Accepted ResolvedRefs"),
+        ("udproute/udp", route, "Accepted ResolvedRefs"),
         ("tlsroute/backend", route, "Accepted ResolvedRefs"),
         ("backendtlspolicy/backends", policy, "NoValidCACertificate InvalidCACertificateRef"),
     ] {
@@ -206,6 +247,18 @@ fn create_certificates(kubectl: &Kubectl, dir: &Path) -> anyhow::Result<()> {
     kubectl.ok(&["create", "secret", "tls", "guarded", &certificate, &key]);
     kubectl.ok(&["create", "configmap", "ca", &flag("from-file", "ca.crt")]);
     Ok(())
+}
+
+/// Installs the real CRDs from the directory in `GATEWAY_API_CRDS`, which tests/setup.sh sets if it can get them.
+fn install_crds(kubectl: &Kubectl) {
+    let Ok(directory) = std::env::var("GATEWAY_API_CRDS") else {
+        eprintln!("GATEWAY_API_CRDS is not set; using CRDs without schemas");
+        kubectl.apply(&crds());
+        return;
+    };
+    let files = KINDS.map(|(_, plural)| format!("--filename={directory}/{GROUP}_{plural}.yaml"));
+    let args: Vec<&str> = ["create"].into_iter().chain(files.iter().map(String::as_str)).collect();
+    kubectl.ok(&args);
 }
 
 /// Returns CRDs without schemas, so kactor cannot rely on the defaults of the real ones.

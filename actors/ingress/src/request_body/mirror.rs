@@ -137,3 +137,20 @@ impl Drop for MirroredBody {
         });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn mirror_that_falls_too_far_behind_gets_an_error_instead_of_a_part() {
+        for (length, is_whole) in [(1 << 20, true), (QUEUED_BYTES_MAX, false)] {
+            let source = RequestBody::Buffered(vec![0_u8; length].into());
+            let mut body = MirroredBody { source, queues: Vec::new(), spawner: None };
+            let mirror = RequestBody::Mirror(body.add_mirror("default"));
+            assert_eq!(body.collect().await.unwrap().to_bytes().len(), length);
+            let copied = mirror.collect().await.ok().map(|it| it.to_bytes().len());
+            assert_eq!(copied, is_whole.then_some(length));
+        }
+    }
+}

@@ -283,7 +283,7 @@ fn routes_attach_to_matching_listeners() {
         ("True", "Programmed")
     );
     let tcp_conditions = &gateway_status.status["listeners"][2]["conditions"];
-    assert_eq!(condition(tcp_conditions, "Accepted"), ("False", "UnsupportedProtocol"));
+    assert_eq!(condition(tcp_conditions, "Accepted"), ("False", "PortUnavailable"));
     assert_eq!(gateway_status.status["listeners"][0]["attachedRoutes"], 2);
     assert_eq!(routing.certificates.keys().collect::<Vec<_>>(), [""]);
 }
