@@ -187,7 +187,12 @@ impl IngressBuilder<'_> {
         } else {
             HttpsRedirect::Never
         });
-        self.apply_tenancy(annotations, &mut options);
+        let (tenancy, namespace) = (&self.routing.tenancy, self.key.namespace());
+        tenancy.restrict_ingress(self.ingress, annotations, &mut options);
+        if let Some(message) = tenancy.refuse_auth_address(namespace, &options.template) {
+            self.warn("ForbiddenTarget", message);
+            self.is_complete = false;
+        }
         options.aliases.retain(|it| !all_hosts.contains(it) && claims.admit_host(self.key, it));
         if options.wants_client_certificates {
             let problem = self.check_host_ownership(&options, claims);
@@ -280,16 +285,6 @@ impl IngressBuilder<'_> {
         self.add_certificates(&hosts, claims);
         claims.add_ingress(self.key, source(self.key), hosts);
         self.report_if_complete();
-    }
-
-    fn apply_tenancy(&mut self, annotations: &Annotations, options: &mut IngressOptions) {
-        let tenancy = self.routing.tenancy.clone();
-        tenancy.restrict_ingress(self.ingress, annotations, options);
-        if let Some(message) = tenancy.refuse_auth_address(self.key.namespace(), &options.template)
-        {
-            self.warn("ForbiddenTarget", message);
-            self.is_complete = false;
-        }
     }
 
     /// Returns false if the Ingress's routes would exceed the route limits of its namespace or of the cluster.
