@@ -127,7 +127,7 @@ impl IngressOptions {
                 let is_admitted = |it: &&String| self.aliases.binary_search(it).is_ok();
                 context.aliases.iter().filter(is_admitted).cloned().collect()
             }
-            None if index == 0 => self.aliases.clone(),
+            None if index == 0 && self.paths.hosts.is_empty() => self.aliases.clone(),
             None => Vec::new(),
         }
     }
