@@ -83,10 +83,13 @@ struct Assignments<'a> {
 /// Rejects the listeners that cannot have their ports.
 pub(super) fn assign<'a>(translation: &mut Translation<'a>, gateways: &mut [Gateway<'a>]) {
     let mut wanted = Vec::new();
-    for (index, gateway) in gateways.iter().enumerate().filter(|it| it.1.is_valid()) {
+    for (index, gateway) in gateways.iter().enumerate() {
         for (position, listener) in gateway.listeners.iter().enumerate() {
-            if let Some(port) = listener.own_port().filter(|_| listener.is_accepted()) {
-                wanted.push((!has_recorded(listener, port), index, position, port));
+            let Some(port) = listener.own_port() else { continue };
+            // A listener that becomes invalid for a while must not lose its port to another tenant.
+            let is_holder = has_recorded(listener, port);
+            if is_holder || (gateway.is_valid() && listener.is_accepted()) {
+                wanted.push((!is_holder, index, position, port));
             }
         }
     }
