@@ -3,6 +3,7 @@
 //! The Service's DNAT rule takes precedence over the listening socket, so the proxy silently receives no traffic.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_cache::{ClusterCache, Service};
@@ -12,6 +13,12 @@ use kactor_protocol::store::Key;
 pub(crate) fn is_ingress_service(service: &Service) -> bool {
     (service.meta.namespace(), service.meta.name()) == ("kube-system", "kactor-ingress")
         && service.selector.is_none()
+}
+
+/// Returns the addresses of that Service.
+pub(crate) fn virtual_ips(cache: &ClusterCache) -> BTreeSet<IpAddr> {
+    let services = cache.services().in_namespace("kube-system").filter(|it| is_ingress_service(it));
+    services.flat_map(|it| &it.ingress).filter_map(|it| it["ip"].as_str()?.parse().ok()).collect()
 }
 
 /// Returns a warning for each Service that takes one of the ports, and for each object in `served`.

@@ -17,7 +17,7 @@ use super::gateways::requested_addresses;
 use super::translation::{ApiObject, Translation};
 use crate::conditions::DesiredCondition;
 use crate::config::DedicatedGateway;
-use crate::shared_address;
+use crate::port_conflicts::virtual_ips;
 
 const CLASS_ANNOTATION: &str = "kactor.dev/addresses";
 /// The condition that keeps a Gateway from falling back to the shared addresses.
@@ -71,7 +71,7 @@ pub(crate) fn is_dedicated(cache: &ClusterCache, class: &Value, gateway: &Value)
     }
     let (ranges, requested) = (pool_ranges(cache), requested_addresses(gateway));
     if !ranges.is_empty() && !requested.is_empty() {
-        return requested.is_disjoint(&shared_address::addresses(cache))
+        return requested.is_disjoint(&virtual_ips(cache))
             && requested.iter().all(|ip| ranges.iter().any(|it| it.0 <= *ip && *ip <= it.1));
     }
     json::list(gateway, "/status/conditions").iter().any(|it| it["type"] == DEDICATED_CONDITION)
@@ -93,7 +93,7 @@ fn pool_ranges(cache: &ClusterCache) -> Vec<(IpAddr, IpAddr)> {
 /// Keeps the shared routes away from an address that a Gateway's Service has but the Gateway no longer uses.
 pub(super) fn add_unused_addresses(translation: &mut Translation<'_>) {
     let (cache, output) = (translation.inputs.cache, &mut translation.output);
-    let names = shared_address::services(cache).into_iter().map(|it| it.meta.name());
+    let names = cache.services().in_namespace("kube-system").map(|it| it.meta.name());
     let names = names.filter(|it| it.starts_with(SERVICE_PREFIX));
     let mut unused: BTreeSet<IpAddr> = names.flat_map(|it| assigned_addresses(cache, it)).collect();
     for address in output.dedicated.values().flat_map(|it| &it.config.addresses) {

@@ -16,10 +16,9 @@ use super::translation::{ApiObject, Translation};
 use super::{dedicated, features, fields, ports};
 use crate::conditions::DesiredCondition;
 use crate::config::gateways::AddressScope;
-use crate::port_conflicts::is_ingress_service;
+use crate::port_conflicts::{is_ingress_service, virtual_ips};
 use crate::route_limits::RouteCost;
 use crate::route_table::{ClientValidationMode, KeyPair};
-use crate::shared_address;
 
 /// The certificate that a Gateway presents to TLS backends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -168,7 +167,7 @@ impl<'a> Gateway<'a> {
             let rejection = gateway.rejection.take();
             gateway.rejection = rejection.or_else(|| check_addresses(cache, &gateway.addresses));
             translation.output.gateways.uses_virtual_ip |=
-                !gateway.addresses.is_disjoint(&shared_address::addresses(cache));
+                !gateway.addresses.is_disjoint(&virtual_ips(cache));
         }
         if let Some(reference) = json::find(spec, "/tls/backend/clientCertificateRef") {
             match resolve_key_pair(translation, ("Gateway", object.key.namespace()), reference) {

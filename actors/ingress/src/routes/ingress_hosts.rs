@@ -67,7 +67,11 @@ fn wildcard_of(host: &str) -> Option<String> {
 }
 
 pub(super) fn describe(object: &Key) -> String {
-    let kind = if object.resource() == "gateways" { "Gateway" } else { "Ingress" };
+    let kind = match object.resource() {
+        "gateways" => "Gateway",
+        "listenersets" => "ListenerSet",
+        _ => "Ingress",
+    };
     format!("{kind} {}/{}", object.namespace(), object.name())
 }
 
