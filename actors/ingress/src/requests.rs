@@ -18,7 +18,19 @@ use kactor_runtime::env::BoxFuture;
 
 /// The name of the actor and of its service account in kube-system, and the reporting component of Events.
 pub(crate) const NAME: &str = "ingress-controller";
+/// The namespace of the objects that the controller creates.
+pub(crate) const NAMESPACE: &str = "kube-system";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A write to an object in `kube-system`.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ObjectWrite {
+    /// The group and the resource.
+    pub resource: (&'static str, &'static str),
+    pub operation: Operation,
+    pub name: String,
+    pub body: Option<Value>,
+}
 
 /// Returns the API resource for a store key, at the given version.
 pub(crate) fn resource(key: &Key, version: &str) -> Resource {

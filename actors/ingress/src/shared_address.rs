@@ -19,10 +19,10 @@ use kactor_protocol::{Deadline, TraceId};
 
 use crate::gateway_api::SERVICE_PREFIX;
 use crate::requests;
+pub(crate) use crate::requests::{NAMESPACE, ObjectWrite};
 use crate::routes::IngressPorts;
 use crate::workers::find_node;
 
-pub(crate) const NAMESPACE: &str = "kube-system";
 const SERVICE: &str = "kactor-ingress";
 pub(crate) const SERVICES: (&str, &str) = ("", "services");
 const SLICES: (&str, &str) = ("discovery.k8s.io", "endpointslices");
@@ -65,16 +65,6 @@ pub(crate) struct ServingNodes<'a> {
     /// All ready nodes that are allowed to serve.
     pub ready: BTreeSet<&'a str>,
     pub is_leader: bool,
-}
-
-/// A write to an object in `kube-system`.
-#[derive(Debug, PartialEq)]
-pub(crate) struct ObjectWrite {
-    /// The group and the resource.
-    pub resource: (&'static str, &'static str),
-    pub operation: Operation,
-    pub name: String,
-    pub body: Option<Value>,
 }
 
 /// Returns the writes that bring the EndpointSlices up to date. Pure.

@@ -70,7 +70,7 @@ impl TargetPolicy {
 
     /// Adds the cluster's addresses and NetworkPolicies to the administrator's settings.
     pub(crate) fn add_cluster(&mut self, cache: &ClusterCache, ports: [u16; 2]) {
-        let mut serving = crate::shared_address::addresses(cache);
+        let mut serving = crate::port_conflicts::virtual_ips(cache);
         for node in cache.nodes().iter() {
             let cidrs = node.pod_cidr.iter().chain(&node.pod_cidr6);
             self.internal.extend(cidrs.filter_map(|it| it.parse::<IpNet>().ok()));
