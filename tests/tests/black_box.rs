@@ -1,6 +1,7 @@
 //! All black-box and architecture tests in one binary, with one file or directory per subject.
 
 mod abusive_clients;
+mod acme;
 mod api_rules;
 mod backup;
 mod bad_input;

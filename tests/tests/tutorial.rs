@@ -90,6 +90,7 @@ fn run(host: &TestHost, kubectl: &Path, line: &str) -> ProcessOutput {
     // Proxy settings of the machine must not apply.
     shell.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     shell.env("HOME", host.dir().join("home"));
+    shell.current_dir(host.dir());
     shell.envs(kubectl::LAZY_GC);
     shell.env("KUBECTL", kubectl).env("KUBECONFIG", host.kubeconfig());
     host.in_netns(|| process::run(&mut shell, ""))
@@ -125,6 +126,7 @@ fn wait_for_all_pods(mut request: impl FnMut() -> ProcessOutput) {
 fn tutorial_commands_work_as_shown() {
     let steps = parse_steps();
     assert!(steps.iter().any(|it| it.command.starts_with("curl ")), "the Ingress is never called");
+    assert!(steps.iter().any(|it| it.command.contains(" https://")), "HTTPS is never used");
     let has_curl = Command::new("curl").arg("--version").output().is_ok();
     let (Some(kubectl), true) = (kubectl::kubectl_binaries().pop(), has_curl) else {
         return skip("this needs kubectl and curl");
