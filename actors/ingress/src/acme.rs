@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! Ingresses, Gateways ─► certificate_requests ─► issuer (leader only) ◄─► client ◄─► CA
-//!                                                  ├─► the requested Secrets
-//!                                                  └─► state (a Secret in kube-system) ─► challenges ─► every proxy
+//!                                                ├─► the requested Secrets
+//!                                                └─► state (a Secret) ─► challenges ─► every proxy
 //! ```
 //!
 //! `certificate_requests`, `certificate`, `limits`, `schedule` and `state` are pure. `issuer` performs the IO.
