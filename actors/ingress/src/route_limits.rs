@@ -95,7 +95,7 @@ pub(crate) fn route_bytes(route: &Route) -> usize {
     let backends = route.backends.iter().chain(route.mirrors.iter().map(|it| &it.backend));
     let backends = backends.chain(route.policies.error_pages.iter().map(|it| &it.backend));
     let endpoints: usize = backends.chain(auth).map(|it| encoded_bytes(&it.endpoints)).sum();
-    encoded_bytes(route).saturating_sub(endpoints)
+    encoded_bytes(route).saturating_sub(endpoints) + route.policies.snippet_pattern_bytes()
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ mod limits;
 mod nginx;
 mod nginx_class;
 mod ownership;
+mod snippets;
 mod tls;
 mod traefik;
 mod upstream_choice;

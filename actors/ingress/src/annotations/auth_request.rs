@@ -93,6 +93,10 @@ fn read_signin(
         auth.signin_url = Some(url);
         return;
     }
+    if url.matches('$').count() > url_template::VARIABLES_MAX {
+        reader.block("auth-signin", "has too many variables");
+        return;
+    }
     match variables.parse(&url) {
         Ok(text) => auth.signin_text = Some(text),
         Err(problem) => reader.block("auth-signin", problem),

@@ -138,10 +138,8 @@ impl SnippetRun {
     ) -> Result<(), ProxyError> {
         let mut servers = self.blocks.clone();
         for server in &servers {
-            match self.run_steps(server)?.0 {
-                StepsEnd::Answered => return Ok(()),
-                StepsEnd::Last | StepsEnd::Break => break,
-                StepsEnd::Finished { .. } => {}
+            if matches!(self.run_steps(server)?.0, StepsEnd::Answered) {
+                return Ok(());
             }
         }
         for _ in 0..LOOKUPS_MAX {
@@ -166,6 +164,11 @@ impl SnippetRun {
             let snippet = route.and_then(|it| it.policies.snippet.as_ref());
             if let Some(snippet) = snippet.filter(|_| location.is_none()) {
                 self.blocks.push(snippet.clone());
+                // The groups of the path's own expression are the first `$1` to `$9`.
+                if let Some(PathMatch::Regex(pattern)) = route.map(|it| &it.path) {
+                    let path = self.scope.path.clone();
+                    self.scope.capture(pattern, &path)?;
+                }
                 let nested: Vec<_> = snippet.locations.iter().collect();
                 location = self.find_location(&nested, None)?;
             }

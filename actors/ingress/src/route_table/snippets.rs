@@ -1,4 +1,4 @@
-//! The compiled form of the nginx snippets of an Ingress. `annotations/snippets` builds it, and `proxy/snippets` runs it.
+//! The compiled form of the nginx snippets of an Ingress. The annotation parser builds it, and the proxy runs it.
 
 use std::sync::Arc;
 

@@ -99,6 +99,11 @@ impl Cluster {
         self.data.insert(fixture::key_of(&format!("secret/{name}")), object_data(entries));
     }
 
+    pub fn config_map(&mut self, name: &str, entries: &[(&str, &str)]) {
+        let key = Key::new("", "configmaps", "default", name).unwrap();
+        self.data.insert(key, object_data(entries));
+    }
+
     pub fn settings(&mut self, entries: &[(&str, &str)]) {
         let key = Key::new("", "configmaps", "kube-system", "ingress-settings").unwrap();
         self.data.insert(key, object_data(entries));
