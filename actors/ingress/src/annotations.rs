@@ -113,7 +113,16 @@ pub(crate) fn parse(
     let wants_client_certificates = access::apply(&mut reader, &mut template, references);
     let (backend_protocol, backend_tls) = traffic::backend_protocol(&mut reader, references);
     let is_passthrough = reader.read_or_block("ssl-passthrough", values::boolean) == Some(true);
-    if is_passthrough && annotations.keys().any(|it| may_restrict_access(it)) {
+    let is_guard = |name: &String| match name.strip_prefix(NGINX_PREFIX) {
+        Some("configuration-snippet" | "server-snippet") => {
+            template.policies.snippets().any(|it| it.may_refuse_requests())
+        }
+        _ => may_restrict_access(name),
+    };
+    if is_passthrough && template.policies.snippets().next().is_some() {
+        reader.warn("ssl-passthrough", "keeps the snippets from applying to HTTPS requests");
+    }
+    if is_passthrough && annotations.keys().any(is_guard) {
         reader.block(
             "ssl-passthrough",
             "cannot be combined with access control, because the proxy does not decrypt the requests",

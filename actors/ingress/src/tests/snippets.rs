@@ -198,6 +198,19 @@ fn names_without_effect_are_reported_and_served() {
 }
 
 #[test]
+fn passthrough_is_refused_only_with_a_snippet_that_may_restrict_access() {
+    for (snippet, is_refused) in
+        [("ssl_verify_client off;", false), ("add_header A b;", false), ("return 403;", true)]
+    {
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[8000]);
+        let annotations = [("ssl-passthrough", "true"), ("server-snippet", snippet)];
+        cluster.ingress("web", "a.test/", "web", &annotations);
+        assert_eq!(cluster.warnings("web").contains("NotServed"), is_refused, "{snippet}");
+    }
+}
+
+#[test]
 fn snippets_cannot_bypass_a_guard_or_grow_without_limit() {
     run(|env| async move {
         let mut cluster = Cluster::default();
