@@ -275,12 +275,18 @@ impl AsRef<Route> for Route {
 pub struct RouteTable<T = Route> {
     http: HostMap<T>,
     https: HostMap<T>,
+    /// Whether any route has ever had one. Until then, no request searches the routes of its host for one.
+    pub may_have_server_snippets: bool,
 }
 
 impl<T: AsRef<Route> + Clone> RouteTable<T> {
     /// Among routes of equal rank, the earlier one wins.
     pub fn new(routes: impl IntoIterator<Item = (Entrypoint, T)>) -> Self {
-        let mut table = Self { http: HostMap::default(), https: HostMap::default() };
+        let mut table = Self {
+            http: HostMap::default(),
+            https: HostMap::default(),
+            may_have_server_snippets: false,
+        };
         table.replace_hosts(&BTreeSet::new(), routes.into_iter().collect());
         table
     }
@@ -297,6 +303,7 @@ impl<T: AsRef<Route> + Clone> RouteTable<T> {
         }
         routes.sort_by_cached_key(|it| it.1.as_ref().rank()); // The sort is stable.
         for (entrypoint, route) in routes {
+            self.may_have_server_snippets |= route.as_ref().policies.server_snippet.is_some();
             let hosts = match entrypoint {
                 Entrypoint::Http => &mut self.http,
                 Entrypoint::Https => &mut self.https,

@@ -82,7 +82,9 @@ pub(super) fn start<'a>(
     request: &mut ProxyRequest,
     mut active: RouteRef<'a>,
 ) -> RouteRef<'a> {
-    if active.is_some_and(|it| it.route.fixed_status.is_some()) {
+    let may_apply = table.may_have_server_snippets
+        || active.is_some_and(|it| it.route.policies.snippet.is_some());
+    if !may_apply || active.is_some_and(|it| it.route.fixed_status.is_some()) {
         return active;
     }
     // As in ingress-nginx, the oldest server snippet covers the whole host, but here not other namespaces' paths.
