@@ -243,6 +243,10 @@ impl IngressProxy {
             if let Some(routes) = routes {
                 active = snippets::start(&routes.table, request, active);
             }
+            // A snippet may have chosen another route, and failures are reported for that one.
+            if let Some(active) = active.filter(|_| request.snippets.is_some()) {
+                record.metrics = active.metrics.clone();
+            }
             let is_logged = active.and_then(|it| {
                 let has_line = || {
                     config.settings.has_access_log

@@ -2,9 +2,11 @@
 //!
 //! Such requests take turns, and each is followed by a pause, so together they use about a quarter of one thread.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{Either, select};
 use kactor_runtime::env::{Env, Executor};
 
 use super::active_config::{ActiveRoute, RouteSet};
@@ -15,6 +17,8 @@ use crate::route_table::STEPS_MAX;
 
 /// A shorter pause is not worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
+/// A waiting request keeps the whole routing table of its time in memory.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) async fn find_route<'a>(
     env: &Env,
@@ -25,8 +29,10 @@ pub(super) async fn find_route<'a>(
     let (host, client) = (request.host(), &request.client);
     let first = routes.table.hosts(client.entrypoint).lookup(&host).1.next();
     let source = first.map_or("", |it| it.route.source.as_str());
-    let turn =
-        queue.wait(source, request.origin.address).await.ok_or(ProxyError::TOO_MANY_REQUESTS)?;
+    let waiting = pin!(queue.wait(source, request.origin.address));
+    let Either::Left((Some(turn), _)) = select(waiting, env.sleep(WAIT_MAX)).await else {
+        return Err(ProxyError::TOO_MANY_REQUESTS);
+    };
     let started_at = env.monotonic();
     let found =
         routes.table.find_within(&request.for_routing(&host), client.destination, STEPS_MAX);
