@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::HeaderMap;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use kactor_runtime::env::{BoxFuture, Clock, Env, Executor};
 
@@ -117,6 +118,29 @@ impl RequestBody {
 
 type NextFrame = Option<Result<Frame<Bytes>, RequestBodyError>>;
 
+/// Whether a field, named in lowercase, is a checksum of the body.
+pub(crate) fn is_checksum(name: &str) -> bool {
+    name.starts_with("x-amz-checksum-")
+        || matches!(
+            name,
+            "content-digest"
+                | "repr-digest"
+                | "digest"
+                | "content-md5"
+                | "upload-checksum"
+                | "x-goog-hash"
+        )
+}
+
+/// Keeps only checksums, which a streaming client cannot send earlier. Other trailers would bypass the rules for
+/// headers.
+fn filter_trailers(frame: Frame<Bytes>) -> Option<Frame<Bytes>> {
+    let Some(trailers) = frame.trailers_ref() else { return Some(frame) };
+    let checksums = trailers.iter().filter(|it| is_checksum(it.0.as_str()));
+    let kept: HeaderMap = checksums.map(|it| (it.0.clone(), it.1.clone())).collect();
+    (!kept.is_empty()).then(|| Frame::trailers(kept))
+}
+
 impl StreamingBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<NextFrame> {
         let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) else {
@@ -135,8 +159,7 @@ impl StreamingBody {
         if frame.is_none() && self.limits.is_http2 && !self.incoming.is_end_stream() {
             return Poll::Ready(Some(Err(RequestBodyError::Incomplete)));
         }
-        // Trailers are dropped, as in nginx. They would bypass every rule for headers.
-        let frame = frame.filter(Frame::is_data);
+        let frame = frame.and_then(filter_trailers);
         let data = frame.as_ref().and_then(Frame::data_ref);
         if let Some(data) = data {
             self.n_bytes += data.len() as u64;
@@ -144,7 +167,7 @@ impl StreamingBody {
                 return Poll::Ready(Some(Err(RequestBodyError::TooLarge)));
             }
         }
-        // hyper does not poll again after the last byte of a known length.
+        // hyper does not poll again after trailers or after the last byte of a known length.
         if data.is_none() || self.incoming.is_end_stream() {
             self.upload.is_complete.store(true, Ordering::Relaxed);
         }

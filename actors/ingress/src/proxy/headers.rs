@@ -2,8 +2,13 @@
 
 use std::borrow::Cow;
 
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, TE, TRANSFER_ENCODING, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::request_body::is_checksum;
+
+/// How many trailers one request may announce.
+const CHECKSUMS_MAX: usize = 8;
 
 fn is_hop_by_hop(name: &str) -> bool {
     matches!(
@@ -74,7 +79,7 @@ pub(super) fn has_other_coding(headers: &HeaderMap) -> bool {
 }
 
 pub(super) fn clean_request(headers: &mut HeaderMap, is_from_trusted_proxy: bool) {
-    // hyper answers `Expect: 100-continue` when the body is first read. Trailers are not forwarded.
+    // hyper answers `Expect: 100-continue` when the body is first read.
     let is_removed = |it: &str| {
         is_hop_by_hop(it)
             || matches!(it, "expect" | "trailer")
@@ -83,8 +88,20 @@ pub(super) fn clean_request(headers: &mut HeaderMap, is_from_trusted_proxy: bool
     if headers.keys().any(|it| is_removed(it.as_str())) {
         // Keep `TE: trailers`: gRPC requires it, and it is not specific to this connection.
         let accepts_trailers = headers.get(TE).is_some_and(|it| it == "trailers");
+        // Over HTTP/1, hyper sends only the trailers that were announced.
+        let announced = headers.get_all(TRAILER).iter().filter_map(|it| it.to_str().ok());
+        let checksums: Vec<HeaderValue> = announced
+            .flat_map(|it| it.split(','))
+            .map(str::trim)
+            .filter(|it| is_checksum(&it.to_ascii_lowercase()))
+            .filter_map(|it| HeaderValue::from_str(it).ok())
+            .take(CHECKSUMS_MAX)
+            .collect();
         remove_connection(headers);
         remove_where(headers, is_removed);
+        for name in checksums {
+            headers.append(TRAILER, name);
+        }
         if accepts_trailers {
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }

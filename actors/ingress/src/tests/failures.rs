@@ -124,7 +124,7 @@ fn every_configured_5xx_has_a_cause() {
 }
 
 #[test]
-fn other_transfer_codings_are_refused_and_trailers_are_dropped() {
+fn other_transfer_codings_are_refused_and_only_checksum_trailers_pass() {
     run(|env| async move {
         let listener = TcpListener::bind(loopback(0)).await.unwrap();
         let mut cluster = Cluster::default();
@@ -141,19 +141,25 @@ fn other_transfer_codings_are_refused_and_trailers_are_dropped() {
             let sent = request("POST", "a.test/", &headers, "") + "3\r\nabc\r\n0\r\n\r\n";
             assert_eq!(proxy.send(&sent).await.status(), 501, "{headers:?}");
         }
-        let head = request("POST", "a.test/", &[chunked, "trailer: x-real-ip"], "");
+        let head = request("POST", "a.test/", &[chunked, "trailer: x-real-ip, Content-Digest"], "");
         let mut client = proxy.connect().await;
         client
-            .write_all((head + "3\r\nabc\r\n0\r\nx-real-ip: 192.0.2.9\r\n\r\n").as_bytes())
+            .write_all(
+                (head + "3\r\nabc\r\n0\r\nx-real-ip: 192.0.2.9\r\ncontent-digest: d\r\n\r\n")
+                    .as_bytes(),
+            )
             .await
             .unwrap();
         let mut backend = BufReader::new(listener.accept().await.unwrap().0);
-        assert_eq!(Message::read_head(&mut backend).await.unwrap().header("trailer"), None);
+        assert_eq!(
+            Message::read_head(&mut backend).await.unwrap().header("trailer"),
+            Some("Content-Digest")
+        );
         let mut body = String::new();
         while !body.ends_with("\r\n\r\n") {
             assert_ne!(backend.read_line(&mut body).await.unwrap(), 0, "{body}");
         }
-        assert!(body.ends_with("c\r\n0\r\n\r\n"), "{body}");
+        assert!(body.ends_with("c\r\n0\r\ncontent-digest: d\r\n\r\n"), "{body}");
     });
 }
 
