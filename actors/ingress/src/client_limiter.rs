@@ -47,7 +47,25 @@ pub(crate) struct ClientSlot {
 impl ClientSlot {
     /// Returns whether the client is within its limit. Call `remove_stream` in either case.
     pub fn add_stream(&self) -> bool {
-        self.n_streams.fetch_add(1, Ordering::Relaxed) < self.streams_max
+        let is_admitted = self.n_streams.fetch_add(1, Ordering::Relaxed) < self.streams_max;
+        if !is_admitted && self.mark_logged() {
+            tracing::warn!(
+                client = %self.key,
+                limit = self.streams_max,
+                "refusing HTTP/2 requests from a client that has too many at once; if the client is a proxy or a NAT, \
+                 set trusted-proxies or connections-per-client in the ConfigMap kube-system/ingress-settings"
+            );
+        }
+        is_admitted
+    }
+
+    /// Returns false if the log already names this client.
+    fn mark_logged(&self) -> bool {
+        let mut listener = self.limiter.0.lock();
+        listener
+            .clients
+            .get_mut(&self.key)
+            .is_some_and(|it| !std::mem::replace(&mut it.is_logged, true))
     }
 
     pub fn remove_stream(&self) {

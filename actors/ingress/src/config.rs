@@ -75,6 +75,9 @@ pub struct ProxySettings {
     /// Maximum number of connections from one client to a listener. `None` is the proxy's default, and 0 is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections_per_client_max: Option<u32>,
+    /// Maximum number of connections to all backends. `None` is the proxy's default, and 0 is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backend_connections_max: Option<u32>,
     pub service_addresses: ServiceAddresses,
     /// For the addresses that an `auth-url` resolves to. Empty unless a route has such a URL, so that an older proxy
     /// accepts the configuration.

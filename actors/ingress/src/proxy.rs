@@ -65,8 +65,8 @@ mod shared_limits;
 mod snippets;
 mod substitution;
 
-/// Divided between namespaces. It equals a listener's limit on clients, so that the slow or long requests of one
-/// namespace cannot hold all of those.
+/// The default of `backend-connections`. It equals a listener's limit on clients, so that the slow or long requests of
+/// one namespace cannot hold all of those.
 const BACKEND_CONNECTIONS_MAX: usize = 10_000;
 
 /// The state shared by the connections of one executor thread. While serving requests, threads contend only for
@@ -97,6 +97,7 @@ pub struct IngressProxy {
     passwords: PasswordVerifier,
     pub(crate) failures: Arc<FailureLog>,
     limits: SharedLimits,
+    backend_connections: SlotPool,
 }
 
 /// A request whose route is known.
@@ -126,6 +127,7 @@ impl IngressProxy {
             passwords: PasswordVerifier::new(env),
             failures: Arc::default(),
             limits: SharedLimits::default(),
+            backend_connections: connections.clone(),
         }))
     }
 
@@ -133,6 +135,11 @@ impl IngressProxy {
     pub fn set_snapshot(&self, config: &ConfigSnapshot) {
         let mut compiler = self.compiler.lock();
         let config = Arc::new(compiler.compile(config, self.env.random_u64() >> 32));
+        self.backend_connections.resize(match config.settings.backend_connections_max {
+            None => BACKEND_CONNECTIONS_MAX,
+            Some(0) => usize::MAX,
+            Some(limit) => limit as usize,
+        });
         // Free the old configuration only after releasing the shard locks, so that requests do not wait for that.
         let replace = |it: &Shard| std::mem::replace(&mut *it.config.lock(), config.clone());
         drop(self.shards.iter().map(replace).collect::<Vec<_>>());

@@ -177,7 +177,7 @@ impl Upstreams {
     }
 
     pub fn take_slot(&self, tenant: &str) -> io::Result<Slot> {
-        let message = "the namespace has its share of this host's connections to backends";
+        let message = "the namespace has its share of the setting backend-connections";
         self.connections
             .try_take(tenant)
             .ok_or_else(|| io::Error::new(io::ErrorKind::QuotaExceeded, message))

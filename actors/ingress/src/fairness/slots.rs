@@ -1,4 +1,4 @@
-//! `SlotPool`: a fixed number of slots, which no single holder can use up.
+//! `SlotPool`: a limited number of slots, which no single holder can use up.
 //!
 //! A holder gets another slot only while it has fewer than nine times the free ones. Alone, it can use 90% of the pool.
 //! Under pressure the largest holders are refused first, so the slots that they release go to the smaller ones.
@@ -14,7 +14,8 @@ const HELD_PER_FREE_MAX: usize = 9;
 pub(crate) struct SlotPool(Arc<Mutex<PoolUsage>>);
 
 struct PoolUsage {
-    n_free: usize,
+    n_total: usize,
+    n_used: usize,
     by_holder: BTreeMap<Arc<str>, usize>,
 }
 
@@ -27,7 +28,16 @@ pub(crate) struct Slot {
 
 impl SlotPool {
     pub fn new(n_slots: usize) -> Self {
-        Self(Arc::new(Mutex::new(PoolUsage { n_free: n_slots, by_holder: BTreeMap::new() })))
+        Self(Arc::new(Mutex::new(PoolUsage {
+            n_total: n_slots,
+            n_used: 0,
+            by_holder: BTreeMap::new(),
+        })))
+    }
+
+    /// The slots that are in use stay valid, even if they exceed the new size.
+    pub fn resize(&self, n_slots: usize) {
+        self.0.lock().n_total = n_slots;
     }
 
     /// Returns `None` if the holder has its share.
@@ -39,11 +49,12 @@ impl SlotPool {
     pub fn try_take_many(&self, holder: &str, n_slots: usize) -> Option<Slot> {
         let mut usage = self.0.lock();
         let n_held = usage.by_holder.get(holder).copied().unwrap_or(0);
-        if n_slots > usage.n_free || n_held >= usage.n_free * HELD_PER_FREE_MAX {
+        let n_free = usage.n_total.saturating_sub(usage.n_used);
+        if n_slots > n_free || n_held >= n_free.saturating_mul(HELD_PER_FREE_MAX) {
             return None;
         }
         let holder: Arc<str> = holder.into();
-        usage.n_free -= n_slots;
+        usage.n_used += n_slots;
         usage.by_holder.insert(holder.clone(), n_held + n_slots);
         Some(Slot { pool: self.clone(), holder, n_slots })
     }
@@ -52,7 +63,7 @@ impl SlotPool {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut usage = self.pool.0.lock();
-        usage.n_free += self.n_slots;
+        usage.n_used -= self.n_slots;
         if let Some((holder, n_held)) = usage.by_holder.remove_entry(&*self.holder)
             && n_held > self.n_slots
         {

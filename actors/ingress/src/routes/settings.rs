@@ -55,6 +55,7 @@ impl Settings {
             "access-log" => proxy.has_access_log = values::boolean(value)?,
             "proxy-body-size" => proxy.body_bytes_max = Some(values::size(value)?),
             "client-timeout" => proxy.client_timeout = Some(values::seconds(value)?),
+            "backend-connections" => proxy.backend_connections_max = Some(values::number(value)?),
             "connections-per-client" => {
                 proxy.connections_per_client_max = Some(values::number(value)?);
             }

@@ -258,6 +258,24 @@ fn unread_responses_of_an_http2_backend_do_not_stall_other_requests() {
 }
 
 #[test]
+fn the_limit_on_backend_connections_is_a_setting() {
+    run(|env| async move {
+        let mut cluster = Cluster::default();
+        cluster.settings(&[("backend-connections", "10")]);
+        let proxy = cluster.serve(&env);
+        let take = || proxy.proxy.take_connection("ingress a/web");
+        let held: Vec<_> = std::iter::from_fn(take).collect();
+        assert_eq!(held.len(), 9);
+        for (limit, is_admitted) in [(Some(1), false), (Some(0), true), (None, true)] {
+            let mut config = cluster.config();
+            config.settings.backend_connections_max = limit;
+            proxy.proxy.set_config(config);
+            assert_eq!(take().is_some(), is_admitted, "{limit:?}");
+        }
+    });
+}
+
+#[test]
 fn guesses_at_one_route_do_not_delay_a_login_at_another() {
     run(|env| async move {
         let mut cluster = Cluster::default();
