@@ -48,14 +48,12 @@ pub(crate) trait References {
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend;
     /// Returns a Service of the Ingress's namespace as the backend for error pages.
     fn error_backend(&mut self, name: &str) -> Backend;
-    /// Whether the Ingress's class is one of ingress-nginx.
-    fn is_nginx_class(&self) -> bool;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HttpsRedirect {
     Never,
-    /// For the hosts that the Ingress lists under `tls`.
+    /// For the hosts that have a certificate.
     IfTls,
     Always,
 }
@@ -85,6 +83,12 @@ impl IngressOptions {
         self.problems.iter().any(|it| it.is_blocking)
     }
 
+    /// Whether `server-snippet` was refused, so that nobody knows what it restricts.
+    pub fn is_server_snippet_refused(&self) -> bool {
+        let name = format!("{NGINX_PREFIX}server-snippet ");
+        self.problems.iter().any(|it| it.is_blocking && it.message.contains(&name))
+    }
+
     fn warn(&mut self, name: &str, problem: &str) {
         let message = format!("annotation {NGINX_PREFIX}{name} {problem}");
         self.problems.push(AnnotationProblem { is_blocking: false, message });
@@ -98,10 +102,9 @@ pub(crate) fn parse(
     references: &mut dyn References,
 ) -> IngressOptions {
     let mut reader = Reader::new(annotations);
-    let is_nginx = references.is_nginx_class();
     template.policies.app_root = reader.read_or_warn("app-root", values::path);
     template.policies.url_redirect = url_redirect(&mut reader);
-    let paths = rewrites::apply(&mut reader, &mut template, is_nginx);
+    let paths = rewrites::apply(&mut reader, &mut template);
     let vhost_template = rewrites::upstream_vhost(&mut reader, &mut template);
     template.policies.body_bytes_max = reader.read_or_warn("proxy-body-size", values::size);
     template.policies.has_access_log = reader.read_or_warn("enable-access-log", values::boolean);
@@ -109,7 +112,7 @@ pub(crate) fn parse(
     upstream::apply(&mut reader, &mut template.policies, references);
     traefik::refuse_middlewares(&mut reader);
     template.timeouts = traffic::timeouts(&mut reader);
-    template.cors = traffic::cors(&mut reader, is_nginx);
+    template.cors = traffic::cors(&mut reader);
     let wants_client_certificates = access::apply(&mut reader, &mut template, references);
     let (backend_protocol, backend_tls) = traffic::backend_protocol(&mut reader, references);
     let is_passthrough = reader.read_or_block("ssl-passthrough", values::boolean) == Some(true);

@@ -22,6 +22,8 @@ pub(crate) struct HostContext {
     pub is_regex: bool,
     /// The host also has Ingresses of another class.
     pub is_mixed: bool,
+    /// Some Ingress of the host has a `tls` section, even if that does not list the host.
+    pub has_tls: bool,
     /// The annotations of this Ingress apply to requests that match no path.
     pub gets_unmatched: bool,
     /// The paths of this Ingress that some Ingress has with the type `Exact`.
@@ -36,6 +38,7 @@ struct Host<'a> {
     oldest: Option<&'a Value>,
     regex_namespaces: BTreeSet<&'a str>,
     is_mixed: bool,
+    has_tls: bool,
     has_default_backend: bool,
     paths: BTreeSet<&'a str>,
     exact_paths: BTreeSet<&'a str>,
@@ -60,6 +63,7 @@ impl<'a> NginxHosts<'a> {
                 let Some(host) = hosts.0.get_mut(json::text(rule, "/host")) else { continue };
                 host.oldest.get_or_insert(ingress);
                 host.is_mixed |= !is_nginx;
+                host.has_tls |= is_nginx && !json::list(ingress, "/spec/tls").is_empty();
                 host.has_default_backend |= ingress["spec"]["defaultBackend"].is_object();
                 for path in json::list(rule, "/http/paths") {
                     host.paths.insert(json::text(path, "/path"));
@@ -107,6 +111,7 @@ impl<'a> NginxHosts<'a> {
                 is_regex: host.regex_namespaces.contains(namespace)
                     || (is_restricted && !host.regex_namespaces.is_empty()),
                 is_mixed: host.is_mixed,
+                has_tls: host.has_tls,
                 gets_unmatched: !name.is_empty()
                     && !host.has_default_backend
                     && host.oldest.is_some_and(|it| std::ptr::eq(it, ingress)),

@@ -49,7 +49,9 @@ impl LocationPath {
 
 #[derive(Clone, Copy)]
 enum Action<'a> {
-    Forward,
+    Forward {
+        is_rewritten: bool,
+    },
     /// Forwards as ingress-nginx does for this path.
     ForwardAsNginx {
         text: &'a str,
@@ -72,14 +74,19 @@ pub(crate) struct Location<'a> {
 impl IngressOptions {
     pub fn locations<'a>(&self, rule: &'a Value) -> Vec<Location<'a>> {
         let paths = json::list(rule, "/http/paths");
-        let Some(context) = self.paths.hosts.get(json::text(rule, "/host")) else {
-            return paths.iter().map(|it| self.own_location(it)).collect();
-        };
-        let mut locations: Vec<Location<'a>> =
-            paths.iter().flat_map(|it| self.paths.nginx_locations(it, context)).collect();
         let policies = &self.template.policies;
         let without_backend =
             |path, action| Location { path: LocationPath::Literal(path), backend: None, action };
+        let mut locations: Vec<Location<'a>> = Vec::new();
+        // A server snippet reaches the proxy in a route, so a rule without paths gets one that matches no request.
+        if paths.is_empty() && policies.server_snippet.is_some() {
+            locations.push(without_backend(PathMatch::Exact(String::new()), Action::Unmatched));
+        }
+        let Some(context) = self.paths.hosts.get(json::text(rule, "/host")) else {
+            locations.extend(paths.iter().map(|it| self.own_location(it)));
+            return locations;
+        };
+        locations.extend(paths.iter().flat_map(|it| self.paths.nginx_locations(it, context)));
         if policies.app_root.as_ref().is_some_and(|it| it != "/")
             && !paths.iter().any(|it| path_text(it) == "/")
         {
@@ -98,10 +105,12 @@ impl IngressOptions {
         let text = json::text(path, "/path").to_owned();
         let matched = match json::text(path, "/pathType") {
             "Exact" => LocationPath::Literal(PathMatch::Exact(text)),
+            // Also without a rewrite: as a literal, a path with access control would cover fewer requests.
             _ if self.has_regex_paths => LocationPath::Regex { text, has_nginx_order: false },
             _ => LocationPath::Literal(PathMatch::prefix(&text)),
         };
-        Location { path: matched, backend: Some(&path["backend"]), action: Action::Forward }
+        let action = Action::Forward { is_rewritten: self.paths.rewrites(path_text(path)) };
+        Location { path: matched, backend: Some(&path["backend"]), action }
     }
 
     /// Sets the contexts of an Ingress of the class `nginx`, whose aliases are those of its hosts.
@@ -131,29 +140,17 @@ impl IngressOptions {
             None => Vec::new(),
         }
     }
-
-    /// Warns about a rewrite that ingress-nginx would skip, in an Ingress of another class.
-    pub fn check_rewrite_to_same_path(&mut self, ingress: &Value) {
-        let rules = json::list(ingress, "/spec/rules").iter();
-        let mut paths = rules.flat_map(|it| json::list(it, "/http/paths"));
-        let is_target = |path: &Value| {
-            self.paths.rewrite_target.as_deref() == Some(path_text(path))
-                && json::text(path, "/pathType") != "Exact"
-        };
-        if paths.any(is_target) {
-            self.warn(
-                "rewrite-target",
-                "equals a path, so all requests below that path go to the same URL; ingress-nginx and the class \
-                 nginx skip such a rewrite, so remove the annotation if it was written for them",
-            );
-        }
-    }
 }
 
 impl PathOptions {
+    /// A target that equals the path rewrites nothing. Otherwise all requests below the path would get one page.
+    fn rewrites(&self, path: &str) -> bool {
+        self.rewrite_target.as_ref().is_some_and(|it| it != path)
+    }
+
     fn nginx_locations<'a>(&self, path: &'a Value, context: &HostContext) -> Vec<Location<'a>> {
         let (text, kind) = (path_text(path), json::text(path, "/pathType"));
-        let is_rewritten = self.rewrite_target.as_ref().is_some_and(|it| it != text);
+        let is_rewritten = self.rewrites(text);
         let is_own_regex = self.uses_regex || is_rewritten;
         let forward = |matched| Location {
             path: matched,
@@ -209,7 +206,8 @@ impl Location<'_> {
     /// Adapts a copy of the Ingress's template to this location.
     pub fn apply(&self, route: &mut Route) {
         match self.action {
-            Action::Forward => {}
+            Action::Forward { is_rewritten: true } => {}
+            Action::Forward { is_rewritten: false } => route.rewritten_path = None,
             Action::ForwardAsNginx { text, is_rewritten } => {
                 forward_as_nginx(route, text, is_rewritten);
             }

@@ -12,10 +12,10 @@ use crate::route_table::{PathRewrite, Route, UrlRedirect};
 const VHOST_BYTES_MAX: usize = 256;
 
 /// Call this after the redirect annotations have been read, because they take precedence.
-pub(super) fn apply(reader: &mut Reader<'_>, route: &mut Route, is_nginx: bool) -> PathOptions {
+pub(super) fn apply(reader: &mut Reader<'_>, route: &mut Route) -> PathOptions {
     let rewrite_target = reader.read_or_block("rewrite-target", Ok);
     if let Some(text) = rewrite_target
-        && let Err(expected) = set_target(route, text, is_nginx)
+        && let Err(expected) = set_target(route, text)
     {
         reader.block("rewrite-target", &format!("has an invalid value: {expected}"));
     }
@@ -33,7 +33,7 @@ pub(super) fn apply(reader: &mut Reader<'_>, route: &mut Route, is_nginx: bool) 
     }
 }
 
-fn set_target(route: &mut Route, text: &str, is_nginx: bool) -> Parsed<()> {
+fn set_target(route: &mut Route, text: &str) -> Parsed<()> {
     // nginx answers a rewrite to a URL with a redirect.
     if ["http://", "https://", "$scheme"].iter().any(|it| text.starts_with(it)) {
         let url = redirect_url(text)?;
@@ -45,10 +45,7 @@ fn set_target(route: &mut Route, text: &str, is_nginx: bool) -> Parsed<()> {
         route.policies.url_redirect.get_or_insert(UrlRedirect { url, code: StatusCode::FOUND });
         return Ok(());
     }
-    let target = values::rewrite_target(text)?;
-    // A final question mark drops the client's query, but only in the class `nginx`.
-    let target = if is_nginx { target.as_str() } else { target.trim_end_matches('?') };
-    route.rewritten_path = Some(PathRewrite::Captures(target.to_owned()));
+    route.rewritten_path = Some(PathRewrite::Captures(values::rewrite_target(text)?));
     Ok(())
 }
 

@@ -107,15 +107,15 @@ pub(super) fn affinity(reader: &mut Reader<'_>) -> Option<CookieAffinity> {
 }
 
 /// An invalid value allows nothing; it does not fall back to the default.
-pub(super) fn cors(reader: &mut Reader<'_>, is_nginx: bool) -> Option<Cors> {
-    let valid_origins = is_nginx.then(|| valid_origins(reader)).flatten();
+pub(super) fn cors(reader: &mut Reader<'_>) -> Option<Cors> {
+    let valid_origins = valid_origins(reader);
     let mut read_list =
         |name, default: &str, parse: fn(&str) -> Parsed<String>| match reader.has(name) {
             true => reader.read_or_warn(name, |it| values::list(it, parse)).unwrap_or_default(),
             false => values::list(default, parse).unwrap_or_default(),
         };
     let cors = Cors {
-        allow_origins: valid_origins.unwrap_or_else(|| read_list("cors-allow-origin", "*", origin)),
+        allow_origins: valid_origins.unwrap_or_else(|| vec!["*".to_owned()]),
         allow_methods: read_list("cors-allow-methods", CORS_METHODS, values::token),
         allow_headers: read_list("cors-allow-headers", CORS_HEADERS, values::token),
         expose_headers: read_list("cors-expose-headers", "", values::token),

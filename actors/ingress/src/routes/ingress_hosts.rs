@@ -54,12 +54,22 @@ pub(super) struct HostClaims {
     client_cert_policies: BTreeMap<String, (Key, ClientCertPolicy)>,
     /// The hosts of the Ingresses in `add_omitted_restriction`, by namespace.
     omitted_hosts: BTreeMap<String, BTreeSet<String>>,
+    /// By namespace and host: an Ingress that is not served, and whose `server-snippet` may restrict access.
+    lost_snippets: BTreeMap<(String, String), Key>,
     warnings: BTreeSet<(Key, &'static str, String)>,
 }
 
 /// Whether `pattern`, which may be a wildcard for one label, matches `host`.
 pub(super) fn covers(pattern: &str, host: &str) -> bool {
     pattern == host || wildcard_of(host).is_some_and(|it| it == pattern)
+}
+
+pub(super) fn parse_host(text: &str) -> HostMatch {
+    match text.strip_prefix('*') {
+        _ if text.is_empty() => HostMatch::Any,
+        Some(suffix) => HostMatch::SingleLabel(suffix.to_owned()),
+        None => HostMatch::Exact(text.to_owned()),
+    }
 }
 
 fn wildcard_of(host: &str) -> Option<String> {
@@ -339,6 +349,35 @@ impl HostClaims {
                     "the routes for {} return 503: they would get the requests for an Ingress of this namespace \
                      that restricts access and exceeds a limit; see that Ingress's TooLarge Event",
                     route.host
+                );
+                self.warnings.insert((ingress.clone(), "NotServed", message));
+            }
+        }
+    }
+
+    pub fn add_lost_snippet(&mut self, ingress: &Key, hosts: &BTreeSet<String>) {
+        for host in hosts {
+            let claim = (ingress.namespace().to_owned(), parse_host(host).to_string());
+            self.lost_snippets.entry(claim).or_insert_with(|| ingress.clone());
+        }
+    }
+
+    /// A `server-snippet` protects all routes of its host and namespace, so they fail closed with its Ingress.
+    pub fn block_routes_without_snippet(&mut self, routes: &mut [(Entrypoint, Route)]) {
+        if self.lost_snippets.is_empty() {
+            return;
+        }
+        for (entrypoint, route) in routes {
+            let Some((ingress, _)) = self.sources.get(&route.source) else { continue };
+            let claim = (ingress.namespace().to_owned(), route.host.to_string());
+            let Some(owner) = self.lost_snippets.get(&claim) else { continue };
+            if route.fixed_status.is_none() && !is_acme_route(*entrypoint, route) {
+                route.fixed_status = Some(StatusCode::SERVICE_UNAVAILABLE);
+                let message = format!(
+                    "the routes for {} return 503: {} is not served, and its server-snippet may restrict access to \
+                     the whole host; see that Ingress's Events",
+                    route.host,
+                    describe(owner)
                 );
                 self.warnings.insert((ingress.clone(), "NotServed", message));
             }

@@ -14,8 +14,8 @@ use kactor_model::json;
 use kactor_protocol::store::Key;
 
 use super::backends::{self, BackendPort};
-use super::ingress_classes::{Dialect, class_of, dialect_of, explain_unmanaged, is_managed};
-use super::ingress_hosts::{HostClaims, covers, describe};
+use super::ingress_classes::{Dialect, dialect_of, explain_unmanaged, is_managed};
+use super::ingress_hosts::{HostClaims, describe, parse_host};
 use super::{
     Routing, RoutingInputs, RoutingObjects, Tenancy, UNAVAILABLE, creation_time, gateways, key_of,
     settings,
@@ -32,6 +32,7 @@ use crate::route_table::{
     PassthroughRoute, PathMatch, Pattern, PatternScope, Redirect, Route, literal_start,
 };
 
+mod https;
 mod services;
 
 type Annotations = BTreeMap<String, String>;
@@ -77,7 +78,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     let nginx_hosts = NginxHosts::new(&classified, &is_admitted);
     for (key, ingress, annotations) in &primaries {
         // ingress-nginx redirects by default, and users who migrate from it rely on that.
-        let redirects = settings.redirects_to_https.unwrap_or(class_of(ingress) == Some("nginx"));
+        let redirects = settings.redirects_to_https.unwrap_or_else(|| is_nginx(ingress));
         let builder = IngressBuilder { inputs, routing, ingress, key, is_complete: true };
         builder.build(annotations, redirects, &all_hosts, &nginx_hosts, &mut claims);
     }
@@ -89,6 +90,7 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     }
     claims.apply_client_rules(&mut routing.routes, &mut routing.ingress_totals);
     claims.block_fallback_routes(&mut routing.routes);
+    claims.block_routes_without_snippet(&mut routing.routes);
     routing.problems.extend(claims.into_warnings());
 }
 
@@ -136,10 +138,6 @@ impl References for IngressBuilder<'_> {
         self.resolve_error_backend(name)
     }
 
-    fn is_nginx_class(&self) -> bool {
-        self.dialect() == Dialect::Nginx
-    }
-
     fn service(&mut self, namespace: &str, name: &str, port: u16) -> Backend {
         let service = Key::new("", "services", namespace, name).ok();
         let (tenancy, client) = (&self.routing.tenancy, self.key.namespace());
@@ -179,8 +177,6 @@ impl IngressBuilder<'_> {
         if self.is_nginx_class() {
             let is_restricted = options.is_blocked() || is_restricted(&options.template);
             options.set_host_contexts(nginx_hosts.contexts(self.ingress, is_restricted));
-        } else {
-            options.check_rewrite_to_same_path(self.ingress);
         }
         options.https_redirect.get_or_insert(if redirects {
             HttpsRedirect::IfTls
@@ -210,7 +206,11 @@ impl IngressBuilder<'_> {
             options.backend_tls = None;
             (options.redirects_www, self.is_complete) = (false, false);
         }
+        let mut loses_server_snippet = false;
         if options.is_blocked() || exceeded.is_some() {
+            let snippet = options.template.policies.server_snippet.as_ref();
+            loses_server_snippet = snippet.is_some_and(|it| it.may_refuse_requests())
+                || (self.is_nginx_class() && options.is_server_snippet_refused());
             options.template = Route { fixed_status: Some(UNAVAILABLE), ..base_route.clone() };
             options.is_passthrough = false;
         }
@@ -254,6 +254,7 @@ impl IngressBuilder<'_> {
             let is_owner = claims.foreign_owner(self.key, base_route.created, host).is_none()
                 && self.routing.tenancy.owners.sharing_owner(host, self.key.namespace()).is_none();
             claims.claim_host(self.key, host);
+            self.check_redirect(host, &options);
             if options.wants_client_certificates && is_owner {
                 let validation = options.template.client_validation.clone();
                 let rules =
@@ -281,6 +282,9 @@ impl IngressBuilder<'_> {
                 claims.claim_host(self.key, &www_alias);
                 hosts.insert(www_alias);
             }
+        }
+        if loses_server_snippet {
+            claims.add_lost_snippet(self.key, &hosts);
         }
         self.add_certificates(&hosts, claims);
         claims.add_ingress(self.key, source(self.key), hosts);
@@ -429,20 +433,7 @@ impl IngressBuilder<'_> {
         claims: &mut HostClaims,
     ) {
         route.host = parse_host(host);
-        let is_redirected = match options.https_redirect {
-            _ if options.is_passthrough => true,
-            Some(HttpsRedirect::Always) => true,
-            Some(HttpsRedirect::IfTls) => {
-                let tls = json::list(self.ingress, "/spec/tls");
-                let lists_host = |it: &Value| {
-                    let listed = json::texts(it, "/hosts");
-                    listed.is_empty() || listed.iter().any(|it| covers(&it.to_lowercase(), host))
-                };
-                // As in ingress-nginx, the certificate may come from another Ingress of the host.
-                tls.iter().any(lists_host) || self.routing.tenancy.owners.has_tls(host)
-            }
-            _ => false,
-        };
+        let is_redirected = self.is_redirected(host, options);
         route.policies.https_redirect_port = is_redirected.then_some(self.inputs.ports.https);
         let is_passthrough = options.is_passthrough && route.host != HostMatch::Any;
         if is_passthrough {
@@ -470,85 +461,6 @@ impl IngressBuilder<'_> {
                 claims.claim_path(self.key, entrypoint, &route);
             }
             self.routing.routes.push((entrypoint, route));
-        }
-    }
-
-    /// `hosts` are the hostnames for which the Ingress has routes. An empty string means any hostname.
-    fn add_certificates(&mut self, hosts: &BTreeSet<String>, claims: &mut HostClaims) {
-        let (created, mut cost) = (creation_time(self.ingress), RouteCost::default());
-        for tls in json::list(self.ingress, "/spec/tls") {
-            let Some(name) = json::opt_text(tls, "/secretName") else { continue };
-            let mut listed: Vec<String> =
-                json::texts(tls, "/hosts").iter().map(|it| it.to_lowercase()).collect();
-            if listed.is_empty() {
-                listed.extend(hosts.iter().cloned());
-            }
-            // A catch-all certificate would be presented to the clients of all namespaces.
-            listed.retain(|it| !it.is_empty());
-            if listed.is_empty() {
-                self.warn(
-                    "NoHosts",
-                    format!(
-                        "the certificate in secret {name:?} is not used: list its hosts in spec.tls"
-                    ),
-                );
-                continue;
-            }
-            let Ok(secret) = Key::new("", "secrets", self.key.namespace(), name) else { continue };
-            let data = self.routing.read_data(self.inputs, secret.clone());
-            let Some(key_pair) = data.and_then(ReferencedData::key_pair) else {
-                let reason = data.map_or("it does not exist".to_owned(), |it| it.key_pair_error());
-                let message = format!(
-                    "secret {name:?} has no usable certificate and key: {reason}; clients get a different certificate"
-                );
-                self.warn("InvalidCertificate", message);
-                continue;
-            };
-            for host in &listed {
-                let has_rule = hosts.iter().any(|it| covers(it, host) || covers(host, it));
-                if !has_rule && !hosts.contains("") {
-                    let message = format!(
-                        "the certificate in secret {name:?} is not used for {host}: the Ingress has no rule for that host"
-                    );
-                    self.warn("NoRuleForHost", message);
-                    continue;
-                }
-                if !has_rule
-                    && let Some(user) = claims.owner_in_other_namespace(self.key, created, host)
-                {
-                    let message = format!(
-                        "the certificate in secret {name:?} is not used for {host}: the Ingress has no rule for that \
-                         host, and {} of another namespace serves it",
-                        describe(user)
-                    );
-                    self.warn("CertificateConflict", message);
-                    continue;
-                }
-                // A wildcard certificate is also registered for each rule hostname that it covers. Otherwise a newer
-                // Ingress could override it by listing that exact hostname.
-                let covered =
-                    hosts.iter().filter(|it| covers(host, it) && !lists_exactly(self.ingress, it));
-                let claimed: Vec<&String> = covered.chain([host]).collect();
-                for host in claimed {
-                    let bytes = key_pair.chain.len() + key_pair.key.len();
-                    cost.add_bytes(bytes);
-                    let (totals, added) =
-                        (&mut self.routing.ingress_totals, RouteCost::of_bytes(bytes));
-                    if let Err(limit) =
-                        cost.check().and_then(|()| totals.try_add(self.key.namespace(), added))
-                    {
-                        let message = format!(
-                            "some certificates of the Ingress are not used: {limit}; use fewer hosts"
-                        );
-                        self.warn("TooLarge", message);
-                        return;
-                    }
-                    if claims.claim_certificate((self.key, created), host, &secret) {
-                        let owner = (created, self.key.clone());
-                        self.routing.add_certificate(self.inputs, &secret, host, owner);
-                    }
-                }
-            }
         }
     }
 
@@ -666,12 +578,6 @@ fn is_restricted(route: &Route) -> bool {
         || policies.snippets().any(|it| it.may_refuse_requests())
 }
 
-fn lists_exactly(ingress: &Value, host: &str) -> bool {
-    let mut listed =
-        json::list(ingress, "/spec/tls").iter().flat_map(|it| json::texts(it, "/hosts"));
-    listed.any(|it| it.eq_ignore_ascii_case(host))
-}
-
 /// Returns a problem for each annotation of a canary that differs from the one that it inherits.
 fn canary_conflicts<'a>(
     canary: &'a Annotations,
@@ -686,12 +592,4 @@ fn canary_conflicts<'a>(
         is_blocking: annotations::may_restrict_access(name),
         message: format!("annotation {name} has no effect on a canary, and the primary Ingress does not have the same value"),
     })
-}
-
-fn parse_host(text: &str) -> HostMatch {
-    match text.strip_prefix('*') {
-        _ if text.is_empty() => HostMatch::Any,
-        Some(suffix) => HostMatch::SingleLabel(suffix.to_owned()),
-        None => HostMatch::Exact(text.to_owned()),
-    }
 }

@@ -321,7 +321,7 @@ fn a_load_balancer_can_terminate_tls_and_check_health() {
         let mut cluster = Cluster::default();
         cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
         cluster.ingress("web", "a.test/", "web", &[("force-ssl-redirect", "true")]);
-        cluster.ingress("catch-all", "/", "missing", &[]);
+        cluster.ingress("catch-all", "/other", "missing", &[]);
         cluster.settings(&[("proxy-protocol-peers", "127.0.0.0/8")]);
         let proxy = cluster.serve(&env);
         let send = async |port: u16, sent: &str| {

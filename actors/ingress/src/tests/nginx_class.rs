@@ -73,10 +73,10 @@ fn rewrites_follow_the_class() {
             ("exact.test/a/(.*)", "Exact", "web", &[("rewrite-target", "/$1")]),
         ],
         &[
-            ("root.test/static/app.js", "web /static/app.js", "web /"),
-            ("app.test/app/x.js", "web /app/x.js", "web /app"),
-            ("app.test/apple", "404", "web /app"),
-            ("query.test/q/a?b=c", "web /a", "web /a?b=c"),
+            ("root.test/static/app.js", "web /static/app.js", "web /static/app.js"),
+            ("app.test/app/x.js", "web /app/x.js", "web /app/x.js"),
+            ("app.test/apple", "404", "web /apple"),
+            ("query.test/q/a?b=c", "web /a", "web /a"),
             ("url.test/old/$host?b", "302 https://b.test/$host?b", "302 https://b.test/$host?b"),
             ("empty.test/a", "web /a", "web /a"),
             ("exact.test/a/b", "web /b", "404"),
@@ -209,8 +209,62 @@ fn canary_weight_is_out_of_at_least_100() {
 }
 
 #[test]
-fn rewrite_to_the_same_path_is_reported_in_the_own_class() {
-    let mut cluster = Cluster::default();
-    cluster.ingress("web", "a.test/", "web", &[("rewrite-target", "/")]);
-    assert!(cluster.warnings("web").contains("rewrite-target equals a path"));
+fn catch_all_gets_the_health_path() {
+    compare(&[("/", "Prefix", "web", &[])], &[("a.test/healthz", "web /healthz", "web /healthz")]);
+}
+
+#[test]
+fn refused_server_snippet_blocks_its_whole_host() {
+    compare(
+        &[
+            ("a.test/x", "Prefix", "web", &[("server-snippet", "deny all;")]),
+            ("a.test/", "Prefix", "web", &[]),
+            ("b.test/x", "Prefix", "web", &[("server-snippet", "return 403;"), ("auth-type", "x")]),
+            ("b.test/", "Prefix", "web", &[]),
+            ("c.test/", "Prefix", "web", &[]),
+        ],
+        &[("a.test/", "503", "web /"), ("b.test/", "503", "503"), ("c.test/", "web /", "web /")],
+    );
+}
+
+#[test]
+fn server_snippet_needs_no_path() {
+    run(|env| async move {
+        let mut cluster = start_cluster(&env).await;
+        let snippet = [("server-snippet", "location /admin { deny all; }")];
+        cluster.ingress("guard", "a.test/", "web", &snippet)["spec"]["rules"] =
+            json!([{"host": "a.test"}]);
+        cluster.ingress("web", "a.test/", "web", &[]);
+        let site = cluster.serve(&env);
+        assert_eq!(outcome(&site, "a.test/admin").await, "403");
+        assert_eq!(outcome(&site, "a.test/").await, "web /");
+    });
+}
+
+#[test]
+fn any_tls_section_redirects_the_named_hosts_of_its_ingress() {
+    run(|env| async move {
+        let mut cluster = start_cluster(&env).await;
+        cluster.adopted_classes = vec!["nginx-internal".to_owned()];
+        for (name, url, tls) in [
+            ("unlisted", "a.test/", json!([{"hosts": ["other.test"]}])),
+            ("neighbor", "a.test/b", json!([])),
+            ("plain", "c.test/", json!([])),
+            ("catch-all", "/", json!([{}])),
+        ] {
+            let ingress = cluster.ingress(name, url, "web", &[]);
+            set_class(ingress, "nginx-internal", "Prefix");
+            ingress["spec"]["tls"] = tls;
+        }
+        let site = cluster.serve(&env);
+        for (url, expected) in [
+            ("a.test/", "308 https://a.test/"),
+            ("a.test/b", "308 https://a.test/b"),
+            ("c.test/", "web /"),
+            ("unknown.test/", "web /"),
+        ] {
+            assert_eq!(outcome(&site, url).await, expected, "{url}");
+        }
+        assert!(cluster.warnings("unlisted").contains("NoCertificate: a.test"));
+    });
 }

@@ -30,6 +30,10 @@ impl<'a> IngressBuilder<'a> {
         dialect_of(self.inputs.objects, self.ingress)
     }
 
+    pub(super) fn is_nginx_class(&self) -> bool {
+        self.dialect() == Dialect::Nginx
+    }
+
     fn find_service(&self, name: &str) -> Option<&'a Service> {
         let key = Key::new("", "services", self.key.namespace(), name).ok()?;
         self.inputs.cache.services().get(&key).map(Arc::as_ref)
