@@ -237,7 +237,6 @@ impl IngressProxy {
             .ok()
             .zip(routes)
             .is_some_and(|(it, routes)| health::is_health_check(it, routes, active));
-        let mut active = active.filter(|_| !is_health_check);
         let metrics = active.map_or(&config.unrouted, |it| &it.metrics);
         let mut record = Box::new(RequestRecord::start(client.clone(), metrics.clone()));
         if !is_http1 && !record.admit_stream() {
