@@ -13,6 +13,8 @@ const DURATION_BUCKETS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 
 /// A backend can send hundreds of status codes. Beyond this many, a new one counts as the first code of its class.
 const CODES_PER_ROUTE_MAX: usize = 24;
+/// The proxy's parent process accepts 64 MiB, and replaces a proxy that sends more.
+const PAGE_BYTES_MAX: usize = 48 << 20;
 
 /// All labels are empty for requests that match no route.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -67,10 +69,32 @@ impl RouteMetrics {
     }
 }
 
-/// Routes without requests are left out.
+/// An upper bound for a route's lines, after they have been escaped for the page and then for JSON.
+fn page_bytes(labels: &[(&str, &str)], counts: &Counts) -> usize {
+    let escaped = |it: u8| if it < b' ' || it == b'"' || it == b'\\' { 6 } else { 1 };
+    let label_bytes: usize = labels.iter().flat_map(|it| it.1.bytes()).map(escaped).sum();
+    (counts.by_status.len() + DURATION_BUCKETS.len() + 4) * (label_bytes + 128)
+}
+
+/// Routes without requests are left out, and so are the largest ones if the page would be too large.
 pub(crate) fn render(routes: &[Arc<RouteMetrics>]) -> String {
     let routes = routes.iter().map(|it| (it.labels.pairs(), it.counts.lock().clone()));
-    let routes: Vec<_> = routes.filter(|(_, counts)| !counts.by_status.is_empty()).collect();
+    let mut routes: Vec<_> = routes.filter(|(_, counts)| !counts.by_status.is_empty()).collect();
+    let mut n_bytes: usize = routes.iter().map(|it| page_bytes(&it.0, &it.1)).sum();
+    if n_bytes > PAGE_BYTES_MAX {
+        routes.sort_by_cached_key(|it| page_bytes(&it.0, &it.1));
+        let n_routes = routes.len();
+        while n_bytes > PAGE_BYTES_MAX
+            && let Some((labels, counts)) = routes.pop()
+        {
+            n_bytes -= page_bytes(&labels, &counts);
+        }
+        let n_left_out = n_routes - routes.len();
+        tracing::warn!(
+            n_left_out,
+            "the ingress metrics are too large; leaving out the routes with the longest labels"
+        );
+    }
     let mut page = MetricsPage::default();
     let help = "Requests by route and status code.";
     let mut family = page.family("kactor_ingress_requests_total", MetricType::Counter, help);
@@ -91,4 +115,20 @@ pub(crate) fn render(routes: &[Arc<RouteMetrics>]) -> String {
         family.series(labels, &counts.durations);
     }
     page.into_text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_with_long_labels_do_not_displace_others() {
+        let routes = ["\\".repeat(1 << 20), "/short".to_owned()].map(|path| {
+            let metrics = RouteMetrics::new(&RouteLabels { path, ..Default::default() });
+            metrics.observe(200, Duration::ZERO, 0);
+            metrics
+        });
+        let page = render(&routes);
+        assert!(page.contains("/short") && page.len() < 1 << 20);
+    }
 }
