@@ -139,7 +139,7 @@ fn fault_injection_is_absent_from_release_builds() {
             }
         }
     }
-    assert_eq!(uses, 5, "expected the `test_hooks` module and its four call sites");
+    assert_eq!(uses, 6, "expected the `test_hooks` module and its five call sites");
     let manifest = std::fs::read_to_string(tidy::root().join("Cargo.toml")).unwrap();
     for section in manifest.split("\n[").filter(|it| it.contains("debug-assertions")) {
         let is_dev = section.starts_with("profile.dev.package");

@@ -160,7 +160,8 @@ pub fn run_command(dir: &DataDir, args: &[String], trim_heap: fn()) -> anyhow::R
         Some(("--probe", files)) => {
             let (paths, role) = (DataplanePaths::new(dir), ChildRole::Proxy);
             let roots = [paths.sandbox_root(role.name()), paths.attached_proxy_root()];
-            let root = roots.into_iter().find(|it| it.is_dir());
+            let needs_dir = nix::unistd::geteuid().is_root();
+            let root = roots.into_iter().rfind(|it| it.is_dir() || !needs_dir);
             let root =
                 root.context("the Ingress proxy has not run as root with this data directory")?;
             let sandbox = Sandbox { role, root, memory_bytes_max: PROXY_MEMORY_DEFAULT };

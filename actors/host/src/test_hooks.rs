@@ -1,5 +1,5 @@
 //! Test hooks, compiled only with debug assertions: panicking reconciles, simulating an older kactor, certificates
-//! that last only seconds, and snapshots that are overdue at once.
+//! that last only seconds, snapshots that are overdue at once, and a shorter wait for a hung proxy.
 //!
 //! This file is not part of a release build (`tests/tests/tidy.rs` enforces that), so users cannot trigger these hooks.
 
@@ -23,6 +23,12 @@ const LEVEL_VARIABLE: &str = "KACTOR_TEST_LEVEL_MAX";
 const LIFETIME_VARIABLE: &str = "KACTOR_TEST_CERTIFICATE_SECONDS";
 /// Overrides how late a scheduled snapshot may be, in seconds.
 const OVERDUE_VARIABLE: &str = "KACTOR_TEST_SNAPSHOT_OVERDUE_SECONDS";
+/// Overrides after how many seconds the Ingress proxy counts as hung.
+const HANG_VARIABLE: &str = "KACTOR_TEST_PROXY_HANG_SECONDS";
+
+pub fn hang_seconds(child: &str) -> Option<u32> {
+    env_number(HANG_VARIABLE).filter(|_| child == "proxy")
+}
 
 pub fn feature_level_max() -> Option<u32> {
     env_number(LEVEL_VARIABLE)

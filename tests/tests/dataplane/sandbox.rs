@@ -24,6 +24,7 @@ fn start(runtime: &'static str) -> Option<(TestHosts, Kubectl)> {
     };
     let mut hosts = TestHosts::new(1)?;
     hosts.host(0).set_runtime(runtime);
+    hosts.host(0).set_env("KACTOR_TEST_PROXY_HANG_SECONDS", "3");
     hosts.host(0).spawn_with(&FLAGS);
     hosts.host(0).wait_ready();
     let host = &hosts.all()[0];

@@ -14,6 +14,7 @@ use nix::unistd::{self, Gid, Uid};
 use rustix::io::Errno;
 use rustix::thread::{self as capabilities, CapabilitySet, CapabilitySets};
 
+mod landlock;
 pub mod probe;
 pub mod root;
 mod syscalls;
@@ -21,6 +22,8 @@ mod syscalls;
 /// The default of `--ingress-memory-limit`.
 pub const PROXY_MEMORY_DEFAULT: u64 = 2 << 30;
 pub const DNS_MEMORY_MAX: u64 = 2 << 30;
+/// For all processes of a child's user together, so that they cannot use up the host's process IDs.
+const THREADS_MAX: u64 = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChildRole {
@@ -89,11 +92,13 @@ impl Sandbox {
         let _ = std::fs::write("/proc/self/oom_score_adj", "0");
         limit(Resource::RLIMIT_DATA, self.memory_bytes_max).context("failed to limit memory")?;
         limit(Resource::RLIMIT_CORE, 0).context("failed to disable core dumps")?;
+        prctl::set_no_new_privs().context("failed to set no_new_privs")?;
         if unistd::geteuid().is_root() {
             self.leave_root()?;
-        } else {
+        } else if let Err(error) = landlock::restrict_reading(&self.root) {
             tracing::warn!(
-                "kactor is not running as root, so {} keeps kactor's user and can read that user's files",
+                %error,
+                "kactor is not running as root and cannot use Landlock, so {} can read the files of kactor's user",
                 self.role.description()
             );
         }
@@ -104,7 +109,6 @@ impl Sandbox {
         // A change of user resets these two.
         prctl::set_dumpable(false).context("failed to forbid tracing")?;
         prctl::set_pdeathsig(Signal::SIGKILL).context("failed to set the parent death signal")?;
-        prctl::set_no_new_privs().context("failed to set no_new_privs")?;
         syscalls::install_filter().context("failed to install the seccomp filter")
     }
 
@@ -133,6 +137,7 @@ impl Sandbox {
             );
             return Ok(());
         };
+        limit(Resource::RLIMIT_NPROC, THREADS_MAX).context("failed to limit the threads")?;
         let (uid, gid) = (Uid::from_raw(id), Gid::from_raw(id));
         unistd::setgroups(&[])
             .and_then(|()| unistd::setresgid(gid, gid, gid))

@@ -95,7 +95,6 @@ impl ChildReply {
     /// Shortens and escapes the messages, and drops metrics that are not the proxy's own.
     pub fn sanitize(mut self) -> Self {
         self.listeners.errors.truncate(ERRORS_MAX);
-        self.listeners.failures.truncate(ERRORS_MAX); // The controller cleans their text.
         self.listeners.failures.truncate(ERRORS_MAX);
         let ListenerStatus { errors, failed_ports, failures, .. } = &mut self.listeners;
         let causes = failed_ports.iter_mut().map(|it| &mut it.1);

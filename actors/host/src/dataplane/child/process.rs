@@ -35,6 +35,7 @@ pub struct ChildProcess {
     env: Env,
     child: Child,
     connection: ControlConnection,
+    ping_timeout_seconds: u32,
 }
 
 impl ChildProcess {
@@ -72,12 +73,16 @@ impl ChildProcess {
         if let Some(pipe) = child.stderr.take() {
             env.spawn(Executor::Node, log::relay(pipe, log));
         }
-        Ok(Self { env: env.clone(), child, connection })
+        let ping_timeout_seconds = PING_TIMEOUT_SECONDS;
+        #[cfg(debug_assertions)]
+        let ping_timeout_seconds = crate::test_hooks::hang_seconds(args.sandbox.role.name())
+            .unwrap_or(ping_timeout_seconds);
+        Ok(Self { env: env.clone(), child, connection, ping_timeout_seconds })
     }
 
     pub async fn request(&mut self, request: &ChildRequest) -> anyhow::Result<ChildReply> {
         let is_ping = matches!(request, ChildRequest::Ping);
-        let seconds = if is_ping { PING_TIMEOUT_SECONDS } else { WORK_TIMEOUT_SECONDS };
+        let seconds = if is_ping { self.ping_timeout_seconds } else { WORK_TIMEOUT_SECONDS };
         let connection = &mut self.connection;
         let exchange = async {
             connection.send(request).await?;

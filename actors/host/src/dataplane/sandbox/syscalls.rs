@@ -7,7 +7,7 @@ use kactor_embedded::seccomp::{self, AllowedCall, MaskedArgument};
 
 /// What glibc, mimalloc, std and tokio need. A name that the architecture does not have is ignored.
 const UNCONDITIONAL: &str = "\
-    read readv pread64 write writev close lseek fcntl fstat newfstatat statx \
+    read readv pread64 write writev close lseek stat fstat newfstatat statx \
     accept4 bind connect shutdown getsockname getpeername getsockopt setsockopt \
     recvfrom recvmsg recvmmsg sendto sendmsg sendmmsg \
     epoll_create1 epoll_ctl epoll_wait epoll_pwait epoll_pwait2 eventfd2 poll ppoll \
@@ -35,6 +35,7 @@ fn allowed_calls() -> Vec<AllowedCall> {
     // The memory limit does not count such mappings.
     let uncounted = libc::MAP_SHARED | libc::MAP_GROWSDOWN;
     let mut calls = vec![
+        call("open", &[lacks(1, writes)]),
         call("openat", &[lacks(2, writes)]),
         call("mmap", &[lacks(2, libc::PROT_EXEC), lacks(3, uncounted)]),
         call("mprotect", &[lacks(2, libc::PROT_EXEC)]),
@@ -46,6 +47,12 @@ fn allowed_calls() -> Vec<AllowedCall> {
         call("socket", &[equal(0, libc::AF_NETLINK), equal(2, libc::NETLINK_ROUTE)]),
     ];
     calls.extend(UNCONDITIONAL.split_whitespace().map(|name| call(name, &[])));
+    // With F_SETOWN and F_SETSIG, a child that has kactor's user could send any signal to kactor.
+    for command in
+        [libc::F_DUPFD_CLOEXEC, libc::F_GETFD, libc::F_SETFD, libc::F_GETFL, libc::F_SETFL]
+    {
+        calls.push(call("fcntl", &[equal(1, command)]));
+    }
     for request in [libc::FIONBIO as i32, libc::FIONREAD as i32, libc::SIOCGIFINDEX as i32] {
         calls.push(call("ioctl", &[equal(1, request)]));
     }
@@ -62,6 +69,7 @@ fn allowed_calls() -> Vec<AllowedCall> {
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
+    use std::os::fd::AsRawFd;
     use std::os::unix::net::UnixStream;
 
     use super::*;
@@ -79,13 +87,17 @@ mod tests {
             assert!(kactor_ingress::local_addresses().iter().any(|it| it.is_loopback()));
             assert_eq!(nix::net::if_::if_nametoindex("lo"), Ok(1));
             std::fs::read(file.path()).unwrap();
+            let copy = listener.try_clone().unwrap();
+            // SAFETY: the call takes no pointers, and 0 means no owner.
+            let is_refused = unsafe { libc::fcntl(copy.as_raw_fd(), libc::F_SETOWN, 0) } < 0;
             let errors = [
+                is_refused.then(io::Error::last_os_error),
                 std::fs::write(file.path(), "").err(),
                 std::fs::remove_file(file.path()).err(),
                 UnixStream::pair().err(),
                 TcpListener::bind("127.0.0.1:0").err(),
             ];
-            assert_eq!(errors.map(|it| it?.raw_os_error()), [Some(libc::ENOSYS); 4]);
+            assert_eq!(errors.map(|it| it?.raw_os_error()), [Some(libc::ENOSYS); 5]);
         };
         std::thread::scope(|scope| {
             scope.spawn(|| {
