@@ -62,6 +62,8 @@ mod redirects;
 mod request;
 mod response;
 mod shared_limits;
+mod snippet_messages;
+mod snippet_scope;
 mod snippets;
 mod substitution;
 
@@ -295,7 +297,8 @@ impl IngressProxy {
                     response = edited.unwrap_or_else(status_response);
                 }
                 if let Some(auth) = &route.policies.external_auth
-                    && (auth.always_sets_cookie || snippets::add_header_applies(response.status()))
+                    && (auth.always_sets_cookie
+                        || snippet_messages::add_header_applies(response.status()))
                 {
                     for cookie in cookies {
                         response.headers_mut().append(SET_COOKIE, cookie);

@@ -1,5 +1,5 @@
 //! Runs the snippets of an Ingress for one request. This file is nginx's rewrite phase, which selects the blocks that
-//! apply, and may answer the request or change its path. `messages` then applies those blocks.
+//! apply, and may answer the request or change its path. `snippet_messages` then applies those blocks.
 //!
 //! No snippet can reach a backend except through a route, so each forwarded request has passed that route's checks.
 
@@ -9,10 +9,9 @@ use http::uri::PathAndQuery;
 use http::{StatusCode, Uri};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-pub(super) use self::messages::{add_header_applies, set_request_headers};
-pub(super) use self::scope::VariableScope;
 use super::active_config::ActiveRoute;
 use super::request::{ProxyRequest, is_safe_path};
+use super::snippet_scope::VariableScope;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::snippets::{
     Comparison, IfCondition, LocationMatch, RewriteFlag, RewriteRule, RewriteStep, SnippetBlock,
@@ -21,9 +20,6 @@ use crate::route_table::snippets::{
 use crate::route_table::{
     LIGHT_STEPS_MAX, LOCATION_MARKER, PathMatch, Route, RouteRequest, RouteTable, literal_start,
 };
-
-mod messages;
-mod scope;
 
 /// How often one request may be matched against the routes.
 const LOOKUPS_MAX: usize = 5;
@@ -48,19 +44,19 @@ type RouteRef<'a> = Option<&'a Arc<ActiveRoute>>;
 
 /// The state of the snippets for one request.
 pub(super) struct SnippetRun {
-    scope: VariableScope,
+    pub scope: VariableScope,
     /// The blocks that apply, from the outermost to the innermost.
-    blocks: Vec<Arc<SnippetBlock>>,
+    pub blocks: Vec<Arc<SnippetBlock>>,
     /// How many of `blocks` are server snippets.
-    n_servers: usize,
+    pub n_servers: usize,
     /// The status and the text of a `return`, or an error.
-    answer: Option<Result<(StatusCode, Option<String>), ProxyError>>,
-    original_target: PathAndQuery,
+    pub answer: Option<Result<(StatusCode, Option<String>), ProxyError>>,
+    pub original_target: PathAndQuery,
     /// The path and the query, if they were rewritten.
-    target: Option<PathAndQuery>,
+    pub target: Option<PathAndQuery>,
     /// After `break`, the route's `rewrite-target` does not apply.
-    is_target_final: bool,
-    is_from_backend: bool,
+    pub is_target_final: bool,
+    pub is_from_backend: bool,
 }
 
 /// How a block's steps ended.

@@ -34,7 +34,8 @@ const CASES: &[Case] = &[
     ("", "sub_filter axb Y; sub_filter_once off; expires 1h;", &[
         ("/", "200 cache-control=max-age=3600 x-a=back [Y Y] < / x-test=client"),
     ]),
-    ("", "rewrite ^/r(.*) /n?x=$1 redirect; rewrite ^/q(.*) https://b.test/$1? permanent; rewrite ^/b(.*) /n$1 break;", &[
+    ("", "rewrite ^/r(.*) /n?x=$1 redirect; rewrite ^/q(.*) https://b.test/$1? permanent;
+          rewrite ^/b(.*) /n$1 break;", &[
         ("/ra%20b%26?k=1", "302 location=http://a.test/n?x=a%20b%26&k=1"),
         ("/qa?k=1", "301 location=https://b.test/a"),
         ("/ba%2fb%3f?k=1", "200 x-a=back [aXb axb] < /na/b%3F?k=1 x-test=client"),
@@ -60,7 +61,8 @@ const CASES: &[Case] = &[
     ("more_set_headers 'X-S: s' 'X-O: server';", "add_header X-A added; more_set_headers 'X-A: set' 'X-O: own';", &[
         ("/", "200 x-a=set x-a=added x-o=own x-s=s [aXb axb] < / x-test=client"),
     ]),
-    ("", "more_clear_headers 'X-*'; more_set_headers -s 404 -t text/html 'X-E: 1'; more_set_input_headers 'X-Test: in';", &[
+    ("", "more_clear_headers 'X-*'; more_set_headers -s 404 -t text/html 'X-E: 1';
+          more_set_input_headers 'X-Test: in';", &[
         ("/", "200 [aXb axb] < / x-test=in"),
         ("/missing", "404 x-e=1 [aXb axb] < /missing x-test=in"),
     ]),

@@ -8,7 +8,7 @@ use http::header::{CONNECTION, COOKIE, SET_COOKIE, UPGRADE};
 use http::{HeaderMap, HeaderValue, Method};
 use percent_encoding::{AsciiSet, percent_decode_str, utf8_percent_encode};
 
-use crate::proxy::request::ProxyRequest;
+use super::request::ProxyRequest;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::snippets::TextPart;
 use crate::route_table::{Entrypoint, LIGHT_STEPS_MAX, Pattern, canonical_path};
@@ -22,7 +22,7 @@ const WORK_BYTES_MAX: usize = 512 * 1024;
 const MATCH_STEPS_MAX: usize = 8 * LIGHT_STEPS_MAX;
 
 #[derive(Clone)]
-pub(in crate::proxy) struct VariableScope {
+pub(super) struct VariableScope {
     entrypoint: Entrypoint,
     host: String,
     authority: String,

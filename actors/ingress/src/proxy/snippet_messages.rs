@@ -13,11 +13,12 @@ use http::header::{
 use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use super::{SnippetRun, VariableScope};
-use crate::proxy::attempts::OutboundHead;
-use crate::proxy::headers::{cgi_name, remove_where};
-use crate::proxy::request::ProxyRequest;
-use crate::proxy::response::{ProxyResponse, ResponseBody, redirect_response, status_response};
+use super::attempts::OutboundHead;
+use super::headers::{cgi_name, remove_where};
+use super::request::ProxyRequest;
+use super::response::{ProxyResponse, ResponseBody, redirect_response, status_response};
+use super::snippet_scope::VariableScope;
+use super::snippets::SnippetRun;
 use crate::proxy_error::{FailureCause, ProxyError};
 use crate::route_table::Policies;
 use crate::route_table::snippets::{
@@ -35,12 +36,12 @@ const MEDIA_TYPES: [(&str, &str); 6] = [
 ];
 
 /// Whether `add_header` without `always` applies to a response with this status.
-pub(in crate::proxy) fn add_header_applies(status: StatusCode) -> bool {
+pub(super) fn add_header_applies(status: StatusCode) -> bool {
     matches!(status.as_u16(), 200 | 201 | 204 | 206 | 301..=304 | 307 | 308)
 }
 
 /// `proxy_set_header`. The client's values are removed in every spelling, also if the new value is empty.
-pub(in crate::proxy) fn set_request_headers(
+pub(super) fn set_request_headers(
     templates: &[HeaderTemplate],
     scope: &mut VariableScope,
     head: &mut OutboundHead,
@@ -89,7 +90,7 @@ fn apply_edit(edit: &HeaderEdit, value: Option<HeaderValue>, headers: &mut Heade
 
 impl SnippetRun {
     /// Returns the variables of a request, whether or not it has snippets.
-    pub(in crate::proxy) fn scope_of(request: &ProxyRequest) -> VariableScope {
+    pub(super) fn scope_of(request: &ProxyRequest) -> VariableScope {
         request.snippets.as_ref().map_or_else(|| VariableScope::new(request), |it| it.scope.clone())
     }
 
@@ -103,7 +104,7 @@ impl SnippetRun {
     }
 
     /// Returns the response if a snippet answers the request itself.
-    pub(in crate::proxy) fn take_answer(&mut self) -> Result<Option<ProxyResponse>, ProxyError> {
+    pub(super) fn take_answer(&mut self) -> Result<Option<ProxyResponse>, ProxyError> {
         let Some((status, text)) = self.answer.take().transpose()? else { return Ok(None) };
         let mut response = status_response(ProxyError::with_status(status, FailureCause::Snippet));
         let body = match text {
@@ -129,10 +130,7 @@ impl SnippetRun {
     }
 
     /// `auth_request_set`, for the headers of the auth server's response.
-    pub(in crate::proxy) fn set_auth_variables(
-        &mut self,
-        headers: &HeaderMap,
-    ) -> Result<(), ProxyError> {
+    pub(super) fn set_auth_variables(&mut self, headers: &HeaderMap) -> Result<(), ProxyError> {
         self.scope.upstream_headers = headers.clone();
         for (name, text) in innermost(&self.blocks, |it| &it.auth_variables) {
             let value = self.scope.expand(text)?;
@@ -143,17 +141,14 @@ impl SnippetRun {
     }
 
     /// Call this before the route's filters are applied.
-    pub(in crate::proxy) fn set_target(&self, head: &mut OutboundHead) {
+    pub(super) fn set_target(&self, head: &mut OutboundHead) {
         if let Some(target) = &self.target {
             (head.target, head.raw_target) = (target.clone(), None);
         }
     }
 
     /// Call this after the route's filters are applied.
-    pub(in crate::proxy) fn edit_request(
-        &mut self,
-        head: &mut OutboundHead,
-    ) -> Result<(), ProxyError> {
+    pub(super) fn edit_request(&mut self, head: &mut OutboundHead) -> Result<(), ProxyError> {
         if self.is_target_final {
             head.target = self.target.clone().unwrap_or_else(|| self.original_target.clone());
         }
@@ -165,14 +160,14 @@ impl SnippetRun {
     }
 
     /// Call this with the backend's headers, before the proxy adds its own.
-    pub(in crate::proxy) fn hide_backend_headers(&mut self, headers: &mut HeaderMap) {
+    pub(super) fn hide_backend_headers(&mut self, headers: &mut HeaderMap) {
         (self.scope.upstream_headers, self.is_from_backend) = (headers.clone(), true);
         for name in innermost(&self.blocks, |it| &it.hidden_headers) {
             headers.remove(name);
         }
     }
 
-    pub(in crate::proxy) fn edit_response(
+    pub(super) fn edit_response(
         &mut self,
         response: ProxyResponse,
         policies: &Policies,
