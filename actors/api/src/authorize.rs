@@ -19,5 +19,6 @@ mod impersonation;
 pub mod node;
 pub(crate) mod permission_checks;
 pub mod policy;
+pub(crate) mod privileged_paths;
 pub mod rule;
 mod webhook;

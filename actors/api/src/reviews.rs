@@ -12,6 +12,7 @@ use kactor_objects::status::Status;
 
 use crate::api::Api;
 use crate::authorize::attributes::Attributes;
+use crate::authorize::privileged_paths;
 use crate::authorize::rule::PolicyRule;
 use crate::request::{GROUP_MASTERS, Request, Resource, User};
 use crate::token::TokenError;
@@ -168,6 +169,10 @@ fn rules_review(api: &Api, review: &Value, user: &User) -> Result<Value, Status>
     let incomplete = user.node_name().is_some();
     let mut status =
         json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": incomplete});
+    // A rule cannot express an exception to its wildcard.
+    if let Some(exception) = privileged_paths::describe_unmatched(&rules) {
+        status["evaluationError"] = json!(exception);
+    }
     if api.authorizer().has_webhook() {
         status["incomplete"] = json!(true);
         status["evaluationError"] = json!("the rules of an authorization webhook cannot be listed");

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::privileged_paths;
 use super::rule::{PolicyRule, path_matches};
 
 /// The maximum number of steps in one check. A step is about one operation on a 64-bit word of a `RuleSet`. This also
@@ -142,6 +143,8 @@ struct CoverageSearch<'a> {
     urls: RuleIndex<'a>,
     /// The held rules without `resourceNames`, which cover every name.
     any_name: Vec<usize>,
+    /// Whether the held wildcards also cover the privileged paths.
+    holds_all_resources: bool,
     budget: StepBudget,
     missing: BTreeMap<PermissionTarget<'a>, Vec<&'a str>>,
     missing_bytes: usize,
@@ -156,6 +159,7 @@ impl<'a> CoverageSearch<'a> {
             names: RuleIndex::new(held, |it| it.resource_names.as_slice()),
             urls: RuleIndex::new(held, |it| it.non_resource_urls.as_slice()),
             any_name: (0..held.len()).filter(|it| held[*it].resource_names.is_empty()).collect(),
+            holds_all_resources: privileged_paths::allows_all_resources(held),
             budget: StepBudget { steps_left: STEPS_MAX, n_words: held.len().div_ceil(64) },
             missing: BTreeMap::new(),
             missing_bytes: 0,
@@ -171,7 +175,11 @@ impl<'a> CoverageSearch<'a> {
         self.check_resource_permissions(rule, &verbs)?;
         for url in &rule.non_resource_urls {
             self.budget.spend(self.urls.0.len())?;
-            let matching = self.urls.0.iter().filter(|(pattern, _)| path_matches(pattern, url));
+            let required_path = privileged_paths::find(url).filter(|_| !self.holds_all_resources);
+            let matching = self.urls.0.iter().filter(|(pattern, _)| match required_path {
+                Some(path) => **pattern == path,
+                None => path_matches(pattern, url),
+            });
             let lists: Vec<&[usize]> = matching.map(|(_, it)| it.as_slice()).collect();
             let covering = self.budget.union(&lists)?;
             let missing_verbs = self.uncovered_verbs(&verbs, &covering)?;

@@ -11,8 +11,9 @@ use kactor_json::Value;
 use kactor_objects::kinds::service_account::user_name;
 use kactor_objects::labels::LabelSelector;
 
-use super::attributes::Attributes;
+use super::attributes::{Attributes, RequestTarget};
 use super::decision::AuthorizationDecision;
+use super::privileged_paths;
 use super::rule::PolicyRule;
 use crate::request::User;
 
@@ -97,13 +98,14 @@ impl RbacPolicy {
         let namespace =
             attributes.resource().and_then(|it| it.namespace.as_deref()).unwrap_or_default();
         let user = IndexedUser::new(&attributes.user);
+        let required_path = self.path_to_be_named(attributes);
         // Many bindings may grant the same large role, so evaluate each role once.
         let mut evaluated_roles = BTreeSet::new();
         for (name, binding) in &self.cluster_bindings {
             let role = &binding.role;
             if binding.has_subject_matching(&user)
                 && evaluated_roles.insert(role)
-                && self.allows(role, attributes)
+                && self.allows(role, attributes, required_path)
             {
                 return allow_decision("ClusterRoleBinding", name, role, &attributes.user);
             }
@@ -112,13 +114,28 @@ impl RbacPolicy {
             let role = &binding.role;
             if binding.has_subject_matching(&user)
                 && evaluated_roles.insert(role)
-                && self.allows(role, attributes)
+                && self.allows(role, attributes, required_path)
             {
                 let name = format!("{name}/{namespace}");
                 return allow_decision("RoleBinding", &name, role, &attributes.user);
             }
         }
-        AuthorizationDecision::NoOpinion { reason: self.missing_roles_message(&user, namespace) }
+        let unmatched = required_path.and_then(|_| {
+            privileged_paths::describe_unmatched(&self.rules_for(&attributes.user, ""))
+        });
+        let reason = match unmatched {
+            Some(it) => format!("RBAC: {it}"),
+            None => self.missing_roles_message(&user, namespace),
+        };
+        AuthorizationDecision::NoOpinion { reason }
+    }
+
+    /// Returns the path that a rule must name without a wildcard to allow this request.
+    fn path_to_be_named(&self, attributes: &Attributes) -> Option<&'static str> {
+        let RequestTarget::Path(path) = &attributes.target else { return None };
+        privileged_paths::find(path).filter(|_| {
+            !privileged_paths::allows_all_resources(&self.rules_for(&attributes.user, ""))
+        })
     }
 
     /// Everything that bindings grant to the user in `namespace` (and in the cluster).
@@ -172,8 +189,13 @@ impl RbacPolicy {
         }
     }
 
-    fn allows(&self, role: &RoleRef, attributes: &Attributes) -> bool {
-        let any_allows = |rules: &[Arc<PolicyRule>]| rules.iter().any(|it| it.allows(attributes));
+    fn allows(&self, role: &RoleRef, attributes: &Attributes, required_path: Option<&str>) -> bool {
+        let names_path = |rule: &PolicyRule| {
+            required_path.is_none_or(|path| rule.non_resource_urls.iter().any(|it| it == path))
+        };
+        let any_allows = |rules: &[Arc<PolicyRule>]| {
+            rules.iter().any(|it| it.allows(attributes) && names_path(it))
+        };
         match role {
             RoleRef::ClusterRole(name) => self.cluster_roles.get(name).is_some_and(|role| {
                 any_allows(&role.rules)
