@@ -18,6 +18,7 @@ use crate::body_layout::BodyLayout;
 use crate::internal_keys::allocation_key;
 use crate::kinds;
 
+mod always_pull_images;
 mod certificate_approval;
 mod certificate_signing;
 mod certificate_subject_restriction;
@@ -25,6 +26,7 @@ mod classes;
 mod default_ingress_class;
 mod default_storage_class;
 mod default_toleration_seconds;
+mod deny_external_ips;
 pub(crate) mod deps;
 mod device_admin_access;
 mod flow_schema_status;
@@ -35,6 +37,7 @@ mod node_restriction;
 mod node_taint;
 pub(crate) mod plugin;
 mod pod_certificate_signing;
+mod pod_node_selector;
 mod pod_resize;
 mod pod_security;
 mod policy_params;
@@ -45,6 +48,7 @@ mod resource_list;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+pub(crate) mod settings;
 mod storage_in_use_protection;
 mod tls_secret;
 mod token_audience;
@@ -67,7 +71,9 @@ static PLUGINS: &[&dyn AdmissionPlugin] = &[
     &mountable_secrets::MountableSecrets,
     &node_restriction::NodeRestriction,
     &node_taint::TaintNodesByCondition,
+    &always_pull_images::AlwaysPullImages,
     &pod_security::PodSecurity,
+    &pod_node_selector::PodNodeSelector,
     &priority::PriorityAdmission,
     &default_toleration_seconds::DefaultTolerationSeconds,
     &default_storage_class::DefaultStorageClass,
@@ -80,6 +86,7 @@ static PLUGINS: &[&dyn AdmissionPlugin] = &[
     &trust_bundle_attest::ClusterTrustBundleAttest,
     &certificate_subject_restriction::CertificateSubjectRestriction,
     &default_ingress_class::DefaultIngressClass,
+    &deny_external_ips::DenyServiceExternalIps,
     &topology::PodTopology,
     &pod_resize::PodResizeValidator,
     &tls_secret::TlsSecret,

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use crate::activity::{ActivitySink, NullSink};
 use crate::admission::deps::AdmissionDeps;
+use crate::admission::settings::AdmissionSettings;
 use crate::allocate::ServiceAllocator;
 use crate::audit::{AuditSink, Auditor};
 use crate::authentication::{AuthenticationConfig, Authenticator, TokenWebhook};
@@ -70,6 +71,8 @@ pub struct ApiOptions {
     pub token_webhook: Option<TokenWebhook>,
     /// Replaces the default Node and RBAC authorizers.
     pub authorization: Option<AuthorizerChain>,
+    /// The optional admission plugins, and the defaults of Pod Security.
+    pub admission: Arc<AdmissionSettings>,
     /// The CAs that the bootstrap publishes for extension API servers.
     pub client_cas: Option<ClientCas>,
     /// The source of scheduler and controller health for ComponentStatuses.
@@ -156,7 +159,11 @@ impl Api {
     pub fn sandbox(&self) -> Self {
         let (activity, audit) = (Arc::new(NullSink), Arc::new(NullSink));
         let config = ApiConfig { activity, audit, ..self.config().clone() };
-        let options = ApiOptions { store_bytes_max: self.store_bytes_max(), ..Default::default() };
+        let options = ApiOptions {
+            store_bytes_max: self.store_bytes_max(),
+            admission: self.admission_deps().settings.clone(),
+            ..Default::default()
+        };
         let store = self.store().detached_copy();
         let codec = Arc::new(self.inner.codec.with_own_cache());
         Self::assemble(store, self.env().clone(), config, options, codec, Some(self))
@@ -208,6 +215,7 @@ impl Api {
         }
         let admission_deps = AdmissionDeps {
             is_sandbox: original.is_some(),
+            settings: options.admission,
             store: reader.clone(),
             env: env.clone(),
             kinds: kinds.clone(),
@@ -266,6 +274,10 @@ impl Api {
     /// Returns the current keys for service account tokens.
     pub fn tokens(&self) -> Result<Arc<TokenKeys>, TokenError> {
         self.inner.tokens.keys()
+    }
+
+    pub fn admission_settings(&self) -> &AdmissionSettings {
+        &self.admission_deps().settings
     }
 
     /// Replaces one admission plugin's webhooks or policies from files. They apply to the next request.

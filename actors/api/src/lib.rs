@@ -81,6 +81,7 @@ mod write;
 pub mod yaml;
 
 pub use activity::{ActivityRecord, ActivitySink, NullSink, RequestOutcome};
+pub use admission::settings::{AdmissionSettings, OptionalPlugin, UnknownPluginError};
 pub use aggregation::DiscoveryFetchError;
 pub use api::{Api, ApiConfig, ApiError, ApiOptions, Endpoint};
 pub use api_services::{AggregatedApi, ApiServices};

@@ -2,6 +2,7 @@
 
 mod access;
 mod admission;
+mod admission_settings;
 mod api_services;
 mod authorizers;
 mod batch;
@@ -20,6 +21,7 @@ mod lifecycle;
 mod nodes;
 mod pod_security;
 mod policies;
+mod privileged_paths;
 mod quotas;
 mod reads;
 mod resource_metrics;

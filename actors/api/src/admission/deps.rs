@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kactor_runtime::env::Env;
 
+use super::settings::AdmissionSettings;
 use crate::allocate::ServiceAllocator;
 use crate::authorize::authorizer::RequestAuthorizer;
 use crate::conversion::Converter;
@@ -24,6 +25,7 @@ pub(crate) struct AdmissionDeps {
     pub tokens: Arc<ServiceAccountTokens>,
     pub client: EgressContext,
     pub allocator: ServiceAllocator,
+    pub settings: Arc<AdmissionSettings>,
     /// Whether the store is a private copy for a what-if query (`Api::sandbox`). If so, nothing outside this process
     /// may be changed.
     pub is_sandbox: bool,

@@ -2,7 +2,7 @@
 //!
 //! A violation is rejected (`enforce`), returned as a warning (`warn`) or recorded in the audit log (`audit`). Pod
 //! templates are never rejected, because their pods are checked later. Changing the labels warns about existing pods
-//! that violate the new level. A namespace without labels is privileged, and there are no exemptions. Reference:
+//! that violate the new level. The defaults for missing labels and the exemptions are in `config`. Reference:
 //! k8s.io/pod-security-admission admission/admission.go.
 
 use std::collections::BTreeMap;
@@ -18,9 +18,11 @@ use crate::body_layout::BodyLayout;
 use crate::store_reader::StoreReader;
 
 mod checks;
+pub(super) mod config;
 mod policy;
 
 use checks::PodRef;
+use config::PodSecurityConfig;
 use policy::{LevelVersion, PodSecurityPolicy, SecurityLevel};
 
 /// Maximum number of existing pods checked when a namespace's labels change.
@@ -53,9 +55,10 @@ impl AdmissionPlugin for PodSecurity {
         let subresource = admission.subresource.map(|it| it.name);
         if admission.is_kind("", "Pod") {
             // Any subresource other than `status` can change the pod spec.
-            let is_significant = subresource != Some("status")
+            let is_checked = subresource != Some("status")
+                && !is_request_exempt(admission, output)
                 && admission.old.is_none_or(|it| is_significant_update(new, it));
-            return if is_significant { evaluate_pod(admission, new, output) } else { Ok(()) };
+            return if is_checked { evaluate_pod(admission, new, output) } else { Ok(()) };
         }
         if subresource.is_some() {
             return Ok(());
@@ -66,12 +69,46 @@ impl AdmissionPlugin for PodSecurity {
         let (group, resource) = (admission.kind.group, admission.kind.resource);
         let entry = TEMPLATES.iter().find(|it| (it.0, it.1) == (group, resource));
         let template = entry.map_or(&Value::Null, |it| json::get(new, it.2));
-        if !template.is_null() {
+        if !template.is_null() && !is_request_exempt(admission, output) {
             let policy = namespace_policy(admission);
-            warn_and_audit(&policy, &as_pod(template), output);
+            if policy != PodSecurityPolicy::default() && !is_pod_exempt(admission, template, output)
+            {
+                warn_and_audit(&policy, &as_pod(template), output);
+            }
         }
         Ok(())
     }
+}
+
+/// Whether the request's namespace or user is exempt. The audit log records which.
+fn is_request_exempt(admission: &AdmissionContext<'_>, output: &mut AdmissionOutput) -> bool {
+    let (config, request) = (&admission.deps.settings.pod_security, admission.request);
+    let namespace = request.resource.namespace.as_deref().unwrap_or_default();
+    let reason = if config.exempt_namespaces.contains(namespace) {
+        "namespace"
+    } else if config.exempt_users.contains(request.caller.user.name.as_str()) {
+        "user"
+    } else {
+        return false;
+    };
+    output.annotations.insert(audit_annotation_key("exempt"), reason.to_owned());
+    true
+}
+
+fn is_pod_exempt(
+    admission: &AdmissionContext<'_>,
+    pod: &Value,
+    output: &mut AdmissionOutput,
+) -> bool {
+    let is_exempt = has_exempt_runtime_class(&admission.deps.settings.pod_security, pod);
+    if is_exempt {
+        output.annotations.insert(audit_annotation_key("exempt"), "runtimeClass".to_owned());
+    }
+    is_exempt
+}
+
+fn has_exempt_runtime_class(config: &PodSecurityConfig, pod: &Value) -> bool {
+    config.exempt_runtime_classes.contains(json::text(pod, "spec.runtimeClassName"))
 }
 
 fn as_pod(object: &Value) -> PodRef<'_> {
@@ -85,7 +122,7 @@ fn evaluate_pod(
     output: &mut AdmissionOutput,
 ) -> Result<(), Status> {
     let policy = namespace_policy(admission);
-    if policy == PodSecurityPolicy::default() {
+    if policy == PodSecurityPolicy::default() || is_pod_exempt(admission, new, output) {
         return Ok(());
     }
     let pod = as_pod(new);
@@ -148,7 +185,8 @@ fn namespace_policy(admission: &AdmissionContext<'_>) -> PodSecurityPolicy {
         serde_json::from_slice(BodyLayout::of(&it, body)?.labels(body)).ok()
     });
     let labels: BTreeMap<String, String> = labels.unwrap_or_default();
-    PodSecurityPolicy::from_labels(|it| labels.get(it).map(String::as_str)).0
+    let defaults = admission.deps.settings.pod_security.defaults;
+    PodSecurityPolicy::from_labels(defaults, |it| labels.get(it).map(String::as_str)).0
 }
 
 /// Rejects newly set invalid labels. If the level becomes stricter, warns about existing pods that violate it.
@@ -157,19 +195,29 @@ fn validate_namespace_labels(
     new: &Value,
     output: &mut AdmissionOutput,
 ) -> Result<(), Status> {
-    let (policy, errors) = PodSecurityPolicy::from_labels(|it| meta::label(new, it));
-    let old_policy =
-        admission.old.map(|old| PodSecurityPolicy::from_labels(|it| meta::label(old, it)));
+    let (config, name) = (&admission.deps.settings.pod_security, meta::name(new));
+    let (policy, errors) =
+        PodSecurityPolicy::from_labels(config.defaults, |it| meta::label(new, it));
+    let old_policy = admission
+        .old
+        .map(|old| PodSecurityPolicy::from_labels(config.defaults, |it| meta::label(old, it)));
     if !errors.is_empty() && old_policy.as_ref().is_none_or(|(_, old)| *old != errors) {
-        return Err(Status::invalid(admission.kind, meta::name(new), &errors));
+        return Err(Status::invalid(admission.kind, name, &errors));
     }
-    let (new_level, Some(old_level)) = (policy.enforce, old_policy.map(|(it, _)| it.enforce))
-    else {
-        return Ok(());
-    };
-    let is_relaxed = new_level.version == old_level.version && new_level.level <= old_level.level;
-    if new_level.level != SecurityLevel::Privileged && !is_relaxed {
-        existing_pod_warnings(&admission.deps.store, meta::name(new), new_level)
+    let new_level = policy.enforce;
+    let may_be_stricter = old_policy.is_some_and(|(PodSecurityPolicy { enforce: old, .. }, _)| {
+        let is_relaxed = new_level.version == old.version && new_level.level <= old.level;
+        new_level.level != SecurityLevel::Privileged && !is_relaxed
+    });
+    if config.exempt_namespaces.contains(name) {
+        let ignored = policy.describe_ignored(config.defaults, |it| meta::label(new, it).is_some());
+        if let Some(ignored) = ignored.filter(|_| may_be_stricter || admission.old.is_none()) {
+            output.warn(format!(
+                "namespace {name:?} is exempt from Pod Security, and the policy ({ignored}) will be ignored"
+            ));
+        }
+    } else if may_be_stricter {
+        existing_pod_warnings(&admission.deps.store, config, name, new_level)
             .into_iter()
             .for_each(|it| output.warn(it));
     }
@@ -179,6 +227,7 @@ fn validate_namespace_labels(
 /// Lists existing pods that violate the level, with one warning per set of reasons.
 fn existing_pod_warnings(
     store: &StoreReader,
+    config: &PodSecurityConfig,
     namespace: &str,
     enforced: LevelVersion,
 ) -> Vec<String> {
@@ -190,7 +239,7 @@ fn existing_pod_warnings(
     for stored in &page.items {
         let pod = kactor_json::parse(&stored.value.body).unwrap_or_default();
         let violations = checks::evaluate(enforced, &as_pod(&pod));
-        if !violations.is_empty() {
+        if !violations.is_empty() && !has_exempt_runtime_class(config, &pod) {
             let first = || (stored.key.name().to_owned(), 0);
             pods_by_reasons.entry(checks::format_reasons(&violations)).or_insert_with(first).1 += 1;
         }

@@ -1,4 +1,5 @@
-//! Parses an AdmissionConfiguration, which names the directories of static webhooks and policies.
+//! Parses an AdmissionConfiguration, which configures built-in plugins and names the directories of static webhooks and
+//! policies.
 //!
 //! A setting that kactor does not implement is an error, because ignoring it would admit what the file forbids.
 //! Reference: Kubernetes apiserver pkg/admission/config.go.
@@ -7,11 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
-use kactor_objects::FieldError;
+use kactor_json::Value;
+use kactor_objects::{FieldError, FieldPath};
 
+use crate::admission::settings::AdmissionSettings;
 use crate::config_file::{self, ConfigError, ConfigErrors, ConfigNode};
 
 const API_VERSION: &str = "apiserver.config.k8s.io/v1";
+const POD_SECURITY: &str = "PodSecurity";
+const POD_NODE_SELECTOR: &str = "PodNodeSelector";
 const MANIFESTS_DIR: &str = "staticManifestsDir";
 const KUBECONFIG: &str = "kubeConfigFile";
 
@@ -71,6 +76,8 @@ impl ManifestPlugin {
 pub struct AdmissionControlConfig {
     /// The absolute `staticManifestsDir` of each plugin that has one.
     pub manifest_dirs: BTreeMap<ManifestPlugin, PathBuf>,
+    /// The configuration of the built-in plugins. The file does not enable any.
+    pub settings: AdmissionSettings,
 }
 
 type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<String>;
@@ -86,32 +93,44 @@ impl AdmissionControlConfig {
         for entry in root.items("plugins", &mut errors) {
             entry.check_fields(&["name", "path", "configuration"], &mut errors);
             let (name, name_path) = (entry.string("name", &mut errors), entry.path.child("name"));
-            let Some(plugin) = ManifestPlugin::ALL.into_iter().find(|it| it.name() == name) else {
-                let supported = ManifestPlugin::ALL.map(ManifestPlugin::name);
+            let plugin = ManifestPlugin::ALL.into_iter().find(|it| it.name() == name);
+            if plugin.is_none() && name != POD_SECURITY && name != POD_NODE_SELECTOR {
+                let mut supported = ManifestPlugin::ALL.map(ManifestPlugin::name).to_vec();
+                supported.extend([POD_NODE_SELECTOR, POD_SECURITY]);
                 errors.add(FieldError::not_supported(name_path, name, &supported));
                 continue;
-            };
-            if !seen.insert(plugin) {
-                errors.add(FieldError::duplicate(name_path, name));
             }
-            if let Some(dir) = parse_entry(plugin, &entry, read, &mut errors) {
-                config.manifest_dirs.insert(plugin, dir);
+            if !seen.insert(name.clone()) {
+                errors.add(FieldError::duplicate(name_path, name.as_str()));
+            }
+            let Some((value, path)) = load_entry(&entry, read, &mut errors) else {
+                continue;
+            };
+            let node = ConfigNode { value: &value, path };
+            match plugin {
+                Some(plugin) => {
+                    let dir = parse_configuration(plugin, &node, &mut errors);
+                    config.manifest_dirs.extend(dir.map(|it| (plugin, it)));
+                }
+                None if name == POD_SECURITY => {
+                    config.settings.read_pod_security(&node, &mut errors)
+                }
+                None => config.settings.read_node_selectors(&node, &mut errors),
             }
         }
         errors.finish(config)
     }
 }
 
-/// As in Kubernetes, an embedded `configuration` takes precedence over `path`.
-fn parse_entry(
-    plugin: ManifestPlugin,
+/// Returns a plugin's configuration. As in Kubernetes, an embedded `configuration` takes precedence over `path`.
+fn load_entry(
     entry: &ConfigNode<'_>,
     read: ReadFile<'_>,
     errors: &mut ConfigErrors,
-) -> Option<PathBuf> {
+) -> Option<(Value, FieldPath)> {
     let (embedded, file) = (entry.child("configuration"), entry.string("path", errors));
     if !embedded.value.is_null() {
-        return parse_configuration(plugin, &embedded, errors);
+        return Some((embedded.value.clone(), embedded.path));
     }
     if file.is_empty() {
         return None;
@@ -119,11 +138,11 @@ fn parse_entry(
     let path = entry.path.child("path");
     let document = read(&file).map_err(|it| it.to_string()).and_then(|text| {
         config_file::reject_duplicate_keys(&text)
-            .and_then(|()| config_file::parse(&text, API_VERSION, plugin.configuration_kind()))
+            .and_then(|()| config_file::parse_single_document(&text, "the plugin's configuration"))
             .map_err(|it| it.to_string())
     });
     match document {
-        Ok(value) => parse_configuration(plugin, &ConfigNode { value: &value, path }, errors),
+        Ok(value) => Some((value, path)),
         Err(cause) => {
             errors.add(FieldError::invalid(path, file, cause));
             None
@@ -205,7 +224,10 @@ mod tests {
             (webhook_entry("kubeConfigFile: /k"), "kubeConfigFile: Forbidden"),
             (webhook_entry("kind: Other"), "duplicate key \"kind\""),
             (valid.replace("AdmissionWebhook", "AdmissionPolicy"), "kind: Unsupported value"),
-            ("{name: MutatingAdmissionPolicy, path: hooks.yaml}".to_owned(), "kind: found"),
+            (
+                "{name: MutatingAdmissionPolicy, path: hooks.yaml}".to_owned(),
+                "path.kind: Unsupported value",
+            ),
             ("{name: MutatingAdmissionPolicy, path: absent}".to_owned(), "no such file"),
         ] {
             let error = parse(&format!("[{entries}]")).unwrap_err();

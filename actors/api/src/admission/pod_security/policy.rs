@@ -20,6 +20,9 @@ const WARN: ModeLabels = ModeLabels {
     version: "pod-security.kubernetes.io/warn-version",
 };
 
+pub(super) const INVALID_LEVEL: &str = "must be one of privileged, baseline, restricted";
+pub(super) const INVALID_VERSION: &str = r#"must be "latest" or "v1.x""#;
+
 /// The names of the level label and the version label of one mode (`enforce`, `audit` or `warn`).
 struct ModeLabels {
     level: &'static str,
@@ -80,35 +83,33 @@ pub(super) struct PodSecurityPolicy {
 }
 
 impl PodSecurityPolicy {
-    /// Parses the labels and returns the policy with any field errors.
-    pub fn from_labels<'a>(label: impl Fn(&str) -> Option<&'a str>) -> (Self, Vec<FieldError>) {
+    /// Applies the labels to the cluster's defaults, and returns the policy with any field errors.
+    pub fn from_labels<'a>(
+        defaults: Self,
+        label: impl Fn(&str) -> Option<&'a str>,
+    ) -> (Self, Vec<FieldError>) {
         let mut errors = Vec::new();
-        let mut parse_mode = |mode: &ModeLabels, fallback: SecurityLevel| {
+        let mut parse_mode = |mode: &ModeLabels, default: LevelVersion, fallback: SecurityLevel| {
             let level = label(mode.level).map(|value| {
-                let parsed = SecurityLevel::ALL.into_iter().find(|it| it.as_str() == value);
+                let parsed = parse_level(value);
                 if parsed.is_none() {
-                    let detail = "must be one of privileged, baseline, restricted";
-                    errors.push(invalid(mode.level, value, detail));
+                    errors.push(invalid(mode.level, value, INVALID_LEVEL));
                 }
                 parsed
             });
-            let version = label(mode.version).map_or(PolicyVersion::Latest, |value| {
+            let version = label(mode.version).map_or(default.version, |value| {
                 parse_version(value).unwrap_or_else(|| {
-                    errors.push(invalid(mode.version, value, r#"must be "latest" or "v1.x""#));
+                    errors.push(invalid(mode.version, value, INVALID_VERSION));
                     PolicyVersion::Latest
                 })
             });
-            let valid_level = level.flatten();
-            let effective_level = valid_level.unwrap_or(if level.is_some() {
-                fallback
-            } else {
-                SecurityLevel::Privileged
-            });
-            (LevelVersion { level: effective_level, version }, valid_level)
+            let effective_level = level.map_or(default.level, |it| it.unwrap_or(fallback));
+            (LevelVersion { level: effective_level, version }, level.flatten())
         };
-        let (enforce, valid_enforce_level) = parse_mode(&ENFORCE, SecurityLevel::Restricted);
-        let (audit, _) = parse_mode(&AUDIT, SecurityLevel::Privileged);
-        let (mut warn, _) = parse_mode(&WARN, SecurityLevel::Privileged);
+        let (enforce, valid_enforce_level) =
+            parse_mode(&ENFORCE, defaults.enforce, SecurityLevel::Restricted);
+        let (audit, _) = parse_mode(&AUDIT, defaults.audit, SecurityLevel::Privileged);
+        let (mut warn, _) = parse_mode(&WARN, defaults.warn, SecurityLevel::Privileged);
         // `warn` defaults to the `enforce` level, so that templates whose pods would be rejected get a warning.
         if label(WARN.level).is_none() && valid_enforce_level.is_some_and(|it| it > warn.level) {
             warn.level = enforce.level;
@@ -118,13 +119,41 @@ impl PodSecurityPolicy {
         }
         (Self { enforce, audit, warn }, errors)
     }
+
+    /// Lists the modes that the labels of an exempt namespace set in vain. Returns `None` if the policy restricts
+    /// nothing, or is the same as the defaults.
+    pub fn describe_ignored(
+        self,
+        defaults: Self,
+        has_label: impl Fn(&str) -> bool,
+    ) -> Option<String> {
+        let modes = [
+            ("enforce", ENFORCE, self.enforce, defaults.enforce),
+            ("audit", AUDIT, self.audit, defaults.audit),
+            ("warn", WARN, self.warn, defaults.warn),
+        ];
+        let (mut ignored, mut restricts, mut differs) = (Vec::new(), false, false);
+        for (name, labels, own, default) in modes {
+            let is_restrictive = own.level != SecurityLevel::Privileged;
+            restricts |= is_restrictive;
+            differs |= own.level != default.level || (is_restrictive && own != default);
+            if is_restrictive && (has_label(labels.level) || has_label(labels.version)) {
+                ignored.push(format!("{name}={own}"));
+            }
+        }
+        (restricts && differs).then(|| ignored.join(", "))
+    }
 }
 
 fn invalid(label: &str, value: &str, detail: &str) -> FieldError {
     FieldError::invalid(FieldPath::new("metadata.labels").key(label), value, detail)
 }
 
-fn parse_version(text: &str) -> Option<PolicyVersion> {
+pub(super) fn parse_level(text: &str) -> Option<SecurityLevel> {
+    SecurityLevel::ALL.into_iter().find(|it| it.as_str() == text)
+}
+
+pub(super) fn parse_version(text: &str) -> Option<PolicyVersion> {
     if text == "latest" {
         return Some(PolicyVersion::Latest);
     }
@@ -148,7 +177,9 @@ mod tests {
             .filter_map(|it| it.split_once('='))
             .map(|(key, value)| (format!("pod-security.kubernetes.io/{key}"), value))
             .collect();
-        let (policy, errors) = PodSecurityPolicy::from_labels(|it| labels.get(it).copied());
+        let (policy, errors) = PodSecurityPolicy::from_labels(PodSecurityPolicy::default(), |it| {
+            labels.get(it).copied()
+        });
         let levels = format!("{} {} {}", policy.enforce, policy.audit, policy.warn);
         (levels, errors.iter().map(ToString::to_string).collect())
     }
