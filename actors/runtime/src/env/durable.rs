@@ -29,6 +29,8 @@ impl FileAccess {
 }
 
 /// Replaces a file. A power cut leaves the old or the new contents; after the call, only the new.
+///
+/// A path must have one writer at a time, because all writers use the same temporary file.
 pub fn replace(path: &Path, contents: &[u8], access: FileAccess) -> io::Result<()> {
     let temporary = temporary_path(path);
     let result = write_new(&temporary, contents, access)
