@@ -396,6 +396,7 @@ impl NodeNetwork {
     ) -> Result<Vec<IpAddr>, NodeNetworkError> {
         let ports: Vec<HostPortMapping> =
             ports.iter().map(cni::port_mapping).collect::<Result<_, _>>()?;
+        self.wait_until_started().await;
         self.wait_for_policy_data(pod_uid).await?;
         let guard = self.attach_lock.lock().await;
         let (addresses, previous) = {
@@ -442,6 +443,7 @@ impl NodeNetwork {
         if self.started.swap(true, Ordering::SeqCst) {
             return;
         }
+        self.policy_sync.cache_changed.send_replace(());
         let Some(this) = self.this.upgrade() else { return };
         // Add the accept rules to the host's firewall before the node is ready, so that the first pod is not blocked.
         let mut writer = FirewallRuleWriter::default();

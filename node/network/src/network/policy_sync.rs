@@ -40,8 +40,8 @@ const RULE_WAITS_MAX: u32 = 6;
 #[derive(Default)]
 pub(super) struct PolicySync {
     cache: Mutex<PolicyCache>,
-    /// Notified when `cache` changes.
-    cache_changed: watch::Sender<()>,
+    /// Notified when `cache` changes, and when the network has started.
+    pub(super) cache_changed: watch::Sender<()>,
     pub(super) wake: Notify,
     /// The generation that the kernel's policy rules reflect, like `NodeNetwork::rules_applied`.
     pub(super) applied: watch::Sender<u64>,
@@ -277,6 +277,15 @@ impl NodeNetwork {
             PolicyTable { policies, tunnel_filter, dns_filter }
         };
         cache.is_complete().then(plan)
+    }
+
+    /// Waits briefly for the node's pod CIDR and saved leases. After a restart, the pods may be listed before the Node.
+    pub(super) async fn wait_until_started(&self) {
+        let mut changed = self.policy_sync.cache_changed.subscribe();
+        let started = async {
+            let _ = changed.wait_for(|_| self.started.load(Ordering::SeqCst)).await;
+        };
+        self.completes_in_time(started).await;
     }
 
     /// Waits until the policies that select the pod are known. A pod that is already connected does not fail, because
