@@ -38,6 +38,20 @@ impl VoterRollbackRecord {
         }
     }
 
+    /// Says what to do if the file in the store's directory is corrupt.
+    pub fn describe_damage(disk: &dyn Disk, dir: &Path) -> Option<String> {
+        let path = path_in(dir);
+        matches!(read_record::<Self>(disk, &path, MAGIC), Err(DataDirError::Corrupt { .. })).then(|| {
+            format!(
+                "{} is damaged. It recorded that the only voter's disk was rolled back, so this host may have the \
+                 last copy of some writes, and the voter can now overwrite them. To keep this host's data, run \
+                 `kactor down && kactor recover --keep-this-cluster` here; to keep the voter's, use \
+                 `--rebuild-store` instead",
+                path.display()
+            )
+        })
+    }
+
     /// Returns whether the record is on disk. A failure is logged.
     pub(crate) async fn write(self, env: &Env, dir: &Path) -> bool {
         let (done, result) = oneshot::channel();
@@ -68,4 +82,18 @@ pub(crate) fn describe_rollback(learner: &str) -> String {
          {learner}, run `kactor down && kactor recover --keep-this-cluster` there; to keep the voter's, use \
          `--rebuild-store` instead. If the voter has its correct disk back, `--rebuild-store` also clears this report"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn describes_only_a_corrupt_file() {
+        let (env, temp) = (Env::host(), tempfile::tempdir().unwrap());
+        let describe = || VoterRollbackRecord::describe_damage(env.disk.as_ref(), temp.path());
+        assert_eq!(describe(), None);
+        std::fs::write(path_in(temp.path()), [0; 64]).unwrap();
+        assert!(describe().unwrap().contains("voter-rollback is damaged"));
+    }
 }

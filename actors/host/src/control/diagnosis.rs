@@ -7,6 +7,7 @@ use kactor_json::Value;
 use kactor_objects::meta;
 use kactor_protocol::store::Key;
 use kactor_protocol::{HostId, Timestamp};
+use kactor_replica::VoterRollbackRecord;
 use kactor_store::{Store, SyncLatency};
 use kactor_transport::HostTransport;
 
@@ -43,6 +44,11 @@ impl ControlAdminBackend {
             problems.push(ProblemKind::Store, Some(message));
             return problems;
         }
+        let damage = VoterRollbackRecord::describe_damage(
+            self.system.env().disk.as_ref(),
+            &self.dir.store(),
+        );
+        problems.push(ProblemKind::DamagedFile, damage);
         let store_status = self.store.status();
         let no_quorum = no_leader_reason(&self.store, &self.connections).or_else(|| {
             let failure = self.quorum.failure()?;
