@@ -23,9 +23,11 @@ use kactor_protocol::{ActorName, HostId, Timestamp};
 use kactor_runtime::env::Env;
 
 use self::redact::{redact_text, reduce_object};
+use self::redact_reports::{reduce_actors, reduce_log, reduce_status};
 use crate::flags::monitoring::SupportBundleArgs;
 
 mod redact;
+mod redact_reports;
 
 /// The resources that are collected, by API path.
 const RESOURCES: &[(&str, &[&str])] = &[
@@ -82,7 +84,7 @@ pub fn run(args: &SupportBundleArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn collect(client: &ApiClient, archive: &mut BundleArchive) -> anyhow::Result<()> {
-    let status_json = client.get(STATUS_PATH).await?.json()?;
+    let status_json = get_status(client).await?;
     let status: HostStatus = parse(&status_json)?;
     archive.add(("status.json".to_owned(), Ok(format!("{status_json:#}"))))?;
     if status.control().is_none() {
@@ -152,9 +154,9 @@ async fn collect_host(
     let remote = remote.map(|address| client.with_address(address));
     // A control host that has lost its connections to the others may still serve its API.
     if let Some(client) = remote.as_ref().or((host == status.host.node).then_some(client)) {
-        for (name, path) in [("status.json", STATUS_PATH), ("metrics.txt", "/metrics")] {
-            files.push((format!("hosts/{host}/{name}"), get_text(client, path).await));
-        }
+        let status_text = get_status(client).await.map(|it| it.to_string());
+        files.push((format!("hosts/{host}/status.json"), status_text));
+        files.push((format!("hosts/{host}/metrics.txt"), get_text(client, "/metrics").await));
     }
     if has_node && is_reachable && status.is_serving {
         for (name, page) in KUBELET_PAGES {
@@ -163,6 +165,12 @@ async fn collect_host(
         }
     }
     files
+}
+
+async fn get_status(client: &ApiClient) -> anyhow::Result<Value> {
+    let mut status = client.get(STATUS_PATH).await?.json()?;
+    reduce_status(&mut status);
+    Ok(status)
 }
 
 async fn get_text(client: &ApiClient, path: &str) -> anyhow::Result<String> {
@@ -176,7 +184,10 @@ async fn inspect_host(client: &ApiClient, host: &str) -> Vec<BundleFile> {
     let path = |name: &str| format!("hosts/{host}/{name}.json");
     let all_actors = InspectionQuery::Actors { prefix: String::new(), limit: ROWS_MAX };
     let mut files = match inspect(client, host, &all_actors).await {
-        Ok(actors) => vec![(path("actors"), Ok(format!("{actors:#}")))],
+        Ok(mut actors) => {
+            reduce_actors(&mut actors);
+            vec![(path("actors"), Ok(format!("{actors:#}")))]
+        }
         Err(error) => return vec![(format!("hosts/{host}"), Err(error))],
     };
     let dead_letters = inspect(client, host, &InspectionQuery::Dead { limit: ROWS_MAX }).await;
@@ -205,7 +216,11 @@ async fn actor_state(client: &ApiClient, host: &str, name: &str) -> anyhow::Resu
     let InspectionReply::Inspect { report } = parse(&inspect(client, host, &query).await?)? else {
         return Ok(None);
     };
-    let state: Value = serde_json::from_str(&report.state.context("the actor is not responding")?)?;
+    let mut state: Value =
+        serde_json::from_str(&report.state.context("the actor is not responding")?)?;
+    if name == "log" {
+        reduce_log(&mut state);
+    }
     Ok(Some(format!("{state:#}")))
 }
 

@@ -1,7 +1,8 @@
 //! Removes fields that may contain credentials from the objects in a support bundle. No IO.
 //!
 //! People put passwords into environment variables, arguments, annotations and volume options, so objects keep only
-//! the fields that are listed here. Text that a container wrote is dropped.
+//! the fields that are listed here. A message is kept only if its author never has the value of a Secret. Nodes, runtimes,
+//! drivers, webhooks and add-ons do, and their errors can quote it.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -9,7 +10,7 @@ use std::sync::LazyLock;
 use kactor_json::{Value, json};
 use regex::Regex;
 
-const REDACTED: &str = "[redacted]";
+pub(super) const REDACTED: &str = "[redacted]";
 
 const METADATA_FIELDS: &[&str] = &[
     "name",
@@ -67,45 +68,47 @@ const EVENT_FIELDS: &[&str] = &[
     "lastTimestamp",
 ];
 
-/// The messages of Events and waiting containers with these reasons quote a container's command or its output.
-const SENSITIVE_REASONS: &[&str] = &[
-    "Unhealthy",
-    "ProbeWarning",
-    "FailedPostStartHook",
-    "FailedPreStopHook",
-    "PostStartHookError",
-    "RunContainerError",
-    "CreateContainerError",
+/// The components whose Normal Events keep their messages. Their warnings can quote an admission webhook.
+const CONTROLLERS: &[&str] = &[
+    "cronjob-controller",
+    "daemonset-controller",
+    "deployment-controller",
+    "job-controller",
+    "node-controller",
+    "replicaset-controller",
+    "replication-controller",
+    "statefulset-controller",
+];
+const SCHEDULER: &str = "default-scheduler";
+/// The conditions that keep their messages, which name only containers, nodes and resources.
+const CONDITIONS: &[&str] = &[
+    "ContainersReady",
+    "DiskPressure",
+    "HostNetworkProblem",
+    "Initialized",
+    "MemoryPressure",
+    "NetworkUnavailable",
+    "PIDPressure",
+    "PodScheduled",
+    "Ready",
 ];
 
 /// Returns the fields of an API object that help to diagnose it and hold no credentials.
 pub(super) fn reduce_object(object: &Value) -> Value {
     let mut reduced = pick(object, &["status"]);
+    let mut keeps_message = false;
     if object.get("involvedObject").is_some() {
         reduced = pick(object, EVENT_FIELDS);
-        // A failed container start and a failed image pull have the same reason, so the message must distinguish them.
-        let is_pull = object["message"].as_str().is_some_and(|it| it.starts_with("Failed to pull"));
-        redact_message(&mut reduced, |reason| {
-            SENSITIVE_REASONS.contains(&reason) || (reason == "Failed" && !is_pull)
-        });
+        let component = object["source"]["component"].as_str().unwrap_or_default();
+        keeps_message = component == SCHEDULER
+            || (object["type"] == "Normal" && CONTROLLERS.contains(&component));
+    }
+    if !keeps_message {
+        redact_messages(&mut reduced);
     }
     reduced["metadata"] = pick(&object["metadata"], METADATA_FIELDS);
     if let Some(spec) = object.get("spec") {
         reduced["spec"] = reduce_spec(spec);
-    }
-    for list in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
-        let statuses =
-            reduced.pointer_mut(&format!("/status/{list}")).and_then(Value::as_array_mut);
-        for status in statuses.into_iter().flatten() {
-            for pointer in ["/state/terminated", "/lastState/terminated", "/state/waiting"] {
-                if let Some(state) = status.pointer_mut(pointer) {
-                    let is_output = pointer.ends_with("terminated");
-                    redact_message(state, |reason| {
-                        is_output || SENSITIVE_REASONS.contains(&reason)
-                    });
-                }
-            }
-        }
     }
     reduced
 }
@@ -130,11 +133,22 @@ fn pick(object: &Value, fields: &[&str]) -> Value {
     Value::Object(entries.collect())
 }
 
-fn redact_message(object: &mut Value, is_sensitive: impl Fn(&str) -> bool) {
-    if object.get("message").is_some()
-        && is_sensitive(object["reason"].as_str().unwrap_or_default())
-    {
-        object["message"] = json!(REDACTED);
+/// Redacts the free text at any depth, so that a field that Kubernetes adds later is covered too.
+fn redact_messages(value: &mut Value) {
+    if value["type"].as_str().is_some_and(|it| CONDITIONS.contains(&it)) {
+        return;
+    }
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(redact_messages),
+        Value::Object(fields) => {
+            for (name, field) in fields.iter_mut() {
+                match name.as_str() {
+                    "message" | "error" => *field = json!(REDACTED),
+                    _ => redact_messages(field),
+                }
+            }
+        }
+        _ => {}
     }
 }
 
@@ -168,18 +182,21 @@ mod tests {
         let statuses = json!([
             { "lastState": { "terminated": { "exitCode": 1, "message": "canary" } } },
             { "state": { "waiting": { "reason": "PostStartHookError", "message": "canary" } } },
-            { "state": { "waiting": { "reason": "ErrImagePull", "message": "kept" } } },
+            { "state": { "waiting": { "reason": "kept", "message": "unable to provision SubPath `../canary`" } } },
         ]);
         let pod = json!({ "metadata": metadata, "spec": spec, "status": { "containerStatuses": statuses } });
         let job = json!({ "spec": { "template": pod } });
-        let event = |reason, message| json!({ "involvedObject": { "name": "kept" }, "reason": reason, "message": message });
+        let event = |component: &str, event_type: &str, message: &str| json!({ "involvedObject": {}, "source": { "component": component }, "type": event_type, "message": message });
+        let conditions = json!([{ "type": "PodRuntimeProblem", "message": "canary" }, { "type": "Ready", "message": "kept" }]);
         for (object, expected) in [
             (json!({ "spec": { "jobTemplate": job } }), "app:1"),
             (pod, "kept"),
-            (event("Unhealthy", "Liveness probe failed: canary"), "kept"),
-            (event("Failed", "Error: exec canary"), "kept"),
-            (event("Failed", "Failed to pull image"), "Failed to pull image"),
-            (event("FailedScheduling", "0/3 nodes"), "0/3 nodes"),
+            (json!({ "status": { "message": "canary", "conditions": conditions } }), "kept"),
+            (event("kubelet", "Warning", "canary"), "kubelet"),
+            (event("vault-controller", "Normal", "canary"), "vault"),
+            (event("job-controller", "Warning", "the webhook denied canary"), "Warning"),
+            (event("job-controller", "Normal", "Created pod"), "Created pod"),
+            (event("default-scheduler", "Warning", "0/3 nodes"), "0/3 nodes"),
         ] {
             let reduced = reduce_object(&object).to_string();
             assert!(reduced.contains(expected) && !reduced.contains("canary"), "{reduced}");
