@@ -1,9 +1,10 @@
 //! API access control and auditing: authentication, authorization, admission files, audit and the store size limit.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::{ApiOptions, ReviewVersion, TokenWebhook};
+use kactor_api::{ApiOptions, OptionalPlugin, ReviewVersion, TokenWebhook};
 
 pub(crate) mod admission_files;
 pub mod audit_log;
@@ -20,6 +21,7 @@ pub struct AccessConfig {
     pub authorization_config: Option<PathBuf>,
     /// An AdmissionConfiguration file.
     pub admission_config: Option<PathBuf>,
+    pub admission_plugins: Vec<OptionalPlugin>,
     pub audit: Option<audit_log::AuditConfig>,
     /// In bytes. By default it is derived from this host's memory.
     pub store_size_limit: Option<u64>,
@@ -50,7 +52,7 @@ impl AccessConfig {
         self.admission_config.as_deref().map_or(Ok(()), admission_files::validate)
     }
 
-    /// Returns the API's store size limit, authenticators and authorizers.
+    /// Returns the API's store size limit, authenticators, authorizers and admission settings.
     pub fn api_options(&self) -> anyhow::Result<ApiOptions> {
         let file = self.authentication_config.as_deref();
         let authentication = file.map(authentication::read_authentication_config).transpose()?;
@@ -63,7 +65,17 @@ impl AccessConfig {
                  do only what a webhook authorizer allows"
             );
         }
+        let file = self.admission_config.as_deref();
+        let config = file.map(admission_files::read_config).transpose()?;
+        let mut admission = config.unwrap_or_default().settings;
+        self.admission_plugins.iter().for_each(|it| admission.enable(*it));
+        if admission.has_unused_node_selectors() {
+            tracing::warn!(
+                "PodNodeSelector is configured but has no effect; add it to --enable-admission-plugins"
+            );
+        }
         Ok(ApiOptions {
+            admission: Arc::new(admission),
             store_bytes_max: Some(self.store_size_limit.unwrap_or_else(store_limit::default_limit)),
             authentication,
             token_webhook,

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args};
-use kactor_api::ReviewVersion;
 use kactor_api::audit::AuditBatchConfig;
+use kactor_api::{OptionalPlugin, ReviewVersion, UnknownPluginError};
 use kactor_history::time::parse_duration_or_seconds;
 use kactor_host::access::{AccessConfig, TokenWebhookConfig, audit_log, store_limit};
 
@@ -29,9 +29,12 @@ pub struct AccessFlags {
     /// Ordered list of authorizers: an AuthorizationConfiguration (apiserver.config.k8s.io/v1). Default: Node, RBAC.
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
-    /// Admission webhooks and policies from files: an AdmissionConfiguration (apiserver.config.k8s.io/v1).
+    /// Pod Security defaults, node selectors, webhooks and policies: an AdmissionConfiguration (apiserver.config.k8s.io/v1).
     #[arg(long, value_name = "FILE")]
     admission_control_config_file: Option<PathBuf>,
+    /// Optional admission plugins: AlwaysPullImages, DenyServiceExternalIPs, PodNodeSelector.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = parse_plugin_name)]
+    enable_admission_plugins: Vec<String>,
     /// Which requests are audited, and at which level: a Policy (audit.k8s.io/v1).
     #[arg(long, alias = "audit-policy-file", value_name = "FILE", requires = "audit_to")]
     audit_policy: Option<PathBuf>,
@@ -67,6 +70,10 @@ fn parse_review_version(text: &str) -> Result<ReviewVersion, String> {
     ReviewVersion::parse(text).ok_or_else(|| "expected v1 or v1beta1".to_owned())
 }
 
+fn parse_plugin_name(name: &str) -> Result<String, UnknownPluginError> {
+    OptionalPlugin::parse(name.trim()).map(|_| name.trim().to_owned())
+}
+
 impl AccessFlags {
     pub fn to_config(&self) -> AccessConfig {
         let token_webhook = |kubeconfig| TokenWebhookConfig {
@@ -79,6 +86,11 @@ impl AccessFlags {
             token_webhook: self.authentication_token_webhook_config_file.clone().map(token_webhook),
             authorization_config: self.authorization_config.clone(),
             admission_config: self.admission_control_config_file.clone(),
+            admission_plugins: self
+                .enable_admission_plugins
+                .iter()
+                .filter_map(|it| OptionalPlugin::parse(it).ok().flatten())
+                .collect(),
             audit: self.audit(),
             store_size_limit: self.store_size_limit,
         }
@@ -108,7 +120,8 @@ impl AccessFlags {
             ("--admission-control-config-file", &self.admission_control_config_file),
         ];
         let file = files.into_iter().find(|it| it.1.is_some()).map(|it| it.0);
-        file.or(self.store_size_limit.map(|_| "--store-size-limit"))
+        let plugins = self.enable_admission_plugins.first().map(|_| "--enable-admission-plugins");
+        file.or(plugins).or(self.store_size_limit.map(|_| "--store-size-limit"))
     }
 }
 
@@ -145,6 +158,14 @@ mod tests {
         ] {
             assert_eq!(parse(line).is_ok(), is_accepted, "{line}");
         }
+    }
+
+    #[test]
+    fn enables_optional_plugins_and_rejects_unknown_ones() {
+        let flags = parse("--enable-admission-plugins NodeRestriction,AlwaysPullImages").unwrap();
+        assert_eq!(flags.to_config().admission_plugins, [OptionalPlugin::AlwaysPullImages]);
+        assert_eq!(flags.first_given_flag(), Some("--enable-admission-plugins"));
+        assert!(parse("--enable-admission-plugins AlwaysPullImage").is_err());
     }
 
     #[test]

@@ -170,7 +170,7 @@ pub(super) fn parse_node_labels(text: &str) -> Result<NodeLabels, NodeLabelsErro
             .ok_or_else(|| NodeLabelsError::NotAPair(pair.to_owned()))?;
         let (key, value) = (key.trim(), value.trim());
         for (path, part, problems) in [
-            (FieldPath::unnamed(), key, names::qualified_name(key)),
+            (FieldPath::new("<nil>"), key, names::qualified_name(key)),
             (FieldPath::ROOT.key(key), value, names::label_value(value)),
         ] {
             if !problems.is_empty() {

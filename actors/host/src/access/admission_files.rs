@@ -74,8 +74,16 @@ impl AdmissionFiles {
         loop {
             api.env().sleep(CHECK_INTERVAL).await;
             for directory in &mut directories {
-                if let Some(manifests) = directory.check() {
-                    api.set_static_manifests(manifests);
+                let files = read_files(&directory.path);
+                let Some(result) = directory.check(files) else { continue };
+                match result {
+                    Ok(manifests) => {
+                        api.set_static_manifests(manifests);
+                        let (plugin, hash) =
+                            (directory.plugin.name(), directory.status.hash.as_str());
+                        tracing::info!(plugin, hash, "reloaded the static admission manifests");
+                    }
+                    Err(problem) => tracing::error!("{problem}"),
                 }
                 self.record(directory);
             }
@@ -109,10 +117,9 @@ impl ManifestDirectory {
         Ok((Self { plugin, path, status, last_seen: Ok(hash), is_handled: true }, manifests))
     }
 
-    /// Returns the new manifests once two checks in a row have seen the same change. A file that is being rewritten is
-    /// briefly empty or absent, and loading that state would switch its rules off.
-    fn check(&mut self) -> Option<StaticManifests> {
-        let files = read_files(&self.path);
+    /// Returns the new manifests, or why there are none, once two checks in a row have seen the same change. A file
+    /// that is being rewritten is briefly empty or absent, and loading that state would switch its rules off.
+    fn check(&mut self, files: anyhow::Result<Files>) -> Option<Result<StaticManifests, String>> {
         let seen = files.as_ref().map(hash_files).map_err(|it| format!("{it:#}"));
         if seen != self.last_seen {
             (self.last_seen, self.is_handled) = (seen, false);
@@ -124,39 +131,36 @@ impl ManifestDirectory {
         let plugin = self.plugin.name();
         match files.and_then(|it| Ok((compile(self.plugin, &it)?, hash_files(&it)))) {
             Ok((manifests, hash)) => {
-                tracing::info!(
-                    plugin,
-                    hash = hash.as_str(),
-                    "reloaded the static admission manifests"
-                );
                 self.status = DirectoryStatus { hash, problem: None };
-                Some(manifests)
+                Some(Ok(manifests))
             }
             Err(error) => {
                 let problem = format!(
                     "failed to reload the manifests of {plugin}: {error:#}; the previous ones stay in force, but \
                      this host will not start again until the files are corrected"
                 );
-                tracing::error!("{problem}");
-                self.status.problem = Some(problem);
-                None
+                self.status.problem = Some(problem.clone());
+                Some(Err(problem))
             }
         }
     }
 }
 
 /// An error names the flag, the file, the line and the cause.
-fn load(file: &Path) -> anyhow::Result<Vec<(ManifestDirectory, StaticManifests)>> {
+pub(super) fn read_config(file: &Path) -> anyhow::Result<AdmissionControlConfig> {
     let text = text_file::read(file).map_err(|error| anyhow!("{FLAG}: {error}"))?;
     let base = file.parent().unwrap_or(file);
     let read = |path: &str| text_file::read(&base.join(path)).map_err(std::io::Error::other);
-    let config = AdmissionControlConfig::parse(&text, &read)
-        .map_err(|error| anyhow!("{FLAG}: {}", YamlSource::new(file, &text).annotate(&error)))?;
+    AdmissionControlConfig::parse(&text, &read)
+        .map_err(|error| anyhow!("{FLAG}: {}", YamlSource::new(file, &text).annotate(&error)))
+}
+
+fn load(file: &Path) -> anyhow::Result<Vec<(ManifestDirectory, StaticManifests)>> {
     let open = |(plugin, path): (ManifestPlugin, PathBuf)| {
         ManifestDirectory::open(plugin, path)
             .map_err(|error| anyhow!("{FLAG}: {}: {error:#}", plugin.name()))
     };
-    config.manifest_dirs.into_iter().map(open).collect()
+    read_config(file)?.manifest_dirs.into_iter().map(open).collect()
 }
 
 /// As in Kubernetes, subdirectories and files with other extensions are skipped.
@@ -246,7 +250,8 @@ mod tests {
         .enumerate()
         {
             std::fs::write(&file, text).unwrap();
-            assert_eq!(directory.check().is_some(), is_loaded, "step {step}");
+            let result = directory.check(read_files(temp.path()));
+            assert_eq!(result.is_some_and(|it| it.is_ok()), is_loaded, "step {step}");
             let actual = directory.status.problem.clone().unwrap_or_default();
             assert_eq!(actual.is_empty(), problem.is_none(), "step {step}: {actual}");
             assert!(actual.contains(problem.unwrap_or_default()), "step {step}: {actual}");
@@ -254,8 +259,8 @@ mod tests {
 
         // A directory that has disappeared is not an empty one.
         temp.close().unwrap();
-        assert!(directory.check().is_none());
-        assert!(directory.check().is_none());
+        assert!(directory.check(read_files(&directory.path)).is_none());
+        assert!(matches!(directory.check(read_files(&directory.path)), Some(Err(_))));
         assert!(directory.status.problem.unwrap().contains("failed to read"));
     }
 }

@@ -12,6 +12,7 @@ use kactor_json::{Map, SmolStr, Value, json};
 use kactor_objects::meta;
 use kactor_protocol::HostId;
 use kactor_protocol::store::Key;
+use ring::digest;
 use serde::{Deserialize, Serialize};
 
 use super::internal_client::InternalClient;
@@ -22,6 +23,10 @@ use crate::admin_api::settings::{Setting, SettingSource};
 const ANNOTATION_PREFIX: &str = "settings.kactor.dev/";
 /// The fingerprint of the static admission manifests is published like a setting with this name.
 const ADMISSION_MANIFESTS: &str = "admission-manifests";
+/// So are the settings of the built-in admission plugins, which come from a flag and from several files.
+const ADMISSION_PLUGINS: &str = "admission-plugins";
+/// A longer description of those settings ends with a hash.
+const DESCRIPTION_CHARS_MAX: usize = 300;
 const FORMAT: u32 = 1;
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -67,10 +72,17 @@ pub(super) async fn publish(
     admission_files: AdmissionFiles,
 ) {
     let client = InternalClient { api, name: "kactor-up" };
-    let is_customized =
-        settings.iter().any(|it| it.shared_value.is_some() && it.source != SettingSource::Default);
-    let values: BTreeMap<String, String> =
+    let admission = client.api.admission_settings().describe();
+    let is_customized = admission.is_some()
+        || settings
+            .iter()
+            .any(|it| it.shared_value.is_some() && it.source != SettingSource::Default);
+    let mut values: BTreeMap<String, String> =
         settings.into_iter().filter_map(|it| Some((it.name, it.shared_value?))).collect();
+    values.insert(
+        ADMISSION_PLUGINS.to_owned(),
+        admission.map_or_else(|| "the defaults".to_owned(), abbreviate),
+    );
     let mut has_warned = false;
     loop {
         client.api.env().sleep(CHECK_INTERVAL).await;
@@ -99,6 +111,12 @@ pub(super) async fn publish(
     }
 }
 
+fn abbreviate(text: String) -> String {
+    let Some((end, _)) = text.char_indices().nth(DESCRIPTION_CHARS_MAX) else { return text };
+    let hash = hex::encode(digest::digest(&digest::SHA256, text.as_bytes()));
+    format!("{}... (SHA-256 {})", &text[..end], &hash[..12])
+}
+
 /// Returns one message for each setting in which the control hosts differ.
 pub(super) fn problems(records: &ClusterRecords) -> Vec<String> {
     describe_differences(&read_published(records), &control_hosts(records))
@@ -120,6 +138,11 @@ fn describe_differences(published: &SettingsByHost, hosts: &BTreeMap<String, u64
             ADMISSION_MANIFESTS => format!(
                 "the control hosts enforce different static admission manifests ({groups}); \
                  copy the same files to each"
+            ),
+            ADMISSION_PLUGINS => format!(
+                "the control hosts have different admission plugins or Pod Security settings ({groups}), so one may \
+                 admit what another rejects; give each the same --enable-admission-plugins and \
+                 --admission-control-config-file, and restart it"
             ),
             _ => format!(
                 "the control hosts have different values for --{name} ({groups}); \
@@ -157,6 +180,18 @@ mod tests {
             assert_eq!(messages.len(), expected.iter().count(), "{other}: {messages:?}");
             assert!(expected.is_none_or(|it| messages[0].contains(it)), "{messages:?}");
         }
+    }
+
+    #[test]
+    fn reports_admission_settings_that_differ_only_at_their_end() {
+        let hosts = BTreeMap::from([("a".to_owned(), 1000), ("b".to_owned(), 1000)]);
+        let publish = |host: &String| {
+            let description = abbreviate("é".repeat(1000) + host);
+            let values = BTreeMap::from([(ADMISSION_PLUGINS.to_owned(), description)]);
+            (host.clone(), PublishedSettings { format: FORMAT, started_at: 1000, values })
+        };
+        let messages = describe_differences(&hosts.keys().map(publish).collect(), &hosts);
+        assert!(messages[0].contains("different admission plugins"), "{messages:?}");
     }
 
     #[test]
