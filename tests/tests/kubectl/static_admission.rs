@@ -158,3 +158,34 @@ fn manifests_apply_from_the_start_and_survive_an_invalid_reload() {
     assert_denied("other");
     kubectl.ok(&["create", "configmap", "banned"]);
 }
+
+#[test]
+fn hardening_flags_apply_and_a_wildcard_opens_no_snapshot() {
+    let mut cluster = TestCluster::new_stopped(NodeRuntime::None);
+    let pod_security = "apiVersion: pod-security.admission.config.k8s.io/v1\nkind: PodSecurityConfiguration\n\
+                        defaults: {enforce: restricted}\n";
+    fs::write(cluster.dir().join("psa.yaml"), pod_security).unwrap();
+    let config = "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\n\
+                  plugins: [{name: PodSecurity, path: psa.yaml}]\n";
+    let config_file = cluster.dir().join("admission.yaml");
+    fs::write(&config_file, config).unwrap();
+    let plugins = "--enable-admission-plugins=NodeRestriction,DenyServiceExternalIPs";
+    cluster.spawn_with(&[FLAG, config_file.to_str().unwrap(), plugins]);
+    cluster.wait_ready();
+    let Some(kubectl) = newest_kubectl(&cluster) else { return };
+
+    kubectl.wait_for_failure(&["run", "a", "--image=a"], "violates PodSecurity");
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: a}, \
+                   spec: {ports: [{port: 80}], externalIPs: [192.0.2.7]}}";
+    let error = kubectl.fails_with_stdin(&["create", "-f", "-"], &format!("---\n{service}"));
+    assert!(error.contains("Use of external IPs is denied"), "{error}");
+
+    kubectl.ok(&["create", "clusterrole", "urls", "--verb=get,post", "--non-resource-url=*"]);
+    kubectl.ok(&["create", "clusterrolebinding", "urls", "--clusterrole=urls", "--user=monitor"]);
+    kubectl.ok(&["--as=monitor", "get", "--raw", "/kactor/v1/status"]);
+    for path in ["/kactor/v1/snapshot", "/kactor/v1/%73napshot/", "/kactor/v1/cluster"] {
+        let error =
+            kubectl.fails_with_stdin(&["--as=monitor", "create", "--raw", path, "-f", "-"], "{}");
+        assert!(error.contains("a wildcard in nonResourceURLs"), "{path}: {error}");
+    }
+}

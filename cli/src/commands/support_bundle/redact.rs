@@ -1,8 +1,8 @@
 //! Removes fields that may contain credentials from the objects in a support bundle. No IO.
 //!
 //! People put passwords into environment variables, arguments, annotations and volume options, so objects keep only
-//! the fields that are listed here. A message is kept only if its author never has the value of a Secret. Nodes, runtimes,
-//! drivers, webhooks and add-ons do, and their errors can quote it.
+//! the fields that are listed here. A message is kept only if its author never has the value of a Secret. Nodes,
+//! runtimes, drivers, webhooks and add-ons do, and their errors can quote it.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
