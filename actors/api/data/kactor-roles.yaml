@@ -101,6 +101,7 @@ items:
     - ingressclasses
     - ingresses
     verbs:
+    - get
     - list
   - apiGroups:
     - networking.k8s.io
@@ -122,6 +123,7 @@ items:
     - backendtlspolicies
     - referencegrants
     verbs:
+    - get
     - list
   - apiGroups:
     - gateway.networking.k8s.io

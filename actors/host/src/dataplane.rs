@@ -42,6 +42,7 @@ mod process;
 mod protocol;
 mod proxy_service;
 mod sandbox;
+mod saved_ingress;
 mod standby;
 mod state_files;
 mod supervisor;

@@ -13,6 +13,7 @@ use kactor_protocol::store::Key;
 use crate::shared_address::{self, ServingNodes};
 use crate::workers::find_node;
 
+#[derive(PartialEq)]
 pub(crate) struct StatusAddresses {
     /// This host's address.
     pub local: IpAddr,
@@ -24,7 +25,7 @@ pub(crate) struct StatusAddresses {
 }
 
 /// The addresses that come from the cluster's Nodes and Services.
-#[derive(Default)]
+#[derive(Default, PartialEq)]
 pub(crate) struct NodeAddresses {
     /// The workers that poll this host, and whether each is listening.
     workers: BTreeMap<IpAddr, bool>,

@@ -9,36 +9,42 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kactor_api::{Api, Operation};
+use kactor_api::Api;
 use kactor_cache::events::writer::EventWriter;
 use kactor_cache::events::{EventSeverity, ObjectEvent};
 use kactor_cache::reflector::SharedCache;
-use kactor_cache::{Condition, EndpointSlice, Node, Object, ObjectChange};
+use kactor_cache::{Condition, Node, Object, ObjectChange};
 use kactor_json::{Value, json};
 use kactor_protocol::store::Key;
 use kactor_protocol::{EnvelopeId, Revision, TraceId};
 use kactor_runtime::ActorSystem;
 use kactor_runtime::env::Env;
 
+use self::reads::CHANGED_OBJECTS_MAX;
 use crate::acme::{self, AcmeSettings, IssuerHandle};
 use crate::acme_requests::{self, AcmeInputs, AcmeRequests};
 use crate::addresses::{NodeAddresses, StatusAddresses};
+use crate::config::ConfigSnapshot;
 use crate::config::gateways::TransportPort;
 use crate::failure_events::FailureEvents;
 use crate::gateway_services;
-use crate::host_owners::is_record;
 use crate::listeners::{IngressListen, IngressSpec, ListenerStatus, ProxyHandle};
+use crate::object_quarantine::ObjectQuarantine;
+use crate::port_conflicts;
 use crate::problems::IngressProblems;
 use crate::requests;
 use crate::route_table::Entrypoint;
 use crate::routes::{
-    self, ReferencedData, Routing, RoutingInputs, RoutingObjects, Tenancy, WATCHED,
+    GATEWAY_GROUP, ReferencedData, RouteBuilder, Routing, RoutingInputs, RoutingObjects, Tenancy,
+    WATCHED, key_of,
 };
 use crate::shared_address::{self, ObjectWrite, ServingNodes};
 use crate::sockets;
 use crate::status::{is_applied, round_robin};
 use crate::workers::{IngressWorkers, has_ingress_label};
 use crate::writes::{SendWrites, StatusPatch, WritesFinished};
+
+mod reads;
 
 /// How often failed listeners are retried and status is rechecked.
 pub(crate) const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,7 +54,7 @@ const STATUS_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of routing rebuilds per reconcile. The first rebuild finds the referenced Secrets, and the next ones
 /// use their content.
-const ITERATIONS_MAX: usize = 3;
+const ITERATIONS_MAX: usize = 4;
 
 /// The controller's configuration and dependencies.
 pub struct IngressConfig {
@@ -84,14 +90,27 @@ pub(crate) struct IngressController {
     acme: AcmeRequests,
     failure_events: FailureEvents,
     objects: RoutingObjects,
-    /// The entries of `WATCHED` that changed since they were last listed.
+    /// The objects that changed since they were last read, each with its entry of `WATCHED`.
+    changed: BTreeMap<Key, (&'static str, &'static str)>,
+    /// The entries of `WATCHED` that must be listed.
     stale: BTreeSet<(&'static str, &'static str)>,
     /// The content of the referenced Secrets and ConfigMaps, and the revisions that were read.
     data: BTreeMap<Key, ReferencedData>,
     data_revisions: BTreeMap<Key, Revision>,
-    routing: Routing,
+    /// The Secrets and ConfigMaps that may have changed, or may be newly needed or no longer needed.
+    unread: BTreeSet<Key>,
+    builder: RouteBuilder,
+    /// The Gateways' statuses while this host lacks a listener. The builder assumes that all are open.
+    gateways_with_closed_ports: Option<Routing>,
+    /// The objects whose status may be out of date. That of all others is right for `checked_addresses`.
+    unchecked: BTreeSet<Key>,
+    checked_addresses: Option<StatusAddresses>,
+    are_claims_recorded: bool,
+    have_certificate_requests_changed: bool,
+    certificate_problems: BTreeSet<String>,
+    next_overdue_check: Duration,
     listeners: ListenerStatus,
-    /// The problems already reported for the current state, to avoid duplicates.
+    /// The problems with ports that are already reported, to avoid duplicates.
     reported: BTreeSet<String>,
     /// The object whose status write was attempted last; that write may have hung.
     last_status_key: Option<Key>,
@@ -105,6 +124,8 @@ impl IngressController {
         events: EventWriter,
         issuer: Option<IssuerHandle>,
     ) -> Self {
+        let mut objects = RoutingObjects::with_adopted_classes(config.adopted_classes.clone());
+        objects.quarantine = ObjectQuarantine(config.system.env().quarantine.clone());
         Self {
             spec: None,
             is_loaded: false,
@@ -113,11 +134,20 @@ impl IngressController {
             events,
             acme: AcmeRequests::new(issuer),
             failure_events: FailureEvents::default(),
-            objects: RoutingObjects::with_adopted_classes(config.adopted_classes.clone()),
+            objects,
             stale: WATCHED.iter().copied().collect(),
             data: BTreeMap::new(),
             data_revisions: BTreeMap::new(),
-            routing: Routing::default(),
+            changed: BTreeMap::new(),
+            unread: BTreeSet::from([acme::state_key()]),
+            builder: RouteBuilder::default(),
+            gateways_with_closed_ports: None,
+            unchecked: BTreeSet::new(),
+            checked_addresses: None,
+            are_claims_recorded: false,
+            have_certificate_requests_changed: true,
+            certificate_problems: BTreeSet::new(),
+            next_overdue_check: Duration::ZERO,
             listeners: ListenerStatus::default(),
             reported: BTreeSet::new(),
             last_status_key: None,
@@ -130,30 +160,42 @@ impl IngressController {
     /// Whether there is anything to recheck periodically.
     pub(crate) fn is_active(&self) -> bool {
         // A GatewayClass gets a status even before any Gateway exists.
-        let has_status = !self.routing.served.is_empty() || !self.routing.statuses.is_empty();
+        let has_status = !self.builder.served().is_empty() || !self.gateways().statuses.is_empty();
         let has_virtual_ip = !shared_address::services(&self.config.cache.snapshot()).is_empty();
-        let Tenancy { records, owners, .. } = &*self.routing.tenancy;
-        has_status || has_virtual_ip || records.is_unsettled(owners) || !self.stale.is_empty()
+        let Tenancy { records, owners, .. } = self.builder.tenancy();
+        has_status || has_virtual_ip || records.is_unsettled(owners) || !self.is_current()
+    }
+
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
+    /// The statuses and the requested addresses of the Gateway API's objects.
+    fn gateways(&self) -> &Routing {
+        self.gateways_with_closed_ports.as_ref().unwrap_or(self.builder.gateways())
     }
 
     /// A summary for `kactor inspect`, without the content of any object.
     pub(crate) fn summary(&self) -> Value {
+        let services = self.builder.dependencies().filter(|it| it.resource() == "services");
+        let n_services = services.count();
         json!({
             "loaded": self.is_loaded,
-            "servedObjects": self.routing.served.len(),
-            "backendServices": self.routing.services.len(),
+            "servedObjects": self.builder.served().len(),
+            "backendServices": n_services,
+            "translatedIngresses": self.builder.n_translated(),
             "staleResources": self.stale.iter().map(|it| it.1).collect::<Vec<_>>(),
             "openListeners": self.listeners.open.len(),
             "listenerErrors": self.listeners.errors,
-            "problems": self.reported.len(),
+            "problems": self.builder.n_problems() + self.reported.len() + self.certificate_problems.len(),
         })
     }
 
     /// Updates the proxies if their configuration may be out of date.
     pub(crate) async fn sync(&mut self, has_changes: bool) {
         self.load_deadline.get_or_insert(self.env.monotonic() + LOAD_TIMEOUT);
-        if has_changes || !self.stale.is_empty() || self.have_listeners_changed().await {
-            self.relist_stale().await;
+        if has_changes || !self.is_current() || self.have_listeners_changed().await {
+            self.read_objects().await;
             self.reconcile().await;
             if self.is_loaded {
                 self.request_certificates();
@@ -162,23 +204,32 @@ impl IngressController {
         }
         self.config.problems.set("workers", self.workers.problems());
         self.report_failures();
-        let overdue = self.acme.overdue(&self.config.cache.snapshot(), self.env.wall());
-        self.config.problems.set("certificates", overdue);
+        if self.env.monotonic() >= self.next_overdue_check {
+            self.next_overdue_check = self.env.monotonic() + RESYNC_INTERVAL;
+            let overdue = self.acme.overdue(&self.config.cache.snapshot(), self.env.wall());
+            self.config.problems.set("certificates", overdue);
+        }
     }
 
-    /// Passes on which certificates the objects ask for, and adds the refusals to the problems.
+    /// Passes on which certificates the objects ask for, and reports the refusals.
     fn request_certificates(&mut self) {
-        let (cache, routing) = (self.config.cache.snapshot(), &self.routing);
-        let is_dedicated = |it: &Key| routing.dedicated_gateways.contains_key(it);
+        if !self.have_certificate_requests_changed {
+            return;
+        }
+        let (cache, is_complete) = (self.config.cache.snapshot(), self.is_current());
+        let dedicated = &self.builder.gateways().dedicated_gateways;
+        let is_dedicated = |it: &Key| dedicated.contains_key(it);
         let inputs = AcmeInputs {
             cache: &cache,
             objects: &self.objects,
-            served: &routing.served,
-            owners: &routing.tenancy.owners,
+            served: self.builder.served(),
+            owners: &self.builder.tenancy().owners,
             is_dedicated: &is_dedicated,
         };
-        let problems = self.acme.update(&inputs, self.stale.is_empty());
-        self.routing.problems.extend(problems);
+        let problems = self.acme.update(&inputs, is_complete);
+        self.certificate_problems = self.report_new(problems, &self.certificate_problems);
+        (self.have_certificate_requests_changed, self.next_overdue_check) =
+            (!is_complete, Duration::ZERO);
     }
 
     /// Reports the causes of the 5xx responses of this host and its workers.
@@ -192,23 +243,49 @@ impl IngressController {
 
     pub(crate) fn mark_all_stale(&mut self) {
         self.stale = WATCHED.iter().copied().collect();
+        self.unread.insert(acme::state_key());
+        self.builder.invalidate_all();
     }
 
     /// Returns whether the change needs a reconcile.
     pub(crate) fn record_change(&mut self, changed: &ObjectChange) -> bool {
-        let resource = (changed.key.group(), changed.key.resource());
-        let entry = WATCHED.iter().find(|it| **it == resource);
-        self.stale.extend(entry);
-        entry.is_some() || self.is_dependency(changed)
+        let key = &changed.key;
+        if let Some(&entry) = WATCHED.iter().find(|it| **it == (key.group(), key.resource())) {
+            if self.changed.len() < CHANGED_OBJECTS_MAX {
+                self.changed.insert(key.clone(), entry);
+            } else {
+                self.stale.insert(entry);
+            }
+            return true;
+        }
+        let is_needed = self.builder.record_change(&self.objects, changed);
+        if self.needs_data(key) {
+            self.unread.insert(key.clone());
+            return true;
+        }
+        if shared_address::is_service(key) {
+            self.builder.invalidate_addresses();
+            return true;
+        }
+        // The installed CRDs decide whether cert-manager is present, and which features a GatewayClass lists.
+        if key.resource() == "customresourcedefinitions" {
+            self.have_certificate_requests_changed = true;
+            self.builder.invalidate_gateways();
+            return !self.builder.served().is_empty() || !self.gateways().statuses.is_empty();
+        }
+        is_needed
     }
 
-    /// Whether the change can matter to any routes. It must cover everything that `is_dependency` accepts.
+    /// Whether the change can matter to any routes. It must cover everything that `record_change` accepts.
     pub(crate) fn is_watched(changed: &ObjectChange) -> bool {
         match changed.object() {
             _ if Tenancy::is_affected_by(changed) || Tenancy::is_pod_address_change(changed) => {
                 true
             }
             _ if acme_requests::is_cert_manager_crd(&changed.key) => true,
+            _ if changed.key.resource() == "customresourcedefinitions" => {
+                changed.key.name().ends_with(GATEWAY_GROUP)
+            }
             Some(Object::Service(_) | Object::EndpointSlice(_) | Object::Namespace(_)) => true,
             Some(Object::Pod(pod)) => pod.spec.is_host_network,
             _ => {
@@ -219,65 +296,64 @@ impl IngressController {
         }
     }
 
-    fn is_dependency(&self, changed: &ObjectChange) -> bool {
-        let is_backend = |it: &EndpointSlice| {
-            let name = it.service().unwrap_or_default();
-            let service = Key::new("", "services", it.meta.namespace(), name);
-            service.is_ok_and(|it| self.routing.services.contains(&it))
-        };
-        match changed.object() {
-            _ if Tenancy::is_affected_by(changed) => {
-                !self.routing.served.is_empty() || is_record(&changed.key)
-            }
-            _ if acme_requests::is_cert_manager_crd(&changed.key) => {
-                !self.routing.served.is_empty()
-            }
-            Some(Object::Service(it)) => {
-                // An external address is refused as an endpoint, and may take one of the ingress's ports.
-                let has_address = |it: &Object| matches!(it, Object::Service(it) if !it.ingress.is_empty() || !it.external_ips.is_empty());
-                self.routing.services.contains(&it.meta.key)
-                    || (!self.routing.served.is_empty() && changed.states().any(has_address))
-                    || shared_address::is_service(&it.meta.key)
-            }
-            Some(Object::EndpointSlice(_)) => {
-                changed.states().any(|it| matches!(it, Object::EndpointSlice(it) if is_backend(it)))
-            }
-            // A namespace may use the addresses of its own pods as endpoints, even a host's.
-            Some(Object::Pod(pod)) => {
-                let namespace = changed.key.namespace();
-                (pod.spec.is_host_network || Tenancy::is_pod_address_change(changed))
-                    && self.routing.services.iter().any(|it| it.namespace() == namespace)
-            }
-            // Namespace labels determine which routes a Gateway accepts.
-            Some(Object::Namespace(_)) => !self.objects.list("gateways").is_empty(),
-            // The first ClusterIP of a range adds that range to the addresses that the proxy refuses.
-            _ if changed.key.resource() == "ipaddresses" => {
-                let (Some(spec), Ok(address)) = (&self.spec, changed.key.name().parse::<IpAddr>())
-                else {
-                    return false;
-                };
-                !spec.proxy.settings().service_addresses.contains(&(address, 0).into())
-            }
-            _ => self.routing.data_keys.contains(&changed.key),
-        }
-    }
-
-    /// Lists the resources that changed.
-    async fn relist_stale(&mut self) {
-        for entry in std::mem::take(&mut self.stale) {
-            match requests::list(&self.config.api, &self.config.cache, entry).await {
-                Ok(objects) => self.objects.put(entry.1, objects),
-                Err(status) => {
-                    tracing::debug!(%status, resource = entry.1, "failed to list routing objects; will retry");
-                    self.stale.insert(entry);
-                }
+    /// Builds the routes, loads the data that they refer to, and updates the proxies of this host and of its workers.
+    async fn reconcile(&mut self) {
+        // What a proxy serves must not depend on whether it was listening a moment ago.
+        let all_open: BTreeSet<Entrypoint> = Entrypoint::ALL.into();
+        // Every pod adds a link-local address, which is never a backend.
+        let mut local_addresses = sockets::local_addresses();
+        local_addresses.retain(|it| !matches!(it, IpAddr::V6(it) if it.is_unicast_link_local()));
+        self.read_data().await;
+        for _ in 0..ITERATIONS_MAX {
+            self.update_routes(&all_open, &local_addresses);
+            if !self.read_data().await {
+                break;
             }
         }
+        self.is_loaded |=
+            self.is_current() || self.load_deadline.is_some_and(|it| self.env.monotonic() >= it);
+        if !self.is_loaded {
+            return;
+        }
+        let is_needed = !self.builder.served().is_empty();
+        let (listen, proxy) =
+            (self.config.listen.clone(), self.with_challenges(self.builder.config().clone()));
+        self.spec = is_needed.then(|| Arc::new(IngressSpec { listen, proxy }));
+        let workers = self.workers.reports();
+        self.builder.retain_workers(&|node| is_needed && workers.contains_key(node));
+        for (node, report) in &workers {
+            let config = (is_needed && report.ports.is_some()).then(|| {
+                self.with_inputs(&all_open, &report.local_addresses, |builder, it| {
+                    builder.update_worker(node, it)
+                })
+            });
+            self.workers.publish(node, config.map(|it| self.with_challenges(it)));
+        }
+        self.listeners = self.config.proxy.sync(self.spec.clone()).await.without_failures();
+        let failed_ports = self.failed_ports();
+        let has_new_failures = failed_ports != self.objects.failed_ports;
+        if has_new_failures {
+            self.objects.failed_ports = failed_ports;
+            self.builder.invalidate_gateways();
+        }
+        let open = self.listeners.open.clone();
+        let current = (is_needed && (open != all_open || has_new_failures)).then(|| {
+            self.with_inputs(&open, &local_addresses, |builder, it| builder.translate_gateways(it))
+        });
+        for routing in self.gateways_with_closed_ports.iter().chain(&current) {
+            self.unchecked.extend(routing.statuses.iter().map(|it| it.key.clone()));
+        }
+        self.gateways_with_closed_ports = current;
     }
 
-    fn build(&self, open: &BTreeSet<Entrypoint>, local_addresses: &BTreeSet<IpAddr>) -> Routing {
+    fn with_inputs<T>(
+        &mut self,
+        open: &BTreeSet<Entrypoint>,
+        local_addresses: &BTreeSet<IpAddr>,
+        work: impl FnOnce(&mut RouteBuilder, &RoutingInputs<'_>) -> T,
+    ) -> T {
         let cache = self.config.cache.snapshot();
-        let mut routing = routes::build(&RoutingInputs {
+        let inputs = RoutingInputs {
             cache: &cache,
             objects: &self.objects,
             data: &self.data,
@@ -286,46 +362,31 @@ impl IngressController {
             local_addresses,
             cluster_domain: &self.config.cluster_domain,
             now: self.env.wall(),
-        });
-        // Every host answers the challenges, with or without `--acme-email`.
-        routing.data_keys.insert(acme::state_key());
-        routing.config.acme_challenges = acme_requests::read_challenges(&self.data);
-        routing
+        };
+        work(&mut self.builder, &inputs)
     }
 
-    /// Builds the routes, loads the data that they refer to, and updates the proxies of this host and of its workers.
-    async fn reconcile(&mut self) {
-        // What a proxy serves must not depend on whether it was listening a moment ago.
-        let (all_open, local_addresses) = (Entrypoint::ALL.into(), sockets::local_addresses());
-        for _ in 0..ITERATIONS_MAX {
-            let revisions = self.data_revisions.clone();
-            self.routing = self.build(&all_open, &local_addresses);
-            self.read_data().await;
-            if revisions == self.data_revisions {
-                break;
+    /// Updates this host's routes, and records what must be read or checked because of that.
+    fn update_routes(&mut self, open: &BTreeSet<Entrypoint>, local_addresses: &BTreeSet<IpAddr>) {
+        self.with_inputs(open, local_addresses, |builder, it| builder.update(it));
+        for key in self.builder.take_touched() {
+            match key.resource() {
+                "secrets" | "configmaps" => self.unread.extend([key]),
+                "services" => {}
+                _ => self.unchecked.extend([key]),
             }
         }
-        self.is_loaded |= self.stale.is_empty()
-            || self.load_deadline.is_some_and(|it| self.env.monotonic() >= it);
-        if !self.is_loaded {
-            return;
+        if self.builder.take_ownership_change() {
+            (self.are_claims_recorded, self.have_certificate_requests_changed) = (false, true);
         }
-        let is_needed = !self.routing.served.is_empty();
-        let (listen, proxy) =
-            (self.config.listen.clone(), std::mem::take(&mut self.routing.config));
-        self.spec = is_needed.then(|| Arc::new(IngressSpec { listen, proxy: proxy.into() }));
-        for (node, report) in self.workers.reports() {
-            let is_needed = is_needed && report.ports.is_some();
-            let build = || self.build(&all_open, &report.local_addresses).config.into();
-            self.workers.publish(&node, is_needed.then(build));
+    }
+
+    fn with_challenges(&self, mut config: ConfigSnapshot) -> ConfigSnapshot {
+        let challenges = acme_requests::read_challenges(&self.data);
+        if !challenges.is_empty() {
+            Arc::make_mut(&mut config.base).acme_challenges = challenges;
         }
-        self.listeners = self.config.proxy.sync(self.spec.clone()).await.without_failures();
-        let failed_ports = self.failed_ports();
-        let has_new_failures = failed_ports != self.objects.failed_ports;
-        self.objects.failed_ports = failed_ports;
-        if is_needed && (self.listeners.open != all_open || has_new_failures) {
-            self.routing = self.build(&self.listeners.open, &local_addresses);
-        }
+        config
     }
 
     /// Returns the Gateways' ports that this host or its workers failed to open.
@@ -348,37 +409,18 @@ impl IngressController {
             && self.config.proxy.sync(self.spec.clone()).await.without_failures() != self.listeners
     }
 
-    async fn read_data(&mut self) {
-        let referenced = self.routing.data_keys.clone();
-        self.data_revisions.retain(|key, _| referenced.contains(key));
-        for key in referenced {
-            let cached_revision = self.config.cache.snapshot().meta(&key).map(|it| it.revision);
-            let Some(revision) = cached_revision else {
-                self.data_revisions.remove(&key);
-                continue;
-            };
-            if self.data_revisions.get(&key) == Some(&revision) {
-                continue;
-            }
-            let target = requests::resource(&key, "v1");
-            match requests::read(&self.config.api, Operation::Get, target).await {
-                Ok(object) => {
-                    self.data.insert(key.clone(), ReferencedData::parse(&key, &object));
-                    self.data_revisions.insert(key, revision);
-                }
-                // Keep using the current content until the next resync.
-                Err(status) => {
-                    tracing::debug!(%key, %status, "failed to read a referenced object; will retry");
-                    self.stale.extend(WATCHED.first());
-                }
-            }
-        }
-        self.data.retain(|key, _| self.data_revisions.contains_key(key));
-    }
-
     /// Reports each problem as an Event and as a trace event for `kactor why`, once for as long as it persists.
     fn report_problems(&mut self) {
-        let mut problems = std::mem::take(&mut self.routing.problems);
+        let of_routes = self.builder.take_new_problems();
+        self.report_new(of_routes, &self.reported);
+        let (ports, served) = (self.config.listen.ports, self.builder.served());
+        let mut problems = port_conflicts::warnings(
+            &self.config.cache.snapshot(),
+            [ports.http, ports.https],
+            served,
+        );
+        let closed = self.gateways_with_closed_ports.iter().flat_map(|it| &it.problems);
+        problems.extend(closed.filter(|it| !self.builder.has_problem(it)).cloned());
         let workers = self.workers.reports();
         let workers = workers.iter().map(|(node, it)| (node.as_str(), &it.listeners));
         let errors: Vec<String> = workers
@@ -387,18 +429,23 @@ impl IngressController {
                 it.errors.iter().map(move |error| format!("host {host} {error}"))
             })
             .collect();
-        for key in &self.routing.served {
+        for key in served.iter().take_while(|_| !errors.is_empty()) {
             let errors = errors.iter();
             problems
                 .extend(errors.map(|it| {
                     ObjectEvent::new(key, EventSeverity::Warning, "PortUnavailable", it)
                 }));
         }
+        self.reported = self.report_new(problems, &self.reported);
+    }
+
+    /// Reports the problems that are not in `known`. Returns the texts of all.
+    fn report_new(&self, problems: Vec<ObjectEvent>, known: &BTreeSet<String>) -> BTreeSet<String> {
         let reporter: Arc<str> = requests::NAME.into();
         let mut reported = BTreeSet::new();
         for problem in problems {
             let text = problem.to_string();
-            if !self.reported.contains(&text) {
+            if !known.contains(&text) {
                 self.events.record(&reporter, &problem);
                 self.config.system.trace_events().write(kactor_runtime::TraceEvent {
                     at: self.env.wall(),
@@ -411,7 +458,7 @@ impl IngressController {
             }
             reported.insert(text);
         }
-        self.reported = reported;
+        reported
     }
 
     /// Returns the addresses for the status, and the writes that update the endpoints of the virtual IP.
@@ -436,23 +483,28 @@ impl IngressController {
     }
 
     /// Returns the writes for all objects that are out of date, if there are any.
-    pub(crate) fn plan_writes(&self) -> Option<SendWrites> {
+    pub(crate) fn plan_writes(&mut self) -> Option<SendWrites> {
         if !self.is_loaded {
             return None;
         }
         let is_leader = self.config.api.store().leadership().current().local_epoch.is_some();
-        let objects = self.objects.by_key();
         let (nodes, mut writes) = self.plan_addresses(is_leader);
-        if is_leader && self.stale.is_empty() {
+        if is_leader && self.is_current() {
             let cache = self.config.cache.snapshot();
-            // Claims are written first, so that the time limit for writes does not delay them.
-            let Tenancy { records, owners, .. } = &*self.routing.tenancy;
-            let claims = records.plan(owners, &cache, self.env.wall());
-            writes = claims.into_iter().chain(writes).collect();
+            if !self.are_claims_recorded {
+                // Claims are written first, so that the time limit for writes does not delay them.
+                let Tenancy { records, owners, .. } = self.builder.tenancy();
+                let claims = records.plan(owners, &cache, self.env.wall());
+                self.are_claims_recorded = claims.is_empty() && !records.is_unsettled(owners);
+                writes = claims.into_iter().chain(writes).collect();
+            }
+            let gateways = self.objects.list("gateways").iter();
+            let gateways =
+                gateways.filter_map(|it| Some((key_of(GATEWAY_GROUP, "gateways", it)?, it)));
             writes.extend(gateway_services::plan(
                 &cache,
-                &self.routing.dedicated_gateways,
-                &objects,
+                &self.gateways().dedicated_gateways,
+                &gateways.collect(),
             ));
         }
         let addresses = StatusAddresses {
@@ -462,17 +514,30 @@ impl IngressController {
             nodes,
             peers: (self.config.peer_addresses)(),
         };
+        let patches = self.plan_patches(addresses);
+        let has_writes = !writes.is_empty() || !patches.is_empty();
+        has_writes.then(|| SendWrites { api: self.config.api.clone(), objects: writes, patches })
+    }
+
+    /// Returns the status patches for the objects in `unchecked`, and removes those that need none from it.
+    fn plan_patches(&mut self, addresses: StatusAddresses) -> Vec<StatusPatch> {
+        let mut unchecked = std::mem::take(&mut self.unchecked);
+        let (served, gateways) = (self.builder.served(), self.gateways());
+        if self.checked_addresses.as_ref() != Some(&addresses) {
+            unchecked
+                .extend(served.iter().chain(gateways.statuses.iter().map(|it| &it.key)).cloned());
+        }
         let mut desired: BTreeMap<&Key, Value> = BTreeMap::new();
-        for key in self
-            .routing
-            .served
+        for key in unchecked
             .iter()
-            .filter(|it| !self.routing.dedicated_gateways.contains_key(*it))
+            .filter(|it| served.contains(*it) && !gateways.dedicated_gateways.contains_key(*it))
         {
-            let Some(object) = objects.get(key) else { continue };
+            let Some(object) = self.objects.get(key) else { continue };
             desired.insert(key, addresses.status_patch(key, object));
         }
-        for update in self.routing.statuses.iter().filter(|_| is_leader) {
+        for update in
+            gateways.statuses.iter().filter(|it| addresses.is_leader && unchecked.contains(&it.key))
+        {
             let status = desired.entry(&update.key).or_insert_with(|| json!({}));
             for (field, value) in update.status.as_object().into_iter().flatten() {
                 status[field] = value.clone();
@@ -480,7 +545,7 @@ impl IngressController {
         }
         let mut patches = Vec::new();
         for (key, status) in round_robin(desired, self.last_status_key.as_ref()) {
-            let Some(object) = objects.get(key) else { continue };
+            let Some(object) = self.objects.get(key) else { continue };
             if is_applied(&object["status"], &status) {
                 continue;
             }
@@ -491,8 +556,9 @@ impl IngressController {
                 body: requests::status_patch(object, status),
             });
         }
-        let has_writes = !writes.is_empty() || !patches.is_empty();
-        has_writes.then(|| SendWrites { api: self.config.api.clone(), objects: writes, patches })
+        self.unchecked = patches.iter().map(|it| it.key.clone()).collect();
+        self.checked_addresses = Some(addresses);
+        patches
     }
 
     /// Advances the round robin and logs failures. Failed writes are retried at the next resync.

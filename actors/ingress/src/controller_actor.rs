@@ -29,6 +29,7 @@ use crate::writes::{SendWrites, WritesFinished};
 
 /// Delay between reconciles, so that bursts of changes are batched.
 const DEBOUNCE: Duration = Duration::from_millis(50);
+const FAILURE_SOURCE: &str = "controller";
 const CLASS_CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 /// An object that causes a panic does so on every control host, so the failure must not stop the host. The backoff
 /// keeps the restarts below this limit, so the actor recovers when the object is removed.
@@ -226,6 +227,9 @@ impl IngressActor {
     }
 
     fn finish_reconcile(&mut self, ctx: &mut Context<Self>) {
+        if self.controller().is_loaded() {
+            self.config.problems.set(FAILURE_SOURCE, None);
+        }
         self.is_writing = false;
         self.finished_at = self.config.system.env().monotonic();
         if self.pending_trace.is_some() {
@@ -233,6 +237,18 @@ impl IngressActor {
         } else if self.controller().is_active() {
             self.schedule(RESYNC_INTERVAL, ctx);
         }
+    }
+}
+
+impl Drop for IngressActor {
+    /// The next actor removes the problem when it has finished a reconcile.
+    fn drop(&mut self) {
+        let message = format!(
+            "the ingress controller has failed and is being restarted, so this host and its workers may serve \
+             outdated rules; see the log and `kactor inspect {}`",
+            requests::NAME
+        );
+        self.config.problems.set(FAILURE_SOURCE, Some(message));
     }
 }
 

@@ -48,7 +48,9 @@ pub(crate) fn translate<'a>(
     // The older route wins a conflict with a route of another kind.
     routes.sort_by_key(|&(_, it)| (it.created, it.key.namespace(), it.key.name()));
     for route in routes {
-        attachment::attach(&mut translation, route, &mut gateways, &mut policies);
+        inputs.quarantine.run(&route.1.key, route.1.value, || {
+            attachment::attach(&mut translation, route, &mut gateways, &mut policies)
+        });
     }
     for gateway in &gateways {
         attachment::isolate_listeners(&mut translation, gateway);

@@ -16,6 +16,7 @@ pub(crate) use self::rules::{HostRules, Namespaces};
 use crate::gateway_api::is_within;
 use crate::route_table::{Entrypoint, HostMatch, PathMatch, Route};
 
+mod changes;
 mod record;
 mod rules;
 

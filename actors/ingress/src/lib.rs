@@ -27,6 +27,7 @@ mod listener;
 mod listeners;
 mod listening_sockets;
 mod object_data;
+mod object_quarantine;
 mod passwords;
 mod port_conflicts;
 mod problems;

@@ -7,19 +7,22 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::route_table::Route;
+use crate::route_table::{Pattern, Route};
 
 const OBJECT_MAX: RouteCost = RouteCost { routes: 5_000, bytes: 32 << 20 };
 /// Less than half of `CLUSTER_MAX`, so that one namespace cannot displace the others.
 const NAMESPACE_MAX: RouteCost = RouteCost { routes: 20_000, bytes: 40 << 20 };
 const CLUSTER_MAX: RouteCost = RouteCost { routes: 50_000, bytes: 100 << 20 };
+/// The memory that a user of a password table, or an entry of a list, needs in addition to its text.
+const USER_BYTES: usize = 96;
+const ENTRY_BYTES: usize = 48;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LimitExceeded {
     #[error("{subject} more than {limit} routes (hosts times paths times ports)")]
     Routes { subject: &'static str, limit: usize },
     #[error(
-        "{subject} more than {limit} MiB of route table memory for paths, passwords and certificates"
+        "{subject} more than {limit} MiB of route table memory for paths, regular expressions, passwords and certificates"
     )]
     Bytes { subject: &'static str, limit: usize },
 }
@@ -55,6 +58,10 @@ impl RouteCost {
         }
     }
 
+    fn minus(self, other: Self) -> Self {
+        Self { routes: self.routes - other.routes, bytes: self.bytes - other.bytes }
+    }
+
     fn check_against(self, max: Self, subject: &'static str) -> Result<(), LimitExceeded> {
         if self.routes > max.routes {
             return Err(LimitExceeded::Routes { subject, limit: max.routes });
@@ -72,16 +79,111 @@ impl RouteCost {
 pub(crate) struct RouteTotals {
     cluster: RouteCost,
     namespaces: BTreeMap<String, RouteCost>,
+    demands: Vec<Demand>,
+    /// Everything fits, and nothing is counted.
+    pub is_paused: bool,
+}
+
+/// A request for room, and its answer.
+#[derive(Debug)]
+pub(crate) struct Demand {
+    namespace: String,
+    cost: RouteCost,
+    is_claim: bool,
+    is_granted: bool,
 }
 
 impl RouteTotals {
     /// A cost that does not fit is not added.
     pub fn try_add(&mut self, namespace: &str, cost: RouteCost) -> Result<(), LimitExceeded> {
-        let used = self.namespaces.entry(namespace.to_owned()).or_default();
-        used.plus(cost).check_against(NAMESPACE_MAX, "its namespace would need")?;
-        self.cluster.plus(cost).check_against(CLUSTER_MAX, "the cluster would need")?;
-        (*used, self.cluster) = (used.plus(cost), self.cluster.plus(cost));
-        Ok(())
+        self.demand(namespace, cost, false)
+    }
+
+    /// Adds the routes with which a refused object claims its requests. They may exceed the limits by an eighth.
+    pub fn try_add_claims(&mut self, namespace: &str, cost: RouteCost) -> bool {
+        self.demand(namespace, cost, true).is_ok()
+    }
+
+    /// Like `try_add`, but adds nothing.
+    pub fn check_room(&self, namespace: &str, cost: RouteCost) -> Result<(), LimitExceeded> {
+        if self.is_paused { Ok(()) } else { self.check(namespace, cost, false) }
+    }
+
+    fn check(&self, namespace: &str, cost: RouteCost, is_claim: bool) -> Result<(), LimitExceeded> {
+        let limit = |max: RouteCost| match is_claim {
+            true => max.plus(RouteCost { routes: max.routes / 8, bytes: max.bytes / 8 }),
+            false => max,
+        };
+        let used = self.namespaces.get(namespace).copied().unwrap_or_default();
+        used.plus(cost).check_against(limit(NAMESPACE_MAX), "its namespace would need")?;
+        self.cluster.plus(cost).check_against(limit(CLUSTER_MAX), "the cluster would need")
+    }
+
+    fn change(
+        &mut self,
+        namespace: &str,
+        cost: RouteCost,
+        apply: fn(RouteCost, RouteCost) -> RouteCost,
+    ) {
+        self.cluster = apply(self.cluster, cost);
+        match self.namespaces.get_mut(namespace) {
+            Some(used) => *used = apply(*used, cost),
+            None => self.namespaces.extend([(namespace.to_owned(), cost)]),
+        }
+    }
+
+    fn demand(
+        &mut self,
+        namespace: &str,
+        cost: RouteCost,
+        is_claim: bool,
+    ) -> Result<(), LimitExceeded> {
+        if self.is_paused {
+            return Ok(());
+        }
+        let result = self.check(namespace, cost, is_claim);
+        let is_granted = result.is_ok();
+        if is_granted {
+            self.change(namespace, cost, RouteCost::plus);
+        }
+        match self.demands.last_mut() {
+            Some(it)
+                if is_granted
+                    && it.is_granted
+                    && it.is_claim == is_claim
+                    && it.namespace == namespace =>
+            {
+                it.cost = it.cost.plus(cost);
+            }
+            _ => self.demands.push(Demand {
+                namespace: namespace.to_owned(),
+                cost,
+                is_claim,
+                is_granted,
+            }),
+        }
+        result
+    }
+
+    /// Returns the demands since the last call.
+    pub fn take_demands(&mut self) -> Vec<Demand> {
+        std::mem::take(&mut self.demands)
+    }
+
+    /// Adds the demands of an earlier build, if each gets the same answer. Otherwise changes nothing and returns false.
+    pub fn repeat(&mut self, demands: &[Demand]) -> bool {
+        for (index, it) in demands.iter().enumerate() {
+            if self.check(&it.namespace, it.cost, it.is_claim).is_ok() != it.is_granted {
+                for added in demands[..index].iter().filter(|it| it.is_granted) {
+                    self.change(&added.namespace, added.cost, RouteCost::minus);
+                }
+                return false;
+            }
+            if it.is_granted {
+                self.change(&it.namespace, it.cost, RouteCost::plus);
+            }
+        }
+        true
     }
 }
 
@@ -95,7 +197,29 @@ pub(crate) fn route_bytes(route: &Route) -> usize {
     let backends = route.backends.iter().chain(route.mirrors.iter().map(|it| &it.backend));
     let backends = backends.chain(route.policies.error_pages.iter().map(|it| &it.backend));
     let endpoints: usize = backends.chain(auth).map(|it| encoded_bytes(&it.endpoints)).sum();
-    encoded_bytes(route).saturating_sub(endpoints) + route.policies.snippet_pattern_bytes()
+    let policies = &route.policies;
+    let n_users = policies.basic_auth.as_ref().map_or(0, |it| it.users.len());
+    let headers = [&route.request_headers, &route.response_headers];
+    let n_headers: usize =
+        headers.iter().map(|it| it.set.len() + it.add.len() + it.remove.len()).sum();
+    let cors = route.cors.iter().flat_map(|it| {
+        [&it.allow_origins, &it.allow_methods, &it.allow_headers, &it.expose_headers]
+    });
+    let n_copied = policies.external_auth.as_ref().map_or(0, |it| it.response_headers.len());
+    let n_entries =
+        n_headers + cors.map(Vec::len).sum::<usize>() + n_copied + policies.hash_key.len();
+    encoded_bytes(route).saturating_sub(endpoints)
+        + n_users * USER_BYTES
+        + n_entries * ENTRY_BYTES
+        + match_bytes(route)
+        + policies.client_subject.as_ref().map_or(0, Pattern::bytes)
+        + policies.snippet_pattern_bytes()
+}
+
+/// Returns the memory of the compiled expressions with which the route selects requests.
+pub(crate) fn match_bytes(route: &Route) -> usize {
+    let values = route.headers.iter().map(|it| &it.1).chain(route.query.iter().map(|it| &it.1));
+    values.filter_map(|it| it.pattern()).chain(route.path.pattern()).map(Pattern::bytes).sum()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Services, endpoints and namespaces come from the host's cache; objects for which the cache only holds metadata are
 //! read from the API. Referenced Secrets and ConfigMaps and the open listeners are inputs too, so one more rebuild is
-//! enough after they change.
+//! enough after they change. `builder` repeats only the parts that a change touches.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -18,16 +18,19 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
 use self::backends::{BackendPort, NamespaceSlices};
+pub(crate) use self::builder::RouteBuilder;
+use self::settings::Settings;
 pub(crate) use self::tenancy::Tenancy;
 use crate::config::ProxyConfig;
 use crate::config::gateways::TransportPort;
 use crate::gateway_api::AddressRequest;
 pub use crate::object_data::ReferencedData;
+use crate::object_quarantine::ObjectQuarantine;
 use crate::route_limits::RouteTotals;
 use crate::route_table::{BackendProtocol, Entrypoint, Route};
-use crate::target_policy::resolves_auth_url;
 
 mod backends;
+mod builder;
 mod default_certificate;
 mod gateways;
 mod host_claims;
@@ -74,6 +77,9 @@ impl IngressPorts {
 #[derive(Debug, Default)]
 pub struct RoutingObjects {
     by_resource: BTreeMap<&'static str, Vec<Value>>,
+    /// The objects that were added with `set`.
+    index: BTreeMap<Key, Value>,
+    pub(crate) quarantine: ObjectQuarantine,
     /// The classes of other controllers whose Ingresses this one serves too.
     adopted_classes: Vec<String>,
     /// The ports of Gateways that a host failed to open, each with the host and the cause.
@@ -91,6 +97,40 @@ impl RoutingObjects {
             (creation_time(it), namespace(it).to_owned(), name(it).to_owned())
         });
         self.by_resource.insert(resource, objects);
+    }
+
+    /// Adds, replaces or removes one object. Returns its previous version.
+    fn set(&mut self, key: &Key, new: Option<Value>) -> Option<Value> {
+        let (_, resource) = WATCHED.iter().find(|it| it.1 == key.resource())?;
+        let objects = self.by_resource.entry(*resource).or_default();
+        let position = |objects: &[Value], object: &Value| {
+            let rank = (creation_time(object), namespace(object), name(object));
+            objects.binary_search_by(|it| (creation_time(it), namespace(it), name(it)).cmp(&rank))
+        };
+        let old = self.index.remove(key);
+        if let Some(Ok(index)) = old.as_ref().map(|it| position(objects, it)) {
+            objects.remove(index);
+        }
+        if let Some(new) = new {
+            let (Ok(index) | Err(index)) = position(objects, &new);
+            objects.insert(index, new.clone());
+            self.index.insert(key.clone(), new);
+        }
+        old
+    }
+
+    pub(crate) fn get(&self, key: &Key) -> Option<&Value> {
+        self.index.get(key)
+    }
+
+    /// Returns a copy without Ingresses and routes.
+    fn classes_and_gateways(&self) -> Self {
+        let kept = ["ingressclasses", "gatewayclasses", "gateways", "listenersets"];
+        Self {
+            by_resource: kept.into_iter().map(|it| (it, self.list(it).to_vec())).collect(),
+            quarantine: self.quarantine.clone(),
+            ..Self::with_adopted_classes(self.adopted_classes.clone())
+        }
     }
 
     pub fn list(&self, resource: &str) -> &[Value] {
@@ -168,15 +208,48 @@ pub struct Routing {
     certificate_owners: BTreeMap<String, (Timestamp, Key)>,
     /// The EndpointSlices of each namespace, cached during the build.
     slices: BTreeMap<String, NamespaceSlices>,
+    settings: Arc<Settings>,
+    /// The Ingresses that are only translated for their effect on the others. They get no routes.
+    context: BTreeSet<Key>,
+    others: Arc<OtherGroups>,
+    /// By namespace: the hosts of the Ingresses that restrict access and have no routes, because of the limits.
+    omitted_hosts: BTreeMap<String, BTreeSet<String>>,
 }
 
+/// What a group of Ingresses needs to know about the objects that are translated separately.
+#[derive(Debug, Clone, Default)]
+struct OtherGroups {
+    /// As in `Routing`, for wildcards and for the certificates of Gateways.
+    certificate_owners: BTreeMap<String, (Timestamp, Key)>,
+    omitted_hosts: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// What is computed once for all objects.
+#[derive(Default)]
+struct SharedInputs {
+    settings: Arc<Settings>,
+    tenancy: Arc<Tenancy>,
+}
+
+impl SharedInputs {
+    fn new(inputs: &RoutingInputs<'_>) -> Self {
+        let mut settings = settings::parse(inputs.data.get(&settings::key()));
+        settings.proxy.service_addresses = backends::service_addresses(inputs);
+        let tenancy = Tenancy::new(inputs, std::mem::take(&mut settings.tenancy));
+        Self { settings: Arc::new(settings), tenancy: Arc::new(tenancy) }
+    }
+}
+
+/// Translates all objects at once. `RouteBuilder` must give the same result.
+#[cfg(test)]
 pub fn build(inputs: &RoutingInputs<'_>) -> Routing {
-    let mut routing = Routing::default();
+    let mut routing = Routing::new(&SharedInputs::new(inputs));
+    routing.add_settings();
     ingresses::build(inputs, &mut routing);
     gateways::build(inputs, &mut routing);
     default_certificate::apply(inputs, &mut routing);
     routing.routes.extend(routing.tenancy.owners.guard_routes());
-    if routing.routes.iter().any(|it| resolves_auth_url(&it.1)) {
+    if routing.routes.iter().any(|it| crate::target_policy::resolves_auth_url(&it.1)) {
         routing.config.settings.auth_targets = routing.tenancy.targets.clone();
     }
     let ports = [inputs.ports.http, inputs.ports.https];
@@ -187,6 +260,24 @@ pub fn build(inputs: &RoutingInputs<'_>) -> Routing {
 }
 
 impl Routing {
+    fn new(shared: &SharedInputs) -> Self {
+        Self {
+            config: ProxyConfig {
+                settings: shared.settings.proxy.clone(),
+                ..ProxyConfig::default()
+            },
+            tenancy: shared.tenancy.clone(),
+            settings: shared.settings.clone(),
+            ..Self::default()
+        }
+    }
+
+    /// Records the dependency on the settings, and their problems.
+    fn add_settings(&mut self) {
+        self.data_keys.insert(settings::key());
+        self.problems.extend(self.settings.problems.iter().cloned());
+    }
+
     /// Resolves a Service port to its endpoints. Returns `None` if there is no such port.
     fn endpoints(
         &mut self,

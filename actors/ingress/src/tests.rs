@@ -12,6 +12,7 @@ mod limits;
 mod nginx;
 mod nginx_class;
 mod ownership;
+mod refusals;
 mod snippets;
 mod tls;
 mod traefik;

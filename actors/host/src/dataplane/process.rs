@@ -18,6 +18,7 @@ use kactor_ingress::{IngressSpec, ProxyHandle};
 use kactor_network::dns::source_objects::ZoneUpdate;
 use kactor_protocol::ErrorChain;
 use kactor_runtime::env::{Env, Executor, HostRuntime, durable};
+use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,6 +36,7 @@ use super::protocol::{
 };
 use super::proxy_service::ProxyService;
 use super::sandbox::{ChildRole, DNS_MEMORY_MAX, Sandbox};
+use super::saved_ingress::{self, SavedIngress};
 use super::standby::{self, Standby};
 use super::{log_file, state_files};
 use crate::data_dir::DataDir;
@@ -92,6 +94,7 @@ pub fn run(dir: &DataDir, proxy_memory_bytes: u64, trim_heap: fn()) -> anyhow::R
         ingress: ProxyService::start(env, proxy_args, LogDestination::Stderr),
         unsaved_zone: UnsavedChanges::default(),
         unsaved_ingress: UnsavedChanges::default(),
+        saved_ingress: Arc::default(),
         last_request_at: Cell::default(),
         is_replaced: Notify::new(),
         trim_heap,
@@ -114,6 +117,7 @@ struct DataplaneProcess {
     ingress: ProxyService,
     unsaved_zone: UnsavedChanges,
     unsaved_ingress: UnsavedChanges,
+    saved_ingress: Arc<Mutex<SavedIngress>>,
     /// When a request was last received on the control socket.
     last_request_at: Cell<Duration>,
     is_replaced: Notify,
@@ -176,6 +180,10 @@ impl DataplaneProcess {
                 () = self.wait_until_removed() => {}
             },
             DataplaneExit::Terminated => {
+                // Leave one complete file, in case an older kactor starts next.
+                if std::mem::take(&mut *self.saved_ingress.lock()).has_changes {
+                    self.unsaved_ingress.add();
+                }
                 let files = [StateFile::Zone, StateFile::Ingress].into_iter();
                 let files = files.filter(|it| self.unsaved(*it).exist.get());
                 let writes = futures::future::join_all(files.map(|it| self.save(it)));
@@ -204,7 +212,7 @@ impl DataplaneProcess {
         if previous.is_none() {
             let zone = state_files::read(&self.paths.zone_file());
             zone.into_iter().for_each(|it| self.dns.apply(ZoneUpdate::Replace(it)));
-            self.ingress.apply(state_files::read(&self.paths.ingress_file()).map(Arc::new));
+            self.ingress.apply(saved_ingress::read(&self.paths.ingress_file()).map(Arc::new));
         }
         // The previous process serves until the children do.
         let (dns, proxy) = (&self.dns.child, &self.ingress.child);
@@ -404,18 +412,23 @@ impl DataplaneProcess {
         }
     }
 
-    /// Encodes the state at once. The future writes it and returns its size.
+    /// Takes the state at once. The future writes it and returns its size.
     fn save(&self, file: StateFile) -> impl Future<Output = anyhow::Result<usize>> {
         self.unsaved(file).exist.set(false);
-        let (paths, encoded) = (self.paths.clone(), self.encode(file));
-        let path = match file {
-            StateFile::Zone => paths.zone_file(),
-            StateFile::Ingress => paths.ingress_file(),
-        };
+        let (paths, saved, spec) =
+            (self.paths.clone(), self.saved_ingress.clone(), self.ingress.spec());
+        let zone = matches!(file, StateFile::Zone).then(|| self.encode(file));
         // Use the journal executor, because the blocking executor would start several threads.
         self.env.run_on(Executor::Journal, async move {
             paths.create_state_dir();
-            state_files::write(&path, encoded.as_deref())?;
+            let Some(encoded) = zone else {
+                // The lock is not held while waiting for the disk.
+                let mut state = std::mem::take(&mut *saved.lock());
+                let result = state.write(&paths.ingress_file(), spec);
+                *saved.lock() = state;
+                return result;
+            };
+            state_files::write(&paths.zone_file(), encoded.as_deref())?;
             Ok(encoded.map_or(0, |it| it.get().len()))
         })
     }

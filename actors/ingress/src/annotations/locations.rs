@@ -72,7 +72,23 @@ pub(crate) struct Location<'a> {
 }
 
 impl IngressOptions {
+    /// A refused Ingress also claims the paths that look like expressions as such. The annotation that makes them
+    /// expressions may be one that kactor does not know.
     pub fn locations<'a>(&self, rule: &'a Value) -> Vec<Location<'a>> {
+        let mut locations = self.served_locations(rule);
+        if self.template.fixed_status.is_some() && !self.has_regex_paths {
+            let paths = json::list(rule, "/http/paths").iter();
+            let paths = paths.filter(|it| json::text(it, "/pathType") != "Exact").map(path_text);
+            locations.extend(paths.filter(|it| it.contains(OPERATORS)).map(|text| Location {
+                path: LocationPath::Regex { text: text.to_owned(), has_nginx_order: false },
+                backend: None,
+                action: Action::Forward,
+            }));
+        }
+        locations
+    }
+
+    fn served_locations<'a>(&self, rule: &'a Value) -> Vec<Location<'a>> {
         let paths = json::list(rule, "/http/paths");
         let policies = &self.template.policies;
         let without_backend =

@@ -26,8 +26,10 @@ pub(super) fn apply(reader: &mut Reader<'_>, route: &mut Route) -> PathOptions {
     });
     let name = HeaderName::from_static("x-forwarded-prefix");
     route.request_headers.set.extend(prefix.map(|it| (name, it)));
+    // An invalid value blocks the Ingress, which must then claim what it would have matched.
+    let is_set = reader.has("use-regex");
     PathOptions {
-        uses_regex: reader.read_or_block("use-regex", values::boolean) == Some(true),
+        uses_regex: reader.read_or_block("use-regex", values::boolean).unwrap_or(is_set),
         rewrite_target: rewrite_target.map(str::to_owned),
         ..PathOptions::default()
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{ProxyConfig, ProxySettings};
-use crate::route_table::{Entrypoint, KeyPair, PassthroughRoute, Route};
+use crate::route_table::{Entrypoint, HostMatch, KeyPair, PassthroughRoute, Route};
 
 pub(crate) type SharedRoute = Arc<(Entrypoint, Route)>;
 pub(crate) type SharedCertificate = Arc<(String, KeyPair)>;
@@ -33,7 +33,44 @@ pub(crate) struct ItemSet {
     pub passthrough: Vec<Arc<PassthroughRoute>>,
 }
 
+/// Replaces each item with an equal one of `old`. `name` only narrows the search.
+fn share<T: PartialEq>(new: &mut [Arc<T>], old: &[Arc<T>], name: fn(&T) -> [&str; 3]) {
+    const CANDIDATES_MAX: usize = 256;
+    let mut by_name: BTreeMap<[&str; 3], Vec<&Arc<T>>> = BTreeMap::new();
+    for item in old {
+        by_name.entry(name(item)).or_default().push(item);
+    }
+    let find = |item: &Arc<T>| {
+        let mut candidates = by_name.get(&name(item))?.iter().copied().take(CANDIDATES_MAX);
+        candidates.find(|it| *it == item).cloned()
+    };
+    let found: Vec<Option<Arc<T>>> = new.iter().map(find).collect();
+    for (item, equal) in new.iter_mut().zip(found) {
+        if let Some(equal) = equal {
+            *item = equal;
+        }
+    }
+}
+
+fn host_text(host: &HostMatch) -> &str {
+    match host {
+        HostMatch::Any => "",
+        HostMatch::SingleLabel(it) | HostMatch::MultiLabel(it) | HostMatch::Exact(it) => it,
+    }
+}
+
 impl ItemSet {
+    /// Makes the items that have not changed the same allocations as in `old`.
+    pub fn share_with(&mut self, old: &Self) {
+        share(&mut self.routes, &old.routes, |(_, it)| {
+            [it.source.as_str(), host_text(&it.host), it.path.as_str()]
+        });
+        share(&mut self.certificates, &old.certificates, |it| [it.0.as_str(), "", ""]);
+        share(&mut self.passthrough, &old.passthrough, |it| {
+            [it.source.as_str(), host_text(&it.host), ""]
+        });
+    }
+
     fn take_from(
         routes: &mut Vec<(Entrypoint, Route)>,
         certificates: &mut BTreeMap<String, KeyPair>,

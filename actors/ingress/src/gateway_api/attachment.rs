@@ -89,14 +89,33 @@ pub(super) fn attach<'a>(
     };
     let mut rules = compile(&mut resolver, route);
     let BackendResolver { services, unresolved, .. } = resolver;
-    let mut cost = route_cost(&rules.routes, &bindings(owners, route, gateways, &attached));
-    if matches!(kind, RouteKind::Tcp | RouteKind::Udp) {
-        cost.add_routes(attached.len(), rules.routes.iter().map(route_bytes).sum());
-    }
-    if let Err(limit) =
-        cost.check().and_then(|()| translation.totals.try_add(route.key.namespace(), cost))
-    {
-        rules = CompiledRules::too_large(&limit);
+    let cost_of = |routes: &[Route]| {
+        let mut cost = route_cost(routes, &bindings(owners, route, gateways, &attached));
+        if matches!(kind, RouteKind::Tcp | RouteKind::Udp) {
+            cost.add_routes(attached.len(), routes.iter().map(route_bytes).sum());
+        }
+        cost
+    };
+    let (cost, namespace) = (cost_of(&rules.routes), route.key.namespace());
+    if let Err(limit) = cost.check().and_then(|()| translation.totals.try_add(namespace, cost)) {
+        rules = CompiledRules::too_large(kind, route, &limit);
+        if !translation.totals.try_add_claims(namespace, cost_of(&rules.routes)) {
+            // One error for each whole host is the least that keeps its requests from a less specific host.
+            rules.routes.truncate(1);
+            for claim in &mut rules.routes {
+                let whole = Route::new(
+                    &claim.source,
+                    claim.created,
+                    claim.host.clone(),
+                    PathMatch::prefix("/"),
+                );
+                *claim =
+                    Route { fixed_status: claim.fixed_status, is_default_backend: true, ..whole };
+            }
+            if !translation.totals.try_add_claims(namespace, cost_of(&rules.routes)) {
+                rules.routes.clear();
+            }
+        }
     }
     let (partial, rejection) = match rules.problem {
         Some(it) if it.is_true => (Some(it), None),

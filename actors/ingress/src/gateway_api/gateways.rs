@@ -63,7 +63,11 @@ pub(super) fn build<'a>(translation: &mut Translation<'a>) -> Vec<Gateway<'a>> {
     for object in inputs.list("gateways") {
         let class_name = json::text(object.value, "/spec/gatewayClassName");
         if let Some(class) = classes.iter().find(|it| it.key.name() == class_name) {
-            gateways.push(Gateway::build(translation, object, class));
+            gateways.push(
+                inputs
+                    .quarantine
+                    .run(&object.key, object.value, || Gateway::build(translation, object, class)),
+            );
         }
     }
     ports::assign(translation, &mut gateways);

@@ -14,7 +14,7 @@ use super::fields;
 use super::filters::{self, RuleError};
 use super::translation::{ApiObject, RouteKind};
 use crate::conditions::DesiredCondition;
-use crate::route_limits::{LimitExceeded, RouteCost, route_bytes};
+use crate::route_limits::{LimitExceeded, RouteCost, match_bytes, route_bytes};
 use crate::route_table::{HostMatch, PathMatch, Pattern, PatternScope, Route, ValueMatch};
 
 pub(super) struct CompiledRules {
@@ -23,12 +23,49 @@ pub(super) struct CompiledRules {
     pub problem: Option<DesiredCondition>,
 }
 
+/// How the expressions of a match are compiled.
+type PatternFn = fn(&str) -> Result<Pattern, regex::Error>;
+
+const EXACT: PatternFn = |text| Pattern::new(text, PatternScope::Whole);
+/// For a refused match. It costs no compilation, and matches at least the same requests.
+const COVERING: PatternFn = |text| Ok(Pattern::covering(text));
+/// What an expression that fails to compile counts toward the limits, so that they bound that work too.
+const FAILED_PATTERN_BYTES: usize = 256 << 10;
+
 impl CompiledRules {
-    pub fn too_large(limit: &LimitExceeded) -> Self {
-        let message = format!("the route is not served: {limit}; use fewer hostnames and matches");
-        let problem = DesiredCondition::unsatisfied("Accepted", "UnsupportedValue", message);
-        Self { routes: Vec::new(), problem: Some(problem) }
+    pub fn too_large(kind: RouteKind, object: &ApiObject<'_>, limit: &LimitExceeded) -> Self {
+        Self::refused(kind, object, &format!("{limit}; use fewer hostnames and matches"))
     }
+
+    /// Returns routes that answer all of the object's requests with an error.
+    fn refused(kind: RouteKind, object: &ApiObject<'_>, cause: &str) -> Self {
+        let matches = json::list(object.value, "/spec/rules").iter().flat_map(matches_of);
+        let routes = matches.filter_map(|it| claim(kind, object, it)).collect();
+        let message = format!("the route is not served: {cause}");
+        let problem = DesiredCondition::unsatisfied("Accepted", "UnsupportedValue", message);
+        Self { routes, problem: Some(problem) }
+    }
+}
+
+fn empty_route(kind: RouteKind, object: &ApiObject<'_>) -> Route {
+    let source =
+        format!("{} {}/{}", kind.name().to_lowercase(), object.key.namespace(), object.key.name());
+    Route::new(&source, object.created, HostMatch::Any, PathMatch::prefix("/"))
+}
+
+/// A rule without matches matches every request.
+fn matches_of(rule: &Value) -> &[Value] {
+    static EVERYTHING: [Value; 1] = [Value::Null];
+    match json::list(rule, "/matches") {
+        [] => &EVERYTHING,
+        matches => matches,
+    }
+}
+
+/// Returns a route that answers the requests of the match with an error.
+fn claim(kind: RouteKind, object: &ApiObject<'_>, spec: &Value) -> Option<Route> {
+    let route = Route { fixed_status: Some(error_status(kind)), ..empty_route(kind, object) };
+    with_match(kind, route, spec, COVERING).ok()
 }
 
 pub(super) fn compile(
@@ -36,9 +73,13 @@ pub(super) fn compile(
     object: &ApiObject<'_>,
 ) -> CompiledRules {
     let (kind, key) = (resolver.kind, &object.key);
+    let quarantine = resolver.translation.inputs.quarantine;
+    if quarantine.contains(key, object.value) {
+        resolver.translation.output.problems.push(quarantine.event(key));
+        return CompiledRules::refused(kind, object, "it is quarantined");
+    }
     fields::ROUTE.warn_ignored(resolver.translation, object, ("spec", &object.value["spec"]));
-    let source = format!("{} {}/{}", kind.name().to_lowercase(), key.namespace(), key.name());
-    let empty = Route::new(&source, object.created, HostMatch::Any, PathMatch::prefix("/"));
+    let empty = empty_route(kind, object);
     let rules = json::list(object.value, "/spec/rules");
     let (mut routes, mut errors) = (Vec::new(), Vec::new());
     let mut cost = RouteCost::default();
@@ -51,18 +92,24 @@ pub(super) fn compile(
                 error = Some(it);
                 Route { fixed_status: Some(error_status(kind)), ..empty.clone() }
             });
-        let matches = match json::list(rule, "/matches") {
-            [] => std::slice::from_ref(&Value::Null),
-            matches => matches,
-        };
+        let matches = matches_of(rule);
         cost.add_routes(matches.len(), route_bytes(&action));
-        if let Err(limit) = cost.check() {
-            return CompiledRules::too_large(&limit);
-        }
         for spec in matches {
-            match with_match(kind, action.clone(), spec) {
-                Ok(route) => routes.push(route),
-                Err(it) => error = error.or(Some(it)),
+            let totals = &resolver.translation.totals;
+            if let Err(limit) = cost.check().and_then(|()| totals.check_room(key.namespace(), cost))
+            {
+                return CompiledRules::too_large(kind, object, &limit);
+            }
+            match with_match(kind, action.clone(), spec, EXACT) {
+                Ok(route) => {
+                    cost.add_bytes(match_bytes(&route));
+                    routes.push(route);
+                }
+                Err(it) => {
+                    cost.add_bytes(FAILED_PATTERN_BYTES);
+                    routes.extend(claim(kind, object, spec));
+                    error = error.or(Some(it));
+                }
             }
         }
         errors.extend(error.map(|it| format!("{location}: {it}")));
@@ -106,11 +153,16 @@ fn compile_action(
     Ok(route)
 }
 
-fn with_match(kind: RouteKind, mut route: Route, spec: &Value) -> Result<Route, RuleError> {
+fn with_match(
+    kind: RouteKind,
+    mut route: Route,
+    spec: &Value,
+    compile: PatternFn,
+) -> Result<Route, RuleError> {
     if kind == RouteKind::Grpc {
-        route.path = grpc_path_match(&spec["method"])?;
+        route.path = grpc_path_match(&spec["method"], compile)?;
     } else {
-        route.path = path_match(&spec["path"])?;
+        route.path = path_match(&spec["path"], compile)?;
         let parse = |it: &str| Method::try_from(it).map_err(|_| RuleError::invalid("method", it));
         route.method = json::opt_text(spec, "/method").map(parse).transpose()?;
     }
@@ -119,27 +171,27 @@ fn with_match(kind: RouteKind, mut route: Route, spec: &Value) -> Result<Route, 
     for entry in json::list(spec, "/headers") {
         let name = filters::header_name(json::text(entry, "/name"))?;
         if names.insert(name.to_string()) {
-            route.headers.push((name, value_match(entry)?));
+            route.headers.push((name, value_match(entry, compile)?));
         }
     }
     for entry in json::list(spec, "/queryParams") {
-        route.query.push((json::text(entry, "/name").to_owned(), value_match(entry)?));
+        route.query.push((json::text(entry, "/name").to_owned(), value_match(entry, compile)?));
     }
     Ok(route)
 }
 
-fn path_match(spec: &Value) -> Result<PathMatch, RuleError> {
+fn path_match(spec: &Value, compile: PatternFn) -> Result<PathMatch, RuleError> {
     let value = json::opt_text(spec, "/value").unwrap_or("/");
     match json::opt_text(spec, "/type").unwrap_or("PathPrefix") {
         "PathPrefix" => Ok(PathMatch::prefix(value)),
         "Exact" => Ok(PathMatch::Exact(value.to_owned())),
-        "RegularExpression" => Ok(PathMatch::Regex(Pattern::new(value, PatternScope::Whole)?)),
+        "RegularExpression" => Ok(PathMatch::Regex(compile(value)?)),
         other => Err(RuleError::unsupported("path match type", other)),
     }
 }
 
 /// A gRPC call has the path `/SERVICE/METHOD`.
-fn grpc_path_match(spec: &Value) -> Result<PathMatch, RuleError> {
+fn grpc_path_match(spec: &Value, compile: PatternFn) -> Result<PathMatch, RuleError> {
     let (service, method) = (json::opt_text(spec, "/service"), json::opt_text(spec, "/method"));
     let pattern = match (json::opt_text(spec, "/type").unwrap_or("Exact"), service, method) {
         ("Exact", Some(service), Some(method)) => {
@@ -152,20 +204,20 @@ fn grpc_path_match(spec: &Value) -> Result<PathMatch, RuleError> {
             let group = |part: Option<&str>| {
                 // Each part becomes the middle of a pattern, where anchors would never match.
                 let part = part.unwrap_or("[^/]+").trim_start_matches('^').trim_end_matches('$');
-                Pattern::new(part, PatternScope::Whole).map(|_| format!("/(?:{part})"))
+                compile(part).map(|_| format!("/(?:{part})"))
             };
             group(service)? + &group(method)?
         }
         (other, ..) => return Err(RuleError::unsupported("method match type", other)),
     };
-    Ok(PathMatch::Regex(Pattern::new(&pattern, PatternScope::Whole)?))
+    Ok(PathMatch::Regex(compile(&pattern)?))
 }
 
-fn value_match(spec: &Value) -> Result<ValueMatch, RuleError> {
+fn value_match(spec: &Value, compile: PatternFn) -> Result<ValueMatch, RuleError> {
     let value = json::text(spec, "/value");
     match json::opt_text(spec, "/type").unwrap_or("Exact") {
         "Exact" => Ok(ValueMatch::Exact(value.to_owned())),
-        "RegularExpression" => Ok(ValueMatch::Regex(Pattern::new(value, PatternScope::Whole)?)),
+        "RegularExpression" => Ok(ValueMatch::Regex(compile(value)?)),
         other => Err(RuleError::unsupported("match type", other)),
     }
 }

@@ -83,6 +83,7 @@ fn run(objects: &[(&'static str, Value)]) -> GatewayOutput {
     let (cluster, open) = (fixture::parse(CLUSTER), BTreeSet::from(Entrypoint::ALL));
     let failed_ports = [(TransportPort::Tcp(9100), "host a: Address already in use".to_owned())];
     let inputs = GatewayInputs {
+        quarantine: &crate::object_quarantine::ObjectQuarantine::default(),
         controller: CONTROLLER,
         cache: cluster.cache(),
         owners: &crate::host_owners::HostOwners::default(),

@@ -16,6 +16,7 @@ use crate::config::DedicatedGateway;
 use crate::config::gateways::{GatewayConfig, TransportPort};
 use crate::host_owners::HostOwners;
 use crate::object_data::ReferencedData;
+use crate::object_quarantine::ObjectQuarantine;
 use crate::route_limits::RouteTotals;
 use crate::route_table::{BackendProtocol, Entrypoint, PassthroughRoute, Route};
 
@@ -40,6 +41,7 @@ pub(crate) struct GatewayInputs<'a> {
     pub open_entrypoints: &'a BTreeSet<Entrypoint>,
     /// The ports of Gateways that a host failed to open, each with the cause.
     pub failed_ports: &'a [(TransportPort, String)],
+    pub quarantine: &'a ObjectQuarantine,
     pub http_port: u16,
     pub https_port: u16,
     pub now: Timestamp,

@@ -5,7 +5,7 @@
 //! `HOST MILLISECONDS [legacy] [released=MILLISECONDS]`. The ConfigMap `ingress-hosts` marks that the claims which
 //! existed before recording started have been recorded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kactor_api::{Operation, PatchType};
 use kactor_cache::ClusterCache;
@@ -64,6 +64,36 @@ impl ClaimRecords {
 
     pub(super) fn get(&self, namespace: &str, host: &str) -> Option<&RecordedClaim> {
         self.by_namespace.get(namespace)?.1.get(host)
+    }
+
+    /// Returns the hosts whose records differ, or `None` if recording has started or stopped.
+    pub fn changed_hosts(&self, old: &Self) -> Option<BTreeSet<String>> {
+        let mut hosts = BTreeSet::new();
+        for (these, others) in [(self, old), (old, self)] {
+            for (namespace, (revision, claims)) in &these.by_namespace {
+                let other = others.by_namespace.get(namespace);
+                if other.is_none_or(|it| it.0 != *revision) {
+                    let changed = claims.iter().filter(|(host, it)| {
+                        other.and_then(|other| other.1.get(*host)) != Some(*it)
+                    });
+                    hosts.extend(changed.map(|it| it.0.clone()));
+                }
+            }
+        }
+        (self.is_started == old.is_started).then_some(hosts)
+    }
+
+    /// Returns the records of these hosts.
+    pub fn subset(&self, hosts: &BTreeSet<String>) -> Self {
+        let mut subset = Self { is_started: self.is_started, ..Self::default() };
+        for (namespace, (revision, claims)) in &self.by_namespace {
+            let kept: ClaimsByHost =
+                hosts.iter().filter_map(|it| Some((it.clone(), *claims.get(it)?))).collect();
+            if !kept.is_empty() {
+                subset.by_namespace.insert(namespace.clone(), (*revision, kept));
+            }
+        }
+        subset
     }
 
     /// Returns the namespace and host of each claim.

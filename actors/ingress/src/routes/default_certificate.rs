@@ -8,9 +8,10 @@ use kactor_model::json;
 
 use super::{Routing, RoutingInputs, ingresses, key_of, settings};
 use crate::host_owners::HostUse;
+use crate::route_limits::RouteCost;
 use crate::route_table::KeyPair;
 
-/// Maximum number of hosts per namespace that get their own copy of the default certificate.
+/// Maximum number of hosts per namespace and group of Ingresses that get their own copy of the default certificate.
 const COPIES_MAX: usize = 200;
 
 /// Must be called after the certificates of all Ingresses and Gateways were added.
@@ -57,7 +58,10 @@ pub(super) fn apply(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
                 {
                     let count = copies.entry(key.namespace().to_owned()).or_default();
                     *count += 1;
-                    if *count <= COPIES_MAX {
+                    let cost = RouteCost::of_bytes(key_pair.chain.len() + key_pair.key.len());
+                    if *count <= COPIES_MAX
+                        && routing.ingress_totals.try_add(key.namespace(), cost).is_ok()
+                    {
                         routing.config.certificates.insert(host, key_pair.clone());
                     }
                 }
@@ -90,5 +94,8 @@ fn read<'a>(inputs: &RoutingInputs<'a>, routing: &mut Routing) -> Option<&'a Key
 fn provider(routing: &Routing, host: &str) -> Option<String> {
     let wildcards = host.match_indices('.').map(|(dot, _)| format!("*{}", &host[dot..]));
     let mut names = once(host.to_owned()).chain(wildcards).chain(once(String::new()));
-    names.find_map(|it| routing.certificate_owners.get(&it)).map(|it| it.1.namespace().to_owned())
+    let owners = [&routing.others.certificate_owners, &routing.certificate_owners];
+    names
+        .find_map(|name| owners.into_iter().find_map(|it| it.get(&name)))
+        .map(|it| it.1.namespace().to_owned())
 }

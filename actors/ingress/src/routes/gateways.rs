@@ -1,5 +1,7 @@
 //! Adds the routes, certificates and status of the Gateway API's objects, which `gateway_api` translates.
 
+use std::collections::BTreeMap;
+
 use kactor_cache::ClusterCache;
 use kactor_json::Value;
 use kactor_model::json;
@@ -77,11 +79,14 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     routing.served.extend(gateways.iter().filter_map(|it| key_of(GATEWAY_GROUP, "gateways", it)));
     let resources = WATCHED.iter().filter(|it| it.0 == GATEWAY_GROUP).map(|it| it.1);
     let tenancy = routing.tenancy.clone();
+    let quarantined = quarantined_gateways(inputs.objects);
+    routing.problems.extend(quarantined.keys().map(|it| inputs.objects.quarantine.event(it)));
     let gateway_inputs = GatewayInputs {
+        quarantine: &inputs.objects.quarantine,
         owners: &tenancy.owners,
         controller: CONTROLLER,
         cache: inputs.cache,
-        objects: resources.map(|it| (it, api_objects(inputs.objects, it))).collect(),
+        objects: resources.map(|it| (it, api_objects(inputs.objects, it, &quarantined))).collect(),
         data: inputs.data,
         open_entrypoints: inputs.open_entrypoints,
         failed_ports: &inputs.objects.failed_ports,
@@ -120,9 +125,32 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     routing.statuses.extend(statuses);
 }
 
-fn api_objects<'a>(objects: &'a RoutingObjects, resource: &str) -> Vec<ApiObject<'a>> {
+/// Returns what is translated in place of each quarantined Gateway. It has no listeners, so it serves nothing, but it
+/// keeps its addresses. Its hostnames stay claimed too.
+fn quarantined_gateways(objects: &RoutingObjects) -> BTreeMap<Key, Value> {
+    let replace = |gateway: &Value| {
+        let key = key_of(GATEWAY_GROUP, "gateways", gateway)
+            .filter(|it| objects.quarantine.contains(it, gateway))?;
+        let (mut replacement, kept) =
+            (gateway.clone(), ["gatewayClassName", "addresses", "infrastructure"]);
+        let spec: Value = kept
+            .into_iter()
+            .filter_map(|it| Some((it, gateway["spec"].get(it)?.clone())))
+            .collect();
+        replacement["spec"] = spec;
+        Some((key, replacement))
+    };
+    objects.non_terminating("gateways").filter_map(replace).collect()
+}
+
+fn api_objects<'a>(
+    objects: &'a RoutingObjects,
+    resource: &str,
+    replacements: &'a BTreeMap<Key, Value>,
+) -> Vec<ApiObject<'a>> {
     let object = |value| {
         let key = key_of(GATEWAY_GROUP, resource, value)?;
+        let value = replacements.get(&key).unwrap_or(value);
         Some(ApiObject { key, value, created: creation_time(value) })
     };
     objects.non_terminating(resource).filter_map(object).collect()

@@ -13,7 +13,7 @@ use crate::gateway_api::{self, allows_namespace, is_within};
 use crate::host_owners::{Claim, HostUse, SHARE_ANNOTATION};
 
 /// Further hosts of a namespace are still checked against the claims of others, but are not protected themselves.
-const CLAIMS_PER_NAMESPACE_MAX: usize = 10_000;
+pub(super) const CLAIMS_PER_NAMESPACE_MAX: usize = 10_000;
 
 #[derive(Default)]
 struct Claims<'a> {
@@ -47,6 +47,12 @@ pub(super) fn collect<'a>(
         add_ingress(&mut claims, ingress, switch);
     }
     add_gateways(&mut claims, cache, objects);
+    claims.list
+}
+
+pub(super) fn of_ingress<'a>(ingress: &'a Value, switch: &AnnotationSwitch) -> Vec<Claim<'a>> {
+    let mut claims = Claims::default();
+    add_ingress(&mut claims, ingress, switch);
     claims.list
 }
 

@@ -53,7 +53,7 @@ pub(super) fn dialect_of(objects: &RoutingObjects, ingress: &Value) -> Dialect {
     }
 }
 
-fn class_of(ingress: &Value) -> Option<&str> {
+pub(super) fn class_of(ingress: &Value) -> Option<&str> {
     let named = json::opt_text(ingress, "/spec/ingressClassName");
     named.or_else(|| json::opt_text(ingress, CLASS_ANNOTATION))
 }

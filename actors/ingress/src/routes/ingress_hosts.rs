@@ -52,8 +52,6 @@ pub(super) struct HostClaims {
     /// By host: the Ingress that sets the host's certificate, and the Secret that holds it.
     certificates: BTreeMap<String, (Key, Key)>,
     client_cert_policies: BTreeMap<String, (Key, ClientCertPolicy)>,
-    /// The hosts of the Ingresses in `add_omitted_restriction`, by namespace.
-    omitted_hosts: BTreeMap<String, BTreeSet<String>>,
     /// By namespace and host: an Ingress that is not served, and whose `server-snippet` may restrict access.
     lost_snippets: BTreeMap<(String, String), Key>,
     warnings: BTreeSet<(Key, &'static str, String)>,
@@ -72,7 +70,7 @@ pub(super) fn parse_host(text: &str) -> HostMatch {
     }
 }
 
-fn wildcard_of(host: &str) -> Option<String> {
+pub(super) fn wildcard_of(host: &str) -> Option<String> {
     host.split_once('.').map(|(_, parent)| format!("*.{parent}"))
 }
 
@@ -162,17 +160,21 @@ impl HostClaims {
 
     /// Returns an object of another namespace whose rule, listener or certificate covers the host. A listener without a
     /// hostname only counts if it is older than the Ingress.
-    pub fn owner_in_other_namespace(
-        &self,
+    /// `wildcard_owner` sets the certificate of the host's wildcard, and may not have been added here.
+    pub fn owner_in_other_namespace<'a>(
+        &'a self,
         ingress: &Key,
         created: Timestamp,
         host: &str,
-    ) -> Option<&Key> {
+        wildcard_owner: Option<&'a Key>,
+    ) -> Option<&'a Key> {
         let patterns: Vec<String> =
             [host.to_owned()].into_iter().chain(wildcard_of(host)).collect();
         let rules = patterns.iter().filter_map(|it| self.rules.get(it)).flatten();
-        let certificates =
-            patterns.iter().filter_map(|it| self.certificates.get(it)).map(|it| &it.0);
+        let certificates = patterns.iter().filter_map(|name| {
+            let added = self.certificates.get(name).map(|it| &it.0);
+            wildcard_owner.filter(|_| name.starts_with('*')).or(added)
+        });
         let listeners = self.listeners.iter().filter(|it| {
             it.protocol != ListenerProtocol::Http
                 && is_within(host, &it.hostname)
@@ -184,7 +186,7 @@ impl HostClaims {
 
     /// Namespaces may share a host, but both are notified with an Event.
     pub fn claim_host(&mut self, ingress: &Key, host: &str) {
-        let owner = self.owners.get(host).or_else(|| self.owners.get(&wildcard_of(host)?)).cloned();
+        let owner = self.owners.get(host).cloned();
         if let Some(owner) = owner.filter(|it| it.namespace() != ingress.namespace()) {
             for (reported, other) in [(ingress, &owner), (&owner, ingress)] {
                 let message = format!(
@@ -333,16 +335,15 @@ impl HostClaims {
         }
     }
 
-    /// Records an Ingress that restricts access and has no routes, because they exceeded the route limits.
-    pub fn add_omitted_restriction(&mut self, ingress: &Key, hosts: impl Iterator<Item = String>) {
-        self.omitted_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
-    }
-
     /// Blocks the routes that an omitted Ingress's requests would fall through to, because they may reach its backends.
-    pub fn block_fallback_routes(&mut self, routes: &mut [(Entrypoint, Route)]) {
+    pub fn block_fallback_routes(
+        &mut self,
+        routes: &mut [(Entrypoint, Route)],
+        omitted_hosts: &BTreeMap<String, BTreeSet<String>>,
+    ) {
         for (_, route) in routes {
             let Some((ingress, _)) = self.sources.get(&route.source) else { continue };
-            let Some(hosts) = self.omitted_hosts.get(ingress.namespace()) else { continue };
+            let Some(hosts) = omitted_hosts.get(ingress.namespace()) else { continue };
             if !matches!(&route.host, HostMatch::Exact(it) if !hosts.contains(it)) {
                 route.fixed_status = Some(StatusCode::SERVICE_UNAVAILABLE);
                 let message = format!(

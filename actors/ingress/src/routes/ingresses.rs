@@ -5,7 +5,6 @@
 //! ignored. Its routes then return 503, so that its requests do not fall through to a less protected route.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use http::StatusCode;
 use kactor_cache::events::EventSeverity;
@@ -16,34 +15,25 @@ use kactor_protocol::store::Key;
 use super::backends::{self, BackendPort};
 use super::ingress_classes::{Dialect, dialect_of, explain_unmanaged, is_managed};
 use super::ingress_hosts::{HostClaims, describe, parse_host};
-use super::{
-    Routing, RoutingInputs, RoutingObjects, Tenancy, UNAVAILABLE, creation_time, gateways, key_of,
-    settings,
-};
+use super::{Routing, RoutingInputs, RoutingObjects, UNAVAILABLE, creation_time, gateways, key_of};
 use crate::annotations::{
-    self, AnnotationProblem, HttpsRedirect, IngressOptions, Location, LocationPath, NGINX_PREFIX,
-    NginxHosts, References,
+    self, AnnotationProblem, HttpsRedirect, IngressOptions, NGINX_PREFIX, NginxHosts, References,
 };
 use crate::host_owners::HostUse;
 use crate::object_data::ReferencedData;
-use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
 use crate::route_table::{
-    Backend, BackendTls, BackendTrust, Canary, Entrypoint, HostMatch, LOCATION_MARKER,
-    PassthroughRoute, PathMatch, Pattern, PatternScope, Redirect, Route, literal_start,
+    Backend, BackendTls, BackendTrust, Canary, Entrypoint, HostMatch, PassthroughRoute, PathMatch,
+    Redirect, Route,
 };
 
+mod admission;
 mod https;
 mod services;
 
 type Annotations = BTreeMap<String, String>;
 
 pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
-    let mut settings = settings::parse(routing.read_data(inputs, settings::key()));
-    routing.problems.append(&mut settings.problems);
-    let tenancy = Arc::new(Tenancy::new(inputs, settings.tenancy));
-    routing.tenancy = tenancy.clone();
-    routing.config.settings = settings.proxy;
-    routing.config.settings.service_addresses = backends::service_addresses(inputs);
+    let (settings, tenancy) = (routing.settings.clone(), routing.tenancy.clone());
     let (mut primaries, mut canaries) = (Vec::new(), Vec::new());
     for ingress in inputs.objects.non_terminating("ingresses") {
         let Some(key) = key_of("networking.k8s.io", "ingresses", ingress) else { continue };
@@ -79,17 +69,30 @@ pub(super) fn build(inputs: &RoutingInputs<'_>, routing: &mut Routing) {
     for (key, ingress, annotations) in &primaries {
         // ingress-nginx redirects by default, and users who migrate from it rely on that.
         let redirects = settings.redirects_to_https.unwrap_or_else(|| is_nginx(ingress));
+        routing.ingress_totals.is_paused = routing.context.contains(key);
         let builder = IngressBuilder { inputs, routing, ingress, key, is_complete: true };
-        builder.build(annotations, redirects, &all_hosts, &nginx_hosts, &mut claims);
+        inputs.objects.quarantine.run(key, ingress, || {
+            builder.build(annotations, redirects, &all_hosts, &nginx_hosts, &mut claims)
+        });
     }
+    routing.ingress_totals.is_paused = false;
+    let context: BTreeSet<String> = routing.context.iter().map(source).collect();
+    routing.routes.retain(|it| !context.contains(&it.1.source));
+    routing.config.passthrough.retain(|it| !context.contains(&it.source));
     let by_source =
         primaries.iter().map(|(key, _, annotations)| (source(key), (key, annotations))).collect();
     for (key, ingress, annotations) in &canaries {
-        IngressBuilder { inputs, routing, ingress, key, is_complete: true }
-            .build_canary(annotations, &by_source);
+        let mut builder = IngressBuilder { inputs, routing, ingress, key, is_complete: true };
+        if !builder.report_quarantine() {
+            inputs
+                .objects
+                .quarantine
+                .run(key, ingress, || builder.build_canary(annotations, &by_source));
+        }
     }
     claims.apply_client_rules(&mut routing.routes, &mut routing.ingress_totals);
-    claims.block_fallback_routes(&mut routing.routes);
+    claims.block_fallback_routes(&mut routing.routes, &routing.omitted_hosts);
+    claims.block_fallback_routes(&mut routing.routes, &routing.others.omitted_hosts);
     claims.block_routes_without_snippet(&mut routing.routes);
     routing.problems.extend(claims.into_warnings());
 }
@@ -104,6 +107,16 @@ fn source(ingress: &Key) -> String {
 
 fn rule_host(rule: &Value) -> String {
     json::text(rule, "/host").to_lowercase()
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Admission {
+    /// Its routes are built in full, even if an annotation blocks them.
+    Admitted,
+    /// Its routes only claim its requests. No expression is compiled and no Service is resolved.
+    Claiming,
+    /// Not even that fits within the limits.
+    Omitted,
 }
 
 struct IngressBuilder<'a> {
@@ -173,9 +186,11 @@ impl IngressBuilder<'_> {
             HostMatch::Any,
             PathMatch::prefix("/"),
         );
-        let mut options = annotations::parse(annotations, base_route.clone(), &mut self);
+        let (safe, is_quarantined) = (self.safe_annotations(annotations), self.is_quarantined());
+        let mut options = annotations::parse(&safe, base_route.clone(), &mut self);
         if self.is_nginx_class() {
-            let is_restricted = options.is_blocked() || is_restricted(&options.template);
+            let is_restricted =
+                options.is_blocked() || is_quarantined || is_restricted(&options.template);
             options.set_host_contexts(nginx_hosts.contexts(self.ingress, is_restricted));
         }
         options.https_redirect.get_or_insert(if redirects {
@@ -195,26 +210,14 @@ impl IngressBuilder<'_> {
             options.problems.extend(problem);
         }
         self.report_problems(&options.problems, "the Ingress is not served and returns 503");
-        let exceeded = route_cost(self.ingress, &options).check().err();
-        if let Some(limit) = &exceeded {
-            self.warn(
-                "TooLarge",
-                format!("the Ingress is not served and returns 503: {limit}; split it"),
-            );
-            // Without these options, the routes' size is proportional to the size of the Ingress.
-            options.aliases.clear();
-            options.backend_tls = None;
-            (options.redirects_www, self.is_complete) = (false, false);
-        }
-        let mut loses_server_snippet = false;
-        if options.is_blocked() || exceeded.is_some() {
-            let snippet = options.template.policies.server_snippet.as_ref();
-            loses_server_snippet = snippet.is_some_and(|it| it.may_refuse_requests())
-                || (self.is_nginx_class() && options.is_server_snippet_refused());
-            options.template = Route { fixed_status: Some(UNAVAILABLE), ..base_route.clone() };
-            options.is_passthrough = false;
-        }
-        if !self.reserve_routes(&options, claims) {
+        let snippet = options.template.policies.server_snippet.as_ref();
+        let has_guarding_snippet = snippet.is_some_and(|it| it.may_refuse_requests())
+            || (self.is_nginx_class() && options.is_server_snippet_refused())
+            || (is_quarantined
+                && annotations.contains_key(&format!("{NGINX_PREFIX}server-snippet")));
+        let admission = self.admit(annotations, &mut options, &base_route);
+        let loses_server_snippet = has_guarding_snippet && options.template.fixed_status.is_some();
+        if admission == Admission::Omitted {
             return;
         }
         let mut hosts = BTreeSet::new();
@@ -224,8 +227,8 @@ impl IngressBuilder<'_> {
             self.is_complete &= host.is_some();
             let rule_hosts: Vec<String> = host.into_iter().chain(aliases).collect();
             for location in options.locations(rule) {
-                let mut route = self.route_for_location(&location, &options);
-                if let Some(spec) = location.backend.filter(|_| exceeded.is_none()) {
+                let mut route = self.route_for_location(&location, &options, admission);
+                if let Some(spec) = location.backend.filter(|_| admission == Admission::Admitted) {
                     self.set_backend(&mut route, spec, &options);
                 }
                 for host in &rule_hosts {
@@ -241,7 +244,7 @@ impl IngressBuilder<'_> {
                 rewritten_path: None,
                 ..options.template.clone()
             };
-            if exceeded.is_none() {
+            if admission == Admission::Admitted {
                 self.set_backend(&mut route, default, &options);
             }
             hosts.extend(claims.admit_host(self.key, "").then(String::new));
@@ -289,23 +292,6 @@ impl IngressBuilder<'_> {
         self.add_certificates(&hosts, claims);
         claims.add_ingress(self.key, source(self.key), hosts);
         self.report_if_complete();
-    }
-
-    /// Returns false if the Ingress's routes would exceed the route limits of its namespace or of the cluster.
-    fn reserve_routes(&mut self, options: &IngressOptions, claims: &mut HostClaims) -> bool {
-        let cost = route_cost(self.ingress, options);
-        let Err(limit) = self.routing.ingress_totals.try_add(self.key.namespace(), cost) else {
-            return true;
-        };
-        self.warn(
-            "TooLarge",
-            format!("the Ingress is not served: {limit}; remove other Ingresses"),
-        );
-        if is_restricted(&options.template) {
-            let hosts = json::list(self.ingress, "/spec/rules").iter().map(rule_host);
-            claims.add_omitted_restriction(self.key, hosts);
-        }
-        false
     }
 
     /// Client certificates change the TLS handshake for all clients of a hostname, so only the namespace that used the
@@ -396,33 +382,6 @@ impl IngressBuilder<'_> {
         }
         self.report_problems(&problems, "the canary gets no requests");
         self.report_if_complete();
-    }
-
-    fn route_for_location(&mut self, location: &Location<'_>, options: &IngressOptions) -> Route {
-        let mut route = options.template.clone();
-        location.apply(&mut route);
-        route.path = match &location.path {
-            LocationPath::Literal(path) => path.clone(),
-            LocationPath::Regex { text, has_nginx_order } => Pattern::new(
-                &format!("{}{text}", if *has_nginx_order { LOCATION_MARKER } else { "" }),
-                PatternScope::StartIgnoringCase,
-            ).map_or_else(
-                |_| {
-                    // Everything that the pattern could match fails closed.
-                    let message = format!(
-                        "the path {text:?} is not a supported regular expression (no lookaround or backreferences); \
-                         requests that start with {:?} and match no longer path get 503",
-                        literal_start(text)
-                    );
-                    self.warn("InvalidPath", message);
-                    (route.fixed_status, self.is_complete) = (Some(UNAVAILABLE), false);
-                    Pattern::new(text, PatternScope::LiteralStart)
-                        .map_or_else(|_| PathMatch::prefix("/"), PathMatch::Regex)
-                },
-                PathMatch::Regex,
-            ),
-        };
-        route
     }
 
     fn add_route(
@@ -539,31 +498,6 @@ impl IngressBuilder<'_> {
             self.routing.report_problem(self.key, EventSeverity::Trace, "Ready", message);
         }
     }
-}
-
-/// Counts the routes of the Ingress without building them.
-fn route_cost(ingress: &Value, options: &IngressOptions) -> RouteCost {
-    let (mut cost, n_ports) = (RouteCost::default(), Entrypoint::ALL.len());
-    let bytes = route_bytes(&options.template) + encoded_bytes(&options.backend_tls);
-    let rules = json::list(ingress, "/spec/rules");
-    for (index, rule) in rules.iter().enumerate() {
-        let n_hosts = 1 + options.rule_aliases(index, rule).len();
-        for location in options.locations(rule) {
-            cost.add_routes(n_hosts * n_ports, bytes + location.path.as_str().len());
-        }
-    }
-    let n_hosts = rules.len() + options.aliases.len();
-    if ingress["spec"]["defaultBackend"].is_object() {
-        cost.add_routes((n_hosts + 1) * n_ports, bytes);
-    }
-    if options.redirects_www {
-        cost.add_routes(n_hosts * n_ports, 0);
-    }
-    // Each host keeps a copy of the client certificate settings, even without a path.
-    let template = &options.template;
-    let client_rules = (&template.client_validation, &template.policies.client_subject);
-    cost.add_bytes(n_hosts.saturating_mul(encoded_bytes(&client_rules)));
-    cost
 }
 
 /// Whether the route is blocked or refuses some clients.

@@ -19,9 +19,11 @@ use crate::route_table::Route;
 use crate::target_policy::{TargetPolicy, resolves_auth_url};
 use crate::url_template;
 
+mod changes;
+
 /// On a Service: the namespaces that may name it in `auth-url`.
 const AUTH_CLIENTS_ANNOTATION: &str = "kactor.dev/auth-clients";
-const AUTH_URL: &str = "/metadata/annotations/nginx.ingress.kubernetes.io~1auth-url";
+pub(super) const AUTH_URL: &str = "/metadata/annotations/nginx.ingress.kubernetes.io~1auth-url";
 
 /// The entries of `ingress-settings` that separate namespaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 
 use super::backend::{Message, to_latin1};
 use crate::annotations::NGINX_PREFIX;
+use crate::object_quarantine::ObjectQuarantine;
 use crate::routes::{self, CONTROLLER, IngressPorts, Routing, RoutingInputs, RoutingObjects};
 use crate::{Entrypoint, IngressProxy, ProxyConfig, ProxyListener, ReferencedData};
 
@@ -50,6 +51,7 @@ pub struct Cluster {
     ingresses: Vec<Value>,
     data: BTreeMap<Key, ReferencedData>,
     pub adopted_classes: Vec<String>,
+    pub quarantine: ObjectQuarantine,
     pub cluster_domain: Option<&'static str>,
 }
 
@@ -113,6 +115,7 @@ impl Cluster {
         let mut objects = RoutingObjects::with_adopted_classes(self.adopted_classes.clone());
         let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
         let class = json!({"metadata": {"name": "kactor", "annotations": annotations}, "spec": {"controller": CONTROLLER}});
+        objects.quarantine = self.quarantine.clone();
         objects.put("ingressclasses", vec![class]);
         objects.put("ingresses", self.ingresses.clone());
         routes::build(&RoutingInputs {

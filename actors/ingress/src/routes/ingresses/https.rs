@@ -11,7 +11,7 @@ use crate::annotations::{HttpsRedirect, IngressOptions};
 use crate::object_data::ReferencedData;
 use crate::route_limits::RouteCost;
 use crate::routes::creation_time;
-use crate::routes::ingress_hosts::{HostClaims, covers, describe};
+use crate::routes::ingress_hosts::{HostClaims, covers, describe, wildcard_of};
 
 impl IngressBuilder<'_> {
     pub(super) fn is_redirected(&self, host: &str, options: &IngressOptions) -> bool {
@@ -92,8 +92,14 @@ impl IngressBuilder<'_> {
                     self.warn("NoRuleForHost", message);
                     continue;
                 }
+                let wider = wildcard_of(host)
+                    .and_then(|it| self.routing.others.certificate_owners.get(&it));
+                let wider = wider
+                    .filter(|it| it.0 <= created && it.1.resource() == "ingresses")
+                    .map(|it| &it.1);
                 if !has_rule
-                    && let Some(user) = claims.owner_in_other_namespace(self.key, created, host)
+                    && let Some(user) =
+                        claims.owner_in_other_namespace(self.key, created, host, wider)
                 {
                     let message = format!(
                         "the certificate in secret {name:?} is not used for {host}: the Ingress has no rule for that \

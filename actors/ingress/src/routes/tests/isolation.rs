@@ -67,7 +67,7 @@ fn mtls_requirement_covers_plain_http_except_acme_challenges() {
 #[test]
 fn ingress_beyond_the_limits_is_refused() {
     for (n_aliases, realm_bytes, expected, n_routes) in
-        [(100, 1, "big", 202), (2_500, 1, "big 503", 2), (100, 200_000, "big 503", 2)]
+        [(100, 1, "big", 202), (2_500, 1, "big 503", 2), (100, 200_000, "big 503", 202)]
     {
         let aliases: Vec<String> = (0..n_aliases).map(|it| format!("h{it}.test")).collect();
         let (aliases, realm) = (aliases.join(","), "r".repeat(realm_bytes));
@@ -82,13 +82,13 @@ fn ingress_beyond_the_limits_is_refused() {
         cluster.ingress("big", "a.test/", "web", &annotations);
         assert_eq!(outcome(&cluster, Http, "a.test/"), expected, "{n_aliases} {realm_bytes}");
         assert_eq!(cluster.config().routes.len(), n_routes);
-        assert_eq!(cluster.warnings("big").starts_with("TooLarge"), n_routes == 2);
+        assert_eq!(cluster.warnings("big").starts_with("TooLarge"), expected != "big");
     }
 }
 
 #[test]
 fn gateway_route_beyond_the_limits_is_refused() {
-    for (n_hosts, expected, n_routes) in [(2, "True", 400), (26, "False", 0)] {
+    for (n_hosts, expected, n_routes) in [(2, "True", 400), (26, "False", 5_200)] {
         let hosts: Vec<String> = (0..n_hosts).map(|it| format!("h{it}.example.com")).collect();
         let matches: Vec<Value> =
             (0..100).map(|it| json!({"path": {"value": format!("/{it}")}})).collect();
@@ -282,16 +282,26 @@ fn ingress_beyond_its_namespaces_limit_has_no_routes_and_fails_closed() {
         let annotations = [("server-alias", &*aliases.join(","))];
         cluster.ingress(&format!("n{index}"), &format!("n{index}.test/"), "web", &annotations);
     }
+    // Its 503 routes use up the room for refused Ingresses.
+    let paths: Value = (0..1_250).map(|it| json!({"path": format!("/{it}")})).collect();
+    cluster.ingress("late", "late.test/", "web", &[])["spec"]["rules"] =
+        json!([{"host": "late.test", "http": {"paths": paths}}]);
     cluster.ingress("open", "n0.test/open", "web", &[]);
     cluster.ingress("guarded", "n1.test/admin", "web", &[SOURCE_ALLOWLIST]);
     cluster.ingress("other/neighbor", "other.test/", "web", &[]);
     let routing = cluster.build();
-    assert_eq!(routing.config.routes.len(), 20_002);
+    assert_eq!(routing.config.routes.len(), 22_502);
     let warnings = routing.problems.iter().filter(|it| it.severity == EventSeverity::Warning);
     let warnings: Vec<_> = warnings.map(|it| (it.object.name(), it.reason)).collect();
-    assert_eq!(warnings, [("open", "TooLarge"), ("guarded", "TooLarge"), ("n1", "NotServed")]);
+    assert_eq!(
+        warnings,
+        [("late", "TooLarge"), ("open", "TooLarge"), ("guarded", "TooLarge"), ("n1", "NotServed")]
+    );
     let blocked = routing.config.routes.iter().filter(|it| it.1.fixed_status.is_some());
-    assert_eq!(blocked.map(|it| it.1.host.to_string()).collect::<Vec<_>>(), ["n1.test"; 2]);
+    let mut hosts: Vec<String> = blocked.map(|it| it.1.host.to_string()).collect();
+    assert_eq!(hosts.len(), 2_502);
+    hosts.dedup();
+    assert_eq!(hosts, ["n1.test", "late.test"]);
 }
 
 #[test]
