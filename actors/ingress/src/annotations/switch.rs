@@ -48,6 +48,11 @@ const SYNONYMS: [[&str; 2]; 2] =
 /// Maximum number of annotations in the message, so that it fits in an Event.
 const NAMES_MAX: usize = 4;
 
+/// Whether ingress-nginx has this annotation. `name` has no prefix.
+pub(super) fn is_nginx_name(name: &str) -> bool {
+    LEVELS.iter().any(|it| it.1.split(' ').any(|it| it == name))
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AnnotationSwitch {
     /// With their prefixes.
@@ -61,7 +66,7 @@ impl AnnotationSwitch {
     pub fn disable_names(&mut self, text: &str) -> Parsed<()> {
         for name in text.split([',', ' ', '\n']).map(str::trim).filter(|it| !it.is_empty()) {
             let short = name.strip_prefix(NGINX_PREFIX).unwrap_or(name);
-            if LEVELS.iter().any(|it| it.1.split(' ').any(|it| it == short)) {
+            if is_nginx_name(short) {
                 let synonyms = SYNONYMS.into_iter().filter(|it| it.contains(&short)).flatten();
                 self.names.extend(synonyms.map(|it| format!("{NGINX_PREFIX}{it}")));
                 self.names.insert(format!("{NGINX_PREFIX}{short}"));
