@@ -26,6 +26,7 @@ use self::redact::{redact_text, reduce_object};
 use self::redact_reports::{reduce_actors, reduce_log, reduce_status};
 use crate::flags::monitoring::SupportBundleArgs;
 
+mod hints;
 mod redact;
 mod redact_reports;
 

@@ -7,8 +7,10 @@
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-use kactor_json::{Value, json};
+use kactor_json::Value;
 use regex::Regex;
+
+use super::hints;
 
 pub(super) const REDACTED: &str = "[redacted]";
 
@@ -143,7 +145,7 @@ fn redact_messages(value: &mut Value) {
         Value::Object(fields) => {
             for (name, field) in fields.iter_mut() {
                 match name.as_str() {
-                    "message" | "error" => *field = json!(REDACTED),
+                    "message" | "error" => hints::redact(field),
                     _ => redact_messages(field),
                 }
             }
@@ -169,6 +171,8 @@ pub(super) fn redact_text(text: &str) -> Cow<'_, str> {
 
 #[cfg(test)]
 mod tests {
+    use kactor_json::json;
+
     use super::*;
 
     #[test]

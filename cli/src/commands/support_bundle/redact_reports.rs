@@ -6,7 +6,7 @@
 use kactor_host::admin_api::problems::ProblemKind;
 use kactor_json::{Value, json};
 
-use super::redact::REDACTED;
+use super::hints;
 
 /// What a log line keeps besides numbers, booleans and `NAME_FIELDS`.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -84,7 +84,7 @@ pub(super) fn reduce_log(state: &mut Value) {
                 || NAME_FIELDS.contains(&name.as_str())
                 || (name.as_str() == "message" && kept == KeptText::Message);
             if !is_kept {
-                *value = json!(REDACTED);
+                hints::redact(value);
             }
         }
     }
@@ -97,7 +97,7 @@ pub(super) fn reduce_actors(reply: &mut Value) {
         Value::Object(fields) => {
             for (name, value) in fields.iter_mut() {
                 if name.as_str() == "last_error" && value.is_string() {
-                    *value = json!(REDACTED);
+                    hints::redact(value);
                 }
                 reduce_actors(value);
             }
@@ -125,11 +125,11 @@ pub(super) fn reduce_status(status: &mut Value) {
     // An older version has only the summary, which repeats the messages.
     let mut hides_summary = status["problems"].is_null();
     for problem in items_mut(status, "problems").filter(|it| !kept_kinds.contains(&it["kind"])) {
-        problem["message"] = json!(REDACTED);
+        hints::redact(&mut problem["message"]);
         hides_summary = true;
     }
     if hides_summary && status["wrong"].is_string() {
-        status["wrong"] = json!(REDACTED);
+        hints::redact(&mut status["wrong"]);
     }
 }
 
@@ -162,6 +162,6 @@ mod tests {
         check(reduce_status, problem("NoQuorum", "kept"), r#""wrong":"kept""#);
         check(reduce_status, problem("NodeCondition", "canary"), "NodeCondition");
         check(reduce_status, problem("NewKind", "canary"), "NewKind");
-        check(reduce_status, json!({"wrong": "canary"}), REDACTED);
+        check(reduce_status, json!({"wrong": "canary"}), "[redacted]");
     }
 }
