@@ -216,7 +216,11 @@ impl IngressController {
         if !self.have_certificate_requests_changed {
             return;
         }
-        let (cache, is_complete) = (self.config.cache.snapshot(), self.is_current());
+        // A tenant's unreadable Secret must not stop all renewals. The settings and the claims are in kube-system.
+        let is_complete = self.stale.is_empty()
+            && self.changed.is_empty()
+            && self.unread.iter().all(|it| it.namespace() != "kube-system");
+        let cache = self.config.cache.snapshot();
         let dedicated = &self.builder.gateways().dedicated_gateways;
         let is_dedicated = |it: &Key| dedicated.contains_key(it);
         let inputs = AcmeInputs {
