@@ -352,6 +352,9 @@ impl NodeNetwork {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use futures::FutureExt;
     use kactor_json::json;
     use kactor_protocol::Timestamp;
     use kactor_runtime::env::{BoxFuture, Clock, Env, HostRuntime};
@@ -379,21 +382,56 @@ mod tests {
         }
     }
 
-    #[test]
-    fn wait_for_rules_that_are_never_applied_fails() {
-        let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
-        let env = Env { clock: Arc::new(SkippingClock::default()), ..runtime.env().clone() };
+    /// A clock on which no sleep ends.
+    struct StoppedClock;
+
+    impl Clock for StoppedClock {
+        fn wall(&self) -> Timestamp {
+            Timestamp::EPOCH
+        }
+
+        fn monotonic(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn sleep_until(&self, _: Duration) -> BoxFuture<()> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    fn new_network(env: Env, dir: &Path) -> Arc<NodeNetwork> {
         let config = NetworkConfig {
             node_id: "0123abcd".to_owned(),
             node_name: "n1".to_owned(),
             service_cidr: "10.96.0.0/16".to_owned(),
             service_cidr6: None,
             domain: "cluster.local".to_owned(),
-            data_dir: dir.path().to_owned(),
+            data_dir: dir.to_owned(),
             resolvers: vec![],
             cni: None,
         };
-        let network = NodeNetwork::new(env, config).unwrap();
+        NodeNetwork::new(env, config).unwrap()
+    }
+
+    #[test]
+    fn attach_waits_until_the_network_has_started() {
+        let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+        let env = Env { clock: Arc::new(StoppedClock), ..runtime.env().clone() };
+        let network = new_network(env, dir.path());
+        let mut attach = Box::pin(network.attach_to_bridge("uid", dir.path(), &[]));
+        assert!(attach.as_mut().now_or_never().is_none());
+        // `start` would change the host's firewall. Without it there is no pod CIDR, which ends the attempt.
+        network.started.store(true, Ordering::SeqCst);
+        network.policy_sync.cache_changed.send_replace(());
+        let result = attach.as_mut().now_or_never();
+        assert!(matches!(result, Some(Err(NodeNetworkError::NoPodCidr))), "{result:?}");
+    }
+
+    #[test]
+    fn wait_for_rules_that_are_never_applied_fails() {
+        let (runtime, dir) = (HostRuntime::start(), tempfile::tempdir().unwrap());
+        let env = Env { clock: Arc::new(SkippingClock::default()), ..runtime.env().clone() };
+        let network = new_network(env, dir.path());
         let subjects = json!({"Subjects": {"uid": {"policies": ["default/deny"], "ports": []}}});
         network.policy_sync.apply_change("subjects", Some(&subjects)).unwrap();
         network.started.store(true, Ordering::SeqCst); // No task writes the rules.
