@@ -12,11 +12,11 @@ use kactor_protocol::ErrorChain;
 use kactor_runtime::env::BoxFuture;
 use parking_lot::Mutex;
 
-use self::sets::CompiledSet;
 use super::balancer::{BackendState, Balancer, RoundRobinCounter, cookie_value};
 use super::gateway_ports::ActiveGateways;
 use super::rate_limit::RateLimiter;
 use crate::config::challenges::AcmeChallenges;
+use crate::config::snapshot::ItemSet;
 use crate::config::{ConfigSnapshot, ProxySettings};
 use crate::route_metrics::{RouteLabels, RouteMetrics};
 use crate::route_table::{
@@ -194,6 +194,15 @@ impl RouteSet {
             validating.min_by_key(|it| it.route.created).and_then(|it| it.validator.as_ref());
         TlsDecision::Terminate(validator.map_or(&self.server.config, |it| &it.config), validator)
     }
+}
+
+/// `routes` and `certificates` have one entry for each of those in `items`.
+struct CompiledSet {
+    items: ItemSet,
+    routes: Vec<Arc<ActiveRoute>>,
+    /// `None` if it is invalid.
+    certificates: Vec<Option<Arc<ServerCertificate>>>,
+    set: Arc<RouteSet>,
 }
 
 /// Values that survive a change of the configuration for as long as some route or request uses them.

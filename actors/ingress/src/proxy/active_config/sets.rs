@@ -5,21 +5,12 @@ use std::sync::Arc;
 
 use kactor_protocol::ErrorChain;
 
-use super::{ActivePassthrough, ActiveRoute, Compiler, RouteSet, TlsServer};
+use super::{ActivePassthrough, ActiveRoute, CompiledSet, Compiler, RouteSet, TlsServer};
 use crate::config::snapshot::{ItemSet, SharedCertificate, SharedRoute};
 use crate::config::update::{Edit, edits};
 use crate::proxy::balancer::RoundRobinCounter;
 use crate::route_table::{HostGroup, HostMap, KeyPair, PassthroughRoute, RouteTable};
 use crate::tls::ServerCertificate;
-
-/// `routes` and `certificates` have one entry for each of those in `items`.
-pub(super) struct CompiledSet {
-    items: ItemSet,
-    routes: Vec<Arc<ActiveRoute>>,
-    /// `None` if it is invalid.
-    certificates: Vec<Option<Arc<ServerCertificate>>>,
-    pub set: Arc<RouteSet>,
-}
 
 impl CompiledSet {
     pub fn empty(server: TlsServer) -> Self {
