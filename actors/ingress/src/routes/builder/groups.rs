@@ -49,7 +49,8 @@ pub(super) struct Member {
     /// The hosts whose routes or certificate it may affect.
     names: BTreeSet<String>,
     n_paths: usize,
-    /// No outline can stand for it: it is quarantined, or has routes for hosts that its rules do not name.
+    /// No outline can stand for it: it is quarantined, has routes for hosts that its rules do not name, or has a
+    /// `server-snippet`, which must block its host if the real Ingress exceeds a limit.
     is_special: bool,
     /// Only needed for dividing by path.
     layout: OnceLock<Layout>,
@@ -129,7 +130,10 @@ impl Member {
             ingress: ingress.clone(),
             names,
             n_paths: rules.iter().map(|it| json::list(it, "/http/paths").len()).sum(),
-            is_special: is_quarantined || redirects_www || !aliases.is_empty(),
+            is_special: is_quarantined
+                || !annotation(ingress, "server-snippet").is_empty()
+                || redirects_www
+                || !aliases.is_empty(),
             layout: OnceLock::new(),
         }
     }
