@@ -98,8 +98,9 @@ pub struct GatewayPort {
 pub enum PortAction {
     /// Serves the routes of the `DedicatedGateway` that has this name and no addresses.
     Route { entrypoint: Entrypoint, route_set: String },
-    /// Forwards connections or datagrams. Only weights and endpoints apply.
-    Forward(Vec<Backend>),
+    /// Forwards connections or datagrams. Only weights and endpoints apply. The namespace in the route's `source` is
+    /// charged for the connections.
+    Forward { source: String, backends: Vec<Backend> },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

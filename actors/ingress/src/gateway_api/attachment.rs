@@ -125,9 +125,10 @@ pub(super) fn attach<'a>(
         let gateway = &mut gateways[gateway];
         let listener = &mut gateway.listeners[listener];
         // A refused route keeps its listener too, so that its clients do not reach the backends of a newer route.
-        if matches!(kind, RouteKind::Tcp | RouteKind::Udp) && listener.backends.is_none() {
-            listener.backends =
-                Some(rules.routes.iter().flat_map(|it| it.backends.clone()).collect());
+        if matches!(kind, RouteKind::Tcp | RouteKind::Udp) && listener.forwarded.is_none() {
+            let source = rules.routes.first().map(|it| it.source.clone()).unwrap_or_default();
+            let backends = rules.routes.iter().flat_map(|it| it.backends.clone()).collect();
+            listener.forwarded = Some((source, backends));
         }
         if rejection.is_none() {
             listener.n_attached += 1;

@@ -32,8 +32,8 @@ pub(super) struct GatewayListener<'a> {
     pub has_port: bool,
     /// The name under which the routes and certificates for `own_port` are kept.
     pub route_set: Option<String>,
-    /// The backends of the oldest TCPRoute or UDPRoute.
-    pub backends: Option<Vec<Backend>>,
+    /// The source and the backends of the oldest TCPRoute or UDPRoute.
+    pub forwarded: Option<(String, Vec<Backend>)>,
     pub kinds: Vec<RouteKind>,
     pub client_validation: Option<ClientValidation>,
     pub n_attached: usize,
@@ -62,7 +62,7 @@ impl<'a> GatewayListener<'a> {
             entrypoint: None,
             has_port: false,
             route_set: None,
-            backends: None,
+            forwarded: None,
             kinds: Vec::new(),
             client_validation: None,
             n_attached: 0,

@@ -227,7 +227,10 @@ pub(super) fn publish(translation: &mut Translation<'_>, gateway: &Gateway<'_>) 
                 output.named_set(&route_set);
                 PortAction::Route { entrypoint, route_set }
             }
-            None => PortAction::Forward(listener.backends.clone().unwrap_or_default()),
+            None => {
+                let (source, backends) = listener.forwarded.clone().unwrap_or_default();
+                PortAction::Forward { source, backends }
+            }
         };
         actions.extend(listener.own_port().map(|it| (it, action)));
     }

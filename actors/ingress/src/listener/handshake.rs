@@ -39,7 +39,7 @@ pub(super) enum EstablishedConnection {
     Passthrough {
         client: TcpStream,
         backend: Box<dyn Stream>,
-        /// What is charged for the connection: the route's object, or the address of a Gateway's port.
+        /// The route's object, whose namespace is charged for the connection.
         source: String,
     },
 }
@@ -96,7 +96,7 @@ async fn negotiate(
                     env,
                     batcher,
                     (stream, buffer),
-                    &original.to_string(),
+                    &backends.source,
                     backends.choose(),
                 )
                 .await;

@@ -29,6 +29,7 @@ pub(crate) enum PortTarget {
 }
 
 pub(crate) struct WeightedBackends {
+    pub source: String,
     backends: Vec<Backend>,
     counter: RoundRobinCounter,
     backend_counters: Vec<RoundRobinCounter>,
@@ -60,9 +61,10 @@ impl ActiveGateways {
                     let Some(set) = sets.get(route_set) else { continue };
                     PortTarget::Routes(*entrypoint, set.clone())
                 }
-                PortAction::Forward(backends) => {
+                PortAction::Forward { source, backends } => {
                     let counter = || RoundRobinCounter::starting_at(seed);
                     PortTarget::Backends(WeightedBackends {
+                        source: source.clone(),
                         backends: backends.clone(),
                         counter: counter(),
                         backend_counters: backends.iter().map(|_| counter()).collect(),

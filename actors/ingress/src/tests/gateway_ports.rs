@@ -24,7 +24,8 @@ fn backend(port: u16) -> Backend {
 /// Returns a spec that forwards one port, for a Gateway that is limited to `address`.
 fn forwarding(port: TransportPort, address: [u8; 4], target: u16) -> Option<Arc<IngressSpec>> {
     let scope = AddressScope { is_dedicated: false, addresses: [IpAddr::from(address)].into() };
-    let action = PortAction::Forward(vec![backend(target)]);
+    let source = "tcproute default/r".to_owned();
+    let action = PortAction::Forward { source, backends: vec![backend(target)] };
     let mut config = ProxyConfig::default();
     config.gateways.ports.push(GatewayPort { port, scope, action });
     let ports = IngressPorts { http: 1, https: 2 };

@@ -74,7 +74,10 @@ fn oldest_route_gets_the_port_and_needs_a_grant_for_another_namespace() {
             assert_eq!(route_problems(&output, "newer"), "");
             assert_eq!(route_problems(&output, "web"), "Accepted=False/NotAllowedByListeners");
             assert_eq!(status(&output, "g")["listeners"][0]["attachedRoutes"], 2);
-            let PortAction::Forward(backends) = &output.gateways.ports[0].action else { panic!() };
+            let PortAction::Forward { source, backends } = &output.gateways.ports[0].action else {
+                panic!()
+            };
+            assert_eq!(crate::fairness::tenant_of(source), "default");
             assert_eq!(service_of(&backends[0].endpoints), service);
         }
     }
