@@ -223,6 +223,13 @@ impl IngressProxy {
                 }
             };
             match found {
+                Ok(Some(it))
+                    if client.gateway_port.is_some()
+                        && config.is_foreign_request(
+                            client.destination,
+                            &valid.host(),
+                            &it.route,
+                        ) => {}
                 Ok(found) => active = found,
                 Err(error) => request = Err(error),
             }

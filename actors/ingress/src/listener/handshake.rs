@@ -145,6 +145,15 @@ async fn negotiate(
             })
         }
         TlsDecision::Passthrough(source, addresses) => {
+            if gateway_port.is_some()
+                && config.is_foreign_host(
+                    (destination, &name),
+                    source,
+                    routes.passthrough_specificity(&name),
+                )
+            {
+                return Err(io::Error::other("the server name belongs to another namespace"));
+            }
             forward(env, batcher, (stream, buffer), source, addresses).await
         }
     }

@@ -156,6 +156,11 @@ impl RouteSet {
         &self.server.resolver
     }
 
+    /// Returns how many characters of the name its passthrough routes match literally.
+    pub fn passthrough_specificity(&self, name: &str) -> usize {
+        self.passthrough.lookup(name).0
+    }
+
     /// Decides what to do with a TLS connection for this server name.
     pub fn decide_tls(&self, name: &str, destination: IpAddr) -> TlsDecision<'_> {
         let routes = || {

@@ -11,7 +11,8 @@ use crate::client::ClientConnection;
 use crate::config::gateways::{
     AddressScope, GatewayConfig, HttpsListener, PortAction, TransportPort,
 };
-use crate::route_table::{Backend, Entrypoint, choose_by_weight};
+use crate::fairness::tenant_of;
+use crate::route_table::{Backend, Entrypoint, HostMatch, Route, choose_by_weight};
 use crate::tls::{self, TlsConfig};
 
 /// A `GatewayConfig` compiled for serving.
@@ -101,6 +102,42 @@ impl ActiveConfig {
             PortTarget::Routes(_, set) => Some(set),
             PortTarget::Backends(_) => None,
         }
+    }
+
+    /// Whether a route on a Gateway's own port must not get the host, because it matches only `specificity` characters
+    /// and the host belongs to another namespace. The shared HTTP port has an Ingress or a guard route for such a
+    /// host, so the guards need no copy for each port.
+    pub fn is_foreign_host(
+        &self,
+        (address, host): (IpAddr, &str),
+        source: &str,
+        specificity: usize,
+    ) -> bool {
+        let (claimed, routes) = self.shared.table.hosts(Entrypoint::Http).lookup(host);
+        if claimed <= specificity || self.is_dedicated(address) {
+            return false;
+        }
+        let mut is_foreign = false;
+        for route in routes.map(|it| &it.route) {
+            // A guard route has no namespace.
+            if route.source.contains('/') && tenant_of(&route.source) == tenant_of(source) {
+                return false;
+            }
+            // The 404 of a listener only concerns its own port.
+            is_foreign |= !route.has_host_fallback && !route.source.starts_with("gateway ");
+        }
+        is_foreign
+    }
+
+    /// Like `is_foreign_host`, for the route that matches a request.
+    pub(super) fn is_foreign_request(&self, address: IpAddr, host: &str, route: &Route) -> bool {
+        let specificity = match &route.host {
+            HostMatch::Any => 0,
+            HostMatch::SingleLabel(it) | HostMatch::MultiLabel(it) | HostMatch::Exact(it) => {
+                it.len()
+            }
+        };
+        self.is_foreign_host((address, host), &route.source, specificity)
     }
 
     /// Returns the most specific listener for the name at this address and port.

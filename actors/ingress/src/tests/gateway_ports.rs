@@ -10,12 +10,16 @@ use tokio::net::{TcpStream, UdpSocket};
 
 use super::backend::MockBackend;
 use super::harness::{Cluster, TestProxy, exchange, has_program, loopback, request, run};
+use crate::config::DedicatedGateway;
 use crate::config::gateways::{
     AddressScope, GatewayPort, HttpsListener, PortAction, TransportPort,
 };
 use crate::listening_sockets::ListeningSockets;
-use crate::route_table::{Backend, BackendProtocol, RequestMirror};
-use crate::{IngressListen, IngressPorts, IngressServer, IngressSpec, ProxyConfig};
+use crate::route_table::{Backend, BackendProtocol, Entrypoint, HostMatch, RequestMirror};
+use crate::{
+    IngressListen, IngressPorts, IngressProxy, IngressServer, IngressSpec, ProxyConfig,
+    ProxyListener,
+};
 
 fn backend(port: u16) -> Backend {
     Backend::new(1, vec![loopback(port)], BackendProtocol::Http1)
@@ -148,6 +152,47 @@ fn mirror_gets_a_large_body_even_if_the_backend_does_not_read_it() {
                 copies = mirror.take_requests();
             }
             assert_eq!(copies[0].body.len(), body.len());
+        }
+    });
+}
+
+#[test]
+fn catch_all_route_on_another_port_gets_no_host_of_another_namespace() {
+    run(|env| async move {
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
+        cluster.ingress("web", "own.test/", "web", &[]);
+        let mut config = cluster.config();
+        let shared = config.routes.iter().find(|it| it.0 == Entrypoint::Http).unwrap().1.clone();
+        let route = |source: &str, host: HostMatch| {
+            let mut route = shared.clone();
+            (route.source, route.host) = (source.to_owned(), host);
+            (Entrypoint::Http, route)
+        };
+        let cases = [
+            ("ingress default/other", "mine.test", 200),
+            ("ingress bank/web", "bank.test", 404),
+            ("claimed host", "guarded.test", 404),
+            ("gateway infra/g", "listener.test", 200),
+        ];
+        config.routes.extend(cases.map(|it| route(it.0, HostMatch::Exact(it.1.to_owned()))));
+        let socket = std::net::TcpListener::bind(loopback(0)).unwrap();
+        let (address, name) = (socket.local_addr().unwrap(), "infra/g:port".to_owned());
+        config.gateways.ports.push(GatewayPort {
+            port: TransportPort::Tcp(address.port()),
+            scope: AddressScope::default(),
+            action: PortAction::Route { entrypoint: Entrypoint::Http, route_set: name.clone() },
+        });
+        let routes = vec![route("httproute default/all", HostMatch::Any)];
+        config.dedicated_gateways.push(DedicatedGateway { name, routes, ..Default::default() });
+        let proxy = IngressProxy::new(&env).unwrap();
+        proxy.set_config(config);
+        let _listener = ProxyListener::serve_gateway_port(&env, socket, &proxy).unwrap();
+        for (_, host, expected) in cases.into_iter().chain([("", "free.test", 200)]) {
+            let mut stream = BufReader::new(TcpStream::connect(address).await.unwrap());
+            let response =
+                exchange(&mut stream, &request("GET", &format!("{host}/"), &[], "")).await;
+            assert_eq!(response.status(), expected, "{host}");
         }
     });
 }
