@@ -11,7 +11,7 @@ use kactor_protocol::store::Key;
 use super::backend_tls::BackendTlsPolicies;
 use super::backends::{BackendResolver, error_status};
 use super::gateways::{BackendIdentity, Gateway};
-use super::hostnames::{host_match, intersection, is_within};
+use super::hostnames::{covering, host_match, intersection};
 use super::listeners::{GatewayListener, allows_namespace};
 use super::rules::{CompiledRules, compile};
 use super::translation::{
@@ -236,13 +236,6 @@ fn common_hosts<'a>(route: &'a Value, listener: &'a str) -> Vec<&'a str> {
     }
 }
 
-/// Whether `other` takes some of the requests that match the hostname of `listener`.
-fn is_more_specific(other: &GatewayListener<'_>, listener: &GatewayListener<'_>) -> bool {
-    (other.port, other.entrypoint) == (listener.port, listener.entrypoint)
-        && other.hostname() != listener.hostname()
-        && is_within(other.hostname(), listener.hostname())
-}
-
 /// Returns each binding with the addresses that it is limited to.
 fn bindings<'a>(
     owners: &HostOwners,
@@ -256,8 +249,9 @@ fn bindings<'a>(
         let is_served = gateway.is_valid() && listener.is_valid();
         let Some(entrypoint) = listener.entrypoint.filter(|_| is_served) else { continue };
         for host in common_hosts(route.value, listener.hostname()) {
-            let mut others = gateway.listeners.iter().filter(|it| is_more_specific(it, listener));
-            if others.any(|it| is_within(host, it.hostname()))
+            let own = listener.hostname().trim_start_matches('*');
+            let mut narrower = covering(host).take_while(|it| it.len() > own.len());
+            if narrower.any(|it| gateway.has_hostname(listener, it))
                 || check_host(owners, route, listener, host).is_err()
             {
                 continue;
@@ -348,7 +342,8 @@ pub(super) fn isolate_listeners(translation: &mut Translation<'_>, gateway: &Gat
     for listener in gateway.listeners.iter().filter(|it| it.spec["protocol"] != "TLS") {
         let Some(entrypoint) = listener.entrypoint.filter(|_| gateway.is_valid()) else { continue };
         let has_port = listener.has_port || listener.own_port().is_none();
-        if has_port && gateway.listeners.iter().any(|it| is_more_specific(listener, it)) {
+        let mut wider = covering(listener.hostname()).skip(1);
+        if has_port && wider.any(|it| gateway.has_hostname(listener, it)) {
             let host = host_match(listener.hostname());
             let mut route = Route::new(&source, object.created, host, PathMatch::prefix("/"));
             route.is_default_backend = true;

@@ -15,10 +15,10 @@ use super::references::resolve_key_pair;
 use super::translation::{ApiObject, Translation};
 use super::{dedicated, features, fields, ports};
 use crate::conditions::DesiredCondition;
-use crate::config::gateways::AddressScope;
+use crate::config::gateways::{AddressScope, TransportPort};
 use crate::port_conflicts::{is_ingress_service, virtual_ips};
 use crate::route_limits::RouteCost;
-use crate::route_table::{ClientValidationMode, KeyPair};
+use crate::route_table::{ClientValidationMode, Entrypoint, KeyPair};
 
 /// The certificate that a Gateway presents to TLS backends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +34,8 @@ pub(super) struct Gateway<'a> {
     /// The Gateway's own listeners, followed by those of its ListenerSets.
     pub listeners: Vec<GatewayListener<'a>>,
     pub sets: Vec<ListenerSet<'a>>,
+    /// The port, entrypoint and hostname of each listener, without the `*` of a wildcard.
+    hostnames: BTreeSet<(Option<TransportPort>, Option<Entrypoint>, &'a str)>,
     /// The only addresses at which the Gateway is served. An empty set means all addresses.
     pub addresses: BTreeSet<IpAddr>,
     /// The Gateway's key, if it has its own addresses.
@@ -151,11 +153,17 @@ impl<'a> Gateway<'a> {
             .map(|it| GatewayListener::build(translation, (object, object), it, is_dedicated))
             .collect();
         let sets = listener_sets::attach(translation, (object, is_dedicated), &mut listeners);
-        listener_sets::reject_conflicts(&mut listeners);
+        let allowed = (!sets.is_empty()).then(|| ports::AllowedPorts::load(translation));
+        listener_sets::reject_conflicts(&mut listeners, allowed.as_ref());
+        let hostnames = listeners
+            .iter()
+            .map(|it| (it.port, it.entrypoint, it.hostname().trim_start_matches('*')))
+            .collect();
         let mut gateway = Self {
             object,
             listeners,
             sets,
+            hostnames,
             addresses: requested_addresses(object.value),
             dedicated_key: is_dedicated.then_some(&object.key),
             identity: BackendIdentity::Anonymous,
@@ -248,6 +256,11 @@ impl<'a> Gateway<'a> {
                 }
             }
         }
+    }
+
+    /// Whether a listener on the same port has this hostname, which comes from `hostnames::covering`.
+    pub fn has_hostname(&self, listener: &GatewayListener<'_>, hostname: &str) -> bool {
+        self.hostnames.contains(&(listener.port, listener.entrypoint, hostname))
     }
 
     fn own_listeners(&self) -> &[GatewayListener<'a>] {

@@ -12,6 +12,13 @@ pub(crate) fn is_within(narrow: &str, wide: &str) -> bool {
     }
 }
 
+/// Returns the pattern and all wider ones, the narrowest first, each without its `*`.
+pub(super) fn covering(pattern: &str) -> impl Iterator<Item = &str> {
+    let own = pattern.trim_start_matches('*');
+    let suffixes = own.match_indices('.').filter(|it| it.0 > 0).map(move |(dot, _)| &own[dot..]);
+    [own].into_iter().chain(suffixes).chain((!own.is_empty()).then_some(""))
+}
+
 pub(super) fn intersection<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
     match is_within(first, second) {
         true => Some(first),

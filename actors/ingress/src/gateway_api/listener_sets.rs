@@ -7,6 +7,7 @@ use kactor_model::json;
 
 use super::fields;
 use super::listeners::{GatewayListener, selects_namespace};
+use super::ports::AllowedPorts;
 use super::translation::{ApiObject, Translation, refers_to};
 use crate::conditions::DesiredCondition;
 
@@ -62,17 +63,24 @@ pub(super) fn attach<'a>(
 }
 
 /// Rejects both of two conflicting listeners of one object, and the later one if they belong to different objects.
-pub(super) fn reject_conflicts(listeners: &mut [GatewayListener<'_>]) {
+/// A listener cannot keep another object from a port that it may not use itself. `allowed` is only needed with sets.
+pub(super) fn reject_conflicts(
+    listeners: &mut [GatewayListener<'_>],
+    allowed: Option<&AllowedPorts>,
+) {
+    let hosts: Vec<&str> = listeners.iter().map(GatewayListener::hostname).collect();
+    let is_admitted: Vec<bool> =
+        listeners.iter().map(|it| allowed.is_none_or(|ports| ports.admits(it))).collect();
     let mut reasons: Vec<Option<&'static str>> = Vec::new();
     for (index, listener) in listeners.iter().enumerate() {
         let on_port = |it: &(usize, &GatewayListener<'_>)| {
             it.0 != index && listener.port.is_some() && it.1.port == listener.port
         };
         let reason = listeners.iter().enumerate().filter(on_port).find_map(|(position, other)| {
-            let reason = conflict(listener, other)?;
+            let reason = conflict(listener, other, hosts[index] == hosts[position])?;
             let loses = match other.owner.key == listener.owner.key {
                 true => reason == "ProtocolConflict",
-                false => reasons.get(position) == Some(&None),
+                false => is_admitted[position] && reasons.get(position) == Some(&None),
             };
             loses.then_some(reason)
         });
@@ -90,14 +98,19 @@ pub(super) fn reject_conflicts(listeners: &mut [GatewayListener<'_>]) {
 }
 
 /// Compares two listeners on the same port.
-fn conflict(first: &GatewayListener<'_>, second: &GatewayListener<'_>) -> Option<&'static str> {
-    let is_same_host = first.entrypoint.is_none() || first.hostname() == second.hostname();
+fn conflict(
+    first: &GatewayListener<'_>,
+    second: &GatewayListener<'_>,
+    is_same_host: bool,
+) -> Option<&'static str> {
     if first.entrypoint != second.entrypoint {
         Some("ProtocolConflict")
+    } else if first.entrypoint.is_some() && !is_same_host {
+        None
     } else if first.spec["protocol"] == second.spec["protocol"] {
-        is_same_host.then_some("HostnameConflict")
+        Some("HostnameConflict")
     } else {
-        is_same_host.then_some("ProtocolConflict")
+        Some("ProtocolConflict")
     }
 }
 

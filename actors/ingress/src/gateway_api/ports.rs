@@ -51,12 +51,18 @@ impl AllowedPorts {
         ))
     }
 
-    fn load(translation: &mut Translation<'_>) -> Self {
+    pub(super) fn load(translation: &mut Translation<'_>) -> Self {
         let key = Key::new("", "configmaps", "kube-system", "ingress-settings").ok();
         let data = key.and_then(|it| translation.read_data(&it));
         let text = data.and_then(|it| it.entries().get(PORTS_SETTING));
         // An invalid value is reported with the other settings.
         text.and_then(|it| Self::parse(it).ok()).unwrap_or_default()
+    }
+
+    /// Whether the listener needs no entry or has one.
+    pub(super) fn admits(&self, listener: &GatewayListener<'_>) -> bool {
+        let port = listener.own_port().filter(|it| it.needs_socket(listener.is_dedicated));
+        port.is_none_or(|it| self.allows(it.number(), listener.owner.key.namespace()))
     }
 
     /// An entry with a namespace takes its ports out of the entries without one.

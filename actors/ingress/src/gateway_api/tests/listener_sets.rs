@@ -76,3 +76,11 @@ fn set_does_not_inherit_the_grants_of_its_gateway() {
         assert_eq!(output.certificates.len(), usize::from(expected.is_empty()));
     }
 }
+
+#[test]
+fn older_set_does_not_block_a_port_that_it_may_not_use() {
+    let tcp = "{name: l, protocol: TCP, port: 9050}";
+    let output = run(&[gateway(HTTP, ALLOW_ALL), set("older", tcp), set("shop/newer", tcp)]);
+    assert_eq!(["older", "newer"].map(|it| problems(status(&output, it))), [NOT_VALID, ""]);
+    assert_eq!(output.gateways.ports.len(), 1);
+}
