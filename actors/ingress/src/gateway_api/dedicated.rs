@@ -153,6 +153,16 @@ pub(super) fn add(
     if output.request.is_none() {
         translation.warn(gateway, reason, message.clone());
     }
+    // An upgrade or a new annotation can move a Gateway away from the addresses that its DNS names point to.
+    let listed = json::list(gateway.value, "/status/addresses").iter();
+    let mut listed = listed.filter_map(|it| json::text(it, "/value").parse::<IpAddr>().ok());
+    if let Some(old) = listed.find(|it| !output.config.addresses.contains(it)) {
+        let message = format!(
+            "the Gateway is no longer served at {old}, but only at its own address; point its DNS names to \
+             status.addresses"
+        );
+        translation.warn(gateway, "AddressChanged", message);
+    }
     let has_address = !output.config.addresses.is_empty();
     translation.output.dedicated.insert(gateway.key.clone(), output);
     (!has_address).then(|| DesiredCondition::unsatisfied("Programmed", reason, message))

@@ -123,3 +123,13 @@ fn gateway_gets_its_own_address_by_default_unless_it_is_already_shared() {
         assert!(output.gateways.host_ports().is_empty());
     }
 }
+
+#[test]
+fn gateway_that_leaves_the_shared_addresses_gets_a_warning() {
+    for (annotation, has_moved) in [("example.com/internal", true), ("example.com/team", false)] {
+        let mut gateway =
+            gateway(HTTP, &format!("infrastructure: {{annotations: {{{annotation}: a}}}}"));
+        gateway.1["status"] = json!({"addresses": [{"value": "192.0.2.1"}]});
+        assert_eq!(has_warning(&run(&[gateway]), "no longer served at 192.0.2.1"), has_moved);
+    }
+}
