@@ -69,24 +69,9 @@ install_program() {
   PATH=$PATH:$prefix/bin
 }
 
-# The Gateway API publishes its CRDs in its Go module. GATEWAY_API_CRDS may name a directory that has them already.
-install_gateway_api_crds() {
-  local module=sigs.k8s.io/gateway-api@v1.6.1 cache=$PWD/target/go-modules
-  if [ -n "${GATEWAY_API_CRDS:-}" ]; then return; fi
-  if [ ! -d "$cache/$module" ] && command -v go >/dev/null; then
-    GOMODCACHE=$cache timeout 120 go mod download -modcacherw "$module" || true
-  fi
-  if [ -d "$cache/$module/config/crd/standard" ]; then
-    export GATEWAY_API_CRDS=$cache/$module/config/crd/standard
-  else
-    echo "not installing the Gateway API's CRDs: that needs go and access to Go modules; using CRDs without schemas"
-  fi
-}
-
 install_dependencies() {
   install_packages
   install_python_client
-  install_gateway_api_crds
   install_program weed seaweedfs=4.18
   install_program helm kubernetes-helm
   install_program kubectl kubernetes-client

@@ -249,7 +249,7 @@ fn create_certificates(kubectl: &Kubectl, dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Installs the real CRDs from the directory in `GATEWAY_API_CRDS`, which tests/setup.sh sets if it can get them.
+/// Installs the real CRDs from the directory in `GATEWAY_API_CRDS`, or else CRDs without schemas, as in CI.
 fn install_crds(kubectl: &Kubectl) {
     let Ok(directory) = std::env::var("GATEWAY_API_CRDS") else {
         eprintln!("GATEWAY_API_CRDS is not set; using CRDs without schemas");
