@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use kactor_cache::events::ObjectEvent;
 use kactor_cache::{ClusterCache, Condition};
+use kactor_model::json;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
@@ -40,15 +41,26 @@ pub(crate) fn worker_addresses(cache: &ClusterCache) -> BTreeSet<IpAddr> {
     serving.filter_map(|it| it.addresses.first()?.parse().ok()).collect()
 }
 
+/// Returns the Gateway of a ListenerSet, and `None` for other objects.
+fn parent_gateway(objects: &RoutingObjects, key: &Key) -> Option<Key> {
+    let set = objects.get(key).filter(|_| key.resource() == "listenersets")?;
+    let namespace = json::opt_text(set, "spec.parentRef.namespace").unwrap_or(key.namespace());
+    Key::new(GATEWAY_GROUP, "gateways", namespace, json::text(set, "spec.parentRef.name")).ok()
+}
+
 /// A certificate lets its holder pose as the host anywhere, so it is not enough that the host is shared with it.
-fn check_host(
-    owners: &HostOwners,
-    object: &Key,
-    host: &str,
-    is_dedicated: bool,
-) -> Result<HostAccess, String> {
+fn check_host(inputs: &AcmeInputs<'_>, object: &Key, host: &str) -> Result<HostAccess, String> {
+    let (owners, parent) = (inputs.owners, parent_gateway(inputs.objects, object));
+    let (is_dedicated, home) = (
+        (inputs.is_dedicated)(parent.as_ref().unwrap_or(object)),
+        parent.as_ref().map(Key::namespace),
+    );
+    // Hosts have no owners at such an address, so a ListenerSet could get a certificate for its neighbor's.
+    if is_dedicated && home.is_some_and(|it| it != object.namespace()) {
+        return Err("its Gateway has its own address and is in another namespace".to_owned());
+    }
     let (namespace, is_ingress) = (object.namespace(), object.resource() == "ingresses");
-    let usage = if is_ingress { HostUse::Ingress } else { HostUse::Listener(None) };
+    let usage = if is_ingress { HostUse::Ingress } else { HostUse::Listener(home) };
     match owners.check(host, namespace, usage) {
         Ok(()) | Err(HostRefusal::Owned { .. } | HostRefusal::Releasing { .. }) if is_dedicated => {
             return Ok(HostAccess::OwnAddress);
@@ -100,17 +112,20 @@ impl AcmeRequests {
         let crd =
             Key::new("apiextensions.k8s.io", "customresourcedefinitions", "", CERT_MANAGER_CRD);
         let has_cert_manager = crd.is_ok_and(|it| inputs.cache.meta(&it).is_some());
-        let check = |key: &Key, host: &str| {
-            check_host(inputs.owners, key, host, (inputs.is_dedicated)(key))
+        let check = |key: &Key, host: &str| check_host(inputs, key, host);
+        let is_served = |key: &Key| {
+            inputs.served.contains(parent_gateway(inputs.objects, key).as_ref().unwrap_or(key))
         };
         let mut collector = RequestCollector::new(self.issuer.is_some(), has_cert_manager, &check);
-        for (group, resource) in [("networking.k8s.io", "ingresses"), (GATEWAY_GROUP, "gateways")] {
+        for (group, resource) in [
+            ("networking.k8s.io", "ingresses"),
+            (GATEWAY_GROUP, "gateways"),
+            (GATEWAY_GROUP, "listenersets"),
+        ] {
             for object in
                 inputs.objects.list(resource).iter().filter(|it| RequestCollector::is_relevant(it))
             {
-                if let Some(key) =
-                    key_of(group, resource, object).filter(|it| inputs.served.contains(it))
-                {
+                if let Some(key) = key_of(group, resource, object).filter(is_served) {
                     collector.add(&key, object);
                 }
             }
@@ -126,7 +141,11 @@ impl AcmeRequests {
     pub fn overdue(&self, cache: &ClusterCache, now: Timestamp) -> Vec<String> {
         let describe = |(secret, object): (&Key, &Key)| {
             let message = overdue_message(secret, &cache.meta(secret)?.annotations, now)?;
-            let kind = if object.resource() == "ingresses" { "ingress" } else { "gateway" };
+            let kind = match object.resource() {
+                "ingresses" => "ingress",
+                "gateways" => "gateway",
+                _ => "listenerset",
+            };
             Some(format!(
                 "{message}; run `kactor why {kind}/{} -n {}`",
                 object.name(),
@@ -142,3 +161,6 @@ impl AcmeRequests {
         messages
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,7 +1,7 @@
 //! Tests from API objects to bytes on loopback sockets, with real clients and scripted backends.
 
 mod access;
-mod backend;
+pub(crate) mod backend;
 mod browser;
 mod failures;
 mod features;

@@ -95,9 +95,11 @@ async fn explain_object(cluster: &Cluster<'_>, target: &ObjectRef, object: &Valu
         ) => {
             proxy_errors::add(cluster, object, ingress::explain_route(cluster, object).await).await
         }
-        ("gateway.networking.k8s.io", "gateways") => certificates::explain(cluster, object)
-            .await
-            .unwrap_or_else(|| conditions::explain(object)),
+        ("gateway.networking.k8s.io", "gateways" | "listenersets") => {
+            certificates::explain(cluster, object)
+                .await
+                .unwrap_or_else(|| conditions::explain(object))
+        }
         ("apiregistration.k8s.io", "apiservices") => {
             service::explain_api_service(cluster, object).await
         }

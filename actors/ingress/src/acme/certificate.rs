@@ -23,6 +23,8 @@ const HASH_ANNOTATION: &str = "kactor.dev/acme-sha256";
 const DIRECTORY_ANNOTATION: &str = "kactor.dev/acme-directory";
 const NOT_BEFORE_ANNOTATION: &str = "kactor.dev/acme-not-before";
 const NOT_AFTER_ANNOTATION: &str = "kactor.dev/acme-not-after";
+/// Holds `AcmeState::seal`.
+pub(super) const SEAL_ANNOTATION: &str = "kactor.dev/acme-seal";
 const CHAIN_BYTES_MAX: usize = 32 << 10;
 /// How far the CA's clock may be ahead.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
@@ -52,6 +54,8 @@ pub(super) struct IssuedCertificate {
     pub names: BTreeSet<String>,
     pub validity: Validity,
     pub id: Option<CertificateId>,
+    /// The Secret's `SEAL_ANNOTATION`, unchecked.
+    pub seal: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +108,7 @@ fn parse_chain(chain: &str, key: &str) -> Result<IssuedCertificate, ChainError> 
         not_before: to_timestamp(leaf.validity().not_before.timestamp()),
         not_after: to_timestamp(leaf.validity().not_after.timestamp()),
     };
-    Ok(IssuedCertificate { names, validity, id })
+    Ok(IssuedCertificate { names, validity, id, seal: None })
 }
 
 /// Checks that a chain from the CA is for the order's key and names, and is valid now.
@@ -165,7 +169,9 @@ impl SecretContent {
         if meta::annotation(secret, DIRECTORY_ANNOTATION) != Some(directory) {
             return Self::Empty;
         }
-        parse_chain(&chain, &secret_entry(secret, "tls.key")).map_or(Self::Empty, Self::Certificate)
+        let seal = meta::annotation(secret, SEAL_ANNOTATION).map(str::to_owned);
+        let parsed = parse_chain(&chain, &secret_entry(secret, "tls.key"));
+        parsed.map_or(Self::Empty, |it| Self::Certificate(IssuedCertificate { seal, ..it }))
     }
 }
 

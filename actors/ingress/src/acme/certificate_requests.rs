@@ -127,7 +127,7 @@ impl<'a> RequestCollector<'a> {
         names.any(|it| meta::annotation(object, it).is_some())
     }
 
-    /// Adds an Ingress or a Gateway that this controller serves.
+    /// Adds an Ingress, a Gateway or a ListenerSet that this controller serves.
     pub fn add(&mut self, key: &Key, object: &Value) {
         if !self.is_asking(key, object) {
             return;
@@ -226,7 +226,7 @@ impl<'a> RequestCollector<'a> {
         // A ReferenceGrant allows reading only.
         if entry.namespace != key.namespace() {
             warnings.push(format!(
-                "secret {name:?} is not written: it is in the namespace {:?}; use a Secret in the Gateway's namespace",
+                "secret {name:?} is not written: it is in the namespace {:?}; use a Secret in the listener's namespace",
                 entry.namespace
             ));
             return;

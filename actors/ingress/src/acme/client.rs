@@ -133,6 +133,9 @@ async fn open_account(
         let (account, credentials) = builder.create(&new, directory, None).await?;
         let key = STANDARD.encode(credentials.private_key().secret_pkcs8_der());
         let url = account.id().to_owned();
+        if url.len() > URL_BYTES_MAX {
+            return Err(Error::Other("the account's URL is too long".into()));
+        }
         return Ok((account, AccountRecord { url, key, email }));
     };
     let key = STANDARD.decode(&stored.key).map_err(|_| Error::KeyRejected)?;
@@ -232,9 +235,7 @@ impl AcmeClient {
         let opened = open_account(&transport, settings, stored).await;
         match opened {
             Ok((account, record)) => Ok((Self { account, transport }, record)),
-            Err(error) => {
-                Err(IssueError { scope, ..IssueError::classify(&error, transport.last_response()) })
-            }
+            Err(error) => Err(IssueError::classify(&error, transport.last_response())),
         }
     }
 

@@ -22,14 +22,17 @@ use kactor_protocol::{Revision, Timestamp};
 use kactor_runtime::env::{Env, Executor};
 use kactor_runtime::watch;
 
-use super::certificate::{self, CertificateId, SecretContent};
+use super::certificate::{self, CertificateId, SEAL_ANNOTATION, SecretContent};
 use super::certificate_requests::{CertificateRequest, CertificateRequests};
 use super::client::{AcmeClient, FailureScope, IssueError};
 use super::schedule::{Decision, RenewalAdvice, Schedule};
 use super::secrets::{NAME, SecretClient};
 use super::self_check::{self, CheckVerdict};
 use super::settings::AcmeSettings;
-use super::state::{AcmeState, CHALLENGES_ENTRY, PendingOrder, STATE_ENTRY, StateError, state_key};
+use super::state::{
+    AcmeState, CHALLENGES_ENTRY, PendingOrder, SHARED_ACCOUNT, STATE_ENTRY, StateError,
+    account_name, state_key,
+};
 
 /// The delay after the state could not be read or written.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
@@ -199,7 +202,8 @@ struct Issuer<'a> {
     state: AcmeState,
     /// The state as it is stored, and its Secret.
     saved: (AcmeState, Value),
-    client: Option<AcmeClient>,
+    /// Keyed by `account_name`.
+    clients: BTreeMap<String, AcmeClient>,
     /// The requested Secrets, each with the revision that was read.
     contents: BTreeMap<Key, (Option<Revision>, SecretContent)>,
     progress: BTreeMap<Key, OrderProgress>,
@@ -239,7 +243,7 @@ impl<'a> Issuer<'a> {
             reporter,
             state: saved.0.clone(),
             saved,
-            client: None,
+            clients: BTreeMap::new(),
             contents: BTreeMap::new(),
             progress: BTreeMap::new(),
             advice: BTreeMap::new(),
@@ -293,7 +297,14 @@ impl<'a> Issuer<'a> {
         for (secret, request) in requests {
             self.advance_order(secret, request).await?;
         }
-        self.progress.retain(|key, _| self.state.orders.contains_key(key));
+        // A later poll was planned before the clock was set back.
+        let (state, last_poll) = (&self.state, self.env.wall().plus(ORDER_TIMEOUT));
+        self.progress.retain(|key, it| state.orders.contains_key(key) && it.poll_at <= last_poll);
+        // The first account asks for renewal information.
+        self.clients.retain(|name, _| {
+            state.accounts.keys().next() == Some(name)
+                || state.orders.values().any(|it| it.account() == name.as_str())
+        });
         self.reporter.reported.retain(|key, _| requests.contains_key(key));
         self.read_secrets(requests).await;
         let (next_order, wake_at) = self.plan(requests);
@@ -355,33 +366,43 @@ impl<'a> Issuer<'a> {
     }
 
     /// Returns the client, after it has registered the account if necessary.
-    async fn connect(&mut self) -> Result<&AcmeClient, IssueError> {
-        let client = match self.client.take() {
+    async fn connect(&mut self, name: &str) -> Result<&AcmeClient, IssueError> {
+        let client = match self.clients.remove(name) {
             Some(client) => client,
             None => {
-                let stored = self.state.account.clone();
-                let (client, account) =
-                    AcmeClient::connect(&self.env, &self.config.settings, stored).await?;
-                self.state.account = Some(account);
+                let stored = self.state.accounts.get(name).cloned();
+                let connected = AcmeClient::connect(&self.env, &self.config.settings, stored).await;
+                // A refused registration of one namespace must not stop the others.
+                let (client, account) = connected.map_err(|it| match name {
+                    SHARED_ACCOUNT => IssueError { scope: FailureScope::AllOrders, ..it },
+                    _ => it,
+                })?;
+                self.state.accounts.insert(name.to_owned(), account);
                 client
             }
         };
-        Ok(&*self.client.insert(client))
+        Ok(&*self.clients.entry(name.to_owned()).or_insert(client))
     }
 
-    fn record_error(&mut self, secret: &Key, names: &BTreeSet<String>, error: &IssueError) {
+    fn record_error(&mut self, secret: &Key, request: &CertificateRequest, error: &IssueError) {
         tracing::warn!(%secret, error = ?error.message, "failed to get a certificate; will retry");
         let now = self.env.wall();
         if error.scope == FailureScope::Order {
-            self.state.record_failure((secret, names), &error.message, error.retry_after, now);
+            self.state.record_failure(
+                (secret, &request.names),
+                &error.message,
+                error.retry_after,
+                now,
+            );
             return;
         }
         // The next connection reads the directory again.
-        self.client = None;
+        self.clients.clear();
         self.state.record_pause(&error.message, error.retry_after, now);
         if error.scope == FailureScope::Account {
-            self.state.account = None;
-            self.state.orders.clear();
+            let account = account_name(secret.namespace(), &request.private_names);
+            self.state.accounts.remove(account);
+            self.state.orders.retain(|_, it| it.account() != account);
         }
     }
 
@@ -400,7 +421,8 @@ impl<'a> Issuer<'a> {
         };
         let replaces =
             replaces.filter(|id| self.advice.get(id).is_some_and(|it| it.renew_at.is_some()));
-        let created = match self.connect().await {
+        let account = account_name(secret.namespace(), &request.private_names);
+        let created = match self.connect(account).await {
             Ok(client) => {
                 client
                     .create_order((secret.namespace(), request), is_renewal, replaces.as_ref())
@@ -412,6 +434,11 @@ impl<'a> Issuer<'a> {
             Ok(order) => {
                 self.state.pause = None;
                 self.state.orders.insert(secret.clone(), order);
+                // Other CAs have no such limit.
+                if !is_renewal && self.config.settings.directory == AcmeSettings::LETS_ENCRYPT {
+                    let now = self.env.wall();
+                    self.state.budgets.record_certificate(secret.namespace(), &request.names, now);
+                }
                 let message = format!("ordered a certificate for secret {:?}", secret.name());
                 self.reporter.inform((secret, request), "CertificateOrdered", &message);
             }
@@ -420,7 +447,7 @@ impl<'a> Issuer<'a> {
                 if error.scope != FailureScope::Order {
                     self.state.budgets = budgets;
                 }
-                self.record_error(secret, &request.names, &error);
+                self.record_error(secret, request, &error);
             }
         }
         self.save().await
@@ -446,10 +473,15 @@ impl<'a> Issuer<'a> {
             Ok(None) => {
                 Err(IssueError::of_order("the CA did not finish the order in time".to_owned()))
             }
-            Err(error) => Err(error),
+            Err(error) => {
+                if error.scope == FailureScope::Order && !order.is_renewal {
+                    self.state.budgets.refund_certificate(secret.namespace(), &order.names);
+                }
+                Err(error)
+            }
         };
         if let Err(error) = result {
-            self.record_error(secret, &order.names, &error);
+            self.record_error(secret, request, &error);
         }
         let interval = (age / 4).clamp(POLL_INTERVALS.0, POLL_INTERVALS.1);
         progress.poll_at = progress.poll_at.max(self.env.wall().plus(interval));
@@ -479,11 +511,11 @@ impl<'a> Issuer<'a> {
                 CheckVerdict::Retry => return Ok(None),
                 CheckVerdict::Failed(message) => return Err(IssueError::of_order(message)),
             }
-            self.connect().await?.start_validation(order).await?;
+            self.connect(order.account()).await?.start_validation(order).await?;
             progress.is_validating = true;
             return Ok(None);
         }
-        let client = self.connect().await?;
+        let client = self.connect(order.account()).await?;
         let chain = client.poll(order).await?;
         if let Some(retry_after) = client.retry_after() {
             progress.poll_at = retry_after.min(progress.since.plus(ORDER_TIMEOUT));
@@ -520,6 +552,9 @@ impl<'a> Issuer<'a> {
                     validity,
                     directory,
                 );
+                if let Some(seal) = self.state.seal(order.account(), &order.names) {
+                    meta::set_annotation(&mut object, SEAL_ANNOTATION, &seal);
+                }
                 self.api.write(secret, object).await.map(|_| true)
             }
             Err(status) => Err(status),
@@ -547,10 +582,6 @@ impl<'a> Issuer<'a> {
                 )));
             }
         }
-        // Other CAs have no such limit.
-        if !order.is_renewal && directory == AcmeSettings::LETS_ENCRYPT {
-            self.state.budgets.record_certificate(secret.namespace(), &order.names, now);
-        }
         self.state.orders.remove(secret);
         self.state.failures.remove(secret);
         Ok(())
@@ -573,14 +604,15 @@ impl<'a> Issuer<'a> {
             self.advice.get(id).map_or(now, |it| it.refresh_at).max(paused_until)
         };
         let next = ids.into_iter().map(|id| (due_at(&id), id)).min();
-        let Some((due_at, id)) = next.filter(|_| self.state.account.is_some()) else {
+        let Some(((due_at, id), account)) = next.zip(self.state.accounts.keys().next().cloned())
+        else {
             return Ok(None);
         };
         if now < due_at {
             return Ok(Some(due_at));
         }
         let env = self.env.clone();
-        let advice = match self.connect().await {
+        let advice = match self.connect(&account).await {
             Ok(client) => Ok(client.renewal_advice(&env, &id).await),
             Err(error) => Err(error),
         };

@@ -76,7 +76,20 @@ impl Budgets {
         self.take_token(namespace, NAMESPACE_ORDERS, now);
     }
 
-    /// Counts a certificate that is not a renewal.
+    pub fn forget_after(&mut self, horizon: Timestamp) {
+        self.0.retain(|_, full_at| *full_at < horizon);
+    }
+
+    /// Undoes `record_certificate` for an order that has failed.
+    pub fn refund_certificate(&mut self, namespace: &str, names: &BTreeSet<String>) {
+        for bucket in domain_buckets(namespace, names) {
+            if let Some(full_at) = self.0.get_mut(&bucket) {
+                *full_at = full_at.minus(DOMAIN_CERTIFICATES.interval);
+            }
+        }
+    }
+
+    /// Counts a certificate that is not a renewal when it is ordered, because a tenant can keep it from being stored.
     pub fn record_certificate(
         &mut self,
         namespace: &str,

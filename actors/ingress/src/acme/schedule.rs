@@ -7,7 +7,7 @@ use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 
 use super::certificate::{CertificateId, IssuedCertificate, SecretContent};
-use super::state::AcmeState;
+use super::state::{AcmeState, SHARED_ACCOUNT};
 
 const ORDERS_MAX: usize = 16;
 const ORDERS_PER_NAMESPACE_MAX: usize = 2;
@@ -76,7 +76,10 @@ impl Schedule<'_> {
                 if self.now < renew_at && !state.orders.contains_key(secret) {
                     return Decision::Keep(renew_at);
                 }
-                true
+                // Renewals go first and skip a limit, so a forged certificate must not count.
+                let is_sealed_by = |account: &str| it.seal == state.seal(account, names);
+                it.seal.is_some()
+                    && (is_sealed_by(SHARED_ACCOUNT) || is_sealed_by(secret.namespace()))
             }
             SecretContent::Certificate(_) | SecretContent::Empty => false,
         };

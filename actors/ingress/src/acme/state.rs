@@ -1,4 +1,4 @@
-//! What the issuer stores: the account, the orders in progress, and when it may try again.
+//! What the issuer stores: the accounts, the orders in progress, and when it may try again.
 //!
 //! It is one Secret in kube-system, so it is replicated, encrypted at rest and in snapshots, and out of tenants' reach.
 
@@ -8,6 +8,7 @@ use std::time::Duration;
 use kactor_protocol::Timestamp;
 use kactor_protocol::store::Key;
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use super::certificate_requests::CertificateRequests;
@@ -28,6 +29,17 @@ const ORDER_BACKOFF: (Duration, Duration) =
 const PAUSE_BACKOFF: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(15 * 60));
 /// The longest period of the rate limits of Let's Encrypt.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+/// No delay or budget reaches this far, so a later time was stored while the clock was wrong.
+const HORIZON: Duration = Duration::from_secs(8 * 24 * 3600);
+/// The CA limits registrations, so unused accounts are dropped only beyond this number.
+const ACCOUNTS_KEPT: usize = 200;
+pub(super) const SHARED_ACCOUNT: &str = "*";
+
+/// Returns the account for an order. A CA reuses an account's validations without a challenge, and a Gateway with its
+/// own address may ask for any name. So such a Gateway must not share an account with other namespaces.
+pub(super) fn account_name<'a>(namespace: &'a str, private_names: &BTreeSet<String>) -> &'a str {
+    if private_names.is_empty() { SHARED_ACCOUNT } else { namespace }
+}
 
 pub(crate) fn state_key() -> Key {
     Key::new("", "secrets", "kube-system", "kactor-acme").expect("the key is valid")
@@ -39,7 +51,8 @@ pub(super) struct AcmeState {
     format: u32,
     /// The CA that everything else refers to.
     directory: String,
-    pub account: Option<AccountRecord>,
+    /// Keyed by `account_name`.
+    pub accounts: BTreeMap<String, AccountRecord>,
     /// Keyed by Secret.
     pub orders: BTreeMap<Key, PendingOrder>,
     /// Keyed by Secret.
@@ -97,13 +110,22 @@ pub(super) enum StateError {
     Damaged,
 }
 
+fn join_names(names: &BTreeSet<String>) -> String {
+    names.iter().map(String::as_str).collect::<Vec<_>>().join(",")
+}
+
 fn hash_names(names: &BTreeSet<String>) -> String {
-    let joined: Vec<&str> = names.iter().map(String::as_str).collect();
-    hex::encode(&digest(&SHA256, joined.join(",").as_bytes()).as_ref()[..8])
+    hex::encode(&digest(&SHA256, join_names(names).as_bytes()).as_ref()[..8])
 }
 
 fn limit_retry_after(retry_after: Option<Timestamp>, now: Timestamp) -> Timestamp {
     retry_after.unwrap_or(Timestamp::EPOCH).min(now.plus(RETRY_AFTER_MAX))
+}
+
+impl PendingOrder {
+    pub fn account(&self) -> &str {
+        account_name(&self.challenges.namespace, &self.challenges.private_hosts)
+    }
 }
 
 impl Backoff {
@@ -154,6 +176,22 @@ impl AcmeState {
             })
         });
         self.failures.retain(|key, it| requests.contains_key(key) || now < it.blocked_until);
+        let horizon = now.plus(HORIZON);
+        self.failures.retain(|_, it| it.backoff.retry_at < horizon);
+        self.pause.take_if(|it| it.retry_at >= horizon);
+        self.budgets.forget_after(horizon);
+        if self.accounts.len() > ACCOUNTS_KEPT {
+            let used =
+                requests.iter().map(|(key, it)| account_name(key.namespace(), &it.private_names));
+            let used: BTreeSet<&str> = used.chain([SHARED_ACCOUNT]).collect();
+            self.accounts.retain(|name, _| used.contains(name.as_str()));
+        }
+    }
+
+    /// Returns the proof that the account got a certificate for these names. A tenant can forge the rest of a Secret.
+    pub fn seal(&self, account: &str, names: &BTreeSet<String>) -> Option<String> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.accounts.get(account)?.key.as_bytes());
+        Some(hex::encode(hmac::sign(&key, join_names(names).as_bytes())))
     }
 
     /// Returns the last failure of an order for exactly these names.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kactor_protocol::store::Key;
 
 mod certificates;
+mod mock_ca;
 mod requests;
 mod scheduling;
 

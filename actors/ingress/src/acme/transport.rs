@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use http::header::{HOST, RETRY_AFTER};
 use http::uri::Authority;
-use http::{HeaderValue, Request, Uri};
+use http::{HeaderValue, Method, Request, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::SendRequest;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
@@ -58,6 +58,11 @@ pub(super) fn parse_retry_after(text: &str, now: Timestamp) -> Option<Timestamp>
     Some(Timestamp::EPOCH.plus(since_epoch))
 }
 
+fn has_invalid_nonce_url(body: &[u8]) -> bool {
+    let directory: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    directory["newNonce"].as_str().is_some_and(|it| it.parse::<Uri>().is_err())
+}
+
 impl Transport {
     pub fn new(env: &Env, connector: AcmeConnector) -> Self {
         Self { env: env.clone(), connector, idle: Arc::default(), last_response: Arc::default() }
@@ -100,7 +105,7 @@ impl Transport {
                 Ok(()) => connection.send_request(request).await,
                 Err(error) => Err(error),
             };
-            let (parts, content) = match response {
+            let (mut parts, content) = match response {
                 Ok(response) => response.into_parts(),
                 // The server had closed the connection. The nonce keeps a request from taking effect twice.
                 Err(_) if is_reused => continue,
@@ -109,6 +114,13 @@ impl Transport {
             let content = read_body(content, RESPONSE_BYTES_MAX).await.map_err(TransportError)?;
             let retry_after = parts.headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok());
             let retry_after = retry_after.and_then(|it| parse_retry_after(it, self.env.wall()));
+            // instant-acme panics on a huge Retry-After, and on an invalid URL for nonces.
+            if retry_after.is_none() {
+                parts.headers.remove(RETRY_AFTER);
+            }
+            if head.method == Method::GET && has_invalid_nonce_url(&content) {
+                return Err(invalid_url());
+            }
             *self.last_response.lock() = ResponseHead { code: parts.status.as_u16(), retry_after };
             *self.idle.lock() = Some((authority, connection));
             return Ok(BytesResponse { parts, body: Box::new(content) });

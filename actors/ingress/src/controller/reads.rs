@@ -83,6 +83,7 @@ impl IngressController {
             return;
         }
         self.have_certificate_requests_changed |= key.resource().ends_with("classes")
+            || key.resource() == "gateways"
             || old.into_iter().chain(&new).any(RequestCollector::is_relevant);
         self.unchecked.insert(key.clone());
         self.builder.set_object(&mut self.objects, key, new);

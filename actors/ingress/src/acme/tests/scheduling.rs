@@ -12,7 +12,7 @@ use crate::acme::certificate::{CertificateId, IssuedCertificate, SecretContent, 
 use crate::acme::client::{FailureScope, IssueError};
 use crate::acme::schedule::{Decision, RenewalAdvice, Schedule};
 use crate::acme::self_check::{CheckVerdict, ProbeResult, judge};
-use crate::acme::state::AcmeState;
+use crate::acme::state::{AcmeState, SHARED_ACCOUNT, account_name};
 use crate::acme::transport::{ResponseHead, parse_retry_after};
 
 const DIRECTORY: &str = "https://ca.test/dir";
@@ -39,7 +39,7 @@ fn state_keeps_its_format() {
     let state = AcmeState::parse(GOLDEN, DIRECTORY).unwrap();
     assert_eq!(serde_json::to_string(&state).unwrap(), GOLDEN.trim());
     assert_eq!(state.challenges()[0].answers["a.test"], "one.print");
-    assert!(AcmeState::parse(GOLDEN, "https://other.test").unwrap().account.is_none());
+    assert!(AcmeState::parse(GOLDEN, "https://other.test").unwrap().accounts.is_empty());
     assert!(AcmeState::parse("{\"format\":2}", DIRECTORY).is_err());
     assert!(AcmeState::parse("", DIRECTORY).is_err());
 }
@@ -47,12 +47,24 @@ fn state_keeps_its_format() {
 #[test]
 fn certificate_is_renewed_in_time_and_when_its_names_change() {
     let id = CertificateId { authority_key: "a".to_owned(), serial: "b".to_owned() };
-    let content = SecretContent::Certificate(IssuedCertificate {
+    let mut state = AcmeState::new(DIRECTORY);
+    state.accounts = AcmeState::parse(GOLDEN, DIRECTORY).unwrap().accounts;
+    let certificate = IssuedCertificate {
         names: names("a.test b.test"),
         validity: Validity { not_before: minute(0), not_after: minute(120) },
         id: Some(id.clone()),
-    });
-    let (state, renewal) = (AcmeState::new(DIRECTORY), Decision::Order { is_renewal: true });
+        seal: state.seal(SHARED_ACCOUNT, &names("a.test b.test")),
+    };
+    for seal in [None, state.seal(SHARED_ACCOUNT, &names("a.test"))] {
+        let forged = SecretContent::Certificate(IssuedCertificate { seal, ..certificate.clone() });
+        let schedule = Schedule { state: &state, advice: &BTreeMap::new(), now: minute(80) };
+        assert_eq!(
+            schedule.decide(&secret("shop", "tls"), &certificate.names, &forged),
+            FIRST_ORDER
+        );
+    }
+    let (content, renewal) =
+        (SecretContent::Certificate(certificate), Decision::Order { is_renewal: true });
     for (hosts, advised, now, expected) in [
         ("a.test b.test", None, 79, Decision::Keep(minute(80))),
         ("a.test b.test", None, 80, renewal.clone()),
@@ -68,6 +80,29 @@ fn certificate_is_renewed_in_time_and_when_its_names_change() {
         let decision = schedule.decide(&secret("shop", "tls"), &names(hosts), &content);
         assert_eq!(decision, expected, "{hosts} {advised:?} {now}");
     }
+}
+
+#[test]
+fn gateway_with_its_own_address_cannot_reuse_the_validations_of_others() {
+    let state = AcmeState::parse(GOLDEN, DIRECTORY).unwrap();
+    assert_eq!(state.orders[&secret("shop", "web")].account(), "shop");
+    assert_eq!(account_name("bank", &names("b.test")), "bank");
+    assert_eq!(account_name("bank", &names("")), SHARED_ACCOUNT);
+}
+
+#[test]
+fn delays_from_a_wrong_clock_are_forgotten() {
+    let (mut state, next_year) = (AcmeState::new(DIRECTORY), minute(365 * 24 * 60));
+    state.record_failure(
+        (&secret("shop", "tls"), &names("a.test")),
+        "failed",
+        Some(next_year),
+        next_year,
+    );
+    state.record_pause("the CA's certificate has expired", None, next_year);
+    state.budgets.record_order("shop", next_year);
+    state.prune(&BTreeMap::new(), minute(0));
+    assert_eq!(decide(&state, "shop", "a.test", 0), FIRST_ORDER);
 }
 
 #[test]
@@ -127,6 +162,8 @@ fn one_namespace_cannot_use_up_the_budgets_or_the_queue() {
     assert_eq!(blocked_until(&decide(&state, "bank", "example.com", 0)), Some(minute(404)));
     assert_eq!(decide(&state, "bank", "example.org", 0), FIRST_ORDER);
     assert_eq!(decide(&state, "zoo", "a.example.com", 0), FIRST_ORDER);
+    state.budgets.refund_certificate("bank", &names("h0.example.com"));
+    assert_eq!(decide(&state, "bank", "example.com", 0), FIRST_ORDER);
 
     let mut state = AcmeState::parse(GOLDEN, DIRECTORY).unwrap();
     let order = state.orders[&secret("shop", "web")].clone();
