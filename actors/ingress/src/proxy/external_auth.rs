@@ -15,10 +15,12 @@ use kactor_protocol::ErrorChain;
 use super::active_config::{ActiveRoute, AuthAddresses, AuthServerState, GlobalConfig};
 use super::attempts::{Attempts, BackendResponse, OutboundHead};
 use super::balancer::Destination;
+use super::headers::{cgi_name, remove_where};
 use super::request::{ProxyRequest, is_safe_path, target_of};
 use super::response::{ProxyResponse, redirect_response, status_response};
 use super::snippet_messages::set_request_headers;
 use super::snippets::SnippetRun;
+use crate::client::address_text;
 use crate::config::ProxySettings;
 use crate::fairness::{SlotPool, tenant_of};
 use crate::proxy_error::{FailureCause, ProxyError};
@@ -175,17 +177,21 @@ impl AuthCheck<'_> {
                 request.expand(template).ok()?.try_into().ok()?,
             );
         }
-        // ingress-nginx leaves out the port of a server that the URL names.
-        let is_literal = host_source(&self.auth.url) == HostSource::Literal;
-        let host = if is_literal { url.host()? } else { url.authority()?.as_str() };
         Some(OutboundHead {
             method: self.auth.method.clone(),
             target: target_of(url),
             raw_target: None,
-            host: host.try_into().ok()?,
+            host: self.host_header(url)?,
             headers,
             upgrade: None,
         })
+    }
+
+    /// ingress-nginx leaves out the port of a server that the URL names.
+    fn host_header(&self, url: &Uri) -> Option<HeaderValue> {
+        let is_literal = host_source(&self.auth.url) == HostSource::Literal;
+        let host = if is_literal { url.host()? } else { url.authority()?.as_str() };
+        host.try_into().ok()
     }
 
     /// Returns `None` if the URL's host resolves to this machine, or to another address of the cluster's ingress.
@@ -250,8 +256,39 @@ impl AuthCheck<'_> {
         let found =
             routes.table.find_within(&routed, Ipv4Addr::UNSPECIFIED.into(), LIGHT_STEPS_MAX);
         let active = found.ok()?.filter(|it| is_accessible(&it.route, request))?;
+        let owner = tenant_of(&active.route.source);
+        if owner != tenant_of(self.source) {
+            // A server snippet protects all routes of its host and namespace, and is not run for this request.
+            let is_guard = |it: &Arc<ActiveRoute>| {
+                let snippet = it.route.policies.server_snippet.as_ref();
+                snippet.is_some_and(|it| it.may_refuse_requests())
+                    && tenant_of(&it.route.source) == owner
+            };
+            if routes.table.may_have_server_snippets
+                && routes.table.hosts(entrypoint).lookup(&host).1.any(is_guard)
+            {
+                return None;
+            }
+            head.host = self.host_header(url)?;
+            reset_client_headers(head, request);
+        }
         head.apply_filters(&active.route).ok()?;
         Some(active.clone())
+    }
+}
+
+/// A backend trusts what the proxy says about the client, but snippets let the Ingress's author choose these headers.
+fn reset_client_headers(head: &mut OutboundHead, request: &ProxyRequest) {
+    remove_where(&mut head.headers, |name| {
+        let name = cgi_name(name);
+        name.starts_with("ssl-client-")
+            || matches!(
+                &*name,
+                "forwarded" | "x-forwarded-for" | "x-original-forwarded-for" | "x-real-ip"
+            )
+    });
+    for name in ["x-forwarded-for", "x-real-ip"] {
+        head.headers.insert(HeaderName::from_static(name), address_text(request.origin.address));
     }
 }
 
@@ -265,8 +302,7 @@ fn remote_backend(
     if endpoints.iter().any(|it| targets.ingress_addresses.contains(it)) {
         return Ok(None);
     }
-    let (namespace, mut error) =
-        (source.split([' ', '/']).nth(1).unwrap_or_default(), AuthError::NoAddress);
+    let (namespace, mut error) = (tenant_of(source), AuthError::NoAddress);
     endpoints.retain(|it| match targets.check(namespace, *it) {
         Ok(()) => !settings.service_addresses.contains(it),
         Err(refusal) => {

@@ -115,3 +115,29 @@ fn cookies_and_config_map_headers_follow_their_annotations() {
         }
     });
 }
+
+#[test]
+fn auth_url_gets_no_more_from_another_namespace_than_a_client() {
+    run(|env| async move {
+        let server = MockBackend::start_with(&env, "auth", None, auth_server).await;
+        let mut cluster = Cluster::default();
+        cluster.service("web", &[MockBackend::start(&env, "web").await.port]);
+        cluster.service("other/auth", &[server.port]);
+        let forged = "proxy_set_header X-Real-IP 10.0.0.1; proxy_set_header Host inner.test;
+            proxy_set_header SSL-Client-Verify SUCCESS;";
+        let annotations = [("auth-url", "http://$host/check"), ("auth-snippet", forged)];
+        cluster.ingress("web", "a.test/", "web", &annotations);
+        cluster.ingress("other/auth", "a.test/check", "auth", &[]);
+        assert_eq!(cluster.serve(&env).get("a.test/", &[SESSION]).await.status(), 200);
+        let seen = server.take_requests().pop().unwrap();
+        assert_eq!(
+            ["x-real-ip", "host", "ssl-client-verify"].map(|it| seen.header(it)),
+            [Some("127.0.0.1"), Some("a.test"), None]
+        );
+
+        let guard = ("server-snippet", "location /check { return 403; }");
+        cluster.ingress("other/guard", "a.test/guard", "auth", &[guard]);
+        assert_eq!(cluster.serve(&env).get("a.test/", &[SESSION]).await.status(), 500);
+        assert!(server.take_requests().is_empty());
+    });
+}
