@@ -248,6 +248,8 @@ impl IngressController {
     pub(crate) fn mark_all_stale(&mut self) {
         self.stale = WATCHED.iter().copied().collect();
         self.unread.insert(acme::state_key());
+        // The cache may have been far behind the cluster.
+        self.objects.was_unclaimed = false;
         self.builder.invalidate_all();
     }
 
@@ -314,6 +316,7 @@ impl IngressController {
                 break;
             }
         }
+        self.objects.was_unclaimed |= self.is_current() && self.builder.tenancy().owners.is_empty();
         self.is_loaded |=
             self.is_current() || self.load_deadline.is_some_and(|it| self.env.monotonic() >= it);
         if !self.is_loaded {

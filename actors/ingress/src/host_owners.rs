@@ -186,6 +186,10 @@ impl HostOwners {
         })
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.holders.is_empty()
+    }
+
     fn holders_of(&self, host: &str) -> &[Holder] {
         self.holders.get(host).map_or(&[], Vec::as_slice)
     }
@@ -290,7 +294,7 @@ impl HostOwners {
     /// Whether the namespace holds the host, or held a wildcard above it before the host was claimed.
     pub fn has_authority(&self, host: &str, namespace: &str) -> bool {
         let claimed = self.holders_of(host).first().map(|it| it.since);
-        patterns(host).any(|pattern| {
+        patterns(host).filter(|it| is_owned_through(it, host)).any(|pattern| {
             let holder = self.holder(&pattern, namespace);
             holder.is_some_and(|it| pattern == host || claimed.is_none_or(|at| it.since < at))
         })

@@ -84,6 +84,8 @@ pub struct RoutingObjects {
     adopted_classes: Vec<String>,
     /// The ports of Gateways that a host failed to open, each with the host and the cause.
     pub(crate) failed_ports: Vec<(TransportPort, String)>,
+    /// Whether the controller has seen all objects at a time when none claimed a host.
+    pub(crate) was_unclaimed: bool,
 }
 
 impl RoutingObjects {

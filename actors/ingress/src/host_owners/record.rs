@@ -3,7 +3,7 @@
 //! Tenants cannot write there, and none can fill another's record. The claims are in an annotation, because the cache
 //! holds annotations: every control host decides from one snapshot, without a read that could fail. Each line is
 //! `HOST MILLISECONDS [legacy] [released=MILLISECONDS]`. The ConfigMap `ingress-hosts` marks that the claims which
-//! existed before recording started have been recorded.
+//! existed before recording started have been recorded. A cluster gets it with its first claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +38,9 @@ type ClaimsByHost = BTreeMap<String, RecordedClaim>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ClaimRecords {
+    /// Whether further claims are subject to the order of claims.
     pub(super) is_started: bool,
+    has_marker: bool,
     by_namespace: BTreeMap<String, (Revision, ClaimsByHost)>,
 }
 
@@ -48,17 +50,19 @@ pub(crate) fn is_record(key: &Key) -> bool {
 }
 
 impl ClaimRecords {
-    pub fn read(cache: &ClusterCache) -> Self {
+    /// If the cluster `was_unclaimed` while this host watched it, no claim dates from an earlier version.
+    pub fn read(cache: &ClusterCache, was_unclaimed: bool) -> Self {
         let mut records = Self::default();
         for config_map in cache.config_maps().in_namespace(NAMESPACE) {
             let meta = &config_map.meta;
-            records.is_started |= meta.name() == MARKER;
+            records.has_marker |= meta.name() == MARKER;
             if let Some(namespace) = meta.name().strip_prefix(PREFIX) {
                 let lines = meta.annotation(ANNOTATION).unwrap_or_default().lines();
                 let claims = lines.filter_map(parse_line).collect();
                 records.by_namespace.insert(namespace.to_owned(), (meta.revision, claims));
             }
         }
+        records.is_started = records.has_marker || was_unclaimed;
         records
     }
 
@@ -106,7 +110,11 @@ impl ClaimRecords {
     /// Whether a write is due or will become due without any change, so that the controller must check again.
     pub fn is_unsettled(&self, owners: &HostOwners) -> bool {
         let is_released = |(namespace, host): (&str, &str)| !owners.is_named(host, namespace);
-        !self.is_started || self.claims().any(is_released)
+        self.lacks_marker(owners) || self.claims().any(is_released)
+    }
+
+    fn lacks_marker(&self, owners: &HostOwners) -> bool {
+        !self.has_marker && !owners.is_empty()
     }
 
     /// Returns the writes that bring the records up to date with `owners`, which was built from them.
@@ -132,7 +140,10 @@ impl ClaimRecords {
         self.add_new_claims(owners, now, &mut desired);
         let writes = desired.into_iter().filter_map(|(name, claims)| self.write(name, &claims));
         let mut writes: Vec<ObjectWrite> = writes.collect();
-        if !self.is_started && writes.is_empty() {
+        // Only missing records delay the marker. Otherwise a tenant could keep all hosts open by editing its own.
+        let are_old_claims_recorded =
+            self.is_started || writes.iter().all(|it| it.operation != Operation::Create);
+        if self.lacks_marker(owners) && are_old_claims_recorded {
             writes.push(create(MARKER.to_owned(), ""));
         }
         writes

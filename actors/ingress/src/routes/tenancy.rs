@@ -111,7 +111,7 @@ impl Tenancy {
             shared_auth_services,
             default_certificate,
         } = settings;
-        let records = ClaimRecords::read(inputs.cache);
+        let records = ClaimRecords::read(inputs.cache, inputs.objects.was_unclaimed);
         let claims = host_claims::collect(inputs.cache, inputs.objects, &switch);
         targets.add_cluster(inputs.cache, [inputs.ports.http, inputs.ports.https]);
         Self {
@@ -133,14 +133,13 @@ impl Tenancy {
         annotations: &BTreeMap<String, String>,
         options: &mut IngressOptions,
     ) {
-        if let Some(problem) = self.switch.check(annotations) {
-            options.problems.push(problem);
-            // Even a blocked Ingress would take the hosts that these annotations name.
-            let is_off = |name: &str| self.switch.is_off(&format!("{NGINX_PREFIX}{name}"));
-            options.redirects_www &= !is_off("from-to-www-redirect");
-            if is_off("server-alias") {
-                options.aliases.clear();
-            }
+        options.problems.extend(self.switch.check(annotations));
+        // Even a blocked Ingress would take the hosts that these annotations name, and in the class `nginx` pass its
+        // aliases on to the other Ingresses of its host.
+        let is_off = |name: &str| self.switch.is_off(&format!("{NGINX_PREFIX}{name}"));
+        options.redirects_www = options.redirects_www && !is_off("from-to-www-redirect");
+        if !options.aliases.is_empty() && is_off("server-alias") {
+            options.aliases.clear();
         }
         if !options.is_passthrough && !options.wants_client_certificates {
             return;

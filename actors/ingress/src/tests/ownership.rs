@@ -126,3 +126,16 @@ fn an_adopted_class_is_served_with_the_defaults_of_ingress_nginx() {
             .starts_with("InvalidSetting: the entry \"trusted-proxy\"")
     );
 }
+
+#[test]
+fn switched_off_alias_does_not_reach_the_other_ingresses_of_the_host() {
+    let mut cluster = Cluster::default();
+    cluster.settings(&[("disabled-annotations", "server-alias")]);
+    cluster.adopted_classes = vec!["nginx".to_owned()];
+    let alias = [("server-alias", "alias.test")];
+    cluster.ingress("decoy", "a.test/x", "web", &alias)["spec"]["ingressClassName"] =
+        "nginx".into();
+    cluster.ingress("web", "a.test/", "web", &[])["spec"]["ingressClassName"] = "nginx".into();
+    let routes = cluster.config().routes;
+    assert!(!routes.is_empty() && routes.iter().all(|it| it.1.host.to_string() == "a.test"));
+}

@@ -145,7 +145,8 @@ impl Ownership {
             }
         }
         if self.have_records_changed {
-            let old = std::mem::replace(&mut tenancy.records, ClaimRecords::read(inputs.cache));
+            let records = ClaimRecords::read(inputs.cache, inputs.objects.was_unclaimed);
+            let old = std::mem::replace(&mut tenancy.records, records);
             hosts.extend(tenancy.records.changed_hosts(&old)?);
             self.has_changed = true;
         }

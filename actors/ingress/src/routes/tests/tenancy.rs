@@ -20,12 +20,13 @@ slice/b/web .metadata.labels={"kubernetes.io/service-name":"web"} .ports=[{"port
 "#;
 const DENY_INGRESS: &str = r#"netpol/b/deny .spec={"podSelector":{},"policyTypes":["Ingress"]}"#;
 
-/// A cluster in which the test plays the leader. Nothing but the objects survives from one build to the next.
+/// A cluster in which the test plays the leader. Only the objects and `was_unclaimed` outlast a build.
 struct TestCluster {
     fixture: ClusterFixture,
     objects: BTreeMap<(&'static str, String), Value>,
     data: BTreeMap<Key, ReferencedData>,
     seconds: u64,
+    was_unclaimed: bool,
 }
 
 impl TestCluster {
@@ -39,6 +40,7 @@ impl TestCluster {
             objects: BTreeMap::new(),
             data: secrets.into(),
             seconds: 1,
+            was_unclaimed: false,
         }
     }
 
@@ -110,6 +112,7 @@ impl TestCluster {
     fn build(&self) -> Routing {
         let mut objects = RoutingObjects::default();
         objects.put("ingressclasses", vec![class("kactor", CONTROLLER, "true")]);
+        objects.was_unclaimed = self.was_unclaimed;
         let gateway_class =
             json!({"metadata": {"name": "kactor"}, "spec": {"controllerName": CONTROLLER}});
         objects.put("gatewayclasses", vec![gateway_class]);
@@ -133,6 +136,7 @@ impl TestCluster {
     fn record(&mut self) {
         for _ in 0..5 {
             let (tenancy, now) = (self.build().tenancy, Timestamp::from_seconds(self.seconds));
+            self.was_unclaimed |= tenancy.owners.is_empty();
             let writes = tenancy.records.plan(&tenancy.owners, self.fixture.cache(), now);
             if writes.is_empty() {
                 return;
@@ -489,4 +493,32 @@ fn https_redirect_covers_the_whole_host() {
             "{url}"
         );
     }
+}
+
+#[test]
+fn cluster_without_claims_has_no_records_and_protects_its_first_host() {
+    let (mut cluster, marker) =
+        (TestCluster::new(), fixture::key_of("cm/kube-system/ingress-hosts"));
+    let tenancy = cluster.build().tenancy;
+    assert!(cluster.fixture.body(&marker).is_none());
+    assert!(!tenancy.records.is_unsettled(&tenancy.owners));
+    cluster.ingress("b/pay", "pay.test/", &[]);
+    cluster.ingress("a/late", "pay.test/login", &[]);
+    assert_eq!(cluster.receiver(Http, "pay.test/login"), "b");
+    cluster.record();
+    cluster.was_unclaimed = false; // A restart.
+    assert!(cluster.fixture.body(&marker).is_some());
+    assert_eq!(cluster.receiver(Http, "pay.test/login"), "b");
+}
+
+#[test]
+fn wildcard_of_a_top_level_domain_does_not_replace_the_default_certificate() {
+    let (mut cluster, mut spec) = (TestCluster::new(), ingress_spec("web.apps.example/"));
+    cluster.settings(&[("default-certificate", "c/cert")]);
+    cluster.ingress("b/all", "*.example/", &[]);
+    cluster.record();
+    spec["tls"] = json!([{"hosts": ["web.apps.example"]}]);
+    cluster.put("ingresses", "a/web", spec, &[]);
+    let certificates = cluster.build().config.certificates;
+    assert_eq!(certificates["web.apps.example"], certificates[""]);
 }
