@@ -5,14 +5,18 @@
 
 use std::collections::BTreeMap;
 
+use kactor_cache::events::{EventSeverity, ObjectEvent};
+use kactor_protocol::store::Key;
 use serde::Serialize;
 
-use crate::route_table::{Pattern, Route};
+use crate::route_table::{Backend, Pattern, Route};
 
-const OBJECT_MAX: RouteCost = RouteCost { routes: 5_000, bytes: 32 << 20 };
+const OBJECT_MAX: RouteCost = RouteCost { routes: 5_000, bytes: 32 << 20, endpoints: 0 };
 /// Less than half of `CLUSTER_MAX`, so that one namespace cannot displace the others.
-const NAMESPACE_MAX: RouteCost = RouteCost { routes: 20_000, bytes: 40 << 20 };
-const CLUSTER_MAX: RouteCost = RouteCost { routes: 50_000, bytes: 100 << 20 };
+const NAMESPACE_MAX: RouteCost = RouteCost { routes: 20_000, bytes: 40 << 20, endpoints: 400_000 };
+const CLUSTER_MAX: RouteCost = RouteCost { routes: 50_000, bytes: 100 << 20, endpoints: 1_000_000 };
+/// A backend can always keep this many endpoints, so scaling a Service never stops a route.
+const FREE_ENDPOINTS: usize = 16;
 /// The memory that a user of a password table, or an entry of a list, needs in addition to its text.
 const USER_BYTES: usize = 96;
 const ENTRY_BYTES: usize = 48;
@@ -25,21 +29,26 @@ pub(crate) enum LimitExceeded {
         "{subject} more than {limit} MiB of route table memory for paths, regular expressions, passwords and certificates"
     )]
     Bytes { subject: &'static str, limit: usize },
+    #[error("{subject} more than {limit} endpoints, counted once for each route")]
+    Endpoints { subject: &'static str, limit: usize },
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RouteCost {
     routes: usize,
     bytes: usize,
+    /// Only `RouteTotals::limit_endpoints` counts them.
+    endpoints: usize,
 }
 
 impl RouteCost {
     pub fn of_bytes(bytes: usize) -> Self {
-        Self { routes: 0, bytes }
+        Self { bytes, ..Self::default() }
     }
 
     pub fn add_routes(&mut self, count: usize, bytes_each: usize) {
-        *self = self.plus(Self { routes: count, bytes: count.saturating_mul(bytes_each) });
+        *self =
+            self.plus(Self { routes: count, ..Self::of_bytes(count.saturating_mul(bytes_each)) });
     }
 
     pub fn add_bytes(&mut self, bytes: usize) {
@@ -55,11 +64,16 @@ impl RouteCost {
         Self {
             routes: self.routes.saturating_add(other.routes),
             bytes: self.bytes.saturating_add(other.bytes),
+            endpoints: self.endpoints + other.endpoints,
         }
     }
 
     fn minus(self, other: Self) -> Self {
-        Self { routes: self.routes - other.routes, bytes: self.bytes - other.bytes }
+        Self {
+            routes: self.routes - other.routes,
+            bytes: self.bytes - other.bytes,
+            endpoints: self.endpoints - other.endpoints,
+        }
     }
 
     fn check_against(self, max: Self, subject: &'static str) -> Result<(), LimitExceeded> {
@@ -68,6 +82,9 @@ impl RouteCost {
         }
         if self.bytes > max.bytes {
             return Err(LimitExceeded::Bytes { subject, limit: max.bytes >> 20 });
+        }
+        if self.endpoints > max.endpoints {
+            return Err(LimitExceeded::Endpoints { subject, limit: max.endpoints });
         }
         Ok(())
     }
@@ -104,6 +121,28 @@ impl RouteTotals {
         self.demand(namespace, cost, true).is_ok()
     }
 
+    /// Adds the endpoints of one route of the object. A backend whose endpoints do not fit keeps only a few.
+    pub fn limit_endpoints(
+        &mut self,
+        object: &Key,
+        backends: Vec<&mut Backend>,
+        problems: &mut Vec<ObjectEvent>,
+    ) {
+        for backend in backends.into_iter().filter(|it| it.endpoints.len() > FREE_ENDPOINTS) {
+            let cost = RouteCost { endpoints: backend.endpoints.len(), ..RouteCost::default() };
+            let Err(limit) = self.try_add(object.namespace(), cost) else { continue };
+            backend.endpoints = backend.endpoints[..FREE_ENDPOINTS].to_vec();
+            let message = format!(
+                "some routes use only {FREE_ENDPOINTS} endpoints of their Service: {limit}; use fewer hosts and paths"
+            );
+            let event =
+                ObjectEvent::new(object, EventSeverity::Warning, "TooManyEndpoints", message);
+            if problems.last() != Some(&event) {
+                problems.push(event);
+            }
+        }
+    }
+
     /// Like `try_add`, but adds nothing.
     pub fn check_room(&self, namespace: &str, cost: RouteCost) -> Result<(), LimitExceeded> {
         if self.is_paused { Ok(()) } else { self.check(namespace, cost, false) }
@@ -111,7 +150,9 @@ impl RouteTotals {
 
     fn check(&self, namespace: &str, cost: RouteCost, is_claim: bool) -> Result<(), LimitExceeded> {
         let limit = |max: RouteCost| match is_claim {
-            true => max.plus(RouteCost { routes: max.routes / 8, bytes: max.bytes / 8 }),
+            true => {
+                max.plus(RouteCost { routes: max.routes / 8, ..RouteCost::of_bytes(max.bytes / 8) })
+            }
             false => max,
         };
         let used = self.namespaces.get(namespace).copied().unwrap_or_default();
@@ -191,6 +232,15 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
     serde_json::to_vec(value).map_or(0, |it| it.len())
 }
 
+/// Returns every backend that the route has, apart from that of a canary.
+pub(crate) fn backends_of(route: &mut Route) -> Vec<&mut Backend> {
+    let mut backends: Vec<&mut Backend> = route.backends.iter_mut().collect();
+    backends.extend(route.mirrors.iter_mut().map(|it| &mut it.backend));
+    backends.extend(route.policies.error_pages.as_mut().map(|it| &mut it.backend));
+    backends.extend(route.policies.external_auth.as_mut().and_then(|it| it.service.as_mut()));
+    backends
+}
+
 /// Returns the route's size without its endpoints, so that scaling a Service cannot push a route over a limit.
 pub(crate) fn route_bytes(route: &Route) -> usize {
     let auth = route.policies.external_auth.iter().filter_map(|it| it.service.as_ref());
@@ -238,7 +288,7 @@ mod tests {
             ("c", 10_000, 40 << 20, ""),
             ("d", 0, 21 << 20, "the cluster would need more than 100 MiB"),
         ] {
-            let error = totals.try_add(namespace, RouteCost { routes, bytes }).err();
+            let error = totals.try_add(namespace, RouteCost { routes, bytes, endpoints: 0 }).err();
             let message = error.map(|it| it.to_string()).unwrap_or_default();
             assert_eq!(message.is_empty(), expected.is_empty(), "{namespace}: {message}");
             assert!(message.starts_with(expected), "{namespace}: {message}");

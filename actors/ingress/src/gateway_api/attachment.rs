@@ -19,7 +19,7 @@ use super::translation::{
 };
 use crate::conditions::DesiredCondition;
 use crate::host_owners::{HostOwners, HostRefusal, HostUse};
-use crate::route_limits::{RouteCost, encoded_bytes, route_bytes};
+use crate::route_limits::{RouteCost, backends_of, encoded_bytes, route_bytes};
 use crate::route_table::{
     Backend, ClientValidation, Entrypoint, PassthroughRoute, PathMatch, Route,
 };
@@ -127,7 +127,7 @@ pub(super) fn attach<'a>(
         // A refused route keeps its listener too, so that its clients do not reach the backends of a newer route.
         if matches!(kind, RouteKind::Tcp | RouteKind::Udp) && listener.forwarded.is_none() {
             let source = rules.routes.first().map(|it| it.source.clone()).unwrap_or_default();
-            let backends = rules.routes.iter().flat_map(|it| it.backends.clone()).collect();
+            let backends = limited_backends(translation, &route.key, &rules.routes);
             listener.forwarded = Some((source, backends));
         }
         if rejection.is_none() {
@@ -143,7 +143,7 @@ pub(super) fn attach<'a>(
     }
     // Bindings with client certificate validation are added first, so that their routes take precedence.
     for (binding, addresses) in bindings(owners, route, gateways, &attached).into_iter().rev() {
-        add_routes(translation, kind, &rules.routes, (&binding, &addresses));
+        add_routes(translation, (kind, &route.key), &rules.routes, (&binding, &addresses));
     }
     let entries = parents.into_iter().map(|(parent, not_attached)| {
         let mut conditions = vec![
@@ -295,22 +295,35 @@ fn route_cost(
     cost
 }
 
+/// Returns a copy of the backends of all rules.
+fn limited_backends(
+    translation: &mut Translation<'_>,
+    object: &Key,
+    routes: &[Route],
+) -> Vec<Backend> {
+    let mut backends: Vec<Backend> = routes.iter().flat_map(|it| it.backends.clone()).collect();
+    let problems = &mut translation.output.problems;
+    translation.totals.limit_endpoints(object, backends.iter_mut().collect(), problems);
+    backends
+}
+
 fn add_routes(
     translation: &mut Translation<'_>,
-    kind: RouteKind,
+    (kind, object): (RouteKind, &Key),
     routes: &[Route],
     (binding, addresses): (&RouteBinding<'_>, &BTreeSet<IpAddr>),
 ) {
     let host = host_match(binding.host);
-    let (served, passthrough) =
-        translation.output.routes_of(binding.dedicated_key, binding.route_set);
     if kind == RouteKind::Tls {
+        let backends = limited_backends(translation, object, routes);
+        let (_, passthrough) =
+            translation.output.routes_of(binding.dedicated_key, binding.route_set);
         passthrough.extend(routes.first().map(|first| PassthroughRoute {
             source: first.source.clone(),
             created: first.created,
             host,
             local_addresses: addresses.clone(),
-            backends: routes.iter().flat_map(|it| it.backends.clone()).collect(),
+            backends,
         }));
         return;
     }
@@ -331,6 +344,9 @@ fn add_routes(
                 _ => {}
             }
         }
+        let Translation { totals, output, .. } = &mut *translation;
+        totals.limit_endpoints(object, backends_of(&mut route), &mut output.problems);
+        let (served, _) = output.routes_of(binding.dedicated_key, binding.route_set);
         served.push((binding.entrypoint, route));
     }
 }

@@ -18,6 +18,10 @@ use crate::target_policy::TargetPolicy;
 
 /// The `appProtocol` for cleartext HTTP/2 (KEP-3726). `kubernetes.io/ws` is HTTP/1.1 with an upgrade.
 const H2C: &str = "kubernetes.io/h2c";
+/// Further endpoints of a Service port are not used. An Endpoints object has the same limit.
+const ENDPOINTS_MAX: usize = 1_000;
+/// Maximum number of entries in `NamespaceSlices::resolved`.
+const RESOLVED_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BackendPort<'a> {
@@ -38,6 +42,8 @@ pub(super) struct NamespaceSlices {
     /// The addresses of the namespace's pods. `TargetPolicy` decides about all others.
     pods: BTreeSet<IpAddr>,
     tenancy: Arc<Tenancy>,
+    /// The endpoints by Service and port name, so that the slices are not parsed again for each path.
+    resolved: BTreeMap<(Key, String), Vec<SocketAddr>>,
 }
 
 pub(super) fn service_addresses(inputs: &RoutingInputs<'_>) -> ServiceAddresses {
@@ -100,19 +106,33 @@ pub(super) fn namespace_slices(
     // The address of a finished pod may belong to another pod by now.
     let running = cache.pods().in_namespace(namespace).filter(|it| !it.is_terminal());
     let pods = running.flat_map(|it| &it.ips).filter_map(|it| it.parse::<IpAddr>().ok()).collect();
-    NamespaceSlices { by_service, forbidden, pods, tenancy: tenancy.clone() }
+    NamespaceSlices {
+        by_service,
+        forbidden,
+        pods,
+        tenancy: tenancy.clone(),
+        resolved: BTreeMap::new(),
+    }
 }
 
 /// Returns `None` if the Service or port does not exist. ExternalName Services are not supported, because their author
 /// could reach anything that this host can reach.
 pub(super) fn resolve_service_port(
     cache: &ClusterCache,
-    slices: &NamespaceSlices,
+    slices: &mut NamespaceSlices,
     service_addresses: &ServiceAddresses,
     service: &Key,
     port: BackendPort<'_>,
 ) -> Option<(Vec<SocketAddr>, BackendProtocol)> {
     let port = find_port(cache, service, port)?;
+    let protocol = match port.app_protocol.as_deref() {
+        Some(H2C) => BackendProtocol::Http2,
+        _ => BackendProtocol::Http1,
+    };
+    let id = (service.clone(), port.name.clone());
+    if let Some(endpoints) = slices.resolved.get(&id) {
+        return Some((endpoints.clone(), protocol));
+    }
     let service_slices = slices.by_service.get(service.name());
     let service_slices: &[Arc<EndpointSlice>] = service_slices.map_or(&[], Vec::as_slice);
     let with_condition = |condition: &str| -> BTreeSet<SocketAddr> {
@@ -129,11 +149,11 @@ pub(super) fn resolve_service_port(
     if endpoints.is_empty() {
         endpoints = with_condition("serving"); // Like kube-proxy, fall back to terminating endpoints that are still serving.
     }
-    let protocol = match port.app_protocol.as_deref() {
-        Some(H2C) => BackendProtocol::Http2,
-        _ => BackendProtocol::Http1,
-    };
-    Some((endpoints.into_iter().collect(), protocol))
+    let endpoints: Vec<SocketAddr> = endpoints.into_iter().take(ENDPOINTS_MAX).collect();
+    if slices.resolved.len() < RESOLVED_MAX {
+        slices.resolved.insert(id, endpoints.clone());
+    }
+    Some((endpoints, protocol))
 }
 
 fn find_port<'a>(

@@ -21,6 +21,7 @@ use crate::annotations::{
 };
 use crate::host_owners::HostUse;
 use crate::object_data::ReferencedData;
+use crate::route_limits::backends_of;
 use crate::route_table::{
     Backend, BackendTls, BackendTrust, Canary, Entrypoint, HostMatch, PassthroughRoute, PathMatch,
     Redirect, Route,
@@ -363,11 +364,14 @@ impl IngressBuilder<'_> {
                 }
                 is_attached = true;
                 if !problems.iter().any(|it| it.is_blocking) {
-                    let backend = Backend {
+                    let mut backend = Backend {
                         weight: canary.backend.weight,
                         endpoints: backend.endpoints.clone(),
                         ..main.clone()
                     };
+                    let (totals, events) =
+                        (&mut self.routing.ingress_totals, &mut self.routing.problems);
+                    totals.limit_endpoints(self.key, vec![&mut backend], events);
                     route.policies.canary = Some(Canary { backend, ..canary.clone() });
                 }
             }
@@ -396,7 +400,9 @@ impl IngressBuilder<'_> {
         route.policies.https_redirect_port = is_redirected.then_some(self.inputs.ports.https);
         let is_passthrough = options.is_passthrough && route.host != HostMatch::Any;
         if is_passthrough {
-            let Route { source, created, host, backends, .. } = route.clone();
+            let Route { source, created, host, mut backends, .. } = route.clone();
+            let Routing { ingress_totals, problems, .. } = &mut *self.routing;
+            ingress_totals.limit_endpoints(self.key, backends.iter_mut().collect(), problems);
             self.routing.config.passthrough.push(PassthroughRoute {
                 local_addresses: Default::default(),
                 source,
@@ -419,7 +425,9 @@ impl IngressBuilder<'_> {
             if !route.is_default_backend {
                 claims.claim_path(self.key, entrypoint, &route);
             }
-            self.routing.routes.push((entrypoint, route));
+            let Routing { ingress_totals, problems, routes, .. } = &mut *self.routing;
+            ingress_totals.limit_endpoints(self.key, backends_of(&mut route), problems);
+            routes.push((entrypoint, route));
         }
     }
 

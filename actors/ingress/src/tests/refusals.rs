@@ -65,6 +65,24 @@ fn compiled_expressions_count_toward_the_limits_before_all_are_compiled() {
 }
 
 #[test]
+fn routes_beyond_the_limit_on_endpoints_keep_a_few() {
+    let mut cluster = Cluster::default();
+    cluster.service("web", &(1..=1_100).collect::<Vec<u16>>());
+    cluster.service("other/web", &(1..=20).collect::<Vec<u16>>());
+    let path = |it| json!({"path": format!("/{it}"), "backend": service_backend("web")});
+    let paths: Value = (0..250).map(path).collect();
+    cluster.ingress("wide", "wide.test/", "web", &[])["spec"]["rules"] =
+        json!([{"host": "wide.test", "http": {"paths": paths}}]);
+    cluster.ingress("other/neighbor", "other.test/", "web", &[]);
+    let routing = cluster.build();
+    let sizes: Vec<usize> =
+        routing.config.routes.iter().map(|it| it.1.backends[0].endpoints.len()).collect();
+    assert_eq!(sizes, [vec![1_000; 400], vec![16; 100], vec![20; 2]].concat());
+    let warnings = routing.problems.iter().filter(|it| it.reason == "TooManyEndpoints");
+    assert_eq!(warnings.map(|it| it.object.name()).collect::<Vec<_>>(), ["wide"]);
+}
+
+#[test]
 fn quarantined_ingress_fails_closed_until_it_changes() {
     run(|env| async move {
         let dir = tempfile::tempdir().unwrap();
