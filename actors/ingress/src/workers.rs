@@ -93,6 +93,24 @@ struct WorkerEntry {
     updates: UpdateSender,
 }
 
+impl WorkerEntry {
+    fn record_poll(&mut self, version: u64, now: Duration) {
+        let since = self.behind_since.filter(|_| self.reported_version == version);
+        let is_behind = self.version != 0 && self.version != version;
+        self.behind_since = is_behind.then(|| since.unwrap_or(now));
+        (self.polled_at, self.reported_version) = (now, version);
+    }
+
+    /// Says why the worker serves outdated rules, if it does.
+    fn lag_cause(&self, now: Duration) -> Option<String> {
+        let errors = &self.report.listeners.errors;
+        let error = errors.iter().find(|it| it.starts_with(WORKER_CONFIG_ERROR));
+        let is_late = self.behind_since.is_some_and(|it| now >= it + WORKER_LAG_MAX);
+        let late = is_late.then(|| "does not receive the current ingress configuration".to_owned());
+        error.map(|it| it.replace(char::is_control, " ")).or(late)
+    }
+}
+
 /// The workers that poll this control host.
 #[derive(Clone)]
 pub struct IngressWorkers {
@@ -191,11 +209,8 @@ impl IngressWorkers {
                 self.report_changed.notify_one();
             }
             let entry = entries.entry(node.to_owned()).or_default();
-            entry.failures = failures;
-            let since = entry.behind_since.filter(|_| entry.reported_version == version);
-            let is_behind = entry.version != 0 && entry.version != version;
-            entry.behind_since = is_behind.then(|| since.unwrap_or(polled_at));
-            (entry.report, entry.polled_at, entry.reported_version) = (report, polled_at, version);
+            (entry.report, entry.failures) = (report, failures);
+            entry.record_poll(version, polled_at);
             false
         });
     }
@@ -219,12 +234,7 @@ impl IngressWorkers {
     pub(crate) fn problems(&self) -> Vec<String> {
         let now = self.env.monotonic();
         let problem = |(node, entry): (&String, &WorkerEntry)| {
-            let errors = &entry.report.listeners.errors;
-            let error = errors.iter().find(|it| it.starts_with(WORKER_CONFIG_ERROR));
-            let is_late = entry.behind_since.is_some_and(|it| now >= it + WORKER_LAG_MAX);
-            let late = is_late.then_some("does not receive the current ingress configuration");
-            let cause = error.map(|it| it.replace(char::is_control, " "));
-            let cause = cause.as_deref().or(late)?;
+            let cause = entry.lag_cause(now)?;
             Some(format!(
                 "worker {node} serves outdated ingress rules, access rules included: it {cause}; run `kactor status` \
                  there, or remove its label {INGRESS_NODE_LABEL}"
@@ -255,6 +265,29 @@ impl IngressWorkers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn worker_is_a_problem_while_it_is_stuck_or_reports_an_error() {
+        let mut entry = WorkerEntry::default();
+        for (seconds, published, reported, is_problem) in [
+            (0, 0, 7, false),
+            (40, 0, 7, false),
+            (50, 1, 7, false),
+            (79, 2, 7, false),
+            (80, 3, 7, true),
+            (81, 4, 3, false),
+            (120, 5, 4, false),
+            (160, 5, 5, false),
+        ] {
+            let now = Duration::from_secs(seconds);
+            entry.version = published;
+            entry.record_poll(reported, now);
+            assert_eq!(entry.lag_cause(now).is_some(), is_problem, "second {seconds}");
+        }
+        entry.report.listeners.errors =
+            vec!["port 80 is in use".to_owned(), format!("{WORKER_CONFIG_ERROR}: a\nb")];
+        assert_eq!(entry.lag_cause(entry.polled_at), Some(format!("{WORKER_CONFIG_ERROR}: a b")));
+    }
 
     #[test]
     fn messages_keep_their_format() {
